@@ -20,13 +20,45 @@ LOG_LINES = 15
 KEPT_BYTES_MAX = 4 << 20
 
 # A test must never reach the cluster that the developer's shell names.
-for variable in "MERIDIAN_CLUSTER", "MERIDIAN_ADMIN_SECRET_FILE":
+for variable in "MERIDIAN_CLUSTER", "MERIDIAN_ADMIN_SECRET_FILE", "MERIDIAN_EXPLICIT_CLUSTER":
     os.environ.pop(variable, None)
 # Nor may it use a role of the machine.
 for variable in list(os.environ):
     if variable.startswith(("AWS_CONTAINER_", "AWS_EC2_METADATA_", "AWS_WEB_IDENTITY_")):
         del os.environ[variable]
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+
+
+@contextlib.contextmanager
+def own_user_directories():
+    """Hides what `meridian use` remembers and which servers run. Other programs keep their configuration."""
+    real = pathlib.Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
+    with (
+        tempfile.TemporaryDirectory(prefix="meridian-user-", ignore_cleanup_errors=True) as home,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        config = pathlib.Path(home, "config")
+        config.mkdir()
+        for entry in real.glob("*"):
+            if entry.name != "meridian":
+                (config / entry.name).symlink_to(entry.resolve())
+        patch.setenv("XDG_CONFIG_HOME", str(config))
+        patch.setenv("XDG_STATE_HOME", f"{home}/state")
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def session_directories():
+    """For the servers of fixtures that several tests share."""
+    with own_user_directories():
+        yield
+
+
+@pytest.fixture(autouse=True)
+def user_directories():
+    """No test finds the servers or the selected cluster of another."""
+    with own_user_directories():
+        yield
 
 
 def binary(config, option):
@@ -61,7 +93,7 @@ def folder(sandbox):
 
 
 @pytest.fixture(autouse=True)
-def sandbox(request):
+def sandbox(request, user_directories):
     """Kills the processes that a test leaves behind, and then removes its folder unless the test failed.
 
     The processes are recognized by an environment variable that they inherit, so orphans are found too.

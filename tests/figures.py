@@ -67,9 +67,9 @@ def faults(run: Run) -> str:
         trials, drills = 1, [(run.rate, FAULTS[:1])]
     for number, (rate, rows) in enumerate(drills):
         file = run.folder / f"trials-{number}.json"
-        options = f"--options=--rate {rate} --update-rate 10 --warmup 2s --cooldown 1s"
+        options = [f"--rate={rate}", "--options=--update-rate 10 --warmup 2s --cooldown 1s"]
         script = [sys.executable, TESTS / "operations/drills/figures.py", run.program]
-        status = execute(*script, *(f"{row}={trials}" for row in rows), options, "--json", file)
+        status = execute(*script, *(f"{row}={trials}" for row in rows), *options, "--json", file)
         measured = json.loads(file.read_text()) if file.exists() else {}
         results |= measured
         if status != 0:

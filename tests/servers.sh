@@ -3,6 +3,8 @@
 # Sourced by the scripts of tests, whose `program` is the one that is started.
 tests=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 work=$(mktemp -d)
+# The user's commands must not find these servers, and these scripts must not find the user's cluster.
+export MERIDIAN_EXPLICIT_CLUSTER=1
 running=()
 sides=()
 stop() {

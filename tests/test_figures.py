@@ -27,18 +27,18 @@ def test_a_fault_has_medians_maxima_and_totals():
 
 @pytest.mark.ci
 def test_throughput_is_the_median_of_the_rounds():
+    cases = [f"{count} partitions, at the {path}" for count in (4, 16, 256) for path in ("nodes", "router")]
     lines = ["warning: not a figure"] + [
-        f"round {number}, {program}: {rate}/s, {count} partitions, at the {path}: {value * factor}"
+        f"round {number}, {program}: {rate}/s, {case}: {value * factor}"
         for number, value in enumerate([900, 100, 200], 1)
         for program, factor in [("/a: b/meridian", 10), ("etcd", 1)]
         for rate in ("puts", "strong gets")
-        for count in (4, 256)
-        for path in ("nodes", "router")
+        for case in (["over gRPC"] if program == "etcd" else cases)
     ]
     meridian, etcd = figure_tables.bench_rounds(lines)
     rows = figure_tables.throughput(meridian, etcd).splitlines()
     assert rows[2] == "| 256 partitions, at the router | 2,000 (1,000 to 9,000) | 2,000 (1,000 to 9,000) |"
-    assert rows[-1] == "| etcd, at the members | 200 (100 to 900) | 200 (100 to 900) |"
+    assert rows[-1] == "| etcd over gRPC | 200 (100 to 900) | 200 (100 to 900) |"
     assert figure_tables.throughput(meridian, {}).splitlines() == rows[:-1]
 
 

@@ -13,7 +13,8 @@ fn main() {
     println!("cargo::rerun-if-env-changed=MERIDIAN_COMMIT");
     let given = std::env::var("MERIDIAN_COMMIT").ok().filter(|commit| !commit.trim().is_empty());
     let commit = given.or_else(checkout_commit).map(|commit| format!(" ({})", commit.trim()));
-    let (release, commit) = (env!("CARGO_PKG_VERSION"), commit.unwrap_or_default());
+    let release = env!("CARGO_PKG_VERSION");
+    let commit = commit.unwrap_or_default();
     println!("cargo::rustc-env=MERIDIAN_LONG_VERSION={release}{commit}");
 }
 

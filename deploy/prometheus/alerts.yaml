@@ -193,7 +193,22 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.instance }} is short of disk space, and leads nothing or refuses writes'
+          summary: '{{ $labels.instance }} is short of disk space or inodes, and leads nothing or refuses writes'
+          runbook: docs/operations/disk-full.md
+      - alert: MeridianDiskLost
+        expr: meridian_disk_lost == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The data directory of {{ $labels.instance }} was deleted, replaced or unmounted; do not restart the node yet'
+          runbook: docs/operations/damaged-data.md
+      - alert: MeridianDiskUnchecked
+        expr: meridian_disk_check_failed == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} cannot check its data directory; `admin status` says why'
           runbook: docs/operations/disk-full.md
       - alert: MeridianDiskSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(meridian_log_sync_seconds_bucket[5m]))) > 0.1

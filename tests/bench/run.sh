@@ -6,9 +6,9 @@
 # Nothing else should run on the machine.
 # What TLS, signatures with policies, and encryption at rest add on one node:
 #   tests/bench/run.sh --secured PROGRAM
-# Throughput with 4 and 256 partitions, and CPU time at a moderate rate. A program can also be `etcd`:
+# Throughput with 4, 16 and 256 partitions, and CPU time at a moderate rate. A program can also be `etcd`:
 #   tests/bench/run.sh --cluster PROGRAM [OTHER_PROGRAM ...]
-# `--cluster-once` runs one round instead of three. With `h2load`, etcd is also measured over gRPC.
+# `--cluster-once` runs one round instead of three. etcd is called over gRPC, with the same keys.
 # Throughput before and after 256 partitions are split into 2,048:
 #   tests/bench/run.sh --split PROGRAM [OTHER_PROGRAM ...]
 set -euo pipefail

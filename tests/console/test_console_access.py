@@ -90,14 +90,27 @@ def test_sign_in_behind_a_proxy_that_terminates_tls(program, folder):
 
 
 @pytest.mark.ci
-def test_a_proxy_requires_access_keys(program, folder):
+def test_a_proxy_for_a_cluster_without_access_keys_admits_only_the_token(program, folder):
     with playground(program, folder, regions=1) as cluster:
         flags = ["--cluster", cluster.data / "cluster.json", "--host"]
-        command = [program, "console", *flags, "console.example"]
-        refused = subprocess.run(command, capture_output=True, text=True, timeout=60)
-        assert refused.returncode == 1 and "node 1 accepts unsigned requests" in refused.stderr
+        with started(program, folder, "console", *flags, "console.example") as console:
+            assert "only the token" in (folder / "console.log").read_text()
+            url, public = console.url.replace("console.example", "127.0.0.1"), {"Host": "console.example"}
+            owner, stranger = Visitor(url), Visitor(url)
+            for headers in public, {}:
+                assert stranger.get("/tables", headers).status == 403
+                assert stranger.post("/do/create-table", headers, **TABLE).status == 403
+            refused = stranger.sign_in({"access_key_id": "invented", "secret_access_key": "invented"})
+            assert refused.status == 403 and "single-use URL that the console printed" in refused.text
+            assert stranger.get("/", public, token="guess").status == 403
+            assert call(cluster.endpoint(), "ListTables", {})["TableNames"] == []
+
+            assert owner.get(f"/?{owner.url.query}", public).status == 303
+            assert owner.get("/tables/new", public).status == 200
+            assert owner.post("/do/create-table", public, **TABLE).status == 303
+            assert stranger.get(f"/?{stranger.url.query}", public).status == 403
         with started(program, folder, "console", *flags, "console.localhost") as console:
-            assert "console.localhost" in console.url
+            assert "console.localhost" in console.url and "token" not in console.url
 
 
 @pytest.mark.ci
@@ -142,6 +155,9 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
                 "statement": music | {"statement": "DELETE FROM music WHERE id = 'a'"},
                 "evacuate": region,
                 "fail-back": region,
+                "mark-lost": region,
+                "start-node": {"node": "1"},
+                "protect": music | {"replica": "eu-west-1"},
                 "drill": {"region": "us-east-1", "confirm": "us-east-1", "scenario": "region-loss"},
                 "stop-drill": {"id": "1"},
                 "split": music | {"partition": "16"},
@@ -174,7 +190,7 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
 
             cluster.admin("key", "off", reader["access_key_id"])
             until("the disabled key sees nothing", lambda: visitor.get("/nodes").status == 403)
-            until("the owner sees no outage", lambda: "Healthy" in owner.get("/badge").text)
+            until("the owner sees no outage", lambda: "Needs attention" in owner.get("/badge").text)
             cookie = application.cookie
             application.post("/sign-out")
             assert application.get("/tables", {"Cookie": cookie}).status == 403
@@ -190,9 +206,7 @@ def test_the_recording_does_not_borrow_the_key_of_a_user_who_has_left(program, f
         for own, may_read in ("reader", True), ("writer", False):
             with started(program, folder, "console", *flags, folder / f"{own}.json") as console:
                 visitor = signed_in(console.url, reader)
-                until(
-                    "the cluster is polled", lambda visitor=visitor: "Healthy" in visitor.get("/badge").text
-                )
+                until("the cluster is polled", lambda visitor=visitor: "Ready" in visitor.get("/nodes").text)
                 time.sleep(BACKGROUND_INTERVAL_S)
                 client.create_table(f"of-{own}", [])
                 time.sleep(3 * BACKGROUND_INTERVAL_S)

@@ -7,7 +7,7 @@ import time
 import pytest
 from playwright.sync_api import expect
 
-from support.console import dev, playground
+from support.console import NO_PROBLEMS, dev, playground
 from support.meridian import call, create_table, insist, put, until
 
 MARKUP = '<img src=x onerror=alert(1)></textarea><script>alert(2)</script> "it\'s" $(id) &amp; 😀'
@@ -41,10 +41,10 @@ def stored(endpoint, table, identity):
     "length",
     [pytest.param(10_000, marks=pytest.mark.ci), pytest.param(380_000, marks=pytest.mark.soak(minutes=2))],
 )
-def test_create_a_table_add_a_replica_and_edit_an_item(program, folder, page, length):
+def test_create_a_table_protect_it_and_edit_an_item(program, folder, page, length):
     with playground(program, folder, regions=2) as cluster:
         page.goto(cluster.url)
-        expect(page.locator("#health")).to_contain_text("Healthy")
+        expect(page.locator("#health")).to_contain_text(NO_PROBLEMS)
         expect(page.locator("#diagram")).to_contain_text("all traffic")
         click(page, "Tables")
         click(page, "Create table")
@@ -55,8 +55,20 @@ def test_create_a_table_add_a_replica_and_edit_an_item(program, folder, page, le
         page.get_by_label("Name").fill("music")
         page.keyboard.press("Enter")
         expect(page.get_by_role("status")).to_contain_text("aws dynamodb create-table --table-name music")
-        expect(page.locator(".terms")).to_contain_text("Active")
-        click(page, "Add replica in eu-west-1")
+        expect(page.locator("#description .terms")).to_contain_text("Active")
+
+        def review():
+            page.goto(cluster.url + "table?region=us-east-1&table=music")
+            if not page.locator("#protect").count():
+                return False
+            page.get_by_label("RTO objective").fill("10s")
+            click(page, "Review the plan")
+            return "Add a replica of music in eu-west-1" in page.inner_text("main")
+
+        until("both regions respond in time for the plan", review)
+        click(page, "Protect music")
+        click(page, "Open the table")
+        expect(page.locator("#objective")).to_have_text("RTO at most 10 s")
         expect(page.locator("[data-replica=eu-west-1]")).to_contain_text("Active")
         expect(page.locator("td.heat").first).to_contain_text("0")
 
@@ -77,11 +89,11 @@ def test_create_a_table_add_a_replica_and_edit_an_item(program, folder, page, le
         click(page, MARKUP)
         click(page, "Edit in us-east-1")
         text = page.locator("textarea").input_value()
-        page.locator("textarea").fill(text.replace("{", '{"plays": {"N": "1"},', 1))
+        page.locator("textarea").fill(text.replace("{", '{"plays": 1,', 1))
         click(page, "Save")
         item["plays"] = {"N": "1"}
         until("the edit is replicated", lambda: stored(cluster.endpoint(1), "music", MARKUP) == item)
-        page.reload()
+        click(page, "DynamoDB JSON")
         for region in "us-east-1", "eu-west-1":
             assert json.loads(page.locator(f"[data-region={region}] pre").text_content()) == item
         assert page.locator("main img, main script").count() == 0
@@ -168,8 +180,9 @@ def test_set_and_remove_an_rpo_limit(program, folder, page):
         until("the limit is gone", lambda: shows("Eventual, without an RPO limit"))
 
         assert shows("Every region accepts writes")
+        expect(page.get_by_label("Write region").locator(":checked")).to_have_text("Every region")
         page.get_by_label("Write region").select_option("eu-west-1")
-        click(page, "Move table")
+        click(page, "Change write region")
         confirm(page, "music", "Move music to eu-west-1")
         until("the write region is shown", lambda: shows("The write region is eu-west-1"))
         page.get_by_label("Read region").select_option("us-east-1")
@@ -180,7 +193,8 @@ def test_set_and_remove_an_rpo_limit(program, folder, page):
         click(page, "Remove read share")
         click(page, "Remove the read share of music")
         until("the share is gone", lambda: shows("The table has no read share"))
-        click(page, "Remove write region")
+        page.get_by_label("Write region").select_option("Every region")
+        click(page, "Change write region")
         confirm(page, "music", "Remove the write region of music")
         until("the write region is gone", lambda: shows("Every region accepts writes"))
 
@@ -284,14 +298,15 @@ def test_kill_a_region_with_one_click(program, folder, page, nodes=3):
         region = page.locator("#diagram [data-region=us-east-1]")
         expect(region).to_contain_text("Down")
         expect(region).to_contain_text("stale")
-        expect(page.locator("#problems")).to_contain_text("region us-east-1")
+        expect(page.locator("#problems")).to_contain_text("A drill is running")
+        expect(page.locator("#next")).to_have_count(0)
         expect(page.locator("#drill")).to_contain_text("router moved to eu-west-1")
         click(page, "Open the report")
         expect(page.locator("header")).to_have_attribute("data-verdict", "passed")
 
-        page.goto(cluster.url + "drills")
+        click(page, "← Back to the console")
         expect(page.locator("#reports")).to_contain_text("Passed")
-        expect(page.locator("#health")).to_contain_text("Healthy")
+        expect(page.locator("#health")).to_contain_text(NO_PROBLEMS)
 
 
 @pytest.mark.soak(minutes=2)
@@ -313,7 +328,7 @@ def test_evacuate_fail_back_and_list_stranded_writes(program, folder, page):
         cluster.create_global_table("music")
         page.goto(cluster.url + "drills")
         click(page, "Evacuate us-east-1")
-        expect(page.locator(".command")).to_contain_text("meridian admin region evacuate us-east-1 --cluster")
+        expect(page.locator(".command")).to_contain_text("meridian evacuate us-east-1 --yes --cluster")
         confirm(page, "eu-west-1", "Evacuate us-east-1")
         expect(page.get_by_role("alert")).to_contain_text("Nothing was changed")
         confirm(page, "us-east-1", "Evacuate us-east-1")
@@ -324,10 +339,10 @@ def test_evacuate_fail_back_and_list_stranded_writes(program, folder, page):
             click(page, "Fail back to us-east-1")
             click(page, "Fail back to us-east-1")
             expect(page.locator("#state")).to_contain_text("Done")
-            expect(page.locator("#health")).to_contain_text("Healthy")
+            expect(page.locator("#health")).to_contain_text(NO_PROBLEMS)
 
         click(page, "Overview")
-        expect(page.locator("#problems")).to_contain_text("region us-east-1 is Evacuated")
+        expect(page.locator("#problems")).to_contain_text("us-east-1 has been evacuated")
         click(page, "Runbook")
         expect(page.locator("h1")).to_contain_text("Fail")
         fail_back()

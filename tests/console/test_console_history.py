@@ -8,7 +8,7 @@ import time
 import pytest
 from playwright.sync_api import expect
 
-from support.console import BACKGROUND_INTERVAL_S, Visitor, playground, segments
+from support.console import BACKGROUND_INTERVAL_S, NO_PROBLEMS, Visitor, playground, segments
 from support.meridian import call, create_table, insist, put, until
 
 MARKUP = '"><img src=x onerror=alert(1)><script>alert(2)</script>'
@@ -29,7 +29,7 @@ def test_the_pages_of_the_history(program, folder, page, screenshots=""):
     pictures = screenshots or folder
     with playground(program, folder, regions=2) as cluster:
         page.goto(cluster.url)
-        expect(page.locator("#health")).to_contain_text("Healthy")
+        expect(page.locator("#health")).to_contain_text(NO_PROBLEMS)
 
         # The drill measures a failover, which the loss of a standby region does not cause.
         expect(page.locator("#region-actions button.danger")).to_have_text(["Kill us-east-1"])
@@ -114,10 +114,11 @@ def test_an_outage_is_recorded_while_no_page_is_open(program, folder, page, scre
             "node 1 of us-east-1 is unreachable",
             "us-east-1 is down",
             "the router sends traffic to eu-west-1",
-            "no longer reported: no node of region us-east-1 responds",
+            "us-east-1 is up",
             "node 1 of us-east-1 is ready",
         ):
             assert event in text, event
+        assert "no node of region us-east-1 responds" not in text, "the outage is listed twice"
         assert [segments(visitor.get("/node", id=id).body, "Memory") for id in ("1", "11")] == [2, 1]
         assert segments(visitor.get("/table/history", table="scratch").body, "Throughput") == 1
 

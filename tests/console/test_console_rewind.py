@@ -22,6 +22,8 @@ def test_a_rewind_is_previewed_and_confirmed(program, folder):
         backups = lambda: call(endpoint, "DescribeContinuousBackups", {"TableName": "music"})
         until("the history has begun", lambda: "LatestRestorable" in str(backups()))
         assert "/backups/rewind?" in visitor.get("/backups").body
+        window = "You can rewind to any second from 2"
+        until("the form shows the window", lambda: window in visitor.get("/backups/rewind", **table).text)
         second = int(time.time()) + 1
         time.sleep(second + 0.05 - time.time())
         put(endpoint, "music", "<unwanted>")
@@ -33,6 +35,8 @@ def test_a_rewind_is_previewed_and_confirmed(program, folder):
         entered = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(second))
         preview = result("preview-rewind", to=entered, **table)
         assert "&lt;unwanted&gt;" in preview and has(endpoint, "music", "<unwanted>")
+        assert "would restore 0 items, recreate 0 items and delete 1 item" in preview
+        assert "Preview only" in preview and "DryRun" not in preview
         put(endpoint, "music", "after the preview")
         review = html.unescape(re.search(r'href="(/review/rewind[^"]+)"', preview)[1])
         assert "--yes" in visitor.get(review).body

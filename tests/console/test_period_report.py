@@ -81,7 +81,8 @@ def test_the_report_of_a_series_keeps_text_as_text_and_prints(program, folder, p
         assert report("--check").returncode == 1, "a drill was undone"
         assert "did not write" in report("--report", earlier).stderr
         written = report("--include", earlier)
-        assert written.returncode == 0 and "selects no table" in written.stderr, written.stderr
+        assert written.returncode == 0 and "selects no table" in " ".join(written.stderr.split()), written
+        assert written.stdout.endswith("\nReport: recovery-report/report.html\n"), written.stdout
         cluster.admin("objective", "remove", "gold")
         assert cluster.admin("objective", "list")["objectives"] == []
 
@@ -106,14 +107,16 @@ def test_the_report_of_a_series_keeps_text_as_text_and_prints(program, folder, p
     for section in "tables", "notes", "runs", "objectives":
         assert HOSTILE in page.inner_text(f"#{section}"), section
     assert page.locator("script, img, link, iframe").count() == 0
-    assert [figure.locator("path").count() for figure in page.locator("figure").all()] == [len(verdicts)] * 3
+    marks = [figure.locator("path").count() for figure in page.locator("figure:visible").all()]
+    assert marks == [len(verdicts)] * 3
 
-    page.emulate_media(media="print", color_scheme="dark")
-    page.set_viewport_size({"width": PRINTED_WIDTH, "height": 1000})
     clipped = (
         "all => all.filter(it => it.scrollWidth > it.clientWidth + 1).map(it => it.outerHTML.slice(0, 200))"
     )
-    assert page.locator("html, .wide, td, th, figure").evaluate_all(clipped) == []
+    for media, width in ("screen", 1360), ("screen", 390), ("print", PRINTED_WIDTH):
+        page.emulate_media(media=media, color_scheme="dark")
+        page.set_viewport_size({"width": width, "height": 1000})
+        assert page.locator("html, .wide, td, th, figure").evaluate_all(clipped) == [], width
     expect(page.locator("body")).to_have_css("color", "rgb(0, 0, 0)")
     pdf = page.pdf(path=f"{screenshots or folder}/report.pdf", prefer_css_page_size=True)
     width, height = map(float, re.search(rb"/MediaBox \[0 0 ([\d.]+) ([\d.]+)\]", pdf).groups())

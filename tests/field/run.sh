@@ -70,12 +70,12 @@ clients "$here/../sdk/journeys.sh" "$sdk" http://127.0.0.1:8000 "${replicas[@]}"
 
 for fault in kill stop; do
   step "node-loss, $fault, $node_trials trials"
-  meridian drill node-loss --fault "$fault" --rate 100 --trials "$node_trials" --report "$FIELD/node-$fault" \
+  meridian drill node-loss --yes --fault "$fault" --rate 100 --trials "$node_trials" --report "$FIELD/node-$fault" \
     --start-node "$here/start_node.sh"
 done
 
 step "region-loss by dropped packets, $region_trials trials"
-meridian drill region-loss --fault blackhole-net --rate 100 --trials "$region_trials" \
+meridian drill region-loss --yes --fault blackhole-net --rate 100 --trials "$region_trials" \
   --report "$FIELD/region-loss" --start-node "$here/start_node.sh"
 
 step "node 2 is gone for good, an empty one takes its place"

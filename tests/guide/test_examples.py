@@ -25,10 +25,12 @@ from botocore.exceptions import ClientError
 from support.meridian import ROOT, Failed, Running, call, playground, until
 
 GUIDE = ROOT / "docs/guide"
-# The languages of the blocks on each page. A block that is added to a page needs a test below.
+# The languages of the blocks on each page. A block that is added to a page needs a test below,
+# except a `console` block, which shows sample output.
 BLOCKS = {
-    "choosing-an-rpo": "sh  python python",
-    "conflicts": "python sh python sh sh",
+    "choosing-an-rpo": "sh console  python python",
+    "concepts": "",
+    "conflicts": "python console sh python sh sh",
     "consistency": "python",
     "errors": "python python python",
     "keys": "python python",
@@ -37,7 +39,13 @@ BLOCKS = {
     # tests/deploy/terraform runs the example from which these blocks are taken.
     "terraform": "sh hcl",
     # The shell blocks start a playground on its default ports, and are not run.
-    "testing": "python sh sh",
+    "testing": "console sh python sh console",
+    # test_tutorial.py runs this page.
+    "tutorial": (
+        "sh console sh console sh sh console sh console sh console sh console sh console sh console sh "
+        "console sh sh console sh console sh console sh console sh sh console sh sh console sh console sh"
+        " text text"
+    ),
     "vector-search": "python python",
 }
 # Where Debian installs the sources of Go libraries.

@@ -23,7 +23,9 @@ use meridian_expression::{
 use meridian_model::{AttributeValue, Item, Number, decode_value, encode_value};
 use meridian_server::admin;
 use meridian_storage::{Cipher, DataKey};
-use meridian_wire::sigv4::{Credential, Expected, SignedRequest, canonical_request, parse, verify};
+use meridian_wire::sigv4::{
+    Credential, Expected, Header, SignedRequest, canonical_request, parse, verify,
+};
 use meridian_wire::{ApiError, Operation, read_request};
 
 /// What is done with the bytes.
@@ -103,7 +105,8 @@ pub fn update(data: &[u8]) {
     let again = Update::from_source(&sent(&update.source())).expect("it was printed");
     assert_eq!(again, update, "{text}");
     for item in [item(), Item::new()] {
-        let (one, other) = (update.apply(&item), again.apply(&item));
+        let one = update.apply(&item);
+        let other = again.apply(&item);
         assert_eq!(one.map(|done| done.item).ok(), other.map(|done| done.item).ok(), "{text}");
     }
 }
@@ -166,20 +169,24 @@ pub fn signature(data: &[u8]) {
     let (head, body) = text.split_once("\n\n").unwrap_or((&text, ""));
     let mut lines = head.lines();
     let mut next = || lines.next().unwrap_or_default();
-    let (method, path, query) = (next(), next(), next());
-    let headers: Vec<(String, String)> = lines
+    let method = next();
+    let path = next();
+    let query = next();
+    let fields: Vec<(String, &str)> = lines
         .filter_map(|line| line.split_once(':'))
-        .map(|(name, value)| (name.trim().to_lowercase(), value.trim().to_owned()))
+        .map(|(name, value)| (name.trim().to_lowercase(), value.trim()))
         .collect();
+    let headers: Vec<Header<'_>> =
+        fields.iter().map(|(name, value)| (name.as_str(), (*value).into())).collect();
     let request = SignedRequest { method, path, query, headers: &headers, body: body.as_bytes() };
     let Ok(presented) = parse(&request) else { return };
     canonical_request(&request, &presented.signed_headers);
     let expected = Expected { region: "us-east-1", service: "dynamodb", now_ms: 1_440_938_160_000 };
     let secret = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY".to_owned();
-    let known = |_: &str| Some(Credential { secret: secret.clone(), token: None });
+    let known = |_: &str| Some(Credential::new(secret.clone(), None));
     if let Ok(key) = verify(&request, &presented, &expected, &known) {
         assert_eq!(key, presented.access_key);
-        let other = |_: &str| Some(Credential { secret: "another".to_owned(), token: None });
+        let other = |_: &str| Some(Credential::new("another".to_owned(), None));
         assert!(verify(&request, &presented, &expected, &other).is_err(), "any secret will do");
     }
 }
@@ -210,11 +217,11 @@ pub fn admin_call(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (head, body) = text.split_once('\n').unwrap_or((&text, ""));
     let (method, path) = head.split_once(' ').unwrap_or_default();
-    let (Ok(method), Ok(uri)) = (method.parse::<Method>(), path.parse::<Uri>()) else { return };
+    let Ok(method) = method.parse::<Method>() else { return };
+    let Ok(uri) = path.parse::<Uri>() else { return };
     let body = serde_json::from_str(body).unwrap_or_default();
     if let Ok(action) = admin::action(&method, &uri, &body) {
         assert!(uri.path().starts_with("/admin/"), "{action:?}");
-        action.needs();
     }
 }
 

@@ -62,12 +62,10 @@ def bench_rounds(lines: Iterable[str]) -> tuple[Samples, Samples]:
 def throughput(meridian: Samples, etcd: Samples) -> str:
     rates = ["puts/s", "strong gets/s"]
     cells = lambda samples, case: [median_and_span(samples[f"{rate}, {case}"]) for rate in rates]
-    cases = [f"{count} partitions, at the {path}" for count in (256, 4) for path in ("router", "nodes")]
+    cases = [f"{count} partitions, at the {path}" for count in (256, 16, 4) for path in ("router", "nodes")]
     rows = [[case, *cells(meridian, case)] for case in cases]
     if etcd:
-        rows.append(["etcd, at the members", *cells(etcd, "256 partitions, at the nodes")])
-    if "puts/s, over gRPC" in etcd:
-        rows.append(["etcd over gRPC, one key", *cells(etcd, "over gRPC")])
+        rows.append(["etcd over gRPC", *cells(etcd, "over gRPC")])
     return table(["case", *rates], rows)
 
 

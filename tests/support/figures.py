@@ -3,6 +3,8 @@
 import json
 import os
 import pathlib
+import statistics
+import time
 
 # `tests/figures.py` names a file in this variable. Figures are then appended to it, and limits do not apply.
 FILE_VARIABLE = "TEST_FIGURES_FILE"
@@ -33,6 +35,16 @@ class Figures:
         self.record(what, value)
         if value > limit:
             self.exceeded.append(line)
+
+
+def median_ms(request, count):
+    """The median duration of `count` requests, each with a key of its own."""
+    times = []
+    for number in range(count):
+        began = time.monotonic()
+        request(f"key-{number}")
+        times.append(1000 * (time.monotonic() - began))
+    return statistics.median(times)
 
 
 def read(file: pathlib.Path) -> dict[str, list[float]]:

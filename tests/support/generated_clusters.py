@@ -99,8 +99,9 @@ class Cluster:
         ]
         self.routers = [{"client": next(addresses), "admin": next(addresses)} for _ in shape.routers]
         self.write_cluster_file()
-        self.start_nodes(node_settings or {})
-        with concurrent.futures.ThreadPoolExecutor(len(shape.tables)) as pool:
+        self.node_settings = node_settings or {}
+        self.start_nodes()
+        with concurrent.futures.ThreadPoolExecutor(len(shape.tables) or 1) as pool:
             list(pool.map(self.create, shape.tables))
         for table in shape.tables:
             if table.incomplete:
@@ -160,18 +161,48 @@ class Cluster:
             for name in self.shape.regions
         ]
         admins = [f"http://{router['admin']}" for router in self.routers]
-        file = {"router": f"http://{self.routers[0]['client']}", "router_admins": admins, "regions": regions}
+        entry = (self.routers or self.nodes)[0]
+        file = {"router": f"http://{entry['client']}", "router_admins": admins, "regions": regions}
         (self.folder / "cluster.json").write_text(json.dumps(file))
 
-    def start_nodes(self, more):
-        shared = {"seeds": [node["peer"] for node in self.nodes], "partitions": 1, "allow_faults": True}
-        shared |= {"region_failure_policy": self.shape.policy, "silence_ms": 1000 * SILENCE_S, **more}
+    def start_node(self, node):
+        """Starts a node with the current `program` and `node_settings`."""
+        number = node["id"]
+        shared = {"seeds": [one["peer"] for one in self.nodes], "partitions": 1, "allow_faults": True}
+        shared |= {"region_failure_policy": self.shape.policy, "silence_ms": 1000 * SILENCE_S}
+        own = {"node_id": number, "region": node["region"], "zone": f"z{number}"}
+        own |= {f"listen_{kind}": node[kind] for kind in ("client", "admin", "peer")}
+        own["data_dir"] = f"{self.folder}/data-{number}"
+        settings = toml(own | shared | self.node_settings)
+        node["server"] = self.spawn("serve", f"node-{number}", settings, node["admin"])
+
+    def rolling_restart(self):
         for node in self.nodes:
-            number = node["id"]
-            own = {"node_id": number, "region": node["region"], "zone": f"z{number}"}
-            own |= {f"listen_{kind}": node[kind] for kind in ("client", "admin", "peer")}
-            own["data_dir"] = f"{self.folder}/data-{number}"
-            node["server"] = self.spawn("serve", f"node-{number}", toml(own | shared), node["admin"])
+            node["server"].stop()
+            self.start_node(node)
+            until(f"node {node['id']} is ready", node["server"].is_ready)
+
+    def kill(self, region):
+        for node in self.nodes_of(region):
+            node["server"].process.kill()
+            node["server"].process.wait()
+
+    def rebuild(self, region):
+        """Replaces the nodes of a Lost region with empty ones."""
+        for node in self.nodes_of(region):
+            node["id"] = max(one["id"] for one in self.nodes) + 1
+            addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
+            node.update(zip(("client", "admin", "peer"), addresses, strict=True))
+        for node in self.nodes_of(region):
+            self.start_node(node)
+        self.admin("region", "rebuild", region)
+        self.write_cluster_file()
+        for node in self.nodes_of(region):
+            until(f"node {node['id']} is ready", node["server"].is_ready)
+
+    def start_nodes(self):
+        for node in self.nodes:
+            self.start_node(node)
         self.admin("cluster", "init", "--nodes", len(self.nodes), "--if-needed")
         for node in self.nodes:
             until(f"node {node['id']} is ready", node["server"].is_ready)

@@ -1,4 +1,8 @@
-"""A cluster whose nodes and router a test restarts one by one, and a steady load that checks every write."""
+"""The harness for new end-to-end tests: `Cluster` runs nodes and a router, and `Load` checks every write.
+
+The configuration files that it writes must stay valid for the previous release, whose binary the upgrade
+tests start. Pass a newer setting from the test, in `settings` or `node_settings`.
+"""
 
 import itertools
 import json
@@ -6,6 +10,7 @@ import random
 import subprocess
 import threading
 import time
+from typing import NamedTuple
 
 from support.meridian import Failed, call, create_table, free_ports, get, insist, until
 
@@ -67,8 +72,12 @@ class Server:
 
 
 class Load:
-    """Writes at a steady rate, and reads again what was acknowledged. `ask` calls as clients do, and again
-    where the server failed."""
+    """Writes unique items at a steady rate, and reads acknowledged items back.
+
+    `name` prefixes the keys, so each load on a cluster needs its own. `ask` sends a request; the default
+    retries like the AWS SDKs. As a context manager, the load is running when the block begins, and stops
+    when it ends. It then fails the test if a request has failed or a read has missed an item.
+    """
 
     def __init__(self, endpoint, name, ask=insist, tables=()):
         self.endpoint, self.acknowledged, self.faults, self.slowest_s = endpoint, [], [], 0
@@ -79,6 +88,19 @@ class Load:
         self.writers = [threading.Thread(target=self.run, args=(n,), daemon=True) for n in names]
         for writer in self.writers:
             writer.start()
+
+    def __enter__(self):
+        try:
+            self.go_on()
+        except BaseException:
+            self.stop()
+            raise
+        return self
+
+    def __exit__(self, error_type, *_):
+        self.stop()
+        if error_type is None:
+            self.check()
 
     def run(self, writer):
         due = time.monotonic()
@@ -118,7 +140,7 @@ class Load:
             self.faults.append(f"{identity} was acknowledged and is not found")
 
     def go_on(self):
-        """Waits for more writes."""
+        """Waits until `WRITES_BETWEEN` more writes are acknowledged."""
         enough = len(self.acknowledged) + WRITES_BETWEEN
         until("writes go on", lambda: self.check() or len(self.acknowledged) >= enough)
 
@@ -126,17 +148,22 @@ class Load:
         if self.faults:
             raise AssertionError(f"{len(self.faults)} faults, the first: {self.faults[:3]}")
 
-    def end(self):
+    def stop(self):
         self.over.set()
         for writer in self.writers:
             writer.join()
+
+    def end(self):
+        self.stop()
         self.check()
 
 
-def servers_of(folder, shared="", regions=REGIONS[:1], partitions=2, node_settings=""):
-    """Three nodes for each region, and a router; `cluster.json` says where they are. All have the `shared`
+def servers_of(
+    folder, shared="", regions=REGIONS[:1], partitions=2, node_settings="", router_settings="", size=NODES
+):
+    """`size` nodes for each region, and a router; `cluster.json` says where they are. All have the `shared`
     settings."""
-    count = NODES * len(regions)
+    count = size * len(regions)
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3 * count + 2)]
     clients, admins, peers, (listen, listen_admin) = (
         addresses[at : at + count] for at in range(0, len(addresses), count)
@@ -145,7 +172,7 @@ def servers_of(folder, shared="", regions=REGIONS[:1], partitions=2, node_settin
     for at in range(count):
         settings = f"""{shared}
 node_id = {at + 1}
-region = "{regions[at // NODES]}"
+region = "{regions[at // size]}"
 zone = "z{at % NODES + 1}"
 listen_client = "{clients[at]}"
 listen_admin = "{admins[at]}"
@@ -161,8 +188,9 @@ partitions = {partitions}
         for at, (client, admin) in enumerate(zip(clients, admins, strict=True))
     ]
     settings, listed = f'{shared}\nlisten = "{listen}"\nlisten_admin = "{listen_admin}"\n', []
+    settings += f"{router_settings}\n"
     for number, name in enumerate(regions):
-        own = slice(number * NODES, (number + 1) * NODES)
+        own = slice(number * size, (number + 1) * size)
         settings += f"""[[regions]]
 name = "{name}"
 endpoints = {json.dumps(clients[own])}
@@ -215,23 +243,73 @@ def check_content(program, endpoint, load, tools):
             raise AssertionError(f"not equal: {verified.stdout}{verified.stderr}")
 
 
-def founded(program, folder, held, secret_file=None, regions=REGIONS[:1], settings="", node_settings=""):
-    """A running cluster with its table: its servers, the router's endpoint, and the options for tools."""
-    shared = f'cluster_secret_file = "{secret_file}"' if secret_file else ""
-    servers, endpoint = servers_of(folder, f"{settings}\n{shared}", regions, node_settings=node_settings)
-    for server in servers:
-        held.callback(server.stop)
-        server.start(program)
-    tools = ["--cluster", f"{folder}/cluster.json"]
-    tools += ["--cluster-secret-file", secret_file] if secret_file else []
-    found = [program, "admin", "cluster", "init", "--nodes", str(NODES * len(regions)), *tools]
-    until("the cluster is initialized", lambda: subprocess.run(found, capture_output=True).returncode == 0)
-    for server in servers:
-        until(f"{server.path} is ready", server.is_ready)
-    create_table(endpoint, TABLE, **INDEX)
-    for region in regions[1:]:
-        add_replica(endpoint, region)
-    return servers, endpoint, tools
+class Cluster(NamedTuple):
+    """A running cluster with three nodes in each region, a router, and `TABLE` in every region."""
+
+    # The nodes in the order of their ids, and then the router.
+    servers: list[Server]
+    # The router's URL.
+    endpoint: str
+    # The options with which `meridian admin` and `meridian verify` reach the cluster.
+    tools: list
+
+    @classmethod
+    def start(
+        cls,
+        program,
+        folder,
+        held,
+        secret_file=None,
+        regions=REGIONS[:1],
+        settings="",
+        node_settings="",
+        router_settings="",
+        size=NODES,
+    ):
+        """Starts a cluster that `held` stops. `settings` is TOML for nodes and router, `node_settings` for
+        the nodes alone, and `router_settings` for the router. Each region has `size` nodes."""
+        shared = f'cluster_secret_file = "{secret_file}"' if secret_file else ""
+        servers, endpoint = servers_of(
+            folder,
+            f"{settings}\n{shared}",
+            regions,
+            node_settings=node_settings,
+            router_settings=router_settings,
+            size=size,
+        )
+        for server in servers:
+            held.callback(server.stop)
+            server.start(program)
+        tools = ["--cluster", f"{folder}/cluster.json"]
+        tools += ["--cluster-secret-file", secret_file] if secret_file else []
+        init = [program, "admin", "cluster", "init", "--nodes", str(size * len(regions)), *tools]
+        until("the cluster is initialized", lambda: subprocess.run(init, capture_output=True).returncode == 0)
+        for server in servers:
+            until(f"{server.path} is ready", server.is_ready)
+        # While the nodes start, the router can briefly prefer another region.
+        with open(f"{folder}/cluster.json") as file:
+            first = json.load(file)["regions"][0]["endpoints"][0]
+        create_table(first, TABLE, **INDEX)
+        for region in regions[1:]:
+            add_replica(first, region)
+        until("the router serves the table", lambda: call(endpoint, "DescribeTable", {"TableName": TABLE}))
+        return cls(servers, endpoint, tools)
+
+    def admin(self, program, *words):
+        """Runs `meridian admin`, which must succeed, and returns its last line of JSON."""
+        command = [program, "admin", *words, *self.tools, "--output", "json"]
+        done = subprocess.run(list(map(str, command)), text=True, capture_output=True)
+        if done.returncode != 0:
+            raise AssertionError(f"admin {words} exited with {done.returncode}: {done.stderr}")
+        return json.loads(done.stdout.splitlines()[-1])
+
+    def verify(self, program, load):
+        """Checks that every write of a stopped load exists, and that all replicas and indexes are equal."""
+        check_content(program, self.endpoint, load, self.tools)
+
+
+# The name under which older tests call it.
+founded = Cluster.start
 
 
 def add_replica(endpoint, region, table=TABLE):

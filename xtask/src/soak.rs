@@ -102,7 +102,8 @@ fn prepare(arguments: &Arguments, out: &Path) -> Result<Runner> {
 }
 
 fn select(arguments: &Arguments, runner: &Runner) -> Result<Vec<Test>> {
-    let (mut tests, only) = (arguments.shard.select(runner.collect()?), &arguments.only);
+    let mut tests = arguments.shard.select(runner.collect()?);
+    let only = &arguments.only;
     tests.retain(|test| only.is_empty() || only.iter().any(|text| test.id.contains(text)));
     ensure!(!tests.is_empty(), "--shard and --only select no test");
     let can_run = tests.iter().any(|test| test.skip_reason.is_none());
@@ -119,7 +120,8 @@ fn run_once(
     mut journal: Journal,
     budget: Duration,
 ) -> Result<()> {
-    let (started, mut runs) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut runs = Vec::new();
     for test in journal.pending(tests) {
         if started.elapsed() + test.usual <= budget {
             let run = journal.attempt(test, || runner.test(test))?;
@@ -133,7 +135,8 @@ fn run_once(
 fn run_for(runner: &mut Runner, tests: Vec<Test>, budget: Duration) -> Result<bool> {
     let (tests, skipped): (Vec<Test>, Vec<Test>) =
         tests.into_iter().partition(|test| test.skip_reason.is_none());
-    let (started, mut runs) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut runs = Vec::new();
     let left = || budget.saturating_sub(started.elapsed());
     let fits = |test: &Test| left() >= test.usual + MINUTE;
     if budget >= SEARCH_SOAK_MIN {

@@ -34,7 +34,8 @@ pub struct Arguments {
 
 /// Returns false when a check fails.
 pub fn run(arguments: &Arguments) -> Result<bool> {
-    let (mut steps, with_checks) = (Steps::default(), arguments.checks || arguments.all);
+    let mut steps = Steps::default();
+    let with_checks = arguments.checks || arguments.all;
     if with_checks {
         steps.run("tidy", tidy::run);
         steps.run("format", format);
@@ -72,7 +73,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
 /// Runs each test binary as soon as it is built, and continues after one that fails.
 fn tests(compiler: &mut Compiler) -> Result<bool> {
     let compiler = Mutex::new(compiler);
-    let next = || compiler.lock().expect("no holder panics").next_test();
+    let next = || compiler.lock().expect("the lock is not poisoned").next_test();
     let lane = || {
         let mut passed = true;
         while let Some(binary) = next()? {
@@ -94,7 +95,8 @@ fn run_binary(binary: &TestBinary) -> Result<bool> {
     command.current_dir(&binary.folder).args(["--quiet", "--test-threads", THREADS]);
     let output =
         command.output().with_context(|| format!("cannot start {}", binary.path.display()))?;
-    let (name, report) = (&binary.name, String::from_utf8_lossy(&output.stdout));
+    let name = &binary.name;
+    let report = String::from_utf8_lossy(&output.stdout);
     if output.status.success() {
         println!("{name:<24}{}", report.trim_end().lines().last().unwrap_or_default());
     } else {

@@ -13,6 +13,7 @@ mod features;
 mod file_names;
 mod layers;
 mod sources;
+mod tuples;
 
 use crate::{metadata, proto, root};
 use anyhow::Result;
@@ -51,6 +52,7 @@ pub fn run() -> Result<bool> {
         let text = std::fs::read_to_string(&path)?;
         sources::check(&shown(&root, &path), &text, &mut findings);
         determinism::check(&shown(&root, &path), &text, &mut findings);
+        tuples::check(&shown(&root, &path), &text, &mut findings);
         modules.add(&shown(&root, &path), &text);
     }
     modules.check(&mut findings);
@@ -75,7 +77,8 @@ fn files(root: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(&folder)? {
             let entry = entry?;
-            let (path, name) = (entry.path(), entry.file_name());
+            let path = entry.path();
+            let name = entry.file_name();
             let name = name.to_string_lossy();
             if entry.file_type()?.is_dir() {
                 if !name.starts_with('.') && !NOT_OURS.contains(&&*name) {

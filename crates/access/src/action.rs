@@ -8,7 +8,7 @@ use std::fmt;
 use crate::document::PolicyError;
 use crate::pattern::Wildcards;
 
-/// All of them, also those that this server never checks: policies that were written for AWS name them.
+/// All actions of DynamoDB, including those that this server never checks, because policies written for AWS name them.
 const NAMES: [&str; 84] = [
     "AssociateTableReplica",
     "BatchGetItem",
@@ -96,8 +96,9 @@ const NAMES: [&str; 84] = [
     "WriteDataForReplication",
 ];
 
-/// Operations that no policy is about: each part of theirs needs an action of its own.
-const OF_PARTS: [(&str, &str); 5] = [
+/// The operations that are not policy actions, because each of their parts is authorized separately. Each has an
+/// example of such a part's action.
+const COMPOSITE_OPERATIONS: [(&str, &str); 5] = [
     ("BatchExecuteStatement", "PartiQLSelect"),
     ("ExecuteStatement", "PartiQLSelect"),
     ("ExecuteTransaction", "PartiQLSelect"),
@@ -111,11 +112,11 @@ const SERVICE: &str = "dynamodb";
 const S3_NAMES: [&str; 5] =
     ["AbortMultipartUpload", "GetObject", "ListBucket", "PutObject", "PutObjectAcl"];
 const S3: &str = "s3";
-/// The bit that stands for all other actions of S3.
+/// The bit that represents all other actions of S3.
 const S3_OTHERS: u128 = 1 << (NAMES.len() + S3_NAMES.len());
 const ALL: u128 = S3_OTHERS | (S3_OTHERS - 1);
 
-/// One action; it prints as policies name it.
+/// One action. It is displayed as policies spell it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Action(usize);
 
@@ -136,7 +137,7 @@ impl Action {
         numbers.map(Action)
     }
 
-    /// Its service and its name.
+    /// Returns the service and the name of the action.
     fn parts(self) -> (&'static str, &'static str) {
         match self.0.checked_sub(NAMES.len()) {
             None => (SERVICE, NAMES[self.0]),
@@ -144,7 +145,8 @@ impl Action {
         }
     }
 
-    /// Whether it applies to objects of a bucket. It is then requested for all objects under a prefix.
+    /// Whether the action applies to the objects of a bucket. Such an action is requested for all objects under a
+    /// prefix.
     pub(crate) fn is_on_objects(self) -> bool {
         matches!(self.parts(), (S3, name) if name != "ListBucket")
     }
@@ -166,65 +168,68 @@ impl fmt::Display for Action {
 pub struct Actions(u128);
 
 impl Actions {
-    /// The actions that `Action` names, or all but those if the element is `NotAction`.
-    pub fn parse(stated: &[String], is_negated: bool) -> Result<Self, PolicyError> {
+    /// Parses the actions of an `Action` element or, if `is_negated`, the complement of those of a `NotAction` element.
+    pub fn parse(patterns: &[String], is_negated: bool) -> Result<Self, PolicyError> {
         let mut named = 0;
-        for one in stated {
-            named |= matching(one, is_negated)?;
+        for pattern in patterns {
+            named |= matching_actions(pattern, is_negated)?;
         }
         Ok(Actions(if is_negated { ALL & !named } else { named }))
     }
 
-    pub fn contain(self, action: Action) -> bool {
+    pub fn contains(self, action: Action) -> bool {
         self.0 & action.bit() != 0
     }
 
-    /// Whether it has no action of DynamoDB or S3.
+    /// Whether the set contains no action of DynamoDB or S3.
     pub fn are_of_other_services(self) -> bool {
         self.0 == 0
     }
 }
 
 /// Whether a pattern matches no action of DynamoDB except those of bulk put. Older versions refuse such a pattern.
-pub fn is_only_bulk_put(stated: &str) -> bool {
+pub fn is_only_bulk_put(pattern: &str) -> bool {
     let bulk_put = named_in(SERVICE, "BulkPutItems") | named_in(SERVICE, "StartBulkOperation");
-    let named = matching(stated, false).unwrap_or_default() & ((1 << NAMES.len()) - 1);
+    let named = matching_actions(pattern, false).unwrap_or_default() & ((1 << NAMES.len()) - 1);
     named != 0 && named & !bulk_put == 0
 }
 
-/// The actions that a text with wildcards names. Case does not matter, and other services have actions too.
-fn matching(stated: &str, is_negated: bool) -> Result<u128, PolicyError> {
-    let (service, name) = match stated.split_once(':') {
+/// The actions that a pattern with wildcards matches, ignoring case. A pattern for another service matches none.
+fn matching_actions(pattern: &str, is_negated: bool) -> Result<u128, PolicyError> {
+    let (service, name) = match pattern.split_once(':') {
         Some(parts) => parts,
-        None if stated == "*" => return Ok(ALL),
+        None if pattern == "*" => return Ok(ALL),
         None => {
             return Err(PolicyError::new(format!(
-                "the action \"{stated}\" names no service: write \"{SERVICE}:{stated}\""
+                "the action \"{pattern}\" names no service: write \"{SERVICE}:{pattern}\""
             )));
         }
     };
-    let (service, mut set) = (Wildcards::new(service), 0);
+    let service = Wildcards::new(service);
+    let mut set = 0;
     if service.match_ignoring_case(SERVICE) {
-        set |= of_dynamodb(stated, name)?;
+        set |= of_dynamodb(pattern, name)?;
     }
     if service.match_ignoring_case(S3) {
-        // The other actions of S3 are not listed here. Any name may match one of them, and only
-        // `*` is sure to except them all.
+        // The other actions of S3 are not listed here. Any pattern may match one of them, but only
+        // `*` is certain to match all of them, as `NotAction` requires.
         let others = if !is_negated || name == "*" { S3_OTHERS } else { 0 };
         set |= named_in(S3, name) | others;
     }
     Ok(set)
 }
 
-fn of_dynamodb(stated: &str, name: &str) -> Result<u128, PolicyError> {
-    if let Some((_, part)) = OF_PARTS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)) {
+fn of_dynamodb(pattern: &str, name: &str) -> Result<u128, PolicyError> {
+    if let Some((_, part)) =
+        COMPOSITE_OPERATIONS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))
+    {
         return Err(PolicyError::new(format!(
-            "\"{stated}\" is no action of a policy: name those of its parts, such as \
+            "\"{pattern}\" is not a policy action: name the actions of its parts, such as \
              \"{SERVICE}:{part}\""
         )));
     }
     match named_in(SERVICE, name) {
-        0 => Err(PolicyError::new(format!("\"{stated}\" is no action of DynamoDB"))),
+        0 => Err(PolicyError::new(format!("\"{pattern}\" is not a DynamoDB action"))),
         set => Ok(set),
     }
 }
@@ -232,6 +237,6 @@ fn of_dynamodb(stated: &str, name: &str) -> Result<u128, PolicyError> {
 /// The actions of a service that a name with wildcards matches.
 fn named_in(service: &str, name: &str) -> u128 {
     let wanted = Wildcards::new(name);
-    let is_meant = |action: &Action| wanted.match_ignoring_case(action.parts().1);
-    Action::of(service).filter(is_meant).fold(0, |set, one| set | one.bit())
+    let is_match = |action: &Action| wanted.match_ignoring_case(action.parts().1);
+    Action::of(service).filter(is_match).fold(0, |set, action| set | action.bit())
 }

@@ -1,4 +1,4 @@
-//! One condition of a statement: an operator, a key, and the values that the policy states.
+//! One condition of a statement: an operator, a key, and the values that the policy specifies.
 //!
 //! # Invariants
 //!
@@ -12,31 +12,31 @@ use std::net::IpAddr;
 
 use meridian_model::Number;
 
-use crate::context::{Facts, Key};
+use crate::context::{Key, RequestContext};
 use crate::document::PolicyError;
 use crate::effect::Effect;
 use crate::json::Json;
-use crate::moment;
 use crate::network::Network;
-use crate::operator::{Kind, Operator, Order, Quantifier};
+use crate::operator::{Comparison, Kind, Operator, Quantifier};
 use crate::pattern::{ARN_PARTS, Match, Pattern, Style};
+use crate::timestamp;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Condition {
     key: Key,
     operator: Operator,
-    wanted: Wanted,
+    expected: PolicyValues,
 }
 
-/// The values of the policy, read as its operator compares them.
+/// The values in the policy, parsed as the type that the operator compares.
 #[derive(Debug, Clone, PartialEq)]
-enum Wanted {
+enum PolicyValues {
     Texts(Vec<Pattern>),
-    /// The parts of each.
+    /// Each ARN is split into its parts.
     Arns(Vec<Vec<Pattern>>),
-    Numbers(Order, Vec<Number>),
-    Dates(Order, Vec<i64>),
-    Flags(Vec<bool>),
+    Numbers(Comparison, Vec<Number>),
+    Dates(Comparison, Vec<i64>),
+    Booleans(Vec<bool>),
     Networks(Vec<Network>),
     Absent(bool),
 }
@@ -46,28 +46,28 @@ impl Condition {
         let key = Key::parse(key).ok_or_else(|| {
             PolicyError::new(format!("the condition key \"{key}\" is not supported"))
         })?;
-        let wanted = Wanted::parse(operator.kind, &stated(values)?)?;
-        Ok(Condition { key, operator, wanted })
+        let expected = PolicyValues::parse(operator.kind, &value_strings(values)?)?;
+        Ok(Condition { key, operator, expected })
     }
 
-    /// The keys that it asks about.
+    /// The condition keys that this condition refers to: its own key, followed by those of its variables.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
-        let patterns: Vec<&Pattern> = match &self.wanted {
-            Wanted::Texts(patterns) => patterns.iter().collect(),
-            Wanted::Arns(arns) => arns.iter().flatten().collect(),
+        let patterns: Vec<&Pattern> = match &self.expected {
+            PolicyValues::Texts(patterns) => patterns.iter().collect(),
+            PolicyValues::Arns(arns) => arns.iter().flatten().collect(),
             _ => Vec::new(),
         };
         std::iter::once(&self.key).chain(patterns.into_iter().flat_map(Pattern::variables))
     }
 
-    /// Whether a request satisfies it, as a part of a statement of that effect.
-    pub fn holds(&self, facts: &Facts<'_>, effect: Effect) -> bool {
-        let values = facts.values(&self.key);
-        if let Wanted::Absent(wanted) = self.wanted {
-            return values.is_empty() == wanted;
+    /// Whether a request satisfies the condition in a statement with the given effect.
+    pub fn holds(&self, context_keys: &RequestContext<'_>, effect: Effect) -> bool {
+        let values = context_keys.values(&self.key);
+        if let PolicyValues::Absent(expected) = self.expected {
+            return values.is_empty() == expected;
         }
         let Operator { quantifier, negated, if_exists, .. } = self.operator;
-        let holds = |value: &String| match self.wanted.fits(value, facts) {
+        let holds = |value: &String| match self.expected.matches(value, context_keys) {
             Match::Yes => !negated,
             Match::No => negated,
             Match::Unresolved => negated && effect == Effect::Deny,
@@ -81,101 +81,112 @@ impl Condition {
     }
 }
 
-/// The values of a condition, as text: a number or a truth value may stand without quotes.
-fn stated(values: Json) -> Result<Vec<String>, PolicyError> {
+/// The values of a condition as strings. A number or a Boolean may appear without quotes.
+fn value_strings(values: Json) -> Result<Vec<String>, PolicyError> {
     let list = match values {
         Json::List(list) => list,
-        one => vec![one],
+        single => vec![single],
     };
     if list.is_empty() {
-        return Err(PolicyError::new("no value is stated"));
+        return Err(PolicyError::new("no value is specified"));
     }
     let text = |value| match value {
         Json::Text(text) | Json::Bare(text) => Ok(text),
         Json::Null | Json::List(_) | Json::Object(_) => {
-            Err(PolicyError::new("a value must be a text, a number or a truth value"))
+            Err(PolicyError::new("a value must be a string, a number or a Boolean"))
         }
     };
     list.into_iter().map(text).collect()
 }
 
-impl Wanted {
+impl PolicyValues {
     fn parse(kind: Kind, values: &[String]) -> Result<Self, PolicyError> {
         let patterns = |style| -> Result<Vec<Pattern>, PolicyError> {
             values.iter().map(|text| Pattern::parse(text, style)).collect()
         };
         Ok(match kind {
-            Kind::Text => Wanted::Texts(patterns(Style::EXACT)?),
-            Kind::TextAnyCase => Wanted::Texts(patterns(Style::ANY_CASE)?),
-            Kind::TextLike => Wanted::Texts(patterns(Style::LIKE)?),
+            Kind::Text => PolicyValues::Texts(patterns(Style::EXACT)?),
+            Kind::TextAnyCase => PolicyValues::Texts(patterns(Style::ANY_CASE)?),
+            Kind::TextLike => PolicyValues::Texts(patterns(Style::LIKE)?),
             Kind::Arn => {
-                Wanted::Arns(values.iter().map(|text| arn(text)).collect::<Result<_, _>>()?)
+                PolicyValues::Arns(values.iter().map(|text| arn(text)).collect::<Result<_, _>>()?)
             }
-            Kind::Number(order) => {
-                Wanted::Numbers(order, each(values, "number", |text| Number::parse(text).ok())?)
+            Kind::Number(order) => PolicyValues::Numbers(
+                order,
+                parse_each(values, "number", |text| Number::parse(text).ok())?,
+            ),
+            Kind::Date(order) => {
+                PolicyValues::Dates(order, parse_each(values, "date", timestamp::parse)?)
             }
-            Kind::Date(order) => Wanted::Dates(order, each(values, "date", moment::parse)?),
-            Kind::Bool => Wanted::Flags(each(values, "truth value", flag)?),
-            Kind::Address => Wanted::Networks(each(values, "IP address or range", Network::parse)?),
-            Kind::Null => match each(values, "truth value", flag)?.as_slice() {
-                [wanted] => Wanted::Absent(*wanted),
+            Kind::Bool => PolicyValues::Booleans(parse_each(values, "Boolean", parse_bool)?),
+            Kind::Address => {
+                PolicyValues::Networks(parse_each(values, "IP address or range", Network::parse)?)
+            }
+            Kind::Null => match parse_each(values, "Boolean", parse_bool)?.as_slice() {
+                [expected] => PolicyValues::Absent(*expected),
                 _ => return Err(PolicyError::new("Null takes one value")),
             },
         })
     }
 
-    fn fits(&self, value: &str, facts: &Facts<'_>) -> Match {
-        let known = match self {
-            Wanted::Texts(patterns) => {
-                return Match::any(patterns.iter().map(|pattern| pattern.fits(value, facts)));
+    fn matches(&self, value: &str, context_keys: &RequestContext<'_>) -> Match {
+        let is_match = match self {
+            PolicyValues::Texts(patterns) => {
+                return Match::any(
+                    patterns.iter().map(|pattern| pattern.matches(value, context_keys)),
+                );
             }
-            Wanted::Arns(arns) => {
-                return Match::any(arns.iter().map(|parts| fits_arn(parts, value, facts)));
+            PolicyValues::Arns(arns) => {
+                return Match::any(
+                    arns.iter().map(|parts| matches_arn(parts, value, context_keys)),
+                );
             }
-            Wanted::Numbers(order, numbers) => Number::parse(value)
-                .is_ok_and(|value| numbers.iter().any(|wanted| order.holds(value.cmp(wanted)))),
-            Wanted::Dates(order, dates) => moment::parse(value)
-                .is_some_and(|value| dates.iter().any(|wanted| order.holds(value.cmp(wanted)))),
-            Wanted::Flags(flags) => flag(value).is_some_and(|value| flags.contains(&value)),
-            Wanted::Networks(networks) => value.parse().is_ok_and(|address: IpAddr| {
+            PolicyValues::Numbers(order, numbers) => Number::parse(value)
+                .is_ok_and(|value| numbers.iter().any(|expected| order.holds(value.cmp(expected)))),
+            PolicyValues::Dates(order, dates) => timestamp::parse(value)
+                .is_some_and(|value| dates.iter().any(|expected| order.holds(value.cmp(expected)))),
+            PolicyValues::Booleans(booleans) => {
+                parse_bool(value).is_some_and(|value| booleans.contains(&value))
+            }
+            PolicyValues::Networks(networks) => value.parse().is_ok_and(|address: IpAddr| {
                 networks.iter().any(|network| network.contains(address))
             }),
-            Wanted::Absent(_) => false,
+            PolicyValues::Absent(_) => false,
         };
-        if known { Match::Yes } else { Match::No }
+        if is_match { Match::Yes } else { Match::No }
     }
 }
 
-fn each<T>(
+fn parse_each<T>(
     values: &[String],
-    what: &str,
+    type_name: &str,
     read: impl Fn(&str) -> Option<T>,
 ) -> Result<Vec<T>, PolicyError> {
     let read = |text: &String| {
-        read(text).ok_or_else(|| PolicyError::new(format!("\"{text}\" is no {what}")))
+        read(text).ok_or_else(|| PolicyError::new(format!("\"{text}\" is not a valid {type_name}")))
     };
     values.iter().map(read).collect()
 }
 
-fn flag(text: &str) -> Option<bool> {
+fn parse_bool(text: &str) -> Option<bool> {
     text.to_ascii_lowercase().parse().ok()
 }
 
 fn arn(text: &str) -> Result<Vec<Pattern>, PolicyError> {
     let parts = Pattern::parse(text, Style::LIKE)?.split(ARN_PARTS);
-    if parts.len() == ARN_PARTS || matches!(parts.as_slice(), [one] if one.is_any()) {
+    if parts.len() == ARN_PARTS || matches!(parts.as_slice(), [single] if single.is_any()) {
         return Ok(parts);
     }
-    Err(PolicyError::new(format!("\"{text}\" is no ARN")))
+    Err(PolicyError::new(format!("\"{text}\" is not a valid ARN")))
 }
 
-fn fits_arn(parts: &[Pattern], value: &str, facts: &Facts<'_>) -> Match {
+fn matches_arn(parts: &[Pattern], value: &str, context_keys: &RequestContext<'_>) -> Match {
     let values: Vec<&str> = value.splitn(ARN_PARTS, ':').collect();
     if let [any] = parts {
-        return any.fits(value, facts);
+        return any.matches(value, context_keys);
     }
     if values.len() != parts.len() {
         return Match::No;
     }
-    Match::all(parts.iter().zip(values).map(|(part, value)| part.fits(value, facts)))
+    Match::all(parts.iter().zip(values).map(|(part, value)| part.matches(value, context_keys)))
 }

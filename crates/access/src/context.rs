@@ -28,15 +28,15 @@ pub enum Key {
     PrincipalArn,
     PrincipalAccount,
     PrincipalType,
-    /// A tag of who asks, by its name in lower case.
+    /// A tag of the caller, by its name in lower case.
     PrincipalTag(String),
-    /// One that no request has here: there are no organizations, VPCs or services that call for others.
+    /// A key that no request has, because there are no organizations, VPCs or services that act for a caller.
     Absent,
-    /// Marks a request that stands for every item and attribute of a table. No policy can name it.
+    /// Marks a request that accesses every item and attribute of a table. No policy can name this key.
     EveryItem,
 }
 
-/// The keys with their names; tags have each their own.
+/// The names of all keys except the principal tags, whose names begin with [`TAG`].
 const NAMES: [(&str, Key); 25] = [
     ("dynamodb:LeadingKeys", Key::LeadingKeys),
     ("dynamodb:Attributes", Key::Attributes),
@@ -67,7 +67,7 @@ const NAMES: [(&str, Key); 25] = [
 const TAG: &str = "aws:principaltag/";
 
 impl Key {
-    /// Finds the key of a name; none for one that is not supported.
+    /// Looks up a key by name; `None` if it is not supported.
     pub fn parse(name: &str) -> Option<Self> {
         let lower = name.to_lowercase();
         if let Some(tag) = lower.strip_prefix(TAG) {
@@ -77,7 +77,22 @@ impl Key {
         known.map(|(_, key)| key.clone())
     }
 
-    /// Whether a request can have more than one value of it.
+    /// Whether requests of one caller to one region can differ in this key.
+    pub(crate) fn depends_on_request(&self) -> bool {
+        !matches!(
+            self,
+            Key::RequestedRegion
+                | Key::UserName
+                | Key::UserId
+                | Key::PrincipalArn
+                | Key::PrincipalAccount
+                | Key::PrincipalType
+                | Key::PrincipalTag(_)
+                | Key::Absent
+        )
+    }
+
+    /// Whether a request can have more than one value for this key.
     pub fn has_many_values(&self) -> bool {
         matches!(self, Key::LeadingKeys | Key::Attributes | Key::ReturnValues)
     }
@@ -92,7 +107,7 @@ impl Context {
         self.0.insert(key, values);
     }
 
-    /// The same with one more key.
+    /// Returns the context with a single value for `key`.
     pub fn with(mut self, key: Key, value: impl Into<String>) -> Self {
         self.set(key, vec![value.into()]);
         self
@@ -103,14 +118,14 @@ impl Context {
     }
 }
 
-/// What is known of a request: of who sent it, and of the request itself.
+/// The condition keys of a request: those of its sender, and those of the request itself.
 #[derive(Debug, Clone, Copy)]
-pub struct Facts<'a> {
+pub struct RequestContext<'a> {
     pub sender: &'a Context,
     pub request: &'a Context,
 }
 
-impl<'a> Facts<'a> {
+impl<'a> RequestContext<'a> {
     /// The values of a condition key; none if it is absent.
     pub fn values(&self, key: &Key) -> &'a [String] {
         match self.sender.get(key) {

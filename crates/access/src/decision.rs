@@ -12,42 +12,42 @@ use crate::effect::Effect;
 use crate::policy::{Policy, Request};
 use crate::user::User;
 
-/// Who asks, with the policies that say what it may do.
+/// A caller and its identity-based policies.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Identity {
     pub user: User,
-    /// None for one that may do everything that no resource policy denies.
+    /// `None` for a caller that may do everything that no resource policy denies.
     pub policies: Option<Vec<Arc<Policy>>>,
 }
 
-/// Why a request is refused; it prints the service's message.
+/// An authorization failure. It is displayed as DynamoDB's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("User: {user} is not authorized to perform: {action} on resource: {resource} {why}")]
 pub struct Refusal {
     user: String,
     action: String,
     resource: String,
-    pub why: Why,
+    pub why: DenialReason,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
-    /// No policy allows it.
+pub enum DenialReason {
+    /// No policy allows the action.
     NotAllowed(Action),
     DeniedToIdentity,
     DeniedByResource,
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for DenialReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Why::NotAllowed(action) => {
+            DenialReason::NotAllowed(action) => {
                 write!(f, "because no identity-based policy allows the {action} action")
             }
-            Why::DeniedToIdentity => {
+            DenialReason::DeniedToIdentity => {
                 f.write_str("with an explicit deny in an identity-based policy")
             }
-            Why::DeniedByResource => {
+            DenialReason::DeniedByResource => {
                 f.write_str("with an explicit deny in a resource-based policy")
             }
         }
@@ -55,28 +55,29 @@ impl fmt::Display for Why {
 }
 
 impl Identity {
-    /// Whether a policy asks about a condition key.
-    pub fn asks_about(&self, key: &Key) -> bool {
-        self.policies.iter().flatten().any(|policy| policy.asks_about(key))
+    /// Whether any of the identity's policies refers to a condition key.
+    pub fn uses_condition_key(&self, key: &Key) -> bool {
+        self.policies.iter().flatten().any(|policy| policy.uses_condition_key(key))
     }
 
-    /// Decides about a request; `of_resource` is the policy of the resource, if it has one.
+    /// Authorizes a request; `resource_policy` is the policy of the resource, if it has one.
     pub fn decide(
         &self,
         request: &Request<'_>,
-        of_resource: Option<&Policy>,
+        resource_policy: Option<&Policy>,
     ) -> Result<(), Refusal> {
         let user = &self.user;
-        let own = |effect| {
+        let identity_matches = |effect| {
             self.policies
                 .iter()
                 .flatten()
                 .any(|policy| policy.has_matching_statement(effect, user, request))
         };
-        let its = |effect| {
-            of_resource.is_some_and(|policy| policy.has_matching_statement(effect, user, request))
+        let resource_matches = |effect| {
+            resource_policy
+                .is_some_and(|policy| policy.has_matching_statement(effect, user, request))
         };
-        let refused = |why| {
+        let deny = |why| {
             let wildcard = if request.action.is_on_objects() { "*" } else { "" };
             Err(Refusal {
                 user: self.user.arn().to_owned(),
@@ -85,16 +86,16 @@ impl Identity {
                 why,
             })
         };
-        if own(Effect::Deny) {
-            return refused(Why::DeniedToIdentity);
+        if identity_matches(Effect::Deny) {
+            return deny(DenialReason::DeniedToIdentity);
         }
-        let is_denied = its(Effect::Deny);
-        if self.policies.is_none() || own(Effect::Allow) {
-            return if is_denied { refused(Why::DeniedByResource) } else { Ok(()) };
+        let is_denied = resource_matches(Effect::Deny);
+        if self.policies.is_none() || identity_matches(Effect::Allow) {
+            return if is_denied { deny(DenialReason::DeniedByResource) } else { Ok(()) };
         }
-        // The text is the same without a resource: it tells nobody that there is one.
-        if is_denied || !its(Effect::Allow) {
-            return refused(Why::NotAllowed(request.action));
+        // The message is the same as for a missing resource, so it does not reveal that the resource exists.
+        if is_denied || !resource_matches(Effect::Allow) {
+            return deny(DenialReason::NotAllowed(request.action));
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor}
 pub enum Json {
     Null,
     Text(String),
-    /// A number or a truth value, as text: a policy may state either with or without quotes.
+    /// A number or a Boolean, as text. A policy may specify either with or without quotes.
     Bare(String),
     List(Vec<Json>),
     Object(Vec<(String, Json)>),
@@ -69,7 +69,7 @@ impl<'de> Visitor<'de> for AnyJson {
         let mut members: Vec<(String, Json)> = Vec::new();
         while let Some((name, value)) = map.next_entry::<String, Json>()? {
             if members.iter().any(|(known, _)| *known == name) {
-                return Err(A::Error::custom(format!("the member \"{name}\" stands twice")));
+                return Err(A::Error::custom(format!("the member \"{name}\" appears twice")));
             }
             members.push((name, value));
         }

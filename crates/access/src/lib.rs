@@ -22,19 +22,25 @@ mod decision;
 mod document;
 mod effect;
 mod json;
-mod moment;
 mod network;
 mod operator;
 mod pattern;
+mod permission;
 mod policy;
 mod principal;
+mod table_resources;
 #[cfg(test)]
 mod tests;
+mod timestamp;
 mod user;
 
 pub use action::Action;
 pub use context::{Context, Key};
-pub use decision::{Identity, Refusal, Why};
+pub use decision::{DenialReason, Identity, Refusal};
 pub use document::PolicyError;
+pub use permission::Permission;
 pub use policy::{DOCUMENT_BYTES_MAX, Policy, Request};
+pub use table_resources::{
+    ArnMapping, IneffectiveStatement, MappedPolicy, ResourceChange, ineffective_statements,
+};
 pub use user::{User, check_name};

@@ -4,25 +4,25 @@ use std::cmp::Ordering;
 
 use crate::document::PolicyError;
 
-/// How the values that a request has of one key are taken together.
+/// How the results for a request's multiple values of one key are combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quantifier {
     /// `ForAllValues:`
     All,
     /// `ForAnyValue:`
     Any,
-    /// None is stated.
+    /// The operator has no set prefix.
     Each,
 }
 
-/// What values are compared as.
+/// The type as which values are compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Text,
     TextAnyCase,
     TextLike,
-    Number(Order),
-    Date(Order),
+    Number(Comparison),
+    Date(Comparison),
     Bool,
     Address,
     Arn,
@@ -31,7 +31,7 @@ pub enum Kind {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum Comparison {
     Equal,
     Less,
     LessOrEqual,
@@ -39,15 +39,15 @@ pub enum Order {
     GreaterOrEqual,
 }
 
-impl Order {
-    /// Whether a value that compares so with that of the policy satisfies it.
+impl Comparison {
+    /// Whether the ordering of the request's value relative to the policy's value satisfies this comparison.
     pub fn holds(self, found: Ordering) -> bool {
         match self {
-            Order::Equal => found == Ordering::Equal,
-            Order::Less => found == Ordering::Less,
-            Order::LessOrEqual => found != Ordering::Greater,
-            Order::Greater => found == Ordering::Greater,
-            Order::GreaterOrEqual => found != Ordering::Less,
+            Comparison::Equal => found == Ordering::Equal,
+            Comparison::Less => found == Ordering::Less,
+            Comparison::LessOrEqual => found != Ordering::Greater,
+            Comparison::Greater => found == Ordering::Greater,
+            Comparison::GreaterOrEqual => found != Ordering::Less,
         }
     }
 }
@@ -57,11 +57,11 @@ pub struct Operator {
     pub quantifier: Quantifier,
     pub kind: Kind,
     pub negated: bool,
-    /// An absent key satisfies it.
+    /// Whether an absent key satisfies the operator.
     pub if_exists: bool,
 }
 
-/// Names with what they compare, and whether they negate it.
+/// The name of each operator, the type that it compares, and whether it negates the result.
 const NAMES: [(&str, Kind, bool); 26] = [
     ("StringEquals", Kind::Text, false),
     ("StringNotEquals", Kind::Text, true),
@@ -69,18 +69,18 @@ const NAMES: [(&str, Kind, bool); 26] = [
     ("StringNotEqualsIgnoreCase", Kind::TextAnyCase, true),
     ("StringLike", Kind::TextLike, false),
     ("StringNotLike", Kind::TextLike, true),
-    ("NumericEquals", Kind::Number(Order::Equal), false),
-    ("NumericNotEquals", Kind::Number(Order::Equal), true),
-    ("NumericLessThan", Kind::Number(Order::Less), false),
-    ("NumericLessThanEquals", Kind::Number(Order::LessOrEqual), false),
-    ("NumericGreaterThan", Kind::Number(Order::Greater), false),
-    ("NumericGreaterThanEquals", Kind::Number(Order::GreaterOrEqual), false),
-    ("DateEquals", Kind::Date(Order::Equal), false),
-    ("DateNotEquals", Kind::Date(Order::Equal), true),
-    ("DateLessThan", Kind::Date(Order::Less), false),
-    ("DateLessThanEquals", Kind::Date(Order::LessOrEqual), false),
-    ("DateGreaterThan", Kind::Date(Order::Greater), false),
-    ("DateGreaterThanEquals", Kind::Date(Order::GreaterOrEqual), false),
+    ("NumericEquals", Kind::Number(Comparison::Equal), false),
+    ("NumericNotEquals", Kind::Number(Comparison::Equal), true),
+    ("NumericLessThan", Kind::Number(Comparison::Less), false),
+    ("NumericLessThanEquals", Kind::Number(Comparison::LessOrEqual), false),
+    ("NumericGreaterThan", Kind::Number(Comparison::Greater), false),
+    ("NumericGreaterThanEquals", Kind::Number(Comparison::GreaterOrEqual), false),
+    ("DateEquals", Kind::Date(Comparison::Equal), false),
+    ("DateNotEquals", Kind::Date(Comparison::Equal), true),
+    ("DateLessThan", Kind::Date(Comparison::Less), false),
+    ("DateLessThanEquals", Kind::Date(Comparison::LessOrEqual), false),
+    ("DateGreaterThan", Kind::Date(Comparison::Greater), false),
+    ("DateGreaterThanEquals", Kind::Date(Comparison::GreaterOrEqual), false),
     ("Bool", Kind::Bool, false),
     ("IpAddress", Kind::Address, false),
     ("NotIpAddress", Kind::Address, true),

@@ -6,10 +6,10 @@
 //! - A variable without a value matches nothing. This is reported separately, because a caller that
 //!   negates the result must know.
 
-use crate::context::{Facts, Key};
+use crate::context::{Key, RequestContext};
 use crate::document::PolicyError;
 
-/// Whether a text fits a pattern.
+/// Whether a string matches a pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Match {
     Yes,
@@ -19,64 +19,66 @@ pub enum Match {
 }
 
 impl Match {
-    fn of(fits: bool) -> Self {
-        if fits { Match::Yes } else { Match::No }
+    fn of(matches: bool) -> Self {
+        if matches { Match::Yes } else { Match::No }
     }
 
-    /// The answer of several patterns of which one suffices.
-    pub fn any(answers: impl Iterator<Item = Match>) -> Self {
-        let mut all = Match::No;
-        for answer in answers {
-            match answer {
+    /// Combines the results of several patterns, of which at least one must match.
+    pub fn any(results: impl Iterator<Item = Match>) -> Self {
+        let mut combined = Match::No;
+        for result in results {
+            match result {
                 Match::Yes => return Match::Yes,
-                Match::Unresolved => all = Match::Unresolved,
+                Match::Unresolved => combined = Match::Unresolved,
                 Match::No => {}
             }
         }
-        all
+        combined
     }
 
-    /// The answer of several patterns that must all fit.
-    pub fn all(answers: impl Iterator<Item = Match>) -> Self {
-        let mut all = Match::Yes;
-        for answer in answers {
-            match answer {
+    /// Combines the results of several patterns that must all match.
+    pub fn all(results: impl Iterator<Item = Match>) -> Self {
+        let mut combined = Match::Yes;
+        for result in results {
+            match result {
                 Match::No => return Match::No,
-                Match::Unresolved => all = Match::Unresolved,
+                Match::Unresolved => combined = Match::Unresolved,
                 Match::Yes => {}
             }
         }
-        all
+        combined
     }
 }
 
-/// How many of the texts that begin with a prefix must fit a pattern.
+/// How many of the strings that begin with a prefix must match a pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extent {
     AtLeastOne,
     Every,
 }
 
-/// Parts of an ARN, between its colons.
+/// The number of colon-separated parts of an ARN.
 pub const ARN_PARTS: usize = 6;
-/// The position of the service among them.
+/// The index of the service among the parts of an ARN.
 const ARN_SERVICE: usize = 2;
-/// Tokens for which room is reserved at once: enough for the ARN of a table.
-const TOKENS_USUAL: usize = 96;
+/// The initial capacity for tokens, which suffices for the ARN of a table.
+const TOKENS_CAPACITY: usize = 96;
+/// The maximum length of the name of an index (AWS: naming rules).
+const NAME_CHARACTERS_MAX: usize = 255;
 
-/// What the characters of a pattern mean.
+/// How the characters of a pattern are interpreted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Style {
-    /// `*` and `?` stand for any characters.
-    pub wild: bool,
-    /// Upper and lower case are the same.
+    /// Whether `*` and `?` are wildcards.
+    pub has_wildcards: bool,
+    /// Whether matching ignores case.
     pub any_case: bool,
 }
 
 impl Style {
-    pub const LIKE: Style = Style { wild: true, any_case: false };
-    pub const EXACT: Style = Style { wild: false, any_case: false };
-    pub const ANY_CASE: Style = Style { wild: false, any_case: true };
+    pub const LIKE: Style = Style { has_wildcards: true, any_case: false };
+    pub const EXACT: Style = Style { has_wildcards: false, any_case: false };
+    pub const ANY_CASE: Style = Style { has_wildcards: false, any_case: true };
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,7 +95,7 @@ enum Part {
     },
 }
 
-/// A text that stands for others.
+/// A string pattern with wildcards and variables.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pattern {
     parts: Vec<Part>,
@@ -116,29 +118,29 @@ impl Pattern {
                 rest = after;
                 continue;
             }
-            let (one, after) = rest.split_at(first.len_utf8());
+            let (character, after) = rest.split_at(first.len_utf8());
             match first {
-                '*' if style.wild => parts.push(Part::Any),
-                '?' if style.wild => parts.push(Part::One),
-                _ => add_text(&mut parts, one),
+                '*' if style.has_wildcards => parts.push(Part::Any),
+                '?' if style.has_wildcards => parts.push(Part::One),
+                _ => add_text(&mut parts, character),
             }
             rest = after;
         }
         Ok(Pattern { parts, any_case: style.any_case })
     }
 
-    /// Splits it at its first colons into so many patterns; less where it has fewer.
+    /// Splits the pattern at its first colons into at most `count` patterns.
     pub fn split(self, count: usize) -> Vec<Pattern> {
         let Pattern { parts, any_case } = self;
         let mut split = vec![Vec::new()];
         for part in parts {
             let Part::Text(text) = part else {
-                split.last_mut().expect("it begins with one").push(part);
+                split.last_mut().expect("the list starts with one element").push(part);
                 continue;
             };
             let mut pieces = text.splitn(count + 1 - split.len(), ':');
             let first = pieces.next().unwrap_or_default();
-            add_text(split.last_mut().expect("it begins with one"), first);
+            add_text(split.last_mut().expect("the list starts with one element"), first);
             for piece in pieces {
                 let mut next = Vec::new();
                 add_text(&mut next, piece);
@@ -152,6 +154,14 @@ impl Pattern {
         self.parts == [Part::Any]
     }
 
+    /// The parts between the wildcards and variables.
+    pub fn literals(&self) -> impl Iterator<Item = &str> {
+        self.parts.iter().filter_map(|part| match part {
+            Part::Text(text) => Some(text.as_str()),
+            Part::Any | Part::One | Part::Variable { .. } => None,
+        })
+    }
+
     pub fn variables(&self) -> impl Iterator<Item = &Key> {
         self.parts.iter().filter_map(|part| match part {
             Part::Variable { key, .. } => Some(key),
@@ -159,17 +169,58 @@ impl Pattern {
         })
     }
 
-    pub fn fits(&self, value: &str, facts: &Facts<'_>) -> Match {
+    pub fn matches(&self, value: &str, context_keys: &RequestContext<'_>) -> Match {
         if let ([Part::Text(text)], false) = (self.parts.as_slice(), self.any_case) {
             return Match::of(text == value);
         }
-        let Some(tokens) = self.tokens(facts) else { return Match::Unresolved };
-        Match::of(fits(&tokens, &characters(value, self.any_case)))
+        let Some(tokens) = self.tokens(context_keys) else { return Match::Unresolved };
+        Match::of(matches(&tokens, &characters(value, self.any_case)))
     }
 
-    /// Whether the ARNs that begin with a prefix fit. The prefix ends within the ARN's last part.
-    pub fn fits_arns_under(&self, prefix: &str, extent: Extent, facts: &Facts<'_>) -> Match {
-        // Part by part, or `arn:*:dynamodb:*:*:table/t` would fit an object with colons in its key.
+    /// Whether a string matches for some values of the variables.
+    pub fn may_match(&self, value: &str) -> bool {
+        matches(&self.open_tokens(), &characters(value, self.any_case))
+    }
+
+    /// Like [`Pattern::may_match`], for `prefix` followed by some name whose characters satisfy `is_of_name`.
+    pub fn may_match_name_after(&self, prefix: &str, is_of_name: impl Fn(char) -> bool) -> bool {
+        let tokens = self.open_tokens();
+        let prefix = characters(prefix, self.any_case);
+        if tokens.last() == Some(&Token::Any) && matches(&tokens, &prefix) {
+            return true;
+        }
+        let fits_name = |token: &Token| match token {
+            Token::Character(character) => is_of_name(*character),
+            Token::Any | Token::One => true,
+        };
+        let of_name = tokens.iter().rev().take(NAME_CHARACTERS_MAX).take_while(|it| fits_name(it));
+        (1..=of_name.count()).any(|count| matches(&tokens[..tokens.len() - count], &prefix))
+    }
+
+    /// The pattern with `*` in place of each variable.
+    fn open_tokens(&self) -> Vec<Token> {
+        let mut tokens = Vec::with_capacity(TOKENS_CAPACITY);
+        for part in &self.parts {
+            match part {
+                Part::Any | Part::Variable { .. } => tokens.push(Token::Any),
+                Part::One => tokens.push(Token::One),
+                Part::Text(text) => {
+                    tokens
+                        .extend(characters(text, self.any_case).into_iter().map(Token::Character));
+                }
+            }
+        }
+        tokens
+    }
+
+    /// Whether the ARNs that begin with a prefix match. The prefix ends within the ARN's last part.
+    pub fn matches_arns_under(
+        &self,
+        prefix: &str,
+        extent: Extent,
+        context_keys: &RequestContext<'_>,
+    ) -> Match {
+        // Match part by part. Otherwise `arn:*:dynamodb:*:*:table/t` would match an object with colons in its key.
         let parts = self.clone().split(ARN_PARTS);
         let values: Vec<&str> = prefix.splitn(ARN_PARTS, ':').collect();
         let ([leading @ .., last], [values @ .., rest]) = (&parts[..], &values[..]) else {
@@ -178,27 +229,33 @@ impl Pattern {
         if leading.len() != values.len() {
             // A pattern with fewer parts is matched as a whole, unless it names another service.
             let service = leading.iter().zip(values).nth(ARN_SERVICE);
-            if service.is_some_and(|(part, value)| part.fits(value, facts) == Match::No) {
+            if service.is_some_and(|(part, value)| part.matches(value, context_keys) == Match::No) {
                 return Match::No;
             }
-            return self.fits_under(prefix, extent, facts);
+            return self.matches_under(prefix, extent, context_keys);
         }
-        let leading = leading.iter().zip(values).map(|(part, value)| part.fits(value, facts));
-        Match::all(leading.chain([last.fits_under(rest, extent, facts)]))
+        let leading =
+            leading.iter().zip(values).map(|(part, value)| part.matches(value, context_keys));
+        Match::all(leading.chain([last.matches_under(rest, extent, context_keys)]))
     }
 
-    fn fits_under(&self, prefix: &str, extent: Extent, facts: &Facts<'_>) -> Match {
-        let Some(tokens) = self.tokens(facts) else { return Match::Unresolved };
+    fn matches_under(
+        &self,
+        prefix: &str,
+        extent: Extent,
+        context_keys: &RequestContext<'_>,
+    ) -> Match {
+        let Some(tokens) = self.tokens(context_keys) else { return Match::Unresolved };
         let prefix = characters(prefix, self.any_case);
         Match::of(match extent {
-            Extent::Every => tokens.last() == Some(&Token::Any) && fits(&tokens, &prefix),
+            Extent::Every => tokens.last() == Some(&Token::Any) && matches(&tokens, &prefix),
             Extent::AtLeastOne => can_begin_with(&tokens, &prefix),
         })
     }
 
     /// The pattern with its variables filled in; none if one has no value.
-    fn tokens(&self, facts: &Facts<'_>) -> Option<Vec<Token>> {
-        let mut tokens = Vec::with_capacity(TOKENS_USUAL);
+    fn tokens(&self, context_keys: &RequestContext<'_>) -> Option<Vec<Token>> {
+        let mut tokens = Vec::with_capacity(TOKENS_CAPACITY);
         for part in &self.parts {
             let text = match part {
                 Part::Any => {
@@ -210,7 +267,9 @@ impl Pattern {
                     continue;
                 }
                 Part::Text(text) => text,
-                Part::Variable { key, default } => facts.values(key).first().or(default.as_ref())?,
+                Part::Variable { key, default } => {
+                    context_keys.values(key).first().or(default.as_ref())?
+                }
             };
             tokens.extend(characters(text, self.any_case).into_iter().map(Token::Character));
         }
@@ -245,13 +304,13 @@ fn variable_of(text: &str) -> Result<Part, PolicyError> {
 }
 
 fn characters(text: &str, any_case: bool) -> Vec<char> {
-    let mut all = Vec::with_capacity(text.len());
+    let mut characters = Vec::with_capacity(text.len());
     if any_case {
-        all.extend(text.chars().flat_map(char::to_lowercase));
+        characters.extend(text.chars().flat_map(char::to_lowercase));
     } else {
-        all.extend(text.chars());
+        characters.extend(text.chars());
     }
-    all
+    characters
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -261,31 +320,37 @@ enum Token {
     One,
 }
 
-/// Whether a text fits, with the last `*` taking one character more at each mismatch.
-fn fits(tokens: &[Token], text: &[char]) -> bool {
-    let (mut token, mut at) = (0, 0);
+/// Whether `text` matches. At each mismatch, the search backtracks to the last `*`, which consumes one more character.
+fn matches(tokens: &[Token], text: &[char]) -> bool {
+    let mut token = 0;
+    let mut position = 0;
     let mut last_any: Option<(usize, usize)> = None;
-    while at < text.len() {
+    while position < text.len() {
         match tokens.get(token) {
             Some(Token::Any) => {
-                last_any = Some((token, at));
+                last_any = Some((token, position));
                 token += 1;
             }
-            Some(Token::One) => (token, at) = (token + 1, at + 1),
-            Some(Token::Character(wanted)) if *wanted == text[at] => {
-                (token, at) = (token + 1, at + 1);
+            Some(Token::One) => {
+                token += 1;
+                position += 1;
+            }
+            Some(Token::Character(wanted)) if *wanted == text[position] => {
+                token += 1;
+                position += 1;
             }
             Some(Token::Character(_)) | None => {
-                let Some((any, begun)) = last_any else { return false };
-                last_any = Some((any, begun + 1));
-                (token, at) = (any + 1, begun + 1);
+                let Some((any, start)) = last_any else { return false };
+                last_any = Some((any, start + 1));
+                token = any + 1;
+                position = start + 1;
             }
         }
     }
     tokens[token..].iter().all(|token| *token == Token::Any)
 }
 
-/// Whether any text that fits begins with a prefix.
+/// Whether any string that matches begins with `prefix`.
 fn can_begin_with(tokens: &[Token], prefix: &[char]) -> bool {
     let mut tokens = tokens.iter();
     for character in prefix {
@@ -299,7 +364,7 @@ fn can_begin_with(tokens: &[Token], prefix: &[char]) -> bool {
     true
 }
 
-/// A text with wildcards and nothing else.
+/// A pattern with wildcards but without variables.
 pub struct Wildcards(Vec<Token>);
 
 impl Wildcards {
@@ -313,6 +378,6 @@ impl Wildcards {
     }
 
     pub fn match_ignoring_case(&self, value: &str) -> bool {
-        fits(&self.0, &characters(value, true))
+        matches(&self.0, &characters(value, true))
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::action::{Action, Actions, is_only_bulk_put};
 use crate::condition::Condition;
-use crate::context::{Context, Facts, Key};
+use crate::context::{Context, Key, RequestContext};
 use crate::document::{Members, PolicyError, texts};
 use crate::effect::Effect;
 use crate::json::Json;
@@ -13,19 +13,19 @@ use crate::pattern::{Extent, Match, Pattern, Style};
 use crate::principal::Principals;
 use crate::user::User;
 
-/// Largest document, bytes (AWS: PutResourcePolicy; an identity's policies are smaller there).
+/// The maximum size of a document (AWS: PutResourcePolicy; AWS has lower limits for an identity's policies).
 pub const DOCUMENT_BYTES_MAX: usize = 20 * 1024;
-/// The version of the language that knows variables.
-const WITH_VARIABLES: &str = "2012-10-17";
-/// The one before, and that of a document that states none.
-const FIRST: &str = "2008-10-17";
+/// The version of the policy language that supports variables.
+const VERSION_WITH_VARIABLES: &str = "2012-10-17";
+/// The previous version, which is also the default for a document without a version.
+const FIRST_VERSION: &str = "2008-10-17";
 
 /// What a policy is attached to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// It says what its owner may do.
+    /// The policy specifies what its owner may do.
     Identity,
-    /// It says who may do what with its resource.
+    /// The policy specifies who may do what with its resource.
     Resource,
 }
 
@@ -33,20 +33,20 @@ enum Kind {
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
     pub action: Action,
-    /// Its ARN; `*` for what is about no resource. For an action on objects it is a prefix of ARNs: an
+    /// The resource's ARN, or `*` for an action without a resource. For an action on objects it is a prefix of ARNs: an
     /// allow must cover every possible object under it, and a deny of any of them applies.
     pub resource: &'a str,
     pub context: &'a Context,
 }
 
-/// A document that was read and checked.
+/// A parsed and validated policy document.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Policy {
     statements: Vec<Statement>,
-    /// What their conditions and variables ask about.
+    /// The condition keys that the statements' conditions and variables refer to.
     keys: BTreeSet<Key>,
     /// The positions in the document, from 0, of the statements that older versions cannot parse.
-    extended: Vec<usize>,
+    extended_positions: Vec<usize>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -57,18 +57,18 @@ struct Statement {
     actions: Actions,
     names_bulk_put: bool,
     resources: Vec<Pattern>,
-    /// All resources but those: `NotResource`.
-    all_but: bool,
+    /// Whether `resources` comes from `NotResource`, so that the statement applies to all other resources.
+    is_negated: bool,
     conditions: Vec<Condition>,
 }
 
 impl Policy {
-    /// Reads the policy of an identity, which names no principal.
+    /// Parses the policy of an identity, which names no principal.
     pub fn of_identity(text: &str) -> Result<Self, PolicyError> {
         Policy::parse(text, Kind::Identity)
     }
 
-    /// Reads the policy of a resource. One without statements says nothing.
+    /// Parses the policy of a resource. A policy without statements has no effect.
     pub fn of_resource(text: &str) -> Result<Self, PolicyError> {
         Policy::parse(text, Kind::Resource)
     }
@@ -80,42 +80,43 @@ impl Policy {
         let json: Json = serde_json::from_str(text)
             .map_err(|error| PolicyError::new(format!("it is not JSON: {error}")))?;
         let mut members = Members::of(json, "a policy")?;
-        let version = members.text("Version")?.unwrap_or_else(|| FIRST.to_owned());
-        if version != FIRST && version != WITH_VARIABLES {
+        let version = members.text("Version")?.unwrap_or_else(|| FIRST_VERSION.to_owned());
+        if version != FIRST_VERSION && version != VERSION_WITH_VARIABLES {
             return Err(PolicyError::new(format!(
-                "the Version \"{version}\" is not supported: write \"{WITH_VARIABLES}\""
+                "the Version \"{version}\" is not supported: write \"{VERSION_WITH_VARIABLES}\""
             )));
         }
         members.text("Id")?;
-        let stated = match members.take("Statement") {
+        let elements = match members.take("Statement") {
             Some(Json::List(list)) if list.is_empty() => {
                 return Err(PolicyError::new("Statement must not be empty"));
             }
             Some(Json::List(list)) => list,
-            Some(one) => vec![one],
+            Some(single) => vec![single],
             None if kind == Kind::Resource => Vec::new(),
             None => return Err(PolicyError::new("Statement is missing")),
         };
         members.finish()?;
         let mut ids = BTreeSet::new();
-        let mut statements = Vec::with_capacity(stated.len());
-        let mut extended = Vec::new();
-        for (position, json) in stated.into_iter().enumerate() {
-            let read = Statement::parse(json, kind, &version, &mut ids);
-            let read = read.map_err(|error| error.at(&format!("Statement {}", position + 1)))?;
-            if read.as_ref().is_none_or(Statement::has_s3_keys) {
-                extended.push(position);
+        let mut statements = Vec::with_capacity(elements.len());
+        let mut extended_positions = Vec::new();
+        for (position, json) in elements.into_iter().enumerate() {
+            let parsed = Statement::parse(json, kind, &version, &mut ids);
+            let parsed =
+                parsed.map_err(|error| error.at(&format!("Statement {}", position + 1)))?;
+            if parsed.as_ref().is_none_or(Statement::has_s3_keys) {
+                extended_positions.push(position);
             }
-            statements.extend(read.filter(|read| !read.actions.are_of_other_services()));
+            statements.extend(parsed.filter(|parsed| !parsed.actions.are_of_other_services()));
         }
         let keys = statements.iter().flat_map(Statement::keys).cloned().collect();
-        Ok(Policy { statements, keys, extended })
+        Ok(Policy { statements, keys, extended_positions })
     }
 
     /// The positions, from 0, of the statements for which older versions refuse the whole document. In
     /// the policy of a resource they are all about other services, and have no effect.
     pub fn extended_statements(&self) -> &[usize] {
-        &self.extended
+        &self.extended_positions
     }
 
     /// Whether a statement names an action of bulk put in a way that older versions refuse.
@@ -123,12 +124,17 @@ impl Policy {
         self.statements.iter().any(|statement| statement.names_bulk_put)
     }
 
-    /// Whether a condition or a variable asks about a key.
-    pub fn asks_about(&self, key: &Key) -> bool {
+    /// Whether a condition or a variable refers to a key.
+    pub fn uses_condition_key(&self, key: &Key) -> bool {
         self.keys.contains(key)
     }
 
-    /// Whether a statement of that effect is about a request.
+    /// The parts of all its resources between their wildcards and variables.
+    pub fn resource_literals(&self) -> impl Iterator<Item = &str> {
+        self.statements.iter().flat_map(|it| &it.resources).flat_map(Pattern::literals)
+    }
+
+    /// Whether a statement with the given effect applies to a request.
     pub(crate) fn has_matching_statement(
         &self,
         effect: Effect,
@@ -136,25 +142,38 @@ impl Policy {
         request: &Request<'_>,
     ) -> bool {
         let mut statements = self.statements.iter().filter(|statement| statement.effect == effect);
-        statements.any(|statement| statement.is_about(user, request))
+        statements.any(|statement| statement.applies_to(user, request))
+    }
+
+    /// For each statement with the given effect that can apply, its conditions that depend on more than the user and
+    /// the region. The context of `request` has only the region.
+    pub(crate) fn open_conditions(
+        &self,
+        effect: Effect,
+        user: &User,
+        request: &Request<'_>,
+    ) -> Vec<Vec<String>> {
+        let statements = self.statements.iter().filter(|statement| statement.effect == effect);
+        statements.filter_map(|statement| statement.open_conditions(user, request)).collect()
     }
 }
 
-/// Takes the one of two members that is there.
-fn one_of(members: &mut Members, name: &str) -> Result<(Json, bool), PolicyError> {
+/// Removes the member `name` or its negation `Not<name>`, of which exactly one must exist. The flag is true for the
+/// negation.
+fn take_or_negation(members: &mut Members, name: &str) -> Result<(Json, bool), PolicyError> {
     let other = format!("Not{name}");
     match (members.take(name), members.take(&other)) {
         (Some(json), None) => Ok((json, false)),
         (None, Some(json)) => Ok((json, true)),
         (None, None) => Err(PolicyError::new(format!("{name} is missing"))),
         (Some(_), Some(_)) => {
-            Err(PolicyError::new(format!("{name} and {other} cannot stand together")))
+            Err(PolicyError::new(format!("{name} and {other} cannot be combined")))
         }
     }
 }
 
 impl Statement {
-    /// Returns none for a well-formed statement about other services that uses what is not supported.
+    /// Returns `None` for a well-formed statement about other services that uses an unsupported feature.
     fn parse(
         json: Json,
         kind: Kind,
@@ -165,7 +184,7 @@ impl Statement {
         if let Some(id) = members.text("Sid")?.filter(|id| !id.is_empty())
             && !ids.insert(id.clone())
         {
-            return Err(PolicyError::new(format!("the Sid \"{id}\" stands twice")));
+            return Err(PolicyError::new(format!("the Sid \"{id}\" appears twice")));
         }
         let effect = match members.text("Effect")?.as_deref() {
             Some("Allow") => Effect::Allow,
@@ -179,20 +198,20 @@ impl Statement {
         };
         let principals = match kind {
             Kind::Resource => {
-                let (json, negated) = one_of(&mut members, "Principal")?;
+                let (json, negated) = take_or_negation(&mut members, "Principal")?;
                 Some(Principals::parse(json, negated)?)
             }
             Kind::Identity => None,
         };
-        let (json, all_but) = one_of(&mut members, "Action")?;
+        let (json, is_negated) = take_or_negation(&mut members, "Action")?;
         let names = texts(json, "Action")?;
-        let actions = Actions::parse(&names, all_but)?;
+        let actions = Actions::parse(&names, is_negated)?;
         let names_bulk_put = names.iter().any(|pattern| is_only_bulk_put(pattern));
-        let (json, all_but) = one_of(&mut members, "Resource")?;
+        let (json, is_negated) = take_or_negation(&mut members, "Resource")?;
         let resources = texts(json, "Resource")?;
         resources.iter().try_for_each(|text| check_resource(text))?;
         let conditions = match members.take("Condition") {
-            Some(json) => stated_conditions(json)?,
+            Some(json) => condition_operators(json)?,
             None => Vec::new(),
         };
         if kind == Kind::Identity
@@ -201,27 +220,27 @@ impl Statement {
             return Err(PolicyError::new("only the policy of a resource names a Principal"));
         }
         members.finish()?;
-        let read = patterns(&resources).and_then(|resources| {
+        let parsed = patterns(&resources).and_then(|resources| {
             let conditions = parse_conditions(conditions)?;
-            let read = Statement {
+            let parsed = Statement {
                 effect,
                 principals,
                 actions,
                 names_bulk_put,
                 resources,
-                all_but,
+                is_negated,
                 conditions,
             };
-            read.check_keys(kind, version).map(|()| read)
+            parsed.check_keys(kind, version).map(|()| parsed)
         });
-        if actions.are_of_other_services() { Ok(read.ok()) } else { read.map(Some) }
+        if actions.are_of_other_services() { Ok(parsed.ok()) } else { parsed.map(Some) }
     }
 
     /// Refuses variables and condition keys that a document of this kind and version cannot have.
     fn check_keys(&self, kind: Kind, version: &str) -> Result<(), PolicyError> {
-        if version == FIRST && self.has_variables() {
+        if version == FIRST_VERSION && self.has_variables() {
             return Err(PolicyError::new(format!(
-                "variables need \"Version\": \"{WITH_VARIABLES}\""
+                "variables need \"Version\": \"{VERSION_WITH_VARIABLES}\""
             )));
         }
         if kind == Kind::Resource && self.has_s3_keys() {
@@ -247,42 +266,74 @@ impl Statement {
         in_resources || self.conditions.iter().any(|condition| condition.keys().nth(1).is_some())
     }
 
-    fn is_about(&self, user: &User, request: &Request<'_>) -> bool {
-        let facts = Facts { sender: user.facts(), request: request.context };
-        let include = |principals: &Principals| principals.include(user, self.effect);
+    fn applies_to(&self, user: &User, request: &Request<'_>) -> bool {
+        let context_keys = RequestContext { sender: user.context_keys(), request: request.context };
         let is_for_every_item = !request.context.get(&Key::EveryItem).is_empty();
         let selects_items = |key: &Key| matches!(key, Key::LeadingKeys | Key::Attributes);
         let holds = |condition: &Condition| {
-            // An allow must cover every item, and a deny only one.
+            // The request accesses every item, so an allow that is limited to some items does not
+            // apply, whereas a deny of any item does.
             if is_for_every_item && condition.keys().any(selects_items) {
                 return self.effect == Effect::Deny;
             }
-            condition.holds(&facts, self.effect)
+            condition.holds(&context_keys, self.effect)
         };
-        self.actions.contain(request.action)
-            && self.principals.as_ref().is_none_or(include)
-            && self.is_about_resource(request, &facts)
-            && self.conditions.iter().all(holds)
+        self.covers(user, request, &context_keys) && self.conditions.iter().all(holds)
     }
 
-    fn is_about_resource(&self, request: &Request<'_>, facts: &Facts<'_>) -> bool {
-        // An allow must cover every object and a deny only one; `NotResource` reverses that.
-        let extent = match (self.effect, self.all_but) {
+    /// Returns `None` if the statement cannot apply.
+    fn open_conditions(&self, user: &User, request: &Request<'_>) -> Option<Vec<String>> {
+        let context_keys = RequestContext { sender: user.context_keys(), request: request.context };
+        if !self.covers(user, request, &context_keys) {
+            return None;
+        }
+        let mut open = Vec::new();
+        for condition in &self.conditions {
+            if condition.keys().any(Key::depends_on_request) {
+                open.push(format!("{condition:?}"));
+            } else if !condition.holds(&context_keys, self.effect) {
+                return None;
+            }
+        }
+        Some(open)
+    }
+
+    /// Whether the statement names the request's action, user and resource.
+    fn covers(
+        &self,
+        user: &User,
+        request: &Request<'_>,
+        context_keys: &RequestContext<'_>,
+    ) -> bool {
+        let include = |principals: &Principals| principals.include(user, self.effect);
+        self.actions.contains(request.action)
+            && self.principals.as_ref().is_none_or(include)
+            && self.applies_to_resource(request, context_keys)
+    }
+
+    fn applies_to_resource(
+        &self,
+        request: &Request<'_>,
+        context_keys: &RequestContext<'_>,
+    ) -> bool {
+        // An allow must match every object under the prefix, whereas a deny applies if it matches
+        // any object. `NotResource` reverses both rules.
+        let extent = match (self.effect, self.is_negated) {
             (Effect::Allow, false) | (Effect::Deny, true) => Extent::Every,
             (Effect::Allow, true) | (Effect::Deny, false) => Extent::AtLeastOne,
         };
-        let fits = |pattern: &Pattern| {
+        let matches = |pattern: &Pattern| {
             if request.action.is_on_objects() {
-                pattern.fits_arns_under(request.resource, extent, facts)
+                pattern.matches_arns_under(request.resource, extent, context_keys)
             } else {
-                pattern.fits(request.resource, facts)
+                pattern.matches(request.resource, context_keys)
             }
         };
-        match Match::any(self.resources.iter().map(fits)) {
-            Match::Yes => !self.all_but,
-            Match::No => self.all_but,
-            // What is excepted is not known: then nothing is allowed, and everything is denied.
-            Match::Unresolved => self.all_but && self.effect == Effect::Deny,
+        match Match::any(self.resources.iter().map(matches)) {
+            Match::Yes => !self.is_negated,
+            Match::No => self.is_negated,
+            // The excluded resources are unknown, so an allow does not apply and a deny does.
+            Match::Unresolved => self.is_negated && self.effect == Effect::Deny,
         }
     }
 }
@@ -301,7 +352,7 @@ fn patterns(resources: &[String]) -> Result<Vec<Pattern>, PolicyError> {
 }
 
 /// The operators of `Condition`, each with its keys and their values.
-fn stated_conditions(json: Json) -> Result<Vec<(String, Members)>, PolicyError> {
+fn condition_operators(json: Json) -> Result<Vec<(String, Members)>, PolicyError> {
     let of_operator = |(operator, keys): (String, Json)| match Members::of(keys, "a condition") {
         Ok(keys) => Ok((operator, keys)),
         Err(error) => Err(error.at(&format!("Condition {operator}"))),
@@ -309,13 +360,13 @@ fn stated_conditions(json: Json) -> Result<Vec<(String, Members)>, PolicyError> 
     Members::of(json, "Condition")?.into_inner().into_iter().map(of_operator).collect()
 }
 
-fn parse_conditions(stated: Vec<(String, Members)>) -> Result<Vec<Condition>, PolicyError> {
+fn parse_conditions(elements: Vec<(String, Members)>) -> Result<Vec<Condition>, PolicyError> {
     let mut conditions = Vec::new();
-    for (operator, keys) in stated {
+    for (operator, keys) in elements {
         let place = |error: PolicyError| error.at(&format!("Condition {operator}"));
-        let read = Operator::parse(&operator)?;
+        let parsed = Operator::parse(&operator)?;
         for (key, values) in keys.into_inner() {
-            conditions.push(Condition::parse(read, &key, values).map_err(place)?);
+            conditions.push(Condition::parse(parsed, &key, values).map_err(place)?);
         }
     }
     Ok(conditions)

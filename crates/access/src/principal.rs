@@ -1,71 +1,81 @@
-//! Whom the policy of a resource is about.
+//! The principals to which a statement of a resource policy applies.
 
 use crate::document::{Members, PolicyError, texts};
 use crate::effect::Effect;
 use crate::json::Json;
 use crate::user::User;
 
-/// Digits of an account's id.
+/// The length of an account id.
 const ACCOUNT_DIGITS: usize = 12;
 
 /// `Principal` or `NotPrincipal` of a statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Principals {
-    named: Vec<Named>,
-    /// It is `NotPrincipal`.
+    named: Vec<Principal>,
+    /// Whether the element is `NotPrincipal`.
     negated: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Named {
-    Everybody,
-    /// An account, by its id: all that belong to it.
+enum Principal {
+    Any,
+    /// All identities of the account with this id.
     Account(String),
     /// A user, a role or a session of one, by its ARN.
-    One(String),
+    Arn(String),
 }
 
 impl Principals {
     pub fn parse(json: Json, negated: bool) -> Result<Self, PolicyError> {
         let named = match json {
-            Json::Text(text) if text == "*" => vec![Named::Everybody],
-            Json::Text(text) => return Err(invalid(&text)),
+            Json::Text(text) if text == "*" => vec![Principal::Any],
+            Json::Text(text) => return Err(invalid_principal_error(&text)),
             kinds => Principals::of_kinds(kinds)?,
         };
         Ok(Principals { named, negated })
     }
 
-    fn of_kinds(kinds: Json) -> Result<Vec<Named>, PolicyError> {
+    fn of_kinds(kinds: Json) -> Result<Vec<Principal>, PolicyError> {
         let mut named = Vec::new();
         for (kind, list) in Members::of(kinds, "a principal")?.into_inner() {
             let list = texts(list, &kind)?;
             match kind.as_str() {
                 "AWS" => {
                     for text in list {
-                        named.push(Named::parse(&text)?);
+                        named.push(Principal::parse(&text)?);
                     }
                 }
-                // No service and nobody of another provider signs requests here.
+                // These kinds match no caller, because services and federated users cannot sign requests to this
+                // server.
                 "Service" | "Federated" | "CanonicalUser" => {}
                 other => {
-                    return Err(PolicyError::new(format!("\"{other}\" is no kind of principal")));
+                    return Err(PolicyError::new(format!("\"{other}\" is not a principal type")));
                 }
             }
         }
         Ok(named)
     }
 
-    /// Whether a statement of that effect is about a user.
+    /// Whether the list has a principal that can be a caller of an account.
+    pub fn names_any_of_account(&self, account: &str) -> bool {
+        self.named.iter().any(|named| match named {
+            Principal::Any => true,
+            Principal::Account(id) => id == account,
+            Principal::Arn(arn) => arn.contains(&format!("::{account}:")),
+        })
+    }
+
+    /// Whether a statement with the given effect applies to a user.
     ///
-    /// An account stands for all its users in a `Deny`. In an `Allow` it only lets the account decide, by the
-    /// users' own policies: so it allows nobody by itself. `NotPrincipal` with `Deny` spares those that it
-    /// names one by one; the account beside them is only its root user.
+    /// In a `Deny`, an account represents all its users. In an `Allow`, it only delegates the decision to the users'
+    /// own policies, so it allows nobody by itself. `NotPrincipal` with `Deny` exempts the users that it names
+    /// individually; an account in that list represents only its root user.
     pub fn include(&self, user: &User, effect: Effect) -> bool {
         let is_named = |with_accounts: bool| {
             self.named.iter().any(|named| match named {
-                Named::Everybody => true,
-                Named::Account(id) => with_accounts && id == user.account(),
-                Named::One(arn) => user.goes_by(arn),
+                Principal::Any => true,
+                Principal::Account(id) => with_accounts && id == user.account(),
+                Principal::Arn(arn) => user.has_arn(arn),
             })
         };
         match (self.negated, effect) {
@@ -77,29 +87,29 @@ impl Principals {
     }
 }
 
-impl Named {
+impl Principal {
     fn parse(text: &str) -> Result<Self, PolicyError> {
         let is_account =
             |id: &str| id.len() == ACCOUNT_DIGITS && id.bytes().all(|byte| byte.is_ascii_digit());
         if text == "*" {
-            return Ok(Named::Everybody);
+            return Ok(Principal::Any);
         }
         if is_account(text) {
-            return Ok(Named::Account(text.to_owned()));
+            return Ok(Principal::Account(text.to_owned()));
         }
-        // Part of a name never stands for several (AWS: policy elements, "Principal").
+        // A wildcard cannot match part of a principal's name (AWS: policy elements, "Principal").
         if text.contains(['*', '?']) {
-            return Err(invalid(text));
+            return Err(invalid_principal_error(text));
         }
         let account =
             text.strip_prefix("arn:aws:iam::").and_then(|rest| rest.strip_suffix(":root"));
         Ok(match account {
-            Some(id) => Named::Account(id.to_owned()),
-            None => Named::One(text.to_owned()),
+            Some(id) => Principal::Account(id.to_owned()),
+            None => Principal::Arn(text.to_owned()),
         })
     }
 }
 
-fn invalid(text: &str) -> PolicyError {
-    PolicyError::new(format!("\"{text}\" is no principal"))
+fn invalid_principal_error(text: &str) -> PolicyError {
+    PolicyError::new(format!("\"{text}\" is not a valid principal"))
 }

@@ -4,6 +4,7 @@ mod cases;
 mod other_services;
 mod properties;
 mod refused;
+mod table_resources;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,9 +60,9 @@ fn a_policy_reports_the_condition_keys_it_uses() {
         "Condition":{"StringLike":{"dynamodb:Select":"${aws:PrincipalTag/s}*"}}}}"#;
     let policy = Policy::of_identity(policy).unwrap();
     for key in [Key::UserName, Key::Select, Key::PrincipalTag("s".to_owned())] {
-        assert!(policy.asks_about(&key), "{key:?}");
+        assert!(policy.uses_condition_key(&key), "{key:?}");
     }
-    assert!(!policy.asks_about(&Key::LeadingKeys));
+    assert!(!policy.uses_condition_key(&Key::LeadingKeys));
 }
 
 #[test]
@@ -86,7 +87,7 @@ fn the_policy_of_a_resource_names_a_role_or_one_of_its_sessions() {
             r#"{{"Statement":{{"Effect":"Allow","Principal":{{"AWS":"arn:aws:{principal}"}},"Action":"*","Resource":"*"}}}}"#
         );
         let policy = Policy::of_resource(&policy).unwrap();
-        decide(&identity, ("GetItem", arn, &Context::default()), Some(&policy)).is_ok()
+        decide(&identity, "GetItem", arn, &Context::default(), Some(&policy)).is_ok()
     };
     assert!(decided("iam::123456789012:role/batch"));
     assert!(decided("sts::123456789012:assumed-role/batch/night"));
@@ -96,9 +97,11 @@ fn the_policy_of_a_resource_names_a_role_or_one_of_its_sessions() {
 
 fn decide(
     identity: &Identity,
-    (action, resource, context): (&str, &str, &Context),
+    action: &str,
+    resource: &str,
+    context: &Context,
     of_resource: Option<&Policy>,
 ) -> Result<(), Refusal> {
-    let action = Action::named(action).unwrap_or_else(|| panic!("{action} is no action"));
+    let action = Action::named(action).unwrap_or_else(|| panic!("{action} is not an action"));
     identity.decide(&Request { action, resource, context }, of_resource)
 }

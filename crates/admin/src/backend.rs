@@ -2,14 +2,15 @@
 //!
 //! # Invariants
 //!
-//! - No HTTP here: a listener turns requests into [`AdminCall`]s and [`AdminError`]s into status
-//!   codes.
+//! - This module does not know HTTP. `calls` turns requests into [`AdminCall`]s, and the listener turns
+//!   [`AdminError`]s into status codes.
 //! - A response is the JSON of the type that `calls` declares for its route.
 //!
 //! Tested by the admin listener's tests in `server`, which put a scripted backend behind it.
 
 use crate::error::{ErrorCode, ErrorResponse};
 use crate::notice::Notices;
+use crate::outages::messages::{PostedObservation, RouterHeartbeat};
 use crate::types::{AcquireLeaseRequest, ReleaseLeaseRequest, RenewLeaseRequest, Run, RunsQuery};
 use crate::types::{
     ApplyPlanRequest, BackupPlan, CopyBackupRequest, CreateTriggerRequest, DeleteTriggerRequest,
@@ -21,32 +22,31 @@ use crate::types::{
 };
 use async_trait::async_trait;
 use meridian_control::global::operations::Selection;
-use meridian_control::identities::{AdminPermission, Change, Holder};
+use meridian_control::identities::{Change, Holder};
 use meridian_control::region::BulkCaller;
 use meridian_control::rpo_limit::RpoLimit;
 use serde_json::Value;
 
-/// What a restored table is to be.
+/// The purpose and settings of a restored table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestoreKind {
-    /// What DynamoDB makes of it.
-    Usual,
-    /// With every setting that the source had then.
+    /// Has the settings that DynamoDB's restore gives a table.
+    DefaultSettings,
+    /// Has every setting that the source had at the restored time.
     AllSettings,
-    /// As usual, for a comparison only.
+    /// A temporary table with the default settings, used only for a comparison.
     Scratch,
 }
 
-/// What a restore is from.
+/// The source of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArchivedSource {
-    /// Name or number of a table, or number of a backup.
+    /// The name or number of a table, or the number of a backup.
     pub source: String,
-    /// It is a backup.
     pub is_backup: bool,
-    /// In whose archive: the id of a cluster; this one when absent.
+    /// The id of the cluster that owns the archive. The default is this cluster.
     pub cluster: Option<String>,
-    /// The region of that cluster; this one when absent.
+    /// The region that owns the archive. The default is this region.
     pub region: Option<String>,
     /// The vault to read instead of the archive.
     pub vault: Option<String>,
@@ -92,11 +92,14 @@ pub enum AdminCall {
     Tables,
     /// The regions of the cluster and their states.
     Regions {
-        /// Also whether the others have the same of a lost one, which takes a question to each node.
+        /// Also reports whether the survivors have the same writes of each lost region, which queries every node.
         survivors: bool,
     },
-    /// The notices of a router, which the node adds to those that it keeps.
+    /// The notices of a router, which the node merges with those that it has stored.
     Notices(Notices),
+    OutageRecords,
+    RouterHeartbeat(RouterHeartbeat),
+    ObserveOutage(Box<PostedObservation>),
     /// The stranded writes of a region that have arrived since a time, by table.
     StrandedTables {
         region: String,
@@ -104,7 +107,6 @@ pub enum AdminCall {
     },
     /// The recorded conflicts of a table.
     Conflicts {
-        /// Name of the table.
         table: String,
     },
     /// Replication lag per table, origin and target.
@@ -113,7 +115,7 @@ pub enum AdminCall {
         /// Omits the cluster and the tables of the node's region.
         node_only: bool,
     },
-    /// What the tasks of this node's leaders do, and which of them fail.
+    /// The states and failures of this node's background tasks.
     Tasks,
     /// The latency of each table at this node, and its slow requests.
     Top,
@@ -124,39 +126,38 @@ pub enum AdminCall {
     },
     /// The size and the request count of each replica that this node holds of a table.
     Replicas {
-        /// Name of the table.
         table: String,
     },
     /// A digest of each replica that this node holds of a table, or of one partition.
     Digest {
-        /// Name of the table.
         table: String,
-        /// Only this partition.
+        /// Restricts the response to this partition.
         partition: Option<u64>,
     },
     /// One page of the items that this node holds of a partition, with their versions.
     Dump {
-        /// Name of the table.
         table: String,
         partition: u64,
-        /// Continues after this position, as the previous page named it.
+        /// The `next` value of the previous page.
         after: Option<String>,
     },
-    /// One page of the entries of a global index: as the items of a partition of the table say, or as
-    /// a partition of the index holds them.
+    /// One page of the entries of a global index, either derived from the items of a partition of the table, or
+    /// read from a partition of the index.
     Entries {
-        /// Name of the table.
         table: String,
-        /// Name of the index.
         index: String,
-        /// The partition, of the table or of the index.
+        /// A partition of the table or of the index.
         partition: u64,
-        /// Continues after this position, as the previous page named it.
+        /// The `next` value of the previous page.
         after: Option<String>,
     },
-    /// Everything that the archive's object store holds, of whichever clusters and regions.
+    /// The contents of the archive's object store, for all clusters and regions.
     Archived,
-    /// The same for a vault.
+    /// Like `Archived`, with each history as it was at a time.
+    ArchivedAt {
+        at_ms: u64,
+    },
+    /// The contents of a vault, for all clusters and regions.
     VaultContents {
         vault: String,
     },
@@ -166,69 +167,69 @@ pub enum AdminCall {
     RecoverKinesis(Box<RecoverKinesisRequest>),
     Drill(Box<DrillCall>),
     Backups,
+    CreateBackup(crate::types::CreateBackupRequest),
     CopyBackup(CopyBackupRequest),
     Triggers,
     ChangeTrigger(Box<TriggerCall>),
     BackupPlans,
     PreviewPlan(Box<BackupPlan>),
     ApplyPlan(Box<ApplyPlanRequest>),
+    RunPlan(crate::types::RunPlanRequest),
     RemovePlan {
         name: String,
     },
     Objectives,
     SetObjective(Box<crate::types::Objective>),
+    ExtendObjective(Box<crate::types::Objective>),
     RemoveObjective {
         name: String,
     },
     RecoveryHistory,
     DeleteArchived(Box<DeleteArchivedRequest>),
-    /// Wraps the data keys of an archive that older master keys wrapped with the newest.
+    /// The master keys that the archive and the vaults need.
+    CheckKeys,
+    /// Rewraps the data keys of an archive with the newest master key.
     Rewrap {
-        /// Of the archive of this cluster, by its id; this one when absent.
+        /// The id of the cluster that owns the archive. The default is this cluster.
         cluster: Option<String>,
-        /// Of this region; this one when absent.
+        /// The region that owns the archive. The default is this region.
         region: Option<String>,
-        /// Of the copies in this vault instead.
+        /// Rewraps the keys of the copies in this vault instead.
         vault: Option<String>,
     },
-    /// Makes a table and begins to fill it from an archive.
+    /// Creates a table and starts filling it from an archive.
     Restore {
-        /// What it is filled from.
         from: ArchivedSource,
         /// Name of the new table.
         to: String,
-        /// As of when, ms since the Unix epoch; as late as the archive can when absent.
+        /// The point in time, in ms since the Unix epoch. The default is the latest restorable time.
         at_ms: Option<u64>,
-        /// What becomes of it.
         kind: RestoreKind,
     },
-    /// How far a table is restored.
+    /// The progress of a restore.
     Restoring {
-        /// Name of the table.
         table: String,
     },
-    /// Compares what an archive holds of a partition, as of a time, with a table that was restored
-    /// from it, and with the table of which it is the archive, if that still exists.
+    /// Compares an archived partition at a point in time with a table that was restored from the archive, and with
+    /// the source table if that still exists.
     Compare {
-        /// What the table was restored from.
+        /// The source of the restored table.
         from: ArchivedSource,
         /// Name of the restored table.
         restored: String,
-        /// The partition, of the source.
+        /// A partition of the source table.
         partition: u64,
-        /// As of when, ms since the Unix epoch.
+        /// The point in time, in ms since the Unix epoch.
         at_ms: u64,
     },
-    /// Two tables change their names with each other.
+    /// Exchanges the names of two tables.
     TableSwap {
         first: String,
-        /// Name of the other.
         second: String,
     },
     /// Deletes a table of this region that is still being restored, or that was restored for a
     /// comparison only.
     TableDrop {
-        /// Name of the table.
         table: String,
     },
     /// Ends a deletion that waits for the table's transactions.
@@ -248,9 +249,14 @@ pub enum AdminCall {
     RewindProgress {
         id: String,
     },
+    Protections(crate::types::ProtectionsQuery),
+    AddReplica(crate::types::AddReplicaRequest),
+    KeepRecovery(crate::types::KeepRecoveryRequest),
     TableMove(MoveRequest),
     TableShareReads(ShareReadsRequest),
     TablePromote(PromoteRequest),
+    ConvertTables(Box<crate::types::ConvertRequest>),
+    RevertTables(crate::types::RevertRequest),
     TableWaive(WaiveRequest),
     /// Bootstraps the cluster from the nodes that have discovered each other.
     ClusterInit {
@@ -261,18 +267,16 @@ pub enum AdminCall {
     FinalizeUpgrade,
     /// Marks a region Lost.
     RegionFail {
-        /// Name of the region.
         region: String,
-        /// The epoch of the region's record that the operator has seen; the present one when absent.
+        /// The epoch of the region's record that the operator has seen. The default is the current epoch.
         override_epoch: Option<u64>,
         /// Recreates the global group if it has lost its majority.
         without_majority: bool,
-        /// Also one that answers.
+        /// Marks the region Lost even if it responds.
         force: bool,
     },
-    /// Brings a region back: catches it up, sends what only it held, makes it Active.
+    /// Fails back a region: catches it up, replicates its stranded writes, and makes it Active.
     RegionRestore {
-        /// Name of the region.
         region: String,
         /// Returns the traffic even if the handover cannot be proven.
         force: bool,
@@ -280,17 +284,17 @@ pub enum AdminCall {
     /// Hands traffic over to an Active region, for a router that prefers it.
     RegionHandover {
         region: String,
-        /// The router's fencing token. Nothing is done if a completed handover already covers it.
+        /// The router's fencing token. Nothing is done if a handover has already completed for this token or a later
+        /// one.
         token: u64,
     },
-    /// Takes a region into the cluster, with its nodes that have called.
+    /// Adds a region to the cluster, with those of its nodes that have contacted this node.
     RegionAdd {
-        /// Name of the region.
         region: String,
-        /// In place of the lost region of that name, whose data is given up.
+        /// Replaces the lost region of that name, and abandons its data.
         rebuild: bool,
     },
-    /// The same, after which the cluster gives it replicas of these tables.
+    /// Like `RegionAdd`, but the cluster then creates replicas of these tables in the region.
     RegionAddAndFill {
         region: String,
         rebuild: bool,
@@ -301,11 +305,10 @@ pub enum AdminCall {
     OperationCancel {
         id: String,
     },
-    /// Gives a region replicas of tables of the asked node's region.
+    /// Creates replicas of this region's tables in another region.
     RegionFill {
-        /// Name of the region.
         region: String,
-        /// Names of the tables; all when absent.
+        /// The default is all tables.
         tables: Option<Vec<String>>,
     },
     /// Makes a region a witness or a data region.
@@ -313,51 +316,45 @@ pub enum AdminCall {
         region: String,
         is_witness: bool,
     },
-    /// Gives up a lost region for good.
+    /// Removes a lost region permanently.
     RegionRemove {
-        /// Name of the region.
         region: String,
-        /// Although it answers, or the others are not known to have what any of them had of it.
+        /// Removes the region even if it responds, or if the survivors may have different writes of it.
         force: bool,
     },
     /// Drains a region: its traffic moves to another without a failed request.
     RegionEvacuate {
-        /// Name of the region.
         region: String,
-        /// Where its traffic goes; the node chooses when absent.
+        /// The region that receives the traffic. By default, the node chooses it.
         target: Option<String>,
         /// Undoes a drain that is under way.
         abort: bool,
         /// Leaves the tables without a replica in the target in service, instead of refusing.
         keep_regional: bool,
     },
-    /// Makes this node's wall clock wrong or its disk full, or ends that; only in a playground.
+    /// Starts or ends a clock offset or a full disk on this node. Only a playground's node accepts this.
     Fault {
-        /// By how much the clock is ahead, ms; as it is when absent.
+        /// `None` leaves the clock unchanged.
         clock_ahead_ms: Option<i64>,
-        /// Whether the disk is full; as it is when absent.
+        /// `None` leaves the disk unchanged.
         disk_full: Option<bool>,
     },
-    /// Starts a node that has ended; only the playground, whose child it is, can do that.
+    /// Restarts a node that has exited. Only the playground that owns the process can do this.
     NodeStart {
-        /// Id of the node.
         node: u64,
     },
-    /// Takes a node that has joined into the planning of its region.
+    /// Adds a node to its region, so that the planner can place replicas on it.
     NodeAdd {
-        /// Id of the node.
         node: u64,
     },
     /// Moves every replica off a node.
     NodeDrain {
-        /// Id of the node.
         node: u64,
     },
-    /// Forgets a node for good: one that lives when its replicas are elsewhere.
+    /// Removes a node permanently. A running node is removed only after its replicas have moved away.
     NodeRemove {
-        /// Id of the node.
         node: u64,
-        /// At once: its replicas are rebuilt elsewhere.
+        /// Removes the node immediately. Its replicas are then rebuilt on other nodes.
         force: bool,
     },
     /// The partitions of a table in this region, with their sizes and request rates.
@@ -389,118 +386,27 @@ pub enum AdminCall {
 /// A request about identities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IdentityCall {
-    /// All there are, without secrets.
+    /// Lists all identities, without secrets.
     List,
-    /// One of the changes that need no secret; its names and documents are not checked yet.
+    /// A change that involves no secret. Its names and documents have not been validated yet.
     Change(Change),
     /// Removes all access keys, which can no longer be decrypted, so that new ones can be created.
     ResetKeys,
-    /// Makes an access key, and shows its secret this once.
+    /// Creates an access key. Only this response contains its secret.
     AddKey {
         /// A user, or the role of a temporary key.
         owner: Holder,
-        /// The name of a role's session; the id of the key when absent.
+        /// The name of a role's session. The default is the id of the key.
         session: Option<String>,
-        /// For how long it holds; for ever when absent.
+        /// The lifetime of the key, or `None` for a key that does not expire.
         seconds: Option<u64>,
     },
 }
 
-impl AdminCall {
-    /// The permission that the caller needs. The read permission alone gives no access to items or item
-    /// keys.
-    pub fn needs(&self) -> AdminPermission {
-        match self {
-            AdminCall::Status
-            | AdminCall::Tables
-            | AdminCall::Regions { .. }
-            | AdminCall::Operations
-            | AdminCall::Lag
-            | AdminCall::ReadinessEvidence { .. }
-            | AdminCall::Tasks
-            | AdminCall::Top
-            | AdminCall::HotKeys { .. }
-            | AdminCall::StrandedTables { .. }
-            | AdminCall::Replicas { .. }
-            | AdminCall::Partitions { .. }
-            | AdminCall::Digest { .. }
-            | AdminCall::Comparisons { keys: false }
-            | AdminCall::Archived
-            | AdminCall::VaultContents { .. }
-            | AdminCall::VaultDescriptions(_)
-            | AdminCall::RecoveredTables
-            | AdminCall::Backups
-            | AdminCall::BackupPlans
-            | AdminCall::Objectives
-            | AdminCall::RecoveryHistory
-            | AdminCall::Triggers
-            | AdminCall::PreviewPlan(_)
-            | AdminCall::RewindProgress { .. }
-            | AdminCall::Restoring { .. } => AdminPermission::Read,
-            AdminCall::Identities(_) => AdminPermission::Identities,
-            AdminCall::Drill(call) => match **call {
-                DrillCall::Lease | DrillCall::Runs(_) | DrillCall::Measurements => {
-                    AdminPermission::Read
-                }
-                _ => AdminPermission::Operate,
-            },
-            AdminCall::Conflicts { .. }
-            | AdminCall::Notices(_)
-            | AdminCall::Comparisons { keys: true }
-            | AdminCall::StartComparisons { .. }
-            | AdminCall::ReplaceReplica(_)
-            | AdminCall::Dump { .. }
-            | AdminCall::Entries { .. }
-            | AdminCall::Rewrap { .. }
-            | AdminCall::DeleteArchived(_)
-            | AdminCall::RecoverStrong(_)
-            | AdminCall::RecoverKinesis(_)
-            | AdminCall::CopyBackup(_)
-            | AdminCall::ApplyPlan(_)
-            | AdminCall::ChangeTrigger(_)
-            | AdminCall::RemovePlan { .. }
-            | AdminCall::SetObjective(_)
-            | AdminCall::RemoveObjective { .. }
-            | AdminCall::Restore { .. }
-            | AdminCall::Compare { .. }
-            | AdminCall::TableSwap { .. }
-            | AdminCall::TableDrop { .. }
-            | AdminCall::TableForceDrop { .. }
-            | AdminCall::TableSetRpo { .. }
-            | AdminCall::Rewind { .. }
-            | AdminCall::TableMove(_)
-            | AdminCall::TableShareReads(_)
-            | AdminCall::TablePromote(_)
-            | AdminCall::TableWaive(_)
-            | AdminCall::PartitionSplit { .. }
-            | AdminCall::TableSplit(_)
-            | AdminCall::StartRestoreJob(_)
-            | AdminCall::RestoreJob { .. }
-            | AdminCall::ClusterInit { .. }
-            | AdminCall::FinalizeUpgrade
-            | AdminCall::RegionFail { .. }
-            | AdminCall::RegionRestore { .. }
-            | AdminCall::RegionHandover { .. }
-            | AdminCall::RegionAdd { .. }
-            | AdminCall::RegionAddAndFill { .. }
-            | AdminCall::OperationCancel { .. }
-            | AdminCall::RegionFill { .. }
-            | AdminCall::RegionRole { .. }
-            | AdminCall::RegionRemove { .. }
-            | AdminCall::RegionEvacuate { .. }
-            | AdminCall::Fault { .. }
-            | AdminCall::NodeStart { .. }
-            | AdminCall::NodeAdd { .. }
-            | AdminCall::NodeDrain { .. }
-            | AdminCall::NodeRemove { .. } => AdminPermission::Operate,
-        }
-    }
-}
-
-/// Why an operator's request was not done.
+/// The error of an admin call.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
-    /// The thing named does not exist.
+    /// The object that the request names does not exist.
     #[error("{0}")]
     NotFound(String),
     #[error("{0}")]
@@ -513,22 +419,22 @@ pub enum AdminError {
     TimeNotArchived(String),
     #[error("{message}")]
     AlreadyBootstrapped { cluster_id: String, message: String },
-    /// The request makes no sense.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
     /// The caller lacks a permission on a table.
     #[error("{0}")]
     Forbidden(String),
-    /// The cluster is in a state that forbids it.
+    /// The cluster's state does not allow the request.
     #[error("{0}")]
     Refused(String),
-    /// It could not be done now (no leader, no majority, a timeout); it may have taken effect.
+    /// There was no leader or no majority, or the request timed out. It may have taken effect.
     #[error("{0}")]
     Unavailable(String),
 }
 
 impl AdminError {
-    pub fn no_table(name: &str) -> Self {
+    pub fn table_not_found(name: &str) -> Self {
         AdminError::TableNotFound(format!("there is no table {name}"))
     }
 
@@ -553,10 +459,10 @@ impl AdminError {
     }
 }
 
-/// A node as its operators see it.
+/// The operations that a node offers to its admin listener.
 #[async_trait]
 pub trait AdminBackend: Send + Sync + 'static {
-    /// `Ok` when the node serves clients; otherwise what it is waiting for.
+    /// `Ok` if the node serves clients, and otherwise a description of what it is waiting for.
     async fn ready(&self) -> Result<(), String>;
 
     /// What the node reports to routers with each probe. It must not block.
@@ -569,6 +475,6 @@ pub trait AdminBackend: Send + Sync + 'static {
         self.ready().await
     }
 
-    /// Does what an operator asks; returns when it is done or has failed.
+    /// Executes a call, and returns when it has completed or failed.
     async fn call(&self, call: AdminCall) -> Result<Value, AdminError>;
 }

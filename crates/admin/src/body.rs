@@ -28,7 +28,7 @@ pub(crate) fn decode_response<T: DeserializeOwned>(json: &Value) -> Result<T, In
 }
 
 pub(crate) fn decode_request<T: DeserializeOwned>(json: &Value) -> Result<T, InvalidBody> {
-    serde_path_to_error::deserialize(&without_nulls(json)?).map_err(with_field)
+    serde_path_to_error::deserialize(&without_nulls(json)?).map_err(field_error)
 }
 
 /// In a request, null means the same as absent, also for the body as a whole.
@@ -42,7 +42,7 @@ fn without_nulls(json: &Value) -> Result<Value, InvalidBody> {
     Ok(Value::Object(fields))
 }
 
-fn with_field(error: serde_path_to_error::Error<serde_json::Error>) -> InvalidBody {
+fn field_error(error: serde_path_to_error::Error<serde_json::Error>) -> InvalidBody {
     InvalidBody(match error.path().iter().next() {
         Some(_) => format!("`{}`: {}", error.path(), error.inner()),
         None => error.inner().to_string(),

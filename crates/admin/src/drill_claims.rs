@@ -1,4 +1,5 @@
-//! Decides which changes to regions and write regions are a drill's own. The drill and the cluster undo by these rules.
+//! Decides which changes to regions and write regions a drill has caused. Both the drill and the cluster use these
+//! rules to undo a drill.
 //!
 //! Each change of state raises a region's epoch by one. Before it acts, a drill records the epochs and states that its
 //! action can lead to. Any other combination is someone else's change, and the region is left alone.
@@ -17,7 +18,7 @@ use meridian_control::drills::lease::{Claims, RegionClaim, SeenRoute};
 pub enum RegionChange {
     Evacuate,
     Fail,
-    /// Also the abort of an evacuation.
+    /// A failback, or the abort of an evacuation.
     Failback,
     /// A failback that may run below feature level 3, where it first marks an Active region Lost.
     UnfencedFailback,
@@ -25,20 +26,21 @@ pub enum RegionChange {
 
 /// A region is in a state that the drill did not cause.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", left_alone(.0))]
+#[error("{}", changed_by_others_message(.0))]
 pub struct ChangedByOthers(pub RegionSummary);
 
-fn left_alone(RegionSummary { name, state, epoch }: &RegionSummary) -> String {
+fn changed_by_others_message(RegionSummary { name, state, epoch }: &RegionSummary) -> String {
     let text = format!(
         "{name} was changed by an operator or by the cluster during the drill, and is left alone: it is {state} at epoch {epoch}"
     );
     match state {
         RegionState::Active => text,
-        _ => format!("{text}; `meridian admin region failback {name}` returns it to service"),
+        _ => format!("{text}; `meridian failback {name}` returns it to service"),
     }
 }
 
-/// With `auto_fail`, the cluster itself marks a region Lost that the drill has disrupted.
+/// Whether the drill's claim accounts for the region's state. With `auto_fail`, the cluster itself may have marked the
+/// disrupted region Lost.
 pub fn explains(claim: &RegionClaim, region: &RegionSummary, auto_fail: bool) -> bool {
     claim.expected.iter().any(|(epoch, state)| {
         let auto_failed =
@@ -72,30 +74,32 @@ pub fn outcomes(region: &RegionSummary, change: RegionChange) -> Vec<(u64, Strin
     all.map(|(steps, state)| (region.epoch + steps, state.to_owned())).collect()
 }
 
-/// Whether a region is out of service, or the drill has asked for that. An evacuation moves its tables first.
+/// Whether a region is out of service, or the drill has requested that. An evacuation moves the region's tables before
+/// its state changes.
 fn displaces_tables(claims: &Claims, region: &str, regions: &[RegionSummary]) -> bool {
     let mut expected = claims.regions.get(region).into_iter().flat_map(|claim| &claim.expected);
     regions.iter().any(|it| it.name == region && it.state != RegionState::Active)
         || expected.any(|(_, state)| state != RegionState::Active.as_str())
 }
 
-/// Notes the completed moves since the previous call, and adopts those of the operator. It must precede each change of
-/// a region, which hides their cause.
-pub fn note_moves(claims: &mut Claims, regions: &[RegionSummary], routes: &[TableRoute]) {
+/// Records the table moves that have completed since the previous call, and adopts those of the operator. Call this
+/// before each change to a region, because the change hides the cause of earlier moves.
+pub fn record_moves(claims: &mut Claims, regions: &[RegionSummary], routes: &[TableRoute]) {
     for route in routes.iter().filter(|route| !route.is_moving) {
-        let (Some(seen), Some(present)) =
-            (claims.seen_routes.get(&route.table), &route.write_region)
-        else {
+        let Some(seen) = claims.seen_routes.get(&route.table) else {
+            continue;
+        };
+        let Some(current) = &route.write_region else {
             continue;
         };
         // A node that was cut off reports an earlier route.
-        if route.epoch < seen.epoch || *present == seen.write_region {
+        if route.epoch < seen.epoch || *current == seen.write_region {
             continue;
         }
         if !displaces_tables(claims, &seen.write_region, regions) {
-            claims.write_regions.insert(route.table.clone(), present.clone());
+            claims.write_regions.insert(route.table.clone(), current.clone());
         }
-        let seen = SeenRoute { write_region: present.clone(), epoch: route.epoch };
+        let seen = SeenRoute { write_region: current.clone(), epoch: route.epoch };
         claims.seen_routes.insert(route.table.clone(), seen);
     }
 }
@@ -104,13 +108,13 @@ pub fn note_moves(claims: &mut Claims, regions: &[RegionSummary], routes: &[Tabl
 pub fn moved_from(claims: &Claims, region: &str, routes: &[TableRoute]) -> Vec<String> {
     let has_left = |route: &&TableRoute| {
         claims.write_regions.get(&route.table).is_some_and(|original| original == region)
-            && route.write_region.as_ref().is_some_and(|present| present != region)
+            && route.write_region.as_ref().is_some_and(|current| current != region)
     };
     routes.iter().filter(has_left).map(|route| route.table.clone()).collect()
 }
 
 /// A warning about the tables of a region that is left alone.
-pub fn unrestored_write_regions(claims: &Claims, region: &str) -> Option<String> {
+pub fn unrestored_write_regions_warning(claims: &Claims, region: &str) -> Option<String> {
     let recorded = claims.write_regions.iter().filter(|(_, original)| *original == region);
     let tables: Vec<&str> = recorded.map(|(table, _)| table.as_str()).collect();
     (!tables.is_empty()).then(|| {

@@ -11,7 +11,7 @@ use crate::body::{Body, responses};
 use crate::open_enum::open_enum;
 use serde::{Deserialize, Serialize};
 
-/// What precedes the cluster id when a node refuses a second bootstrap, in 0.3.0 and in earlier releases.
+/// The text before the cluster id when a node refuses a second bootstrap, in 0.3.0 and in earlier releases.
 const ALREADY_BOOTSTRAPPED: [&str; 2] =
     ["the cluster was already bootstrapped, as ", "the cluster was founded already, as "];
 
@@ -74,14 +74,14 @@ impl ErrorResponse {
     pub(crate) fn read(status: u16, body: &[u8]) -> Self {
         match ErrorResponse::from_json(&serde_json::from_slice(body).unwrap_or_default()) {
             Ok(response) if response.code.is_some() => response,
-            Ok(response) => ErrorResponse::of_old_release(status, &response.error),
+            Ok(response) => ErrorResponse::from_old_release(status, &response.error),
             Err(_) => {
                 ErrorResponse::new(ErrorCode::of_status(status), &String::from_utf8_lossy(body))
             }
         }
     }
 
-    fn of_old_release(status: u16, message: &str) -> Self {
+    fn from_old_release(status: u16, message: &str) -> Self {
         let rest = ALREADY_BOOTSTRAPPED.iter().find_map(|words| message.strip_prefix(words));
         let cluster_id = rest.and_then(|rest| rest.split(|c: char| !c.is_ascii_hexdigit()).next());
         let code = match status {

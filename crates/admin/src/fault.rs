@@ -20,11 +20,12 @@ responses!(NodeFaults, Vec<Member>);
 pub const DURATION_MS_MAX: u64 = 12 * 60 * 60 * 1000;
 /// Largest offset of a clock fault, ms.
 pub const CLOCK_OFFSET_MS_MAX: i64 = 10 * 60 * 1000;
-/// Longest full or slow disk, ms. Memtables cannot be flushed and the log cannot be purged, so both grow meanwhile.
+/// The longest duration of a full or slow disk. Memtables cannot be flushed and the log cannot be purged, so both grow
+/// meanwhile.
 pub const DISK_FAULT_MS_MAX: u64 = 10 * 60 * 1000;
 /// Largest delay that a fault adds to a round trip or a sync, ms.
 pub const DELAY_MS_MAX: u64 = 10_000;
-/// Lowest limit on a link, bytes per second. Less would not carry its keepalives and heartbeats.
+/// The lowest bandwidth limit of a link. A lower one would not carry the link's keepalives and heartbeats.
 pub const BANDWIDTH_BYTES_PER_S_MIN: u64 = 10_000;
 
 /// What a fault does to its target.
@@ -43,7 +44,7 @@ pub enum FaultKind {
     },
     /// Peer traffic between the target and all other nodes, and the target's client traffic, is delayed.
     Delay {
-        /// Added to each round trip.
+        /// The delay that is added to each round trip.
         delay_ms: u64,
     },
     /// Peer traffic between the target region and one other region is dropped. Requires feature level 4.
@@ -73,7 +74,7 @@ pub enum FaultKind {
     FullDisk,
     /// Syncs of the Raft log and the engine are delayed, or block until the fault ends. Exactly one field is set.
     SlowDisk {
-        /// Added to each sync.
+        /// The delay that is added to each sync.
         #[serde(default)]
         delay_ms: u64,
         #[serde(default)]
@@ -149,7 +150,7 @@ pub enum Traffic {
     Control,
 }
 
-/// The nodes that a fault is aimed at.
+/// The nodes that a fault affects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(untagged)]
@@ -159,7 +160,7 @@ pub enum Target {
     Region { region: String },
 }
 
-/// Where a node is.
+/// The id, region and zone of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Location {
@@ -169,11 +170,11 @@ pub struct Location {
 }
 
 impl Target {
-    pub fn contains(&self, at: &Location) -> bool {
+    pub fn contains(&self, location: &Location) -> bool {
         match self {
-            Target::Node { node } => *node == at.node,
-            Target::Zone { region, zone } => *region == at.region && *zone == at.zone,
-            Target::Region { region } => *region == at.region,
+            Target::Node { node } => *node == location.node,
+            Target::Zone { region, zone } => *region == location.region && *zone == location.zone,
+            Target::Region { region } => *region == location.region,
         }
     }
 }
@@ -201,8 +202,8 @@ pub struct Fault {
 
 impl Fault {
     /// Whether a node must be sent this fault. Paused replication is enforced on both sides.
-    pub fn involves(&self, at: &Location) -> bool {
-        matches!(self.kind, FaultKind::PauseReplication { .. }) || self.target.contains(at)
+    pub fn involves(&self, location: &Location) -> bool {
+        matches!(self.kind, FaultKind::PauseReplication { .. }) || self.target.contains(location)
     }
 }
 
@@ -251,7 +252,7 @@ fn decode_start(json: &serde_json::Value) -> Result<StartFault, InvalidBody> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StopFault {
-    /// Every fault of the node if absent.
+    /// The fault to stop. If absent, every fault of the node is stopped.
     #[serde(default)]
     pub id: Option<String>,
 }
@@ -272,9 +273,12 @@ pub struct ActiveFault {
 pub struct NodeFaults {
     #[serde(flatten)]
     pub location: Location,
-    /// The node's process, on the node's host.
+    /// The id of the node's process on its host.
     pub pid: u32,
     pub allow_faults: bool,
+    /// Whether the node's configuration states `allow_faults`. Releases before 0.6.0 do not report this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_allow_faults_set: Option<bool>,
     pub faults: Vec<ActiveFault>,
 }
 

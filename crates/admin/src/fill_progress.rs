@@ -1,4 +1,4 @@
-//! The combined responses of several regions to a request to fill another.
+//! The progress of filling a region with table replicas, combined from the responses of the other regions.
 
 use crate::types::{Fill, ReplicaState, TableFill};
 use std::collections::BTreeMap;
@@ -47,12 +47,12 @@ impl<'a> FillProgress<'a> {
     /// Why a table has no replica yet.
     pub fn problem(&self) -> Option<String> {
         let mut waiting = self.tables.values().filter(|table| table.replica.is_none());
-        let of_table = waiting
+        let table_problem = waiting
             .find_map(|table| Some(format!("table {}: {}", table.name, table.problem.as_ref()?)));
-        of_table.or(self.incomplete_list.map(str::to_owned))
+        table_problem.or(self.incomplete_list.map(str::to_owned))
     }
 
-    /// What a complete fill has not achieved.
+    /// The reason why a finished fill lacks some tables, if it does.
     pub fn failure(&self) -> Option<String> {
         let failed = self.with(&ReplicaState::CreationFailed);
         if !self.missing.is_empty() {

@@ -5,12 +5,14 @@
 //! - Nodes and tools share these types, and the tools read the responses of every earlier release.
 //! - `openapi.json` is generated from the types. A test fails if it is out of date.
 //!
-//! Tested beside the code, and by `samples.rs` against the recorded responses of a release.
+//! Tested beside the code, and by `calls/samples.rs` against the recorded responses of a release.
 
+pub mod assessment;
 pub mod backend;
 mod body;
 pub mod calls;
 pub mod client;
+mod cluster_model;
 pub mod drill_claims;
 mod error;
 pub mod fault;
@@ -23,9 +25,9 @@ pub mod objectives;
 mod open_enum;
 #[cfg(test)]
 mod openapi;
+pub mod outages;
+pub mod protection;
 pub mod readiness;
-#[cfg(test)]
-mod samples;
 pub mod tool_tables;
 pub mod top;
 pub mod types;

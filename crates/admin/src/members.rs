@@ -14,24 +14,24 @@ use futures_util::future::join_all;
 use meridian_client::cluster_file::{Cluster, Node, Region};
 use std::time::Duration;
 
-/// Longest wait of [`refreshed`] for a node.
+/// How long [`refresh_members`] waits for a node.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The cluster with its current members, asked for with its secret; see [`refreshed_by`].
-pub async fn refreshed(known: Cluster) -> Cluster {
+/// Like [`refresh_members_with`], with clients that send the cluster's secret.
+pub async fn refresh_members(known: Cluster) -> Cluster {
     let secret = known.secret.clone();
-    refreshed_by(known, |url| AdminClient::new(url, secret.clone(), TIMEOUT)).await
+    refresh_members_with(known, |url| AdminClient::new(url, secret.clone(), TIMEOUT)).await
 }
 
 /// The cluster with the nodes that have joined and without those that were removed, according to the most
 /// up-to-date of its known nodes. It is unchanged if none responds. Known nodes keep their URLs, because the caller
 /// may reach them at other addresses than they advertise.
-pub async fn refreshed_by(known: Cluster, client: impl Fn(&str) -> AdminClient) -> Cluster {
+pub async fn refresh_members_with(known: Cluster, client: impl Fn(&str) -> AdminClient) -> Cluster {
     let clients: Vec<AdminClient> = known.nodes().map(|(_, node)| client(&node.admin)).collect();
     let call = calls::regions();
     let responses = join_all(clients.iter().map(|client| client.send(&call))).await;
     match responses.into_iter().flatten().max_by_key(|response| response.applied) {
-        Some(newest) => merged(known, &newest),
+        Some(newest) => merge_members(known, &newest),
         None => known,
     }
 }
@@ -40,23 +40,23 @@ pub async fn refreshed_by(known: Cluster, client: impl Fn(&str) -> AdminClient) 
 pub fn signed_client(cluster: &Cluster, url: &str, timeout: Duration) -> AdminClient {
     let client = AdminClient::new(url, cluster.secret.clone(), timeout);
     match meridian_client::operator_key::get() {
-        Some(key) => client.signing(key.clone()),
+        Some(key) => client.with_access_key(key.clone()),
         None => client,
     }
 }
 
-fn merged(known: Cluster, response: &Regions) -> Cluster {
+fn merge_members(known: Cluster, response: &Regions) -> Cluster {
     let mut cluster = known.clone();
     for listed in &response.regions {
         let current = region(Some(&known), listed, "");
-        let at = cluster.regions.iter().position(|region| region.name == current.name);
+        let index = cluster.regions.iter().position(|region| region.name == current.name);
         let is_removed = listed.state == RegionState::Lost
             && listed.endpoints.as_ref().is_some_and(Vec::is_empty);
-        match at {
-            Some(at) if is_removed => drop(cluster.regions.remove(at)),
-            // Its nodes have not registered yet, or their version does not list them.
+        match index {
+            Some(index) if is_removed => drop(cluster.regions.remove(index)),
+            // The region's nodes have not registered yet, or the responding node's release does not list them.
             _ if current.nodes.is_empty() => {}
-            Some(at) => update(&mut cluster.regions[at], current.nodes),
+            Some(index) => update(&mut cluster.regions[index], current.nodes),
             None => cluster.regions.push(current),
         }
     }
@@ -76,21 +76,25 @@ fn update(region: &mut Region, members: Vec<Node>) {
     }
 }
 
-/// The cluster that `/admin/regions` describes; `known` is the one of the given file. Nodes that it does not name have
-/// URLs like that of a node that was asked, `like`.
-pub fn current(known: Option<&Cluster>, answer: &Regions, like: &str) -> anyhow::Result<Cluster> {
-    let place = |region: &Region| {
+/// The cluster that `/admin/regions` describes. `known` is the cluster of the given file. New URLs use the scheme of a
+/// node in `known`, or else that of `example_url`.
+pub fn cluster_from_response(
+    known: Option<&Cluster>,
+    response: &Regions,
+    example_url: &str,
+) -> anyhow::Result<Cluster> {
+    let file_order = |region: &Region| {
         let regions = known.map(|known| known.regions.as_slice()).unwrap_or_default();
-        regions.iter().position(|one| one.name == region.name).unwrap_or(usize::MAX)
+        regions.iter().position(|other| other.name == region.name).unwrap_or(usize::MAX)
     };
     let mut regions: Vec<Region> =
-        answer.regions.iter().map(|one| region(known, one, like)).collect();
+        response.regions.iter().map(|listed| region(known, listed, example_url)).collect();
     regions.retain(|region| !region.nodes.is_empty());
     anyhow::ensure!(
         !regions.is_empty(),
         "the nodes do not report their addresses, because their release is too old"
     );
-    regions.sort_by_key(place);
+    regions.sort_by_key(file_order);
     Ok(Cluster {
         router: known.map(|known| known.router.clone()).unwrap_or_default(),
         router_admins: known.map(|known| known.router_admins.clone()).unwrap_or_default(),
@@ -102,28 +106,28 @@ pub fn current(known: Option<&Cluster>, answer: &Regions, like: &str) -> anyhow:
     })
 }
 
-fn region(known: Option<&Cluster>, listed: &types::Region, like: &str) -> Region {
+fn region(known: Option<&Cluster>, listed: &types::Region, example_url: &str) -> Region {
     let name = listed.name.clone();
     let nodes = listed.endpoints.iter().flatten();
-    let nodes: Vec<Node> = nodes.filter_map(|one| node(known, one, like)).collect();
+    let nodes: Vec<Node> = nodes.filter_map(|listed| node(known, listed, example_url)).collect();
     Region { name, endpoints: nodes.iter().map(|node| node.endpoint.clone()).collect(), nodes }
 }
 
-fn node(known: Option<&Cluster>, listed: &NodeEndpoints, like: &str) -> Option<Node> {
+fn node(known: Option<&Cluster>, listed: &NodeEndpoints, example_url: &str) -> Option<Node> {
     let id = listed.node;
     let nodes = known.into_iter().flat_map(|known| &known.regions).flat_map(|region| &region.nodes);
-    let before = nodes.into_iter().find(|node| node.id == id);
-    let any = known.and_then(|known| known.nodes().next()).map(|(_, node)| node);
-    let url = |address: &str, like: &str| {
-        let scheme = if like.starts_with("https://") { "https" } else { "http" };
+    let known_node = nodes.into_iter().find(|node| node.id == id);
+    let example = known.and_then(|known| known.nodes().next()).map(|(_, node)| node);
+    let url = |address: &str, example_url: &str| {
+        let scheme = if example_url.starts_with("https://") { "https" } else { "http" };
         (!address.is_empty()).then(|| format!("{scheme}://{address}"))
     };
     Some(Node {
         id,
-        pid: before.and_then(|node| node.pid),
-        endpoint: url(&listed.client, any.map_or(like, |any| &any.endpoint))?,
-        admin: url(&listed.admin, any.map_or(like, |any| &any.admin))?,
-        data_dir: before.map(|node| node.data_dir.clone()).unwrap_or_default(),
+        pid: known_node.and_then(|node| node.pid),
+        endpoint: url(&listed.client, example.map_or(example_url, |node| &node.endpoint))?,
+        admin: url(&listed.admin, example.map_or(example_url, |node| &node.admin))?,
+        data_dir: known_node.map(|node| node.data_dir.clone()).unwrap_or_default(),
     })
 }
 
@@ -159,7 +163,8 @@ mod tests {
             ("starting", vec![]),
         ]);
         response.regions[2].state = RegionState::Lost;
-        let cluster = merged(current(None, &file, "https://").unwrap(), &response);
+        let cluster =
+            merge_members(cluster_from_response(None, &file, "https://").unwrap(), &response);
         let nodes: Vec<_> = cluster.nodes().map(|(region, node)| (region, &*node.admin)).collect();
         let expected = [
             ("a", "https://outside:102"),
@@ -179,12 +184,12 @@ mod tests {
             admin: format!("h:{}", port + 100),
         };
         let earlier = regions(&[("b", vec![node(1, 1)]), ("a", vec![node(2, 2)])]);
-        let mut before = current(None, &earlier, "").unwrap();
-        before.router = "http://router".to_owned();
-        before.regions[0].nodes[0].data_dir = "data".to_owned();
+        let mut known_node = cluster_from_response(None, &earlier, "").unwrap();
+        known_node.router = "http://router".to_owned();
+        known_node.regions[0].nodes[0].data_dir = "data".to_owned();
         let now =
             regions(&[("a", vec![]), ("b", vec![node(1, 1), node(3, 3)]), ("c", vec![node(4, 4)])]);
-        let now = current(Some(&before), &now, "").unwrap();
+        let now = cluster_from_response(Some(&known_node), &now, "").unwrap();
         let names: Vec<&str> = now.regions.iter().map(|region| region.name.as_str()).collect();
         assert_eq!(
             (names.as_slice(), now.router.as_str()),
@@ -194,7 +199,7 @@ mod tests {
         assert_eq!(now.regions[0].nodes[0].data_dir, "data");
         assert_eq!(now.regions[0].nodes[1].admin, "http://h:103");
         assert!(
-            current(
+            cluster_from_response(
                 None,
                 &Regions { regions: vec![types::Region::default()], ..Regions::default() },
                 ""
@@ -203,10 +208,10 @@ mod tests {
             "an older release"
         );
         let encrypted = regions(&[("b", vec![node(1, 1)])]);
-        let encrypted = current(None, &encrypted, "https://h:101").unwrap();
+        let encrypted = cluster_from_response(None, &encrypted, "https://h:101").unwrap();
         assert_eq!(encrypted.regions[0].nodes[0].admin, "https://h:101");
         assert_eq!(
-            current(Some(&encrypted), &earlier, "").unwrap().regions[0].endpoints,
+            cluster_from_response(Some(&encrypted), &earlier, "").unwrap().regions[0].endpoints,
             ["https://h:1"]
         );
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// One line of the page.
+/// One sample of a metrics page.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Series<'a> {
     labels: &'a str,
@@ -37,19 +37,19 @@ impl Histogram {
     /// Adds the buckets on one page: those of one table, or all.
     pub fn add(&mut self, page: &str, metric: &str, table: Option<&str>) {
         let metric = format!("{metric}_bucket");
-        for one in
-            series(page, &metric).filter(|one| table.is_none() || one.label("table") == table)
+        for bucket in
+            series(page, &metric).filter(|bucket| table.is_none() || bucket.label("table") == table)
         {
-            let Some(bound) = one.label("le") else { continue };
+            let Some(bound) = bucket.label("le") else { continue };
             let micros = match bound.parse::<f64>() {
                 Ok(bound) if bound.is_finite() => (bound * 1e6).round() as u64,
                 Ok(_) | Err(_) => u64::MAX,
             };
-            *self.0.entry(micros).or_default() += one.value as u64;
+            *self.0.entry(micros).or_default() += bucket.value as u64;
         }
     }
 
-    /// The samples that an earlier reading did not have.
+    /// The samples that were added since an earlier reading.
     pub fn since(mut self, earlier: &Histogram) -> Histogram {
         for (bound, count) in &mut self.0 {
             *count = count.saturating_sub(earlier.0.get(bound).copied().unwrap_or(0));
@@ -61,7 +61,7 @@ impl Histogram {
         self.0.get(&u64::MAX).copied().unwrap_or(0)
     }
 
-    /// The upper bound of the bucket that contains a percentile, in seconds; none without samples.
+    /// The upper bound of the bucket that contains a percentile, in seconds, or `None` if there are no samples.
     pub fn bound(&self, percent: f64) -> Option<f64> {
         let wanted = percent / 100.0 * Some(self.count()).filter(|all| *all > 0)? as f64;
         let (micros, _) = self.0.iter().find(|(_, count)| **count as f64 >= wanted)?;
@@ -78,19 +78,20 @@ mod tests {
         let page = "m_bucket{table=\"t\",le=\"1\"} 0\nm_bucket{table=\"t\",le=\"2.5\"} 98\n\
             m_bucket{table=\"t\",le=\"5\"} 100\nm_bucket{table=\"t\",le=\"+Inf\"} 100\n\
             m_bucket{table=\"other\",le=\"+Inf\"} 7\nm_count{table=\"t\"} 100\n";
-        let [mut one, mut all] = [(); 2].map(|()| Histogram::default());
-        assert_eq!(one.bound(99.0), None);
-        one.add(page, "m", Some("t"));
-        assert_eq!((one.bound(50.0), one.bound(99.0)), (Some(2.5), Some(5.0)));
+        let [mut bucket, mut all] = [(); 2].map(|()| Histogram::default());
+        assert_eq!(bucket.bound(99.0), None);
+        bucket.add(page, "m", Some("t"));
+        assert_eq!((bucket.bound(50.0), bucket.bound(99.0)), (Some(2.5), Some(5.0)));
         all.add(page, "m", None);
         assert_eq!((all.count(), all.bound(99.0)), (107, Some(f64::INFINITY)));
-        assert_eq!(all.since(&one).count(), 7);
+        assert_eq!(all.since(&bucket).count(), 7);
     }
 
     #[test]
     fn neither_a_longer_metric_nor_a_longer_label_matches() {
         let page = "# TYPE m gauge\nm 1\nm_total 2\nm{level=\"x\",le=\"+Inf\"} 3\n";
-        let found: Vec<_> = series(page, "m").map(|one| (one.label("le"), one.value)).collect();
+        let found: Vec<_> =
+            series(page, "m").map(|bucket| (bucket.label("le"), bucket.value)).collect();
         assert_eq!(found, [(None, 1.0), (Some("+Inf"), 3.0)]);
     }
 }

@@ -2,19 +2,12 @@
 //!
 //! Routers post their notices to every node that they reach. A node keeps the union in memory and lists it in
 //! `/admin/regions`, where the other routers read it.
-//!
-//! # Invariants
-//!
-//! - Of two notices of one group about one region, every node and router keeps the same one, in whichever order
-//!   they arrive.
-//! - A notice does not expire. A failback or rebuild of its region voids it, and a later notice supersedes it.
-//!
-//! Tested below.
 
 use crate::body::requests;
-use meridian_control::global::GlobalState;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+pub use meridian_routing::notice::Notice;
 
 /// The admin route of a node to which routers post a [`Notices`].
 pub const NOTICES_PATH: &str = "/admin/notices";
@@ -25,6 +18,7 @@ requests!(Notices);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Notices {
+    #[cfg_attr(test, schemars(with = "Vec<crate::notice::NoticeSchema>"))]
     pub notices: Vec<Notice>,
     /// The regions that wait for a failback in the posting router, with or without a notice, each with its
     /// `restored_ms` when it was left.
@@ -32,10 +26,12 @@ pub struct Notices {
     pub abandoned: BTreeMap<String, u64>,
 }
 
+// Describes `Notice` in `openapi.json`, so that `routing` need not depend on schemars.
 /// States that a group of routers has left a region, or has returned to it without a failback.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct Notice {
+#[cfg(test)]
+#[derive(Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename = "Notice")]
+pub(crate) struct NoticeSchema {
     /// The region order of the routers that follow this notice.
     pub group: Vec<String>,
     pub region: String,
@@ -51,76 +47,22 @@ pub struct Notice {
     pub reason: String,
 }
 
-impl Notice {
-    /// The lowest sequence of a notice that is issued while the region's record has this epoch. Each global group has
-    /// its own range of sequences.
-    pub fn first_sequence(epoch: u64) -> u64 {
-        epoch - epoch % GlobalState::EPOCHS_PER_GROUP + 1
-    }
-
-    /// Whether the region has been rebuilt or restored since, given the values in its record.
-    pub fn is_void(&self, incarnation: u64, restored_ms: u64) -> bool {
-        (self.incarnation, self.restored_ms) < (incarnation, restored_ms)
-    }
-
-    /// Whether the region is under this notice, given the values in its record.
-    pub fn is_in_force(&self, incarnation: u64, restored_ms: u64) -> bool {
-        !self.withdrawn && !self.is_void(incarnation, restored_ms)
-    }
-
-    /// Whether it replaces `other`, a notice of the same group about the same region. Of two concurrent notices,
-    /// the one that leaves the region wins.
-    pub fn supersedes(&self, other: &Notice) -> bool {
-        self.rank() > other.rank()
-    }
-
-    /// `restored_ms` orders only the notices of one global group, because its successor can lack the last failback.
-    fn rank(&self) -> (u64, u64, u64, u64, bool, &str) {
-        let global_group = self.sequence / GlobalState::EPOCHS_PER_GROUP;
-        (
-            self.incarnation,
-            global_group,
-            self.restored_ms,
-            self.sequence,
-            !self.withdrawn,
-            &self.reason,
-        )
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn notice() -> Notice {
-        let text = r#"{"group":["a","b"],"region":"a","incarnation":1,"restored_ms":50,"sequence":2,
-            "withdrawn":false,"reason":"silent","added_later":0}"#;
-        serde_json::from_str(text).unwrap()
-    }
+    use serde_json::json;
 
     #[test]
-    fn a_failback_or_rebuild_voids_a_notice_and_a_stale_record_does_not() {
-        let in_force = [(1, 50), (1, 49), (0, 50), (1, 51), (2, 50)]
-            .map(|(incarnation, restored_ms)| notice().is_in_force(incarnation, restored_ms));
-        assert_eq!(in_force, [true, true, true, false, false]);
-        assert!(!Notice { withdrawn: true, ..notice() }.is_in_force(1, 50));
-    }
-
-    #[test]
-    fn notices_are_totally_ordered() {
-        let ascending = [
-            Notice { restored_ms: 49, sequence: 9, ..notice() },
-            Notice { withdrawn: true, ..notice() },
-            Notice { reason: "refused".to_owned(), ..notice() },
-            notice(),
-            Notice { sequence: 3, withdrawn: true, ..notice() },
-            Notice { restored_ms: 49, sequence: Notice::first_sequence(1_000_007), ..notice() },
-            Notice { incarnation: 2, sequence: 1, ..notice() },
-        ];
-        for (i, one) in ascending.iter().enumerate() {
-            for (j, other) in ascending.iter().enumerate() {
-                assert_eq!(one.supersedes(other), i > j, "{one:?} and {other:?}");
-            }
-        }
+    fn the_schema_has_the_fields_of_a_notice() {
+        let notice = json!(Notice {
+            group: vec!["a".to_owned()],
+            region: "a".to_owned(),
+            incarnation: 1,
+            restored_ms: 2,
+            sequence: 3,
+            withdrawn: true,
+            reason: "silent".to_owned(),
+        });
+        assert_eq!(json!(NoticeSchema::deserialize(&notice).unwrap()), notice);
     }
 }

@@ -15,14 +15,30 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Merges the regions that respond, and fails if none does. Nodes before 0.5.0 have no objectives.
 pub async fn of_cluster(cluster: &Cluster) -> anyhow::Result<Objectives> {
+    refreshed(cluster, None).await
+}
+
+/// Like [`of_cluster`], but the tables of a region that does not respond keep their limits from `earlier`.
+pub async fn refreshed(
+    cluster: &Cluster,
+    earlier: Option<Objectives>,
+) -> anyhow::Result<Objectives> {
     let mut regions = Vec::new();
     for region in &cluster.regions {
         if !region.nodes.is_empty() {
-            regions.push(of_region(cluster, &region.nodes));
+            regions.push(query_region(cluster, &region.nodes));
         }
     }
-    let (mut responses, mut failure) = (Vec::new(), None);
-    for result in join_all(regions).await {
+    combine(join_all(regions).await, earlier)
+}
+
+fn combine(
+    results: Vec<Result<Objectives, CallError>>,
+    earlier: Option<Objectives>,
+) -> anyhow::Result<Objectives> {
+    let mut responses = Vec::new();
+    let mut failure = None;
+    for result in results {
         match result {
             Ok(response) => responses.push(response),
             Err(error) => failure = Some(error),
@@ -32,22 +48,24 @@ pub async fn of_cluster(cluster: &Cluster) -> anyhow::Result<Objectives> {
         Some(error) if responses.is_empty() => {
             Err(anyhow::Error::new(error).context("cannot read the objectives of the cluster"))
         }
-        _ => Ok(merged(responses)),
+        Some(_) => Ok(merged(earlier.into_iter().chain(responses).collect())),
+        None => Ok(merged(responses)),
     }
 }
 
-/// The first response counts, so that a node that hangs delays nothing. `nodes` is not empty.
-async fn of_region(cluster: &Cluster, nodes: &[Node]) -> Result<Objectives, CallError> {
-    let mut asked: Vec<BoxFuture<'_, Result<Objectives, CallError>>> = Vec::new();
+/// Uses the first successful response, so that a hung node causes no delay. `nodes` must not be empty.
+async fn query_region(cluster: &Cluster, nodes: &[Node]) -> Result<Objectives, CallError> {
+    let mut queries: Vec<BoxFuture<'_, Result<Objectives, CallError>>> = Vec::new();
     for node in nodes {
-        asked.push(Box::pin(of_node(cluster, node)));
+        queries.push(Box::pin(query_node(cluster, node)));
     }
-    let (response, _) = select_ok(asked).await?;
+    let (response, _) = select_ok(queries).await?;
     Ok(response)
 }
 
-async fn of_node(cluster: &Cluster, node: &Node) -> Result<Objectives, CallError> {
-    let (client, call) = (signed_client(cluster, &node.admin, TIMEOUT), calls::objectives());
+async fn query_node(cluster: &Cluster, node: &Node) -> Result<Objectives, CallError> {
+    let client = signed_client(cluster, &node.admin, TIMEOUT);
+    let call = calls::objectives();
     match client.send(&call).await {
         Err(CallError::Refused { code: ErrorCode::UnknownRoute, .. }) => Ok(Objectives::default()),
         result => result,
@@ -57,18 +75,18 @@ async fn of_node(cluster: &Cluster, node: &Node) -> Result<Objectives, CallError
 /// Tables of the same name get the strictest limits. A region that has missed a change of the objectives is ignored.
 pub fn merged(mut responses: Vec<Objectives>) -> Objectives {
     responses.sort_by_key(|response| response.revision);
-    let mut whole = responses.pop().unwrap_or_default();
+    let mut combined = responses.pop().unwrap_or_default();
     for other in responses {
-        if other.objectives != whole.objectives {
+        if other.objectives != combined.objectives {
             continue;
         }
-        whole.unmatched.retain(|selector| other.unmatched.contains(selector));
+        combined.unmatched.retain(|selector| other.unmatched.contains(selector));
         for (table, limits) in other.tables {
-            let known = whole.tables.entry(table).or_default();
+            let known = combined.tables.entry(table).or_default();
             *known = known.strictest(limits);
         }
     }
-    whole
+    combined
 }
 
 impl UnmatchedSelector {
@@ -97,12 +115,25 @@ mod tests {
     }
 
     #[test]
+    fn the_tables_of_a_silent_region_keep_their_limits() {
+        let earlier = region(8, "gold", &[("both", 5), ("there", 7)], &[]);
+        let here = region(9, "gold", &[("both", 5)], &[]);
+        let silent = Err(CallError::Broken { address: "there".to_owned() });
+        let partial = combine(vec![Ok(here.clone()), silent], Some(earlier.clone())).unwrap();
+        assert_eq!(partial.tables, earlier.tables);
+        assert_eq!(combine(vec![Ok(here.clone())], Some(earlier)).unwrap(), here);
+    }
+
+    #[test]
     fn current_regions_are_merged_and_a_stale_one_is_ignored() {
-        let whole = merged(vec![
+        let combined = merged(vec![
             region(8, "gold", &[("both", 5), ("here", 7)], &["there", "typo"]),
             region(9, "gold", &[("both", 6), ("there", 8)], &["here", "typo"]),
             region(3, "removed", &[("both", 1), ("old", 1)], &[]),
         ]);
-        assert_eq!(whole, region(9, "gold", &[("both", 5), ("here", 7), ("there", 8)], &["typo"]));
+        assert_eq!(
+            combined,
+            region(9, "gold", &[("both", 5), ("here", 7), ("there", 8)], &["typo"])
+        );
     }
 }

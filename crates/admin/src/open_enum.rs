@@ -9,7 +9,7 @@ macro_rules! open_enum {
         pub enum $name {
             #[default]
             $($variant,)+
-            /// A value of another release.
+            /// A value that this release does not know.
             Other(String),
         }
 

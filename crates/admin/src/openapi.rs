@@ -53,8 +53,8 @@ pub fn description(routes: &[Route], secret_header: &str) -> Value {
         let kinds: &[&str] =
             if route.path.contains("{kind}") { &["user", "group", "role"] } else { &["holder"] };
         for kind in kinds {
-            let (path, name) =
-                (route.path.replace("{kind}", kind), route.name.replace("holder", kind));
+            let path = route.path.replace("{kind}", kind);
+            let name = route.name.replace("holder", kind);
             paths[&path][route.method.as_str().to_lowercase()] =
                 operation(route, &name, &path, &mut generator);
         }

@@ -1,4 +1,4 @@
-//! Tells the tables of applications from those of Meridian's own tools.
+//! Distinguishes the tables of applications from those of Meridian's own tools.
 
 /// The default table of `meridian monitor`.
 pub const MONITOR_TABLE: &str = "meridian-monitor";

@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The slow requests, and the keys of each ranking, that are listed.
+/// The most rows in the list of slow requests, and in each ranking of keys.
 const ROWS_MAX: usize = 10;
 
 /// The reads or the writes of a table in one region. A percentile is up to 19 % too high.
@@ -38,13 +38,14 @@ fn per_second(count: u64, window_ms: u64) -> f64 {
     count as f64 * 1000.0 / window_ms.max(1) as f64
 }
 
-fn rounded(rate: f64) -> f64 {
+fn round_rate(rate: f64) -> f64 {
     (rate * 10.0).round() / 10.0
 }
 
 /// `buckets` has the number of requests by the upper bound of their latency in microseconds.
 pub fn percentile_ms(buckets: &BTreeMap<u64, u64>, percent: u64) -> f64 {
-    let (all, mut below) = (buckets.values().sum::<u64>(), 0);
+    let all = buckets.values().sum::<u64>();
+    let mut below = 0;
     let reached = buckets.iter().find(|(_, requests)| {
         below += **requests;
         below * 100 >= all * percent
@@ -52,7 +53,7 @@ pub fn percentile_ms(buckets: &BTreeMap<u64, u64>, percent: u64) -> f64 {
     reached.map_or(0.0, |(upto_us, _)| *upto_us as f64 / 1000.0)
 }
 
-/// The busiest first.
+/// One row for the reads and one for the writes of each table in each region, the busiest first.
 pub fn tables(nodes: &[Top]) -> Vec<TableRow> {
     let mut totals: BTreeMap<_, (TableRow, BTreeMap<u64, u64>)> = BTreeMap::new();
     for (node, table) in nodes.iter().flat_map(|node| node.tables.iter().map(move |it| (node, it)))
@@ -70,7 +71,7 @@ pub fn tables(nodes: &[Top]) -> Vec<TableRow> {
         region: region.clone(),
         table: table.clone(),
         access: if is_write { "write" } else { "read" },
-        requests_per_s: rounded(row.requests_per_s),
+        requests_per_s: round_rate(row.requests_per_s),
         p50_ms: percentile_ms(&buckets, 50),
         p99_ms: percentile_ms(&buckets, 99),
         ..row
@@ -80,7 +81,7 @@ pub fn tables(nodes: &[Top]) -> Vec<TableRow> {
     rows
 }
 
-/// The newest first.
+/// The most recent slow requests, the newest first.
 pub fn slow_requests<'t>(nodes: &'t [Top], table: Option<&str>) -> Vec<&'t SlowRequest> {
     let all = nodes.iter().flat_map(|node| &node.slow_requests);
     let mut rows: Vec<_> = all.filter(|it| table.is_none_or(|table| it.table == table)).collect();
@@ -93,7 +94,7 @@ pub fn insights(nodes: &[Top]) -> BTreeSet<&InsightsSubject> {
     nodes.iter().flat_map(|node| &node.insights).collect()
 }
 
-/// The most accessed keys, followed by the other most throttled ones.
+/// The most accessed keys, followed by the most throttled of the remaining keys.
 pub fn keys(subject: &InsightsSubject, nodes: &[HotKeys]) -> Vec<KeyRow> {
     let mut totals: BTreeMap<(&str, String), KeyRow> = BTreeMap::new();
     for (node, hot) in nodes.iter().flat_map(|node| node.keys.iter().map(move |it| (node, it))) {
@@ -114,7 +115,7 @@ pub fn keys(subject: &InsightsSubject, nodes: &[HotKeys]) -> Vec<KeyRow> {
     let mut others = rows.split_off(accessed);
     others.sort_by_key(|row| Reverse(row.throttled));
     rows.extend(others.into_iter().take(ROWS_MAX).filter(|row| row.throttled > 0));
-    rows.iter_mut().for_each(|row| row.accesses_per_s = rounded(row.accesses_per_s));
+    rows.iter_mut().for_each(|row| row.accesses_per_s = round_rate(row.accesses_per_s));
     rows
 }
 

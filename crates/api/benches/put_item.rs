@@ -9,7 +9,9 @@ use async_trait::async_trait;
 use criterion::{Criterion, criterion_group, criterion_main};
 use futures_util::FutureExt as _;
 use meridian_access::{Identity, Policy, User};
-use meridian_api::backups::point_in_time::{AmbiguousPeriod, ArchivedTable, Restorable};
+use meridian_api::backups::point_in_time::{
+    AmbiguousPeriod, EarlierBackup, NamedTable, Restorable,
+};
 use meridian_api::streams::{StreamPage, StreamRead};
 use meridian_api::transactions::transact::{
     TransactGetOutcome, TransactToken, TransactWrite, TransactWriteOutcome,
@@ -22,15 +24,17 @@ use meridian_base::{BackupId, LogIndex, NodeId, PartitionId, Position, RegionId,
 use meridian_control::NodeAddresses;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{
-    ArchiveOwner, BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest, Command,
-    ExportRecord, ExportRequest, ImportRecord, ImportRequest, IndexRecord, JobId, KinesisChange,
-    LocalChange, PartitionPlacement, RegionState, RestoreSource, TableRecord, TableSettings,
+    ArchiveOwner, BackupAddress, BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest,
+    Command, ExportRecord, ExportRequest, ImportRecord, ImportRequest, IndexRecord, JobId,
+    KinesisChange, LocalChange, PartitionPlacement, RegionState, RestoreSource, TableRecord,
+    TableSettings,
 };
 use meridian_control::shared::Shared;
 use meridian_control::table::{BillingMode, OnDemandMaximum, TableDefinition};
 use meridian_model::{Key, KeyAttribute, KeyKind, KeyRange, KeySchema};
 use meridian_partition::vectors::{SearchPage, SearchRequest};
 use meridian_partition::{Done, GetOutcome, Page, PageRequest, Write, WriteOutcome};
+use meridian_routing::fencing::Tokens;
 
 /// One table; a write is done at once, and nothing else is.
 struct Nowhere(Arc<TableRecord>);
@@ -80,7 +84,11 @@ impl Backend for Nowhere {
         Err(NOT_HERE.into())
     }
 
-    async fn change_own(&self, _: &str, _: LocalChange) -> Result<Arc<TableRecord>, ChangeError> {
+    async fn change_local_settings(
+        &self,
+        _: &str,
+        _: LocalChange,
+    ) -> Result<Arc<TableRecord>, ChangeError> {
         Err(NOT_HERE.into())
     }
 
@@ -109,7 +117,7 @@ impl Backend for Nowhere {
         Err(NOT_HERE.into())
     }
 
-    fn archives(&self) -> bool {
+    fn has_archive(&self) -> bool {
         false
     }
 
@@ -130,7 +138,12 @@ impl Backend for Nowhere {
         Err(NOT_HERE)
     }
 
-    async fn archived_in(&self, _: &str, _: &str) -> Result<Option<ArchivedTable>, BackendError> {
+    async fn archived_in(
+        &self,
+        _: &str,
+        _: &str,
+        _: Option<u64>,
+    ) -> Result<NamedTable, BackendError> {
         Err(NOT_HERE)
     }
 
@@ -145,6 +158,14 @@ impl Backend for Nowhere {
 
     fn backups(&self) -> Vec<BackupRecord> {
         Vec::new()
+    }
+
+    async fn earlier_backups(&self) -> Result<Vec<EarlierBackup>, BackendError> {
+        Err(NOT_HERE)
+    }
+
+    async fn delete_earlier_backup(&self, _: &BackupAddress) -> Result<(), ChangeError> {
+        Err(NOT_HERE.into())
     }
 
     async fn create_backup(&self, _: &TableRecord, _: &str) -> Result<BackupRecord, ChangeError> {
@@ -203,7 +224,12 @@ impl Backend for Nowhere {
         Err(NOT_HERE.into())
     }
 
-    async fn probe(&self, _: &Arc<TableRecord>, _: usize) -> Result<usize, BackendError> {
+    async fn probe(
+        &self,
+        _: &Arc<TableRecord>,
+        _: usize,
+        _: Option<&Tokens>,
+    ) -> Result<usize, BackendError> {
         Err(NOT_HERE)
     }
 
@@ -211,6 +237,7 @@ impl Backend for Nowhere {
         &self,
         _: &Arc<TableRecord>,
         write: Write,
+        _: Option<&Tokens>,
     ) -> Result<WriteOutcome, BackendError> {
         black_box(write);
         Ok(WriteOutcome::Done(Done {
@@ -228,6 +255,7 @@ impl Backend for Nowhere {
         _: &Arc<TableRecord>,
         key: Key,
         _: Consistency,
+        _: Option<&Tokens>,
     ) -> Result<GetOutcome, BackendError> {
         black_box(key);
         Err(NOT_HERE)
@@ -239,6 +267,7 @@ impl Backend for Nowhere {
         _: Option<&str>,
         request: PageRequest,
         _: Consistency,
+        _: Option<&Tokens>,
     ) -> Result<Page, BackendError> {
         black_box(request);
         Err(NOT_HERE)
@@ -249,6 +278,7 @@ impl Backend for Nowhere {
         _: &TableRecord,
         _: &IndexRecord,
         _: SearchRequest,
+        _: Option<&Tokens>,
     ) -> Result<SearchPage, BackendError> {
         Err(NOT_HERE)
     }
@@ -257,6 +287,7 @@ impl Backend for Nowhere {
         &self,
         _: Vec<TransactWrite>,
         _: Option<TransactToken>,
+        _: Option<&Tokens>,
     ) -> Result<TransactWriteOutcome, BackendError> {
         Err(NOT_HERE)
     }
@@ -264,6 +295,7 @@ impl Backend for Nowhere {
     async fn transact_get(
         &self,
         _: Vec<(Arc<TableRecord>, Key)>,
+        _: Option<&Tokens>,
     ) -> Result<TransactGetOutcome, BackendError> {
         Err(NOT_HERE)
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::backups::point_in_time::{AmbiguousPeriod, ArchivedTable, Restorable};
+use crate::backups::point_in_time::{AmbiguousPeriod, EarlierBackup, NamedTable, Restorable};
 use crate::leader_hint::LeaderHint;
 use crate::streams::{StreamPage, StreamRead};
 use crate::timing::{FinishedRequest, RequestTiming};
@@ -21,42 +21,44 @@ use crate::transactions::transact::{
 use async_trait::async_trait;
 use meridian_base::NodeId;
 use meridian_base::{BackupId, PartitionId, Position, TableId};
+use meridian_control::backup_plan::RequiredRecovery;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{
-    ArchiveOwner, BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest, ExportRecord,
-    ExportRequest, ImportRecord, ImportRequest, IndexRecord, JobId, KinesisChange, LocalChange,
-    RestoreSource, TableRecord, TableSettings,
+    ArchiveOwner, BackupAddress, BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest,
+    ExportRecord, ExportRequest, ImportRecord, ImportRequest, IndexRecord, JobId, KinesisChange,
+    LocalChange, RestoreSource, TableRecord, TableSettings,
 };
 use meridian_control::shared::Shared;
 use meridian_control::table::TableDefinition;
 use meridian_model::Key;
 use meridian_partition::vectors::{SearchPage, SearchRequest};
 use meridian_partition::{GetOutcome, Page, PageRequest, Write, WriteOutcome};
+use meridian_routing::fencing::{Hold, Redirect, Tokens};
 
 /// How fresh a read must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consistency {
-    /// Any replica of the region may answer.
+    /// Any replica in the region may serve the read.
     Eventual,
-    /// Sees every write that was acknowledged in the region before.
+    /// The read sees every write that the region acknowledged earlier.
     Strong,
 }
 
-/// How much a table and its indexes hold.
+/// The size of a table and its indexes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TableSize {
     pub table: Size,
-    /// Its indexes, local and global, by name.
+    /// The sizes of the local and global indexes, by name.
     pub indexes: BTreeMap<String, Size>,
-    /// When it was counted, ms since the Unix epoch.
+    /// The time of the measurement, in milliseconds since the Unix epoch.
     pub at_ms: u64,
 }
 
-/// How much a table, or an index, holds.
+/// The size of a table or an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Size {
     pub items: u64,
-    /// Their size in bytes.
+    /// The total size of the items.
     pub bytes: u64,
 }
 
@@ -65,7 +67,7 @@ pub struct Size {
 pub enum ReplicaChange {
     /// Adds a replica in the named region.
     Create(String),
-    /// Takes the replica in the named region away.
+    /// Removes the replica in the named region.
     Delete(String),
 }
 
@@ -80,37 +82,37 @@ impl ReplicaChange {
     }
 }
 
-/// Why an item request was not answered.
+/// The error of an item request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackendError {
-    /// No replica answers; when `maybe_applied` is false the request surely changed nothing.
+    /// No replica responded. If `maybe_applied` is false, the request had no effect.
     #[error("unavailable")]
     Unavailable {
         /// Whether the request may have been applied.
         maybe_applied: bool,
     },
-    /// No answer came in time: it may have been applied.
+    /// No response arrived in time. The request may have been applied.
     #[error("timed out")]
     Timeout,
-    /// Refused for now because of load; surely not applied.
+    /// The request was throttled because of load, and was not applied.
     #[error("throttled")]
     Throttled,
-    /// Admission control refused it; surely not applied.
+    /// Admission control rejected the request, which was not applied.
     #[error("overloaded")]
     Overloaded,
-    /// A limit of throughput is reached; surely not applied.
+    /// A throughput limit was reached. The request was not applied.
     #[error("throughput exceeded")]
     Exceeded(Arc<Exceeded>),
-    /// The disk of whoever could write it is full; surely not applied.
+    /// The node that would write the item is short of disk. The request was not applied.
     #[error("short of disk")]
     ShortOfDisk,
-    /// Replication is behind by more than the table's RPO limit; surely not applied.
+    /// Replication lags by more than the table's RPO limit. The request was not applied.
     #[error("the RPO limit is reached")]
     RpoLimit,
-    /// This region reaches no majority of the voters of a strong table's partition; surely not applied.
+    /// This region cannot reach a majority of the voters of a strong table's partition. The request was not applied.
     #[error("no majority of the table's regions is reachable")]
     NoQuorum,
-    /// A transaction names a table that another region serves; surely not applied.
+    /// A transaction names a table that another region serves. The request was not applied.
     #[error("the table has another write region")]
     WriteRegion {
         table: String,
@@ -118,57 +120,97 @@ pub enum BackendError {
         /// Whether that region does not serve the transaction's other tables either.
         is_divided: bool,
     },
-    /// This region's replica is being backfilled, and the request was not forwarded; surely not applied.
+    /// The tables of a transaction cannot be used together, for the given reason. The request was not applied.
+    #[error("{0}")]
+    IncompatibleTables(String),
+    /// This region's replica is being backfilled. The request was neither forwarded nor applied.
     #[error("the replica is being backfilled")]
-    Incomplete {
-        /// The region that could serve the request.
-        region: Option<String>,
-    },
-    /// The table is gone.
+    Incomplete,
+    /// As `Incomplete`, but the sender can resend the request to a complete replica.
+    #[error("the replica is being backfilled")]
+    Redirect(Redirect),
+    /// Traffic is moving to another region. The request was not applied.
+    #[error("traffic is moving to another region")]
+    Hold(Hold),
+    /// The table no longer exists.
     #[error("no such table")]
     ResourceNotFound,
-    /// Something is broken here: it may have been applied.
+    /// The archive cannot be read, for the given reason. The request was not applied.
+    #[error("the archive cannot be read: {0}")]
+    ArchiveUnreadable(String),
+    /// An internal error occurred. The request may have been applied.
     #[error("internal error")]
     Internal,
 }
 
-/// Which limit of throughput was reached.
+impl BackendError {
+    /// The reason why a router must hold the request and resend it later, if it must.
+    pub fn hold(&self) -> Option<Hold> {
+        match self {
+            BackendError::Hold(hold) => Some(*hold),
+            BackendError::WriteRegion { is_divided: false, .. } => Some(Hold::Table),
+            _ => None,
+        }
+    }
+
+    /// Combines this error with the hold of another part of the same request. The hold replaces only an error which
+    /// reports that the request had no effect, and which does not make the router resend it to another region.
+    pub fn or_hold(self, hold: Option<Hold>) -> BackendError {
+        let Some(hold) = hold else { return self };
+        match self {
+            BackendError::Unavailable { maybe_applied: false }
+            | BackendError::ShortOfDisk
+            | BackendError::Incomplete
+            | BackendError::Hold(_) => BackendError::Hold(hold),
+            error => error,
+        }
+    }
+}
+
+/// The throughput limit that a request exceeded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exceeded {
-    /// The ARN of the table or index that has it.
+    /// The ARN of the table or index that has the limit.
     pub resource: String,
-    /// An index has it, or else the table.
+    /// True for an index's limit, false for the table's.
     pub of_index: bool,
-    /// It is of writes, or else of reads.
+    /// True for a write limit, false for a read limit.
     pub of_writes: bool,
-    /// It is an on-demand maximum, or else provisioned.
+    /// True for an on-demand maximum, false for provisioned throughput.
     pub on_demand: bool,
 }
 
-/// Why a change of the catalog was not made.
+/// The error of a catalog change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// The region group refused it.
+    /// The region group refused the change.
     #[error(transparent)]
     Region(#[from] meridian_control::region::Refusal),
-    /// The global group refused it.
+    /// The global group refused the change.
     #[error(transparent)]
     Global(#[from] meridian_control::global::Refusal),
-    /// The table of that region is protected against deletion.
+    /// The replica in the named region has deletion protection enabled.
     #[error("the table is protected against deletion in {0}")]
-    ProtectedThere(String),
-    /// That region does not answer, and what is asked for needs it.
+    ReplicaDeletionProtected(String),
+    /// The change needs the named region, which does not respond.
     #[error("the replica in {0} does not answer")]
-    SilentThere(String),
-    /// A replica cannot be removed while replication is paused; with the reason.
+    ReplicaUnreachable(String),
+    /// A replica cannot be removed while replication is paused. Contains the reason.
     #[error("{0}")]
     ReplicationPaused(String),
-    /// It was not answered.
+    /// The nodes of a region lack the disk space for their replicas of tables that are to become strong.
+    #[error(
+        "the nodes of {region} have {} MiB of free space, and the copies need {} MiB; add disk space or nodes there",
+        spare_bytes >> 20,
+        needed_bytes.div_ceil(1 << 20)
+    )]
+    RegionTooSmall { region: String, spare_bytes: u64, needed_bytes: u64 },
+    /// The backend failed to process the request.
     #[error(transparent)]
     Backend(#[from] BackendError),
 }
 
-/// Work that would block a serving thread. An encoding names the bytes that it holds in memory while it waits.
+/// Work that would block a serving thread. The encoding variants contain the bytes held in memory while the work waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LongWork {
     Parse,
@@ -177,9 +219,11 @@ pub enum LongWork {
 }
 
 /// Tables and items of one region.
+///
+/// The `fencing_tokens` of an item request are `None` if its sender cannot hold requests.
 #[async_trait]
 pub trait Backend: Send + Sync {
-    /// Why no request can be answered; none while they are.
+    /// The reason why this node cannot serve requests, or `None` if it can.
     fn out_of_service(&self) -> Option<String> {
         None
     }
@@ -187,25 +231,25 @@ pub trait Backend: Send + Sync {
     /// The feature level of the cluster, as far as this node knows it.
     fn feature_level(&self) -> FeatureLevel;
 
-    /// Whether any table lacks the policy of its predecessor.
+    /// Whether any table has not yet inherited the resource policy of the table that it replaced.
     fn lacks_policies(&self) -> bool {
         false
     }
 
-    /// False while this region's replica of a table is being backfilled.
+    /// Whether this region's replica of a table has finished its backfill.
     async fn is_complete(&self, _table: &TableRecord) -> bool {
         true
     }
 
-    /// Why this node may not know all tables of its region; none once it does.
-    fn unconfirmed_catalog(&self) -> Option<String> {
+    /// The reason why this node's catalog may lack tables, or `None` once the catalog is confirmed.
+    fn unconfirmed_catalog_reason(&self) -> Option<String> {
         None
     }
 
-    /// Tells whether the cluster has a region of that name, in whatever state.
+    /// Whether the cluster has a region with this name, regardless of its status.
     fn has_region(&self, name: &str) -> bool;
 
-    /// Tells whether a region of the cluster has nodes. One that was removed keeps its name, but has none.
+    /// Whether a region of the cluster has nodes. A removed region keeps its name, but has no nodes.
     fn has_nodes_in(&self, _region: &str) -> bool {
         false
     }
@@ -218,30 +262,30 @@ pub trait Backend: Send + Sync {
         true
     }
 
-    /// Returns up to `limit` table names in order, those after `after`.
+    /// Returns up to `limit` table names that follow `after`, in order.
     fn table_names(&self, after: Option<&str>, limit: usize) -> Vec<String>;
 
-    /// Returns how much a table holds, about; DynamoDB refreshes it every six hours.
+    /// Returns the approximate size of a table. DynamoDB refreshes this value every six hours.
     async fn table_size(&self, table: &TableRecord) -> TableSize;
 
-    /// Makes a table, with what belongs to this region's copy alone; returns it as it was when the
-    /// change was applied: CREATING.
+    /// Creates a table with the given region-local settings. Returns the table as of that change,
+    /// with status CREATING.
     async fn create_table(
         &self,
         name: &str,
         definition: TableDefinition,
-        own: Vec<LocalChange>,
+        local_settings: Vec<LocalChange>,
     ) -> Result<Arc<TableRecord>, ChangeError>;
 
-    /// Changes settings; returns the table as it was when the change was applied: UPDATING.
+    /// Changes a table's settings. Returns the table as of that change, with status UPDATING.
     async fn update_table(
         &self,
         name: &str,
         settings: TableSettings,
     ) -> Result<Arc<TableRecord>, ChangeError>;
 
-    /// Changes what belongs to this region's copy alone; returns the table as it is from now on.
-    async fn change_own(
+    /// Changes a region-local setting, and returns the updated table.
+    async fn change_local_settings(
         &self,
         name: &str,
         change: LocalChange,
@@ -250,7 +294,7 @@ pub trait Backend: Send + Sync {
     /// Returns the names of all regions.
     fn regions(&self) -> Vec<String>;
 
-    /// Changes the replicas of a table; returns it with them as they are from now on.
+    /// Changes the replicas of a table, and returns the updated table.
     async fn update_replicas(
         &self,
         name: &str,
@@ -265,10 +309,11 @@ pub trait Backend: Send + Sync {
         witness: Option<String>,
     ) -> Result<Arc<TableRecord>, ChangeError>;
 
-    /// Begins to undo that conversion. This region keeps the table.
+    /// Begins to convert a strong table back to a regional table in this region.
     async fn make_regional(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError>;
 
-    /// Whether a strong table has lost its majority for good, so that it cannot be made regional before it is deleted.
+    /// Whether a strong table has permanently lost its majority, so that it cannot be made regional before it is
+    /// deleted.
     fn has_lost_quorum(&self, _table: &TableRecord) -> bool {
         false
     }
@@ -294,17 +339,23 @@ pub trait Backend: Send + Sync {
     }
 
     /// Whether this region has an archive configured, without which nothing can be restored.
-    fn archives(&self) -> bool;
+    fn has_archive(&self) -> bool;
 
-    /// Returns which times of a table the archive can bring back; none while it can bring back none.
-    /// With `within`, a read that fails or takes longer returns the last known times, if there are any.
+    /// The point-in-time recovery that the backup plans keep for a table, which a request cannot reduce.
+    fn required_recovery(&self, _table: &TableRecord) -> Option<RequiredRecovery> {
+        None
+    }
+
+    /// Returns the restorable window of a table, or `None` if no time is restorable yet. If a read fails or takes
+    /// longer than `within`, returns the last known window, if there is one.
     async fn restorable(
         &self,
         table: &TableRecord,
         within: Option<Duration>,
     ) -> Result<Option<Restorable>, BackendError>;
 
-    /// Returns the period around a time that the archive of `owner`, or else this region's, cannot resolve.
+    /// Returns the period around `at_ms`, if any, in which a backward clock step makes commit times
+    /// ambiguous. It reads the archive of `owner`, or by default this region's.
     async fn ambiguous_period(
         &self,
         owner: Option<ArchiveOwner>,
@@ -312,15 +363,15 @@ pub trait Backend: Send + Sync {
         at_ms: u64,
     ) -> Result<Option<AmbiguousPeriod>, BackendError>;
 
-    /// Returns the newest table of that name of another region, as far as this region's object store
-    /// has that region's archive; none where it has nothing of it.
+    /// Returns the table that had this name in a region at `at_ms`, or else the last one that had it.
     async fn archived_in(
         &self,
         region: &str,
         table: &str,
-    ) -> Result<Option<ArchivedTable>, BackendError>;
+        at_ms: Option<u64>,
+    ) -> Result<NamedTable, BackendError>;
 
-    /// Makes a table and begins to fill it from the archive; returns it CREATING.
+    /// Creates a table and starts restoring it from the archive. Returns the table with status CREATING.
     async fn restore_table(
         &self,
         name: &str,
@@ -331,7 +382,12 @@ pub trait Backend: Send + Sync {
     /// Returns the backups of this region, oldest first.
     fn backups(&self) -> Vec<BackupRecord>;
 
-    /// Begins a backup of a table; returns it as it was when it began.
+    /// Returns the backups that this region made before it was rebuilt.
+    async fn earlier_backups(&self) -> Result<Vec<EarlierBackup>, BackendError>;
+
+    async fn delete_earlier_backup(&self, backup: &BackupAddress) -> Result<(), ChangeError>;
+
+    /// Starts a backup of a table, and returns the backup's initial record.
     async fn create_backup(
         &self,
         table: &TableRecord,
@@ -350,7 +406,7 @@ pub trait Backend: Send + Sync {
     /// Returns an export of this region.
     fn export(&self, id: JobId) -> Option<ExportRecord>;
 
-    /// Returns up to `limit` exports, of one table or of all, the newest first, those before `after`.
+    /// Returns up to `limit` exports older than `after`, newest first, optionally only those of one table.
     fn exports(&self, of: Option<TableId>, after: Option<JobId>, limit: usize)
     -> Vec<ExportRecord>;
 
@@ -360,7 +416,7 @@ pub trait Backend: Send + Sync {
     /// Returns an import of this region.
     fn import(&self, id: JobId) -> Option<ImportRecord>;
 
-    /// Returns up to `limit` imports, into one name or all, the newest first, those before `after`.
+    /// Returns up to `limit` imports older than `after`, newest first, optionally only those into one table name.
     fn imports(&self, into: Option<&str>, after: Option<JobId>, limit: usize) -> Vec<ImportRecord>;
 
     /// Starts a bulk put, or finds the one that the same token started.
@@ -370,18 +426,19 @@ pub trait Backend: Send + Sync {
         caller: Option<BulkCaller>,
     ) -> Result<BulkRecord, ChangeError>;
 
-    /// Fails with `JobNotFound` if the operation has ended.
+    /// Cancels a bulk put. Fails with `JobNotFound` if it has already ended.
     async fn cancel_bulk_put(&self, id: JobId) -> Result<(), ChangeError>;
 
     fn bulk_puts(&self) -> Shared<BulkPuts>;
 
-    /// Begins to delete a table; returns it DELETING.
+    /// Starts deleting a table. Returns the table with status DELETING.
     async fn delete_table(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError>;
 
     async fn write(
         &self,
         table: &Arc<TableRecord>,
         write: Write,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<WriteOutcome, BackendError>;
 
     /// Commits an empty log entry in up to `partitions_max` partitions, under the same conditions as a write. Returns
@@ -390,6 +447,7 @@ pub trait Backend: Send + Sync {
         &self,
         table: &Arc<TableRecord>,
         partitions_max: usize,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<usize, BackendError>;
 
     async fn get(
@@ -397,6 +455,7 @@ pub trait Backend: Send + Sync {
         table: &Arc<TableRecord>,
         key: Key,
         consistency: Consistency,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<GetOutcome, BackendError>;
 
     /// Reads items, or entries of a global index, of a key range, over as many partitions as the limits of the
@@ -408,6 +467,7 @@ pub trait Backend: Send + Sync {
         index: Option<&str>,
         request: PageRequest,
         consistency: Consistency,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<Page, BackendError>;
 
     /// Returns the nearest entries of a vector index.
@@ -416,22 +476,25 @@ pub trait Backend: Send + Sync {
         table: &TableRecord,
         index: &IndexRecord,
         request: SearchRequest,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<SearchPage, BackendError>;
 
-    /// Does all of some writes, or none. They are of different items.
+    /// Applies writes to distinct items atomically.
     async fn transact_write(
         &self,
         writes: Vec<TransactWrite>,
         token: Option<TransactToken>,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<TransactWriteOutcome, BackendError>;
 
-    /// Reads items as they were at one moment.
+    /// Reads a consistent snapshot of the items.
     async fn transact_get(
         &self,
         reads: Vec<(Arc<TableRecord>, Key)>,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<TransactGetOutcome, BackendError>;
 
-    /// Now, ms since the epoch, by the clock that stamps changes.
+    /// The current time of the clock that stamps changes, in milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
 
     /// Waits until [`Backend::table`] shows everything that the region had decided before the call.
@@ -439,7 +502,8 @@ pub trait Backend: Send + Sync {
         Ok(())
     }
 
-    /// Runs `work` where it delays no small request. Drops an encoding instead if too much other work is waiting.
+    /// Runs `work` off the serving threads, so that it delays no small request. If too much work is
+    /// waiting, encoding work is dropped without being run.
     async fn run_long_work<'w>(&self, _kind: LongWork, work: Box<dyn FnOnce() + Send + 'w>) {
         work();
     }
@@ -465,7 +529,8 @@ pub trait Backend: Send + Sync {
         read: StreamRead,
     ) -> Result<StreamPage, BackendError>;
 
-    /// Returns a position after which a partition has no change from before `end_ms`; none if it may still get one.
+    /// Returns a position after which a partition has no change committed before `end_ms`, or
+    /// `None` if it may still commit such a change.
     async fn close_shard(
         &self,
         table: &Arc<TableRecord>,

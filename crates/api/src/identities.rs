@@ -6,14 +6,14 @@ use meridian_wire::sigv4::Credential;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// An access key: what proves it, and what who signs with it may do.
+/// An access key with its credential and permissions.
 #[derive(Debug, Clone, PartialEq)]
 pub struct KnownKey {
     pub credential: Credential,
     pub identity: Arc<Identity>,
-    /// When it ends, ms since the Unix epoch.
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub until_ms: Option<u64>,
-    /// What it is good for at the admin listener.
+    /// The key's permissions at the admin listener.
     pub admin: BTreeSet<AdminPermission>,
 }
 

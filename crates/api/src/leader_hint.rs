@@ -2,7 +2,7 @@
 //!
 //! A hint only saves a hop. Any node serves any request, so a wrong hint never affects the result.
 //!
-//! Tested below, and by `router/tests/leaders.rs` of `meridian-server`.
+//! Tested below, and by `tests/leaders.rs` of `meridian-router`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +14,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::ops::RangeInclusive;
 
-/// A longer body is not worth parsing twice.
+/// The largest body that a router parses for a hint. A larger one is not worth parsing twice.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// The node that leads a part of a table.
@@ -27,10 +27,11 @@ pub struct LeaderHint {
     pub key_name: String,
 }
 
-/// The value of a header.
+/// Formats the hint as a header value.
 impl fmt::Display for LeaderHint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (first, last) = (self.hashes.start(), self.hashes.end());
+        let first = self.hashes.start();
+        let last = self.hashes.end();
         write!(f, "{} {first:x} {last:x} {}", self.leader.0, STANDARD.encode(&self.key_name))
     }
 }
@@ -64,8 +65,10 @@ impl<'a> LeaderRequest<'a> {
             Operation::GetItem | Operation::UpdateItem | Operation::DeleteItem => "Key",
             _ => return None,
         };
-        let (mut reader, mut first) = (Reader::new(body).ok()?, true);
-        let (mut table, mut attributes) = (None, None);
+        let mut reader = Reader::new(body).ok()?;
+        let mut first = true;
+        let mut table = None;
+        let mut attributes = None;
         let mut needs_leader = operation != Operation::GetItem;
         reader.enter_object().ok()?;
         while let Some(name) = reader.next_key(&mut first).ok()? {
@@ -83,7 +86,8 @@ impl<'a> LeaderRequest<'a> {
 
     /// The hash of the value of the partition key attribute.
     pub fn hash(&self, key_name: &str) -> Option<u64> {
-        let (mut reader, mut first) = (self.attributes.clone(), true);
+        let mut reader = self.attributes.clone();
+        let mut first = true;
         reader.enter_object().ok()?;
         while reader.next_key(&mut first).ok()?? != key_name {
             reader.skip().ok()?;
@@ -128,7 +132,8 @@ mod tests {
     #[test]
     fn only_writes_and_strong_reads_with_a_valid_key_have_a_hash() {
         let body = |value, more| format!(r#"{{"TableName": "t", "Key": {{"id": {value}}}{more}}}"#);
-        let (text, strong) = (r#"{"S": "x"}"#, r#", "ConsistentRead": true"#);
+        let text = r#"{"S": "x"}"#;
+        let strong = r#", "ConsistentRead": true"#;
         assert!(hash(Operation::GetItem, &body(text, strong)).is_some());
         assert!(hash(Operation::DeleteItem, &body(text, "")).is_some());
         assert_eq!(hash(Operation::GetItem, &body(text, "")), None);

@@ -13,9 +13,7 @@ mod access;
 pub mod backend;
 pub mod backups;
 mod errors;
-pub mod fencing;
 mod global_tables;
-pub mod golden;
 pub mod identities;
 pub mod import_export;
 mod indexes;
@@ -37,6 +35,7 @@ pub use access::{BulkAccess, Sender, check_bulk_put, check_rewind, check_scan};
 pub use backend::{
     Backend, BackendError, ChangeError, Consistency, Exceeded, ReplicaChange, Size, TableSize,
 };
+pub use errors::RequestError;
 pub use request::context::RequestContext;
-pub use request::dispatch::handle;
+pub use request::dispatch::{handle, handle_with_tokens};
 pub use request::subjects::{named_tables, replica_regions};

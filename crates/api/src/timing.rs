@@ -1,7 +1,7 @@
 //! Where a request spends its time, and the trace to which it belongs.
 //!
-//! Like fencing tokens, these concern no operation, so they live in task-local scopes. A request consists of *parts*,
-//! each a call to one partition. Parts may be concurrent, so the request keeps only its slowest one.
+//! Timings and traces affect no operation, so they are kept in task-local scopes. A request consists of *parts*, each a
+//! call to one partition. Parts may be concurrent, so the request keeps only its slowest one.
 //!
 //! Tested below, and by `tests/operations/node/test_diagnosis.py`.
 
@@ -10,12 +10,12 @@ use meridian_base::{NodeId, PartitionId, TableId};
 use std::cell::Cell;
 use std::time::Duration;
 
-/// Disjoint shares of the time of a request.
+/// The time that a request spent in each phase. The phases do not overlap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Phases {
     /// Waiting for admission, or in a partition's pipeline.
     pub queued: Duration,
-    /// On the way to other nodes and back.
+    /// Traveling to other nodes and back.
     pub forwarded: Duration,
     /// Waiting for a leader, or for a majority.
     pub raft: Duration,
@@ -49,22 +49,23 @@ impl Span {
     }
 }
 
+/// One call of a request to a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Part {
     pub partition: PartitionId,
-    /// The node to which it was sent.
+    /// The node to which the call was sent.
     pub node: NodeId,
     pub phases: Phases,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RequestTiming {
-    /// The first table whose items it accessed.
+    /// The first table whose items the request accessed.
     pub table: Option<TableId>,
     pub is_write: bool,
-    /// Whether any of its items was throttled. A batch succeeds nevertheless.
+    /// Whether any item of the request was throttled, even if its batch succeeded.
     pub is_throttled: bool,
-    /// The longest wait for admission on the node that received it.
+    /// The longest wait for admission on the node that received the request.
     pub queued: Duration,
     pub slowest: Option<Part>,
     pub trace: Option<TraceContext>,
@@ -78,7 +79,7 @@ impl RequestTiming {
     }
 }
 
-/// A request that has its response.
+/// A completed request.
 #[derive(Debug, Clone, Copy)]
 pub struct FinishedRequest<'a> {
     pub id: &'a str,
@@ -86,7 +87,7 @@ pub struct FinishedRequest<'a> {
     pub error: Option<&'static str>,
     pub is_server_error: bool,
     pub took: Duration,
-    /// Whether it belongs in the slow-request log.
+    /// Whether the request belongs in the slow-request log.
     pub is_slow: bool,
     pub timing: &'a RequestTiming,
 }

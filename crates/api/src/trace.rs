@@ -36,7 +36,8 @@ impl TraceContext {
 
 impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (trace, span) = (u128::from_be_bytes(self.trace_id), u64::from_be_bytes(self.span_id));
+        let trace = u128::from_be_bytes(self.trace_id);
+        let span = u64::from_be_bytes(self.span_id);
         write!(f, "00-{trace:032x}-{span:016x}-{:02x}", u8::from(self.is_sampled))
     }
 }
@@ -59,7 +60,10 @@ impl FromStr for TraceContext {
                 .and_then(|it| u128::from_str_radix(it, 16).ok())
                 .ok_or(InvalidTraceContext)
         };
-        let (version, trace, span, flags) = (next(2)?, next(32)?, next(16)?, next(2)?);
+        let version = next(2)?;
+        let trace = next(32)?;
+        let span = next(16)?;
+        let flags = next(2)?;
         // Later versions may append fields.
         if version == 0xff || trace == 0 || span == 0 || version == 0 && fields.next().is_some() {
             return Err(InvalidTraceContext);
@@ -93,7 +97,7 @@ pub struct Span {
 }
 
 impl Span {
-    /// A span that ends now.
+    /// Creates a span that ends now and lasted for `took`.
     pub fn ending(
         context: TraceContext,
         parent_id: Option<[u8; 8]>,

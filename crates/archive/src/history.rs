@@ -6,8 +6,8 @@
 use crate::restore::fold::tests::merge;
 use crate::{
     ArchiveError, ArchivedChange, ArchivedItem, BaseBackupChunk, BaseBackupEnd, DataKey, Fold,
-    KeyHistory, LogSegment, ObjectName, Prefix, RestorePlan, Subject, Watermark, expired, open,
-    seal,
+    KeyHistory, LogSegment, ObjectName, Prefix, RestorePlan, Subject, Watermark, expired_objects,
+    open, seal,
 };
 use bytes::Bytes;
 use meridian_base::{Cause, Hlc, PartitionId, Position, TableId, Version};
@@ -17,20 +17,20 @@ use std::collections::BTreeMap;
 
 const PARTITION: PartitionId = PartitionId(16);
 
-/// One write: key, image, how far the clock moves before it, how much older its decision is.
+/// One write: its key, its image, how far the clock advances before it, and how much its commit time lags the clock.
 type Write = (u8, Option<Vec<u8>>, u64, u64);
 
 /// How a history is archived.
 #[derive(Debug, Clone)]
 struct Cuts {
-    /// Where bases stand, and how much later than need be their times are.
+    /// The position of each base backup, and the slack that is added to its commit time.
     bases: Vec<(Index, u64)>,
     /// Where each of two leaders ended a segment.
     ends: [Vec<Index>; 2],
     more: Vec<(Index, Index)>,
-    /// Where the watermark stands.
+    /// The position of the watermark.
     watermark: Index,
-    /// Items of a chunk.
+    /// The number of items in a chunk.
     chunk_items: usize,
 }
 
@@ -57,9 +57,10 @@ fn cuts() -> impl Strategy<Value = Cuts> {
         })
 }
 
-/// Times grow for each key, not from position to position.
+/// Commit times never decrease for one key, but can decrease from one position to the next.
 fn history(writes: Vec<Write>) -> Vec<ArchivedChange> {
-    let (mut clock_ms, mut last) = (10, BTreeMap::new());
+    let mut clock_ms = 10;
+    let mut last = BTreeMap::new();
     (1..)
         .zip(writes)
         .map(|(position, (key, image, step, lag))| {
@@ -78,7 +79,7 @@ fn history(writes: Vec<Write>) -> Vec<ArchivedChange> {
         .collect()
 }
 
-/// The state after every change that counts: the model.
+/// The reference model: the state after applying all given changes.
 fn replay<'a>(changes: impl Iterator<Item = &'a ArchivedChange>) -> Vec<ArchivedItem> {
     let mut state = BTreeMap::new();
     changes.for_each(|change| {
@@ -91,7 +92,7 @@ fn replay<'a>(changes: impl Iterator<Item = &'a ArchivedChange>) -> Vec<Archived
     state.into_iter().filter_map(present).collect()
 }
 
-/// The latest time of which nothing follows the first `upto` changes.
+/// The latest time that precedes the commits of all changes after the first `upto`.
 fn closed_ms(history: &[ArchivedChange], upto: usize) -> u64 {
     let later = history[upto..].iter().map(|change| change.commit_ms).min();
     let everything = history.iter().map(|change| change.commit_ms).max().unwrap_or(0) + 9;
@@ -121,7 +122,8 @@ impl Archive {
             ends.windows(2).for_each(|cut| archive.put_segment(&history[cut[0]..cut[1]]));
         }
         for (a, b) in &cuts.more {
-            let (a, b) = (a.index(history.len() + 1), b.index(history.len() + 1));
+            let a = a.index(history.len() + 1);
+            let b = b.index(history.len() + 1);
             archive.put_segment(&history[a.min(b)..a.max(b)]);
         }
         archive.put_watermark(history, cuts.watermark.index(history.len() + 1));
@@ -137,7 +139,8 @@ impl Archive {
     }
 
     fn put_base(&mut self, history: &[ArchivedChange], upto: usize, slack_ms: u64, size: usize) {
-        let (partition, position) = (PARTITION, Position(upto as u64));
+        let partition = PARTITION;
+        let position = Position(upto as u64);
         let items = replay(history[..upto].iter());
         for (number, part) in (0..).zip(items.chunks(size)) {
             let chunk = BaseBackupChunk { partition, position, number, items: part.to_vec() };
@@ -160,8 +163,11 @@ impl Archive {
     }
 
     fn put_segment(&mut self, changes: &[ArchivedChange]) {
-        let (Some(first), Some(last)) = (changes.first(), changes.last()) else { return };
-        let (partition, first, last) = (PARTITION, first.position, last.position);
+        let Some(first) = changes.first() else { return };
+        let Some(last) = changes.last() else { return };
+        let partition = PARTITION;
+        let first = first.position;
+        let last = last.position;
         let segment = LogSegment { partition, first, last, changes: changes.to_vec() };
         self.put(ObjectName::Log { partition, first, last }, segment.encode());
     }
@@ -214,7 +220,7 @@ impl Archive {
     }
 
     fn expire(&mut self, keep_from_ms: u64) {
-        for name in expired(PARTITION, &self.names(), &self.bases(), keep_from_ms) {
+        for name in expired_objects(PARTITION, &self.names(), &self.bases(), keep_from_ms) {
             self.objects.remove(&self.prefix.object(&name)).expect("only what is there expires");
         }
     }
@@ -227,15 +233,15 @@ proptest! {
         let archive = Archive::new(&history, &cuts);
         let latest_ms = archive.watermark().commit_ms;
         let earliest_ms = archive.bases().iter().map(|base| base.commit_ms).min().unwrap();
-        for asked_ms in 0..latest_ms + 2 {
-            let expected = if asked_ms > latest_ms {
-                Err(ArchiveError::NotArchived { asked_ms, latest_ms })
-            } else if asked_ms < earliest_ms {
-                Err(ArchiveError::TooEarly { asked_ms, earliest_ms })
+        for requested_ms in 0..latest_ms + 2 {
+            let expected = if requested_ms > latest_ms {
+                Err(ArchiveError::NotArchived { requested_ms, latest_ms })
+            } else if requested_ms < earliest_ms {
+                Err(ArchiveError::TooEarly { requested_ms, earliest_ms })
             } else {
-                Ok(replay(history.iter().filter(|change| change.commit_ms <= asked_ms)))
+                Ok(replay(history.iter().filter(|change| change.commit_ms <= requested_ms)))
             };
-            prop_assert_eq!(archive.restore(asked_ms), expected, "at {} ms", asked_ms);
+            prop_assert_eq!(archive.restore(requested_ms), expected, "at {} ms", requested_ms);
         }
     }
 
@@ -251,7 +257,7 @@ proptest! {
             let after = archive.restore(at_ms);
             prop_assert_eq!(after, before, "at {} ms, kept from {} ms", at_ms, keep_from_ms);
         }
-        // Twice is once, and times before the kept base are told, never restored wrongly.
+        // Expiry is idempotent. A time before the retained base backup is either refused or restored correctly.
         let left = archive.objects.len();
         archive.expire(keep_from_ms);
         prop_assert_eq!(archive.objects.len(), left);

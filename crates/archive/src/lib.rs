@@ -27,13 +27,14 @@ mod restore;
 #[cfg(test)]
 mod history;
 
-pub use compaction::{runs, superseded};
+pub use compaction::{compactable_runs, superseded_segments};
 pub use error::ArchiveError;
 pub use format::base_backup::{ArchivedItem, BaseBackupChunk, BaseBackupEnd};
 pub use format::bundle::{BundleIndex, BundledSegment, bundle_head, bundle_index_range};
 pub use format::manifest::{Manifest, Pin};
 pub use format::meta::{ArchivedPartition, SleepingWatermarks, TableMeta, Watermark};
 pub use format::names::{ObjectName, Prefix, Subject, partition_of};
+pub use format::receipts::{Completeness, LAG_MS_MAX, Receipt, ReceiptLog};
 pub use format::sealed::{PLAIN_BYTES_MAX, Sealed, open, seal};
 pub use format::segment::{ArchivedChange, LogSegment};
 pub use format::split::Split;
@@ -41,8 +42,11 @@ pub use keys::{DataKey, KeyId, MasterKey, NONCE_BYTES};
 pub use lineage::{Coverage, Lineage};
 pub use restore::fold::Fold;
 pub use restore::key_history::{Difference, KeyHistory};
-pub use restore::part::{Listing, Part};
-pub use restore::pins::{base_min_after, is_pinned};
-pub use restore::plan::{RestorePlan, expired, expiry_marker, has_gap, reach, serves, unbroken};
+pub use restore::part::{PartitionListing, RestorePart};
+pub use restore::pins::{base_min_to_supersede, is_pinned};
+pub use restore::plan::{
+    RestorePlan, bases_since_last_gap, expired_objects, expiry_marker, has_base_for, has_gap,
+    newest_base_and_log_end,
+};
 pub use restore::run_merge::RunMerge;
-pub use restore::undo::{Step, Undo, Verdict};
+pub use restore::undo::{Undo, UndoAction, UndoDecision};

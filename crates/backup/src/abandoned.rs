@@ -1,27 +1,26 @@
-//! Deletes, on request, the histories and backups of a region that no longer exists. Nothing else expires them.
+//! Deletes, on request, the histories and backups of a region that no longer exists. Only those of an earlier
+//! incarnation of a running region also expire.
 //!
 //! # Invariants
 //!
-//! - Deleting a history keeps the objects that its backups share. They go with the last such backup.
-//! - The region's bundles, or its descriptions in a vault, go with the last of its histories and backups.
+//! - Deleting a history keeps the objects that its backups share. Those objects are deleted with the last such backup.
+//! - The region's bundles, or its descriptions in a vault, are deleted with the last of its histories and backups.
 //! - A repeated request completes an interrupted one.
 //!
 //! Tested by `cluster_tests/backup/manifests.rs`.
 
-use crate::backups::collection::discard;
-use crate::inventory::subject;
+use crate::backups::collection::discard_history;
+use crate::catalog::{has_restore_job, reader_of};
+use crate::inventory::numbered_subject;
 use crate::objects::{ObjectError, Objects};
-use crate::restore::error::{RestoreError, unavailable};
+use crate::restore::error::{RestoreError, unavailable_error};
 use crate::restore::restores::Restores;
-use crate::restore::sources::no_archive;
 use meridian_admin::types::DeleteArchivedRequest;
 use meridian_archive::{ObjectName, Subject};
 use meridian_base::boxed;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::ArchiveOwner;
 use meridian_control::time::iso_label;
-use object_store::ObjectMeta;
-use object_store::path::Path;
 
 /// A region counts as running for this long after it has last added to its archive.
 const QUIET_MS: u64 = 3600 * 1000;
@@ -33,12 +32,15 @@ impl Restores {
         request: DeleteArchivedRequest,
     ) -> Result<(), RestoreError> {
         let DeleteArchivedRequest { cluster, region, number, backup, vault } = request;
-        let allowed = self.feature_level().require(Feature::Manifests);
+        let allowed = self.archive.node.feature_level().require(Feature::Manifests);
         allowed.map_err(|error| RestoreError::Refused(error.to_string()))?;
         self.require_store(vault.as_deref())?;
-        let owner = ArchiveOwner { cluster, region, vault };
+        let mut owner = ArchiveOwner { cluster, region, vault };
+        if let Some(incarnation) = owner.stated_incarnation() {
+            owner = owner.in_incarnation(incarnation);
+        }
         let is_backup = backup || owner.vault.is_some();
-        let subject = subject(is_backup, number);
+        let subject = numbered_subject(is_backup, number);
         let not_found = || {
             RestoreError::SourceNotFound(format!(
                 "region {} of cluster {} has no {} {number}; `meridian admin archive list` shows the numbers",
@@ -52,7 +54,12 @@ impl Restores {
         }
         let subjects = self.archive.archived_subjects(&owner).await?;
         self.require_abandoned(&owner).await?;
-        let objects = |subject| self.found_in(owner.clone(), subject).map(|it| it.objects);
+        if self.archive.is_read_elsewhere(&owner, subject).await? {
+            return Err(RestoreError::Refused(
+                "another region is restoring from these objects; repeat the command five minutes after it has finished".to_owned(),
+            ));
+        }
+        let objects = |subject| self.resolve_source(owner.clone(), subject).map(|it| it.objects);
         if is_backup && subjects.contains(&subject) {
             objects(subject)?.delete_backup().await?;
         }
@@ -60,9 +67,11 @@ impl Restores {
         for table in subjects.iter().filter(is_table) {
             let objects = objects(*table)?;
             if (*table == subject || is_discarded(&objects).await?)
-                && !discard(&objects, self.archive.options.clock.now_ms()).await?
+                && !discard_history(&objects, self.archive.node.options.clock.now_ms()).await?
             {
-                return Err(unavailable("the region is making a backup, so it is still running"));
+                return Err(unavailable_error(
+                    "the region is making a backup, so it is still running",
+                ));
             }
         }
         if self.archive.archived_subjects(&owner).await? == [Subject::REGION] {
@@ -76,7 +85,8 @@ impl Restores {
 
     async fn require_abandoned(&self, owner: &ArchiveOwner) -> Result<(), RestoreError> {
         let refuse = |text| Err(RestoreError::Refused(text));
-        let (global, region) = (self.control.global_state(), &owner.region);
+        let global = self.archive.node.control.global_state();
+        let region = &owner.region;
         let is_member = global.regions().keys().any(|name| {
             let written = self.archive.archive_of(name);
             written.is_some_and(|it| (&it.cluster, &it.region) == (&owner.cluster, region))
@@ -87,43 +97,21 @@ impl Restores {
                 "region {region} belongs to this cluster; use DeleteBackup there, or disable point-in-time recovery"
             ));
         }
-        let state = self.archive.region_as_of_now().await;
-        let state = state.ok_or_else(|| unavailable("cannot confirm the region's state"))?;
-        let reader = state.tables().iter().find(|(_, table)| {
-            let restore = table.restore.as_ref().filter(|it| !it.pending.is_empty());
-            restore.is_some_and(|it| it.source.owner.as_ref() == Some(owner))
-        });
-        if let Some((table, _)) = reader {
+        let state = self.archive.node.confirmed_region_state().await;
+        let state = state.ok_or_else(|| unavailable_error("cannot confirm the region's state"))?;
+        if let Some(table) = reader_of(&state, owner) {
             return refuse(format!(
                 "table {table} is being restored from that region's objects; wait until it is ACTIVE"
             ));
         }
-        if state.restore_jobs().any(|job| {
-            job.is_running()
-                && job.plan.vault == owner.vault
-                && job.plan.region.as_ref() == Some(region)
-        }) {
+        if has_restore_job(&state, owner) {
             return refuse(
                 "a restore from that region's objects is running; wait until it has ended"
                     .to_owned(),
             );
         }
-        // These times need no key. Keys and markers are also written by other clusters.
-        let written_ms = |object: ObjectMeta| {
-            let is_own =
-                ["/keys/", "/deleting/"].iter().all(|it| !object.location.as_ref().contains(it));
-            u64::try_from(object.last_modified.timestamp_millis()).ok().filter(|_| is_own)
-        };
-        let (store, _) = self.archive.store(owner.vault.as_deref()).ok_or_else(no_archive)?;
-        let folder = Path::from(format!("{}/{region}", owner.cluster));
-        match store
-            .list(&folder, None, written_ms)
-            .await
-            .map_err(ObjectError::from)?
-            .into_iter()
-            .max()
-        {
-            Some(ms) if ms.saturating_add(QUIET_MS) > self.archive.options.clock.now_ms() => {
+        match self.archive.last_written_ms(owner).await? {
+            Some(ms) if ms.saturating_add(QUIET_MS) > self.archive.node.options.clock.now_ms() => {
                 refuse(format!(
                     "region {region} was running at {}Z; its objects can be deleted an hour after it has stopped",
                     iso_label(ms)
@@ -134,8 +122,9 @@ impl Restores {
     }
 }
 
-/// Whether they are only what an earlier request has left for backups.
+/// Whether the objects are only those that an earlier request retained for backups.
 async fn is_discarded(objects: &Objects) -> Result<bool, ObjectError> {
     let is_watermark = |name: &ObjectName| matches!(name, ObjectName::Watermark { .. });
-    Ok(objects.list("meta").await?.is_empty() && !objects.list("").await?.iter().any(is_watermark))
+    Ok(objects.list_confirmed("meta").await?.is_empty()
+        && !objects.list("").await?.iter().any(is_watermark))
 }

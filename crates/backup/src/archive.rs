@@ -3,25 +3,27 @@
 //! Tested by `cluster_tests/backup/archive.rs`.
 
 use crate::buckets::Buckets;
-use crate::bundles::pace::Pace;
+use crate::bundles::pace::RequestPacer;
 use crate::bundles::queue::UploadQueue;
 use crate::copy_attempts::CopyAttempts;
 use crate::last_windows::LastWindows;
-use crate::objects::{ObjectError, Objects, STALL_TIMEOUT, as_put};
+use crate::objects::{ObjectError, Objects, RecordedBackups, STALL_TIMEOUT, separate_damage};
+use crate::restore::loaded_source::LoadedSource;
 use crate::restore::rate_limit::RateLimit;
 use crate::restore::reading::archived_times;
-use crate::store::{Store, Traffic};
-use crate::workspace::{LoadTurns, MEMORY_BYTES_DEFAULT, SpillDir, Workspace};
+use crate::store::{Store, TrafficLimits};
+use crate::workspace::{LoadPermits, MEMORY_BYTES_DEFAULT, SpillDir, Workspace};
 use meridian_api::backend::BackendError;
-use meridian_api::backups::point_in_time::{AmbiguousPeriod, Restorable};
+use meridian_api::backups::point_in_time::{AmbiguousPeriod, EarlierBackup, Restorable};
 use meridian_archive::{
-    ArchiveError, ArchivedPartition, MasterKey, Prefix, Subject, TableMeta, base_min_after,
+    ArchiveError, ArchivedPartition, MasterKey, Prefix, Subject, TableMeta, base_min_to_supersede,
 };
 use meridian_base::{Clock, PartitionId, TableId, boxed};
+use meridian_control::copy_origin::BackupFacts;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{
-    ArchiveOwner, BackupCommand, BackupKind, BackupRecord, Command, PartitionRecord, RegionState,
-    RestoreSource, ScrubFinding, TableRecord,
+    ArchiveOwner, BackupAddress, BackupCommand, BackupKind, BackupRecord, Command, PartitionRecord,
+    RegionState, RestoreSource, ScrubFinding, TableRecord,
 };
 use meridian_control::shared::Shared;
 use meridian_control::stored::Stored;
@@ -31,7 +33,6 @@ use meridian_replica::control::control_client::ProposalError;
 use meridian_runtime as rt;
 use object_store::ObjectStore;
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
@@ -45,14 +46,14 @@ pub struct Vault {
     pub storage_class: Option<String>,
 }
 
-/// How long what was put in the archive stays in the change log, unless set: longer than stores take
-/// until they have on disk what they acknowledge.
-pub const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The default minimum time that archived changes stay in the change log. It exceeds the time that object stores take
+/// to make an acknowledged upload durable.
+pub const READBACK_INTERVAL: Duration = Duration::from_secs(10);
 /// The default of `archive_interval_s`.
 pub const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
 const TAIL_AGE: Duration = Duration::from_secs(300);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Requests that can wait are spaced by this many upload intervals.
+/// Non-urgent requests are spaced by this many upload intervals.
 const INTERVALS_PER_PACED_REQUEST: u32 = 3;
 /// How long one attempt of a request to a bucket may make no progress.
 const BUCKET_STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -63,15 +64,16 @@ pub struct ArchiveOptions {
     pub store: Arc<dyn ObjectStore>,
     /// The key that wraps the data keys.
     pub key: MasterKey,
-    /// Bytes a second that this node's restores write at most, together; none for no limit.
+    /// The maximum total write rate of this node's restores; `None` for no limit.
     pub restore_bytes_per_s_max: Option<u64>,
     /// Memory for restores, exports and compactions, together.
     pub memory_bytes: u64,
-    /// How long what was put stays in the change log at least, before it is read back and let go.
-    pub check_every: Duration,
+    /// The minimum time between an upload and its read-back, after which the change log may trim the changes.
+    pub readback_interval: Duration,
     /// The interval between a node's bundles.
     pub upload_interval: Duration,
-    /// The age from which a partition moves its tail into a segment of its own. With zero, it has no tail.
+    /// The age at which a partition stores its tail (the changes that are only in bundles) as a segment of its own.
+    /// Zero disables tails.
     pub tail_age: Duration,
     /// The interval between checks of the objects that backups share.
     pub scrub_interval: Duration,
@@ -84,7 +86,7 @@ impl ArchiveOptions {
             key,
             restore_bytes_per_s_max: None,
             memory_bytes: MEMORY_BYTES_DEFAULT,
-            check_every: CHECK_INTERVAL,
+            readback_interval: READBACK_INTERVAL,
             upload_interval: UPLOAD_INTERVAL,
             tail_age: TAIL_AGE,
             scrub_interval: SCRUB_INTERVAL,
@@ -97,35 +99,31 @@ impl ArchiveOptions {
 pub struct Archive {
     pub node: Arc<NodeContext>,
     pub settings: Option<ArchiveOptions>,
-    /// Holds this node's restores back; none for no limit.
+    /// Throttles this node's restores; `None` for no limit.
     pub rate_limit: Option<Arc<RateLimit>>,
     /// The buckets of exports and imports.
     pub buckets: Buckets,
-    /// Separate from the archive's, so that a bucket that hangs does not delay archiving.
-    pub(crate) bucket_traffic: Arc<Traffic>,
-    archive_traffic: Arc<Traffic>,
-    /// By name, each with limits of its own.
-    vaults: BTreeMap<String, (Vault, Arc<Traffic>)>,
+    /// The limits for buckets. They are separate from the archive's, so that a bucket that hangs does not delay
+    /// archiving.
+    pub(crate) bucket_traffic: Arc<TrafficLimits>,
+    archive_traffic: Arc<TrafficLimits>,
+    /// The vaults by name, each with its own traffic limits.
+    vaults: BTreeMap<String, (Vault, Arc<TrafficLimits>)>,
     workspace: Arc<Workspace>,
+    recorded_backups: Arc<RecordedBackups>,
     last_windows: LastWindows,
     pub(crate) uploads: UploadQueue,
-    pub(crate) pace: Pace,
-    pub(crate) load_turns: LoadTurns,
+    pub(crate) pace: RequestPacer,
+    pub(crate) load_permits: LoadPermits,
     /// The sources of the tables that are being loaded.
-    pub(crate) loaded_sources: Mutex<BTreeMap<TableId, Weak<Objects>>>,
+    pub(crate) loaded_sources: Mutex<BTreeMap<TableId, Weak<LoadedSource>>>,
+    /// The backups from before a rebuild that have been read. They never change.
+    pub(crate) known_backups: Mutex<BTreeMap<BackupAddress, EarlierBackup>>,
     pub copy_attempts: CopyAttempts,
 }
 
-impl Deref for Archive {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.node
-    }
-}
-
 impl Archive {
-    /// The archive of a node; none is kept without options.
+    /// Without `settings`, the node has no archive.
     pub fn new(
         node: Arc<NodeContext>,
         settings: Option<ArchiveOptions>,
@@ -136,20 +134,29 @@ impl Archive {
         let rate_limit =
             limit.filter(|limit| *limit > 0).map(|limit| Arc::new(RateLimit::new(limit)));
         if settings.is_some() {
-            // Prometheus sees an increase only of what it has read before.
+            // Prometheus detects an increase only in a counter that it has scraped before.
             metrics::counter!("meridian_archive_failures_total").increment(0);
             metrics::counter!("meridian_archive_damaged_total").increment(0);
             metrics::counter!("meridian_restore_failures_total", "cause" => "archive").increment(0);
         }
         let memory_bytes =
             settings.as_ref().map_or(MEMORY_BYTES_DEFAULT, |settings| settings.memory_bytes);
-        let limited = |(name, vault)| (name, (vault, Traffic::new(BUCKET_STALL_TIMEOUT)));
+        let limited = |(name, vault)| (name, (vault, TrafficLimits::new(BUCKET_STALL_TIMEOUT)));
         let interval =
             settings.as_ref().map_or(UPLOAD_INTERVAL, |settings| settings.upload_interval);
+        // Objects must not keep the node's files open. Every task that deletes objects holds the node itself.
+        let context = Arc::downgrade(&node);
+        let recorded_backups = RecordedBackups::new(move |table| {
+            let Some(context) = context.upgrade() else { return Vec::new() };
+            let state = context.control.region_state();
+            Vec::from_iter(state.manifests_of(table).filter(|it| it.is_available()).map(|it| it.id))
+        });
         Archive {
+            recorded_backups: Arc::new(recorded_backups),
             copy_attempts: CopyAttempts::default(),
-            load_turns: LoadTurns::new(memory_bytes),
+            load_permits: LoadPermits::new(memory_bytes),
             loaded_sources: Mutex::default(),
+            known_backups: Mutex::default(),
             workspace: Workspace::new(memory_bytes, SpillDir::of(&node.options)),
             node,
             settings,
@@ -157,10 +164,10 @@ impl Archive {
             buckets,
             vaults: vaults.into_iter().map(limited).collect(),
             last_windows: LastWindows::default(),
-            bucket_traffic: Traffic::new(BUCKET_STALL_TIMEOUT),
-            archive_traffic: Traffic::new(STALL_TIMEOUT),
+            bucket_traffic: TrafficLimits::new(BUCKET_STALL_TIMEOUT),
+            archive_traffic: TrafficLimits::new(STALL_TIMEOUT),
             uploads: UploadQueue::new(interval),
-            pace: Pace::new(interval * INTERVALS_PER_PACED_REQUEST),
+            pace: RequestPacer::new(interval * INTERVALS_PER_PACED_REQUEST),
         }
     }
 
@@ -184,32 +191,32 @@ impl Archive {
         self.vaults.get(vault)?.0.storage_class.clone()
     }
 
-    /// True where an archive is kept.
-    pub fn is_kept(&self) -> bool {
+    /// Whether this node has an archive configured.
+    pub fn is_configured(&self) -> bool {
         self.settings.is_some()
     }
 
-    /// Records how far behind the archive of a table is.
-    pub fn show_lag(&self, table: TableId, lag: Duration) {
-        if let Some(table) = self.control.region_state().table_by_id(table) {
+    /// Records the archive lag of a table.
+    pub fn record_lag(&self, table: TableId, lag: Duration) {
+        if let Some(table) = self.node.control.region_state().table_by_id(table) {
             metrics::histogram!("meridian_archive_lag_seconds", "table" => table.name.clone())
                 .record(lag);
         }
     }
 
     /// Interval between read-backs of archived objects.
-    pub fn check_every(&self) -> Duration {
-        self.settings.as_ref().map_or(CHECK_INTERVAL, |options| options.check_every)
+    pub fn readback_interval(&self) -> Duration {
+        self.settings.as_ref().map_or(READBACK_INTERVAL, |options| options.readback_interval)
     }
 
-    pub(crate) fn upload_interval(&self) -> Duration {
+    pub fn upload_interval(&self) -> Duration {
         self.settings.as_ref().map_or(UPLOAD_INTERVAL, |options| options.upload_interval)
     }
 
     /// [`ArchiveOptions::tail_age`]; none while partitions upload all their changes themselves.
     pub(crate) fn tail_age(&self) -> Option<Duration> {
         let age = self.settings.as_ref()?.tail_age;
-        (!age.is_zero() && self.feature_level().allows(Feature::Bundles)).then_some(age)
+        (!age.is_zero() && self.node.feature_level().allows(Feature::Bundles)).then_some(age)
     }
 
     pub(crate) fn sweep_interval(&self) -> Duration {
@@ -219,65 +226,69 @@ impl Archive {
 
     /// Whether some leader is responsible for archiving a partition.
     pub(crate) fn is_archived(&self, table: TableId, partition: PartitionId) -> bool {
-        self.catalog()
-            .table_by_id(table)
-            .is_some_and(|one| one.own.recovery.is_some() && one.family().any(|id| id == partition))
+        self.node.catalog().table_by_id(table).is_some_and(|one| {
+            one.own.recovery.is_some() && one.all_partitions().any(|id| id == partition)
+        })
     }
 }
 
 impl Archive {
     /// The owner of the archive that this region writes; `None` before the cluster is bootstrapped.
     pub fn own_archive(&self) -> Option<ArchiveOwner> {
-        self.archive_of(&self.options.region)
+        self.archive_of(&self.node.options.region)
     }
 
-    /// Whose archive a region of this cluster writes. One that was rebuilt has another one than before, since its
-    /// partitions have the same numbers.
+    /// The owner of the archive that a region of this cluster writes. A rebuilt region gets a new archive, because it
+    /// reuses its partition numbers.
     pub fn archive_of(&self, region: &str) -> Option<ArchiveOwner> {
-        let global = self.control.global_state();
+        let global = self.node.control.global_state();
         let incarnation = global.regions().get(region).map_or(0, |known| known.id.incarnation);
-        let region = match incarnation {
-            0 => region.to_owned(),
-            rebuilt => format!("{region}.{rebuilt}"),
-        };
-        Some(ArchiveOwner { cluster: global.cluster()?.id.clone(), region, vault: None })
+        let cluster = global.cluster()?.id.clone();
+        let named = ArchiveOwner { cluster, region: region.to_owned(), vault: None };
+        Some(named.in_incarnation(incarnation))
     }
 
-    /// The objects of a table or backup in somebody's archive; none where no archive is kept.
+    /// The objects of a table or backup in the archive of `owner`; `None` if this node lacks that store.
     pub fn objects_in(&self, owner: ArchiveOwner, subject: Subject) -> Option<Arc<Objects>> {
-        self.unheld_objects_in(owner, subject).map(Arc::new)
+        self.unshared_objects_in(owner, subject).map(Arc::new)
     }
 
-    pub(crate) fn unheld_objects_in(
+    pub(crate) fn unshared_objects_in(
         &self,
         owner: ArchiveOwner,
         subject: Subject,
     ) -> Option<Objects> {
         let (store, key) = self.store(owner.vault.as_deref())?;
         let prefix = Prefix { cluster: owner.cluster, region: owner.region, subject };
-        let (workspace, clock) = (Arc::clone(&self.workspace), Arc::clone(&self.options.clock));
+        let workspace = Arc::clone(&self.workspace);
+        let clock = Arc::clone(&self.node.options.clock);
         Some(Objects::new(store, workspace, key.clone(), prefix, clock))
     }
 
     /// The objects of a table or backup in this region's archive; `None` if no archive is kept or
     /// the cluster is not bootstrapped yet.
     pub fn objects_of(&self, subject: Subject) -> Option<Arc<Objects>> {
-        self.objects_in(self.own_archive()?, subject)
+        let objects = self.unshared_objects_in(self.own_archive()?, subject)?;
+        Some(Arc::new(objects.with_recorded_backups(Arc::clone(&self.recorded_backups))))
     }
 
     /// The objects that a table is restored from.
     pub fn objects_of_source(&self, source: &RestoreSource) -> Option<Arc<Objects>> {
-        Some(Arc::new(self.unheld_objects_of_source(source)?.held_to(self.rate_limit.clone())))
+        Some(Arc::new(
+            self.unthrottled_objects_of_source(source)?.with_rate_limit(self.rate_limit.clone()),
+        ))
     }
 
-    pub(crate) fn unheld_objects_of_source(&self, source: &RestoreSource) -> Option<Objects> {
+    pub(crate) fn unthrottled_objects_of_source(&self, source: &RestoreSource) -> Option<Objects> {
         let subject = match (&source.owner, source.backup) {
             (_, None) => Subject::Table(source.table),
-            (None, Some(id)) => backup_subject(self.control.region_state().all_backups().get(&id)?),
+            (None, Some(id)) => {
+                backup_subject(self.node.control.region_state().all_backups().get(&id)?)
+            }
             (Some(_), Some(id)) => Subject::Backup(id),
         };
         let owner = source.owner.clone().or_else(|| self.own_archive())?;
-        self.unheld_objects_in(owner, subject)
+        self.unshared_objects_in(owner, subject)
     }
 
     /// If an error names a chunk or a segment of this region's archive, keeps new backups from sharing it.
@@ -293,9 +304,9 @@ impl Archive {
         };
         if let (Subject::Table(table), Some(partition)) = (subject, name.partition())
             && self.own_archive() == Some(ArchiveOwner { cluster, region, vault: None })
-            && self.feature_level().allows(Feature::Manifests)
+            && self.node.feature_level().allows(Feature::Manifests)
         {
-            let finding = ScrubFinding::Suspected { base_min: base_min_after(&name) };
+            let finding = ScrubFinding::Suspected { base_min: base_min_to_supersede(&name) };
             // If this is lost, the next reader or the next scrub finds the damage again.
             let _ = self.record_finding(table, partition, finding).await;
         }
@@ -308,15 +319,16 @@ impl Archive {
         finding: ScrubFinding,
     ) -> Result<(), ProposalError> {
         let command = BackupCommand::Scrubbed { table, partition, finding };
-        self.propose_to_region(&Command::Backup(command)).await
+        self.node.propose_to_region(&Command::Backup(command)).await
     }
 
-    /// Whether this node's clock has been found to agree with the others, and may decide what is due.
+    /// Whether this node's clock has been found to agree with the others, so that it may be used to schedule backups
+    /// and expiry.
     pub(crate) fn trusts_clock(&self) -> bool {
-        self.clock.is_sure() && !self.clock.is_wrong()
+        self.node.clock.is_verified() && !self.node.clock.is_wrong()
     }
 
-    /// What a table of `state` is, as the archive keeps it.
+    /// The description of a table of `state`, in the form that the archive stores.
     pub fn table_meta(&self, state: &RegionState, table: &TableRecord) -> TableMeta {
         let records = table.partitions.iter().filter_map(|id| state.partitions().get(id));
         let archived = |record: &Shared<PartitionRecord>| ArchivedPartition {
@@ -325,33 +337,60 @@ impl Archive {
             end: record.range.end.clone(),
         };
         TableMeta {
-            at_ms: self.options.clock.now_ms(),
+            at_ms: self.node.options.clock.now_ms(),
             name: table.name.clone(),
             definition: table.definition.encode(),
             lineage_ms: records.clone().any(|one| one.parent.is_some()).then_some(table.created_ms),
             partitions: records.map(archived).collect(),
-            own: table.own.encode(),
+            local_settings: table.own.encode(),
         }
     }
 
-    /// The times to which a table can be restored; none as long as there is none.
+    /// Like [`Archive::table_meta`], for a backup of the table.
+    pub(crate) fn backup_meta(
+        &self,
+        state: &RegionState,
+        table: &TableRecord,
+        backup: &BackupRecord,
+    ) -> TableMeta {
+        let mut meta = self.table_meta(state, table);
+        // The description of a system backup is part of its table's history.
+        if backup.kind == BackupKind::User {
+            let level = self.node.feature_level();
+            meta.local_settings =
+                BackupFacts::of(backup).add_to_settings(meta.local_settings, level);
+        }
+        TableMeta {
+            at_ms: backup.at_ms,
+            name: backup.table_name.clone(),
+            definition: backup.definition.encode(),
+            ..meta
+        }
+    }
+
+    /// The times to which a table can be restored, if there are any yet.
     #[boxed]
-    pub async fn restorable(
+    pub async fn restorable_window(
         &self,
         table: &TableRecord,
     ) -> Result<Option<Restorable>, BackendError> {
-        let (Some(objects), Some(recovery)) =
-            (self.objects_of(Subject::Table(table.id)), table.own.recovery)
-        else {
+        let Some(objects) = self.objects_of(Subject::Table(table.id)) else {
+            return Ok(None);
+        };
+        let Some(recovery) = table.own.recovery else {
             return Ok(None);
         };
         // Earlier releases enabled recovery during a backfill.
-        if self.control.region_state().is_incomplete(table) {
+        if self.node.control.region_state().is_incomplete(table) {
             return Ok(None);
         }
-        let range = self.archived_window(&objects, table.id).await.map_err(|why| {
-            tracing::warn!(table = table.name, %why, "the archive cannot be read");
-            BackendError::Internal
+        let range = self.archived_window(&objects, table.id).await.map_err(|error| {
+            // The last known times remain valid while the store fails, but not once it has lost an object.
+            if matches!(error, ObjectError::Archive(_)) {
+                let last = self.last_windows.of(&self.node.control.region_state(), table);
+                last.times.send_replace(None);
+            }
+            unreadable_error(error)
         })?;
         let range = range.map(|range| Restorable {
             earliest_ms: range.earliest_ms.max(recovery.since_ms),
@@ -373,27 +412,27 @@ impl Archive {
             None => self.objects_of(Subject::Table(table)),
         };
         let Some(objects) = objects else { return Ok(None) };
-        objects.ambiguous_period(at_ms).await.map_err(|why| {
-            tracing::warn!(table = table.0, %why, "the archive cannot be read");
-            BackendError::Internal
-        })
+        objects.ambiguous_period(at_ms).await.map_err(unreadable_error)
     }
 
-    /// Like [`Archive::restorable`], but returns the last known times if the read fails or exceeds `timeout`.
-    pub async fn restorable_or_last(
+    /// Like [`Archive::restorable_window`], but returns the last known times if the read fails or exceeds `timeout`.
+    pub async fn restorable_window_or_cached(
         self: &Arc<Self>,
         table: &TableRecord,
         timeout: Duration,
     ) -> Result<Option<Restorable>, BackendError> {
-        let last = self.last_windows.of(&self.control.region_state(), table);
-        let (archive, table, times) = (Arc::clone(self), table.clone(), last.times.clone());
+        let last = self.last_windows.of(&self.node.control.region_state(), table);
+        let archive = Arc::clone(self);
+        let table = table.clone();
+        let times = last.times.clone();
         let mut read = Box::pin(async move {
-            let window = archive.restorable(&table).await?;
+            let window = archive.restorable_window(&table).await?;
             times.send_replace(window);
             Ok(window)
         });
         let outcome = rt::timeout(timeout, &mut read).await;
-        // Otherwise the times of an archive that is always slow would never be known.
+        // Finish the read in the background. Otherwise the window of an archive that is always slow would never be
+        // cached.
         if outcome.is_err()
             && let Ok(permit) = last.detached_reads.try_acquire_owned()
         {
@@ -413,8 +452,8 @@ impl Archive {
         objects: &Objects,
         table: TableId,
     ) -> Result<Option<Restorable>, ObjectError> {
-        let meta = as_put(objects.meta(u64::MAX).await)?.ok().flatten().or_else(|| {
-            let state = self.control.region_state();
+        let meta = separate_damage(objects.meta(u64::MAX).await)?.ok().flatten().or_else(|| {
+            let state = self.node.control.region_state();
             Some(self.table_meta(&state, state.table_by_id(table)?))
         });
         let Some(meta) = meta else { return Ok(None) };
@@ -422,7 +461,13 @@ impl Archive {
     }
 }
 
-/// Whose objects hold a backup.
+/// Logs why a DynamoDB request cannot read the archive, and returns the request's error.
+pub fn unreadable_error(error: impl std::fmt::Display) -> BackendError {
+    tracing::warn!(why = %error, "the archive cannot be read");
+    BackendError::ArchiveUnreadable(error.to_string())
+}
+
+/// The subject whose objects hold a backup.
 pub fn backup_subject(backup: &BackupRecord) -> Subject {
     match backup.kind {
         BackupKind::User => Subject::Backup(backup.id),

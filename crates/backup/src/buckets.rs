@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 /// Why a bucket cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BucketError {
-    /// There is none of that name.
+    /// No bucket has that name.
     #[error("no such bucket")]
     NoSuchBucket,
     /// Its folder cannot be opened.
@@ -29,26 +29,26 @@ pub enum BucketError {
 /// The buckets of a region.
 #[derive(Clone, Default)]
 pub struct Buckets {
-    named: BTreeMap<String, Place>,
-    others: Others,
+    named: BTreeMap<String, BucketStorage>,
+    others: UnlistedBuckets,
 }
 
-/// What a listed bucket is.
+/// The location of a configured bucket.
 #[derive(Clone)]
-pub enum Place {
+pub enum BucketStorage {
     Folder(PathBuf),
-    /// A store. That there is no such bucket is seen when it is used.
+    /// An object store. A missing bucket is detected only on use.
     Store(Arc<dyn ObjectStore>),
 }
 
-/// What a name is that is not listed.
+/// How bucket names that are not configured are resolved.
 #[derive(Clone, Default)]
-enum Others {
+enum UnlistedBuckets {
     #[default]
     None,
-    /// A folder in this one, made by the first export to it.
+    /// A subfolder of this folder, created by the first export to the bucket.
     In(PathBuf),
-    /// In memory, made by the first export to it.
+    /// A store in memory, created by the first export to the bucket.
     Memory(Arc<Mutex<BTreeMap<String, Arc<InMemory>>>>),
 }
 
@@ -58,48 +58,50 @@ pub fn open_folder(folder: &Path) -> Arc<dyn ObjectStore> {
 }
 
 impl Buckets {
-    /// Buckets by name, and the folder whose folders are buckets as well.
-    pub fn new(named: BTreeMap<String, Place>, others: Option<PathBuf>) -> Self {
-        Buckets { named, others: others.map_or(Others::None, Others::In) }
+    /// `others` is a folder whose subfolders are also buckets.
+    pub fn new(named: BTreeMap<String, BucketStorage>, others: Option<PathBuf>) -> Self {
+        Buckets { named, others: others.map_or(UnlistedBuckets::None, UnlistedBuckets::In) }
     }
 
     /// Buckets that are gone with the process.
     pub fn in_memory() -> Self {
-        Buckets { named: BTreeMap::new(), others: Others::Memory(Arc::default()) }
+        Buckets { named: BTreeMap::new(), others: UnlistedBuckets::Memory(Arc::default()) }
     }
 
-    fn place(&self, bucket: &str) -> Option<Place> {
+    fn place(&self, bucket: &str) -> Option<BucketStorage> {
         match (self.named.get(bucket), &self.others) {
             (Some(place), _) => Some(place.clone()),
-            (None, Others::In(all)) if is_bucket_name(bucket) => {
-                Some(Place::Folder(all.join(bucket)))
+            (None, UnlistedBuckets::In(all)) if is_bucket_name(bucket) => {
+                Some(BucketStorage::Folder(all.join(bucket)))
             }
-            (None, Others::In(_) | Others::None | Others::Memory(_)) => None,
+            (None, UnlistedBuckets::In(_) | UnlistedBuckets::None | UnlistedBuckets::Memory(_)) => {
+                None
+            }
         }
     }
 
     /// Opens a bucket to read from it.
-    pub fn to_read(&self, bucket: &str) -> Result<Arc<dyn ObjectStore>, BucketError> {
-        if let Others::Memory(all) = &self.others {
-            let found = all.lock().expect("no holder panics").get(bucket).cloned();
+    pub fn open_for_reading(&self, bucket: &str) -> Result<Arc<dyn ObjectStore>, BucketError> {
+        if let UnlistedBuckets::Memory(all) = &self.others {
+            let found = all.lock().expect("the lock is not poisoned").get(bucket).cloned();
             return Ok(found.ok_or(BucketError::NoSuchBucket)?);
         }
         match self.place(bucket) {
-            Some(Place::Store(store)) => Ok(store),
-            Some(Place::Folder(folder)) if folder.is_dir() => Ok(open_folder(&folder)),
-            Some(Place::Folder(_)) | None => Err(BucketError::NoSuchBucket),
+            Some(BucketStorage::Store(store)) => Ok(store),
+            Some(BucketStorage::Folder(folder)) if folder.is_dir() => Ok(open_folder(&folder)),
+            Some(BucketStorage::Folder(_)) | None => Err(BucketError::NoSuchBucket),
         }
     }
 
-    /// Opens a bucket to write to it. A listed one must be there: a folder that is missing may be a
-    /// mount that is.
-    pub fn to_write(&self, bucket: &str) -> Result<Arc<dyn ObjectStore>, BucketError> {
-        if let Others::Memory(all) = &self.others {
-            let mut all = all.lock().expect("no holder panics");
+    /// Opens a bucket for writing. The folder of a configured bucket is never created, because its absence may mean
+    /// that a volume is not mounted.
+    pub fn open_for_writing(&self, bucket: &str) -> Result<Arc<dyn ObjectStore>, BucketError> {
+        if let UnlistedBuckets::Memory(all) = &self.others {
+            let mut all = all.lock().expect("the lock is not poisoned");
             return Ok(Arc::clone(all.entry(bucket.to_owned()).or_default()) as _);
         }
         let place = self.place(bucket).ok_or(BucketError::NoSuchBucket)?;
-        if let Place::Folder(folder) = &place
+        if let BucketStorage::Folder(folder) = &place
             && !self.named.contains_key(bucket)
         {
             std::fs::create_dir_all(folder).map_err(|error| object_store::Error::Generic {
@@ -107,7 +109,7 @@ impl Buckets {
                 source: Box::new(error),
             })?;
         }
-        self.to_read(bucket)
+        self.open_for_reading(bucket)
     }
 }
 
@@ -119,28 +121,30 @@ mod tests {
     fn names_lead_to_their_folders_only() {
         let folder = tempfile::tempdir().unwrap();
         let listed = folder.path().join("listed");
-        let named = BTreeMap::from([("a-b".to_owned(), Place::Folder(listed.clone()))]);
+        let named = BTreeMap::from([("a-b".to_owned(), BucketStorage::Folder(listed.clone()))]);
         let buckets = Buckets::new(named, Some(folder.path().join("all")));
         let missing =
             |opened: Result<_, BucketError>| matches!(opened, Err(BucketError::NoSuchBucket));
-        assert!(missing(buckets.to_write("a-b")), "a listed folder is not made");
+        assert!(missing(buckets.open_for_writing("a-b")), "a listed folder is not made");
         std::fs::create_dir(&listed).unwrap();
-        assert!(buckets.to_write("a-b").is_ok() && buckets.to_read("a-b").is_ok());
-        assert!(missing(buckets.to_read("other")));
-        assert!(buckets.to_write("other").is_ok() && buckets.to_read("other").is_ok());
+        assert!(buckets.open_for_writing("a-b").is_ok() && buckets.open_for_reading("a-b").is_ok());
+        assert!(missing(buckets.open_for_reading("other")));
+        assert!(
+            buckets.open_for_writing("other").is_ok() && buckets.open_for_reading("other").is_ok()
+        );
         assert!(folder.path().join("all/other").is_dir());
         for way_out in ["..", ".", "", "../x", "a/b", "a/", "/etc", "a\0b"] {
-            assert!(missing(buckets.to_write(way_out)), "{way_out}");
+            assert!(missing(buckets.open_for_writing(way_out)), "{way_out}");
         }
         std::fs::remove_dir_all(folder.path().join("all")).unwrap();
-        assert!(buckets.to_write("other").is_ok(), "the parent is created again");
-        assert!(missing(Buckets::default().to_write("other")));
+        assert!(buckets.open_for_writing("other").is_ok(), "the parent is created again");
+        assert!(missing(Buckets::default().open_for_writing("other")));
     }
 
     #[test]
     fn buckets_in_memory_are_made_by_what_is_written() {
         let buckets = Buckets::in_memory();
-        assert!(matches!(buckets.to_read("b"), Err(BucketError::NoSuchBucket)));
-        assert!(buckets.to_write("b").is_ok() && buckets.to_read("b").is_ok());
+        assert!(matches!(buckets.open_for_reading("b"), Err(BucketError::NoSuchBucket)));
+        assert!(buckets.open_for_writing("b").is_ok() && buckets.open_for_reading("b").is_ok());
     }
 }

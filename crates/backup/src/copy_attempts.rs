@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 #[derive(Default)]
 pub struct CopyAttempts(Mutex<Vec<(String, BackupId)>>);
 
-/// Ends when it is dropped.
+/// Registers a copy in [`CopyAttempts`] until it is dropped.
 pub(crate) struct Attempt<'a> {
     all: &'a CopyAttempts,
     copy: (String, BackupId),

@@ -4,8 +4,10 @@
 //! # Invariants
 //!
 //! - A request never creates the folder, and fails while it is missing: its mount may be missing too.
-//! - A request fails while the file system on which the folder was last found is unmounted. With a record, this also
-//!   holds after a restart.
+//! - A request fails while the file system on which the folder was last found is unmounted. With a record file that
+//!   stores the mount point, this also holds after a restart.
+//! - A request first opens the directory that contains its object or prefix. An NFS client remembers for up to a minute
+//!   that a name was missing, unless the name's directory is opened, and would hide what other nodes have stored since.
 //! - A mount that hangs blocks a bounded number of threads.
 //!
 //! Tested below.
@@ -25,7 +27,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Semaphore;
 
-/// Threads that may look for the folder at once.
+/// The maximum number of threads that look up the folder concurrently.
 const LOOKUPS_MAX: usize = 8;
 /// The first line of a record. The folder and its mount point follow, each on a line.
 const RECORD_FORMAT: &str = "1";
@@ -57,7 +59,7 @@ impl FolderStore {
 
     /// Looks for the folder, and creates it if it has never been found. Blocks while its mount hangs.
     pub fn prepare(&self) -> std::io::Result<()> {
-        let is_new = self.mount_point.lock().expect("no holder panics").is_none();
+        let is_new = self.mount_point.lock().expect("the lock is not poisoned").is_none();
         let created = if is_new { std::fs::create_dir_all(&self.root) } else { Ok(()) };
         created.and_then(|()| self.locate()).map(drop)
     }
@@ -75,22 +77,30 @@ impl FolderStore {
         std::fs::rename(draft, record)
     }
 
-    /// The files in the folder, if it is available.
-    async fn files(&self) -> Result<LocalFileSystem> {
+    /// The files in the folder, if it is available. A lookup of `wanted` then gets a current result.
+    async fn files(&self, wanted: Option<&Path>) -> Result<LocalFileSystem> {
+        let wanted = wanted.cloned().unwrap_or_default();
         let permit = Arc::clone(&self.lookups).acquire_owned().await;
         let store = self.clone();
         let root = rt::blocking(move || {
             // The thread keeps the permit even if the request times out.
             let _permit = permit;
             let root = store.locate().map_err(|error| {
-                // As text, so that callers do not take it for a missing object or a denied request.
+                // Convert the error to text, so that callers do not mistake it for a missing object or a denied
+                // request.
                 let text = format!(
                     "the directory {} is not available: {error}; mount or create it",
                     store.root.display()
                 );
                 Error::Generic { store: "LocalFileSystem", source: text.into() }
             });
-            LocalFileSystem::new_with_prefix(root?)
+            let root = root?;
+            let open = |directory: &std::path::Path| std::fs::read_dir(directory).map(drop);
+            refresh(&root, &wanted, open).map_err(|error| {
+                let text = format!("cannot look up {wanted} in {}: {error}", root.display());
+                Error::Generic { store: "LocalFileSystem", source: text.into() }
+            })?;
+            LocalFileSystem::new_with_prefix(root)
         });
         Ok(root.await?.with_fsync(true))
     }
@@ -101,7 +111,7 @@ impl FolderStore {
             return Err(ErrorKind::NotADirectory.into());
         }
         let current = mount_point(&root, |path| Ok(path.metadata()?.dev()))?;
-        let mut known = self.mount_point.lock().expect("no holder panics");
+        let mut known = self.mount_point.lock().expect("the lock is not poisoned");
         if let Some(last) = known.as_deref().filter(|it| *it != current && it.starts_with(current))
         {
             let advice = self.record.as_ref().map(|record| {
@@ -123,10 +133,47 @@ impl FolderStore {
     /// A stream that begins once the folder has been found.
     fn stream<T: Send + 'static>(
         &self,
+        prefix: Option<Path>,
         begin: impl FnOnce(LocalFileSystem) -> BoxStream<'static, Result<T>> + Send + 'static,
     ) -> BoxStream<'static, Result<T>> {
         let store = self.clone();
-        stream::once(async move { store.files().await.map(begin) }).try_flatten().boxed()
+        stream::once(async move { store.files(prefix.as_ref()).await.map(begin) })
+            .try_flatten()
+            .boxed()
+    }
+}
+
+/// Opens the directory that contains `wanted`, which makes a network file system check the names that it has cached for
+/// that directory. If the directory seems to be missing itself, its ancestors are opened first.
+fn refresh(
+    root: &std::path::Path,
+    wanted: &Path,
+    mut open: impl FnMut(&std::path::Path) -> std::io::Result<()>,
+) -> std::io::Result<()> {
+    let target = root.join(wanted.as_ref());
+    let mut missing = Vec::new();
+    let mut outcome = Ok(());
+    for directory in target.ancestors().skip(1).take_while(|it| it.starts_with(root)) {
+        outcome = open(directory);
+        if !outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            break;
+        }
+        missing.push(directory);
+    }
+    match outcome.and_then(|()| missing.into_iter().rev().try_for_each(open)) {
+        // The request itself reports these, if they affect it.
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::NotFound
+                    | ErrorKind::NotADirectory
+                    | ErrorKind::PermissionDenied
+                    | ErrorKind::InvalidFilename
+            ) =>
+        {
+            Ok(())
+        }
+        outcome => outcome,
     }
 }
 
@@ -136,7 +183,8 @@ fn mount_point(
     directory: &std::path::Path,
     mut device_of: impl FnMut(&std::path::Path) -> std::io::Result<u64>,
 ) -> std::io::Result<&std::path::Path> {
-    let (device, mut highest) = (device_of(directory)?, directory);
+    let device = device_of(directory)?;
+    let mut highest = directory;
     while let Some(parent) = highest.parent()
         && device_of(parent)? == device
     {
@@ -166,40 +214,49 @@ impl std::fmt::Display for FolderStore {
 impl ObjectStore for FolderStore {
     async fn put_opts(
         &self,
-        at: &Path,
+        path: &Path,
         payload: PutPayload,
         options: PutOptions,
     ) -> Result<PutResult> {
-        self.files().await?.put_opts(at, payload, options).await
+        self.files(Some(path)).await?.put_opts(path, payload, options).await
     }
 
     async fn put_multipart_opts(
         &self,
-        at: &Path,
+        path: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        self.files().await?.put_multipart_opts(at, options).await
+        self.files(Some(path)).await?.put_multipart_opts(path, options).await
     }
 
-    async fn get_opts(&self, at: &Path, options: GetOptions) -> Result<GetResult> {
-        self.files().await?.get_opts(at, options).await
+    async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
+        self.files(Some(path)).await?.get_opts(path, options).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        self.files().await?.copy_opts(from, to, options).await
+        self.files(Some(from)).await?.copy_opts(from, to, options).await
     }
 
     fn delete_stream(
         &self,
         paths: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
-        self.stream(|files| files.delete_stream(paths))
+        let store = self.clone();
+        let refreshed = paths.and_then(move |path| {
+            let store = store.clone();
+            async move {
+                store.files(Some(&path)).await?;
+                Ok(path)
+            }
+        });
+        let refreshed = refreshed.boxed();
+        self.stream(None, |files| files.delete_stream(refreshed))
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         if !is_top(prefix) {
             let prefix = prefix.cloned();
-            return self.stream(move |files| files.list(prefix.as_ref()));
+            return self.stream(prefix.clone(), move |files| files.list(prefix.as_ref()));
         }
         let store = self.clone();
         let listing = async move {
@@ -219,7 +276,9 @@ impl ObjectStore for FolderStore {
         let offset = offset.clone();
         if !is_top(prefix) {
             let prefix = prefix.cloned();
-            return self.stream(move |files| files.list_with_offset(prefix.as_ref(), &offset));
+            return self.stream(prefix.clone(), move |files| {
+                files.list_with_offset(prefix.as_ref(), &offset)
+            });
         }
         self.list(None)
             .try_filter(move |object| std::future::ready(object.location > offset))
@@ -227,7 +286,7 @@ impl ObjectStore for FolderStore {
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        let mut listed = self.files().await?.list_with_delimiter(prefix).await?;
+        let mut listed = self.files(prefix).await?.list_with_delimiter(prefix).await?;
         if is_top(prefix) {
             listed.common_prefixes.retain(|folder| !belongs_to_volume(folder));
             listed.objects.retain(|object| !belongs_to_volume(&object.location));
@@ -244,7 +303,8 @@ mod tests {
     #[tokio::test]
     async fn a_missing_folder_fails_every_request_until_it_returns() {
         let folder = tempfile::tempdir().unwrap();
-        let (root, object) = (folder.path().join("vault"), Path::from("a/b"));
+        let root = folder.path().join("vault");
+        let object = Path::from("a/b");
         let store = FolderStore::new(root.clone());
         for _ in 0..2 {
             let errors = [
@@ -277,7 +337,8 @@ mod tests {
     fn a_folder_that_was_found_before_a_restart_is_not_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let base = folder.path().canonicalize().unwrap();
-        let (root, record) = (base.join("mount/archive"), base.join("record"));
+        let root = base.join("mount/archive");
+        let record = base.join("record");
         let start =
             |root: &PathBuf| FolderStore::with_record(root.clone(), record.clone()).prepare();
         start(&root).unwrap();
@@ -302,6 +363,32 @@ mod tests {
         assert_eq!(search(&[Some(2), Some(2), Some(1), Some(2)]), Some("/mnt/far"));
         assert_eq!(search(&[Some(2), None, Some(2)]), None, "a lookup fails");
         assert_eq!(search(&[Some(2), Some(1), Some(1)]), None, "it is unmounted meanwhile");
+    }
+
+    #[test]
+    fn a_lookup_opens_every_directory_whose_cached_names_could_hide_its_target() {
+        // As with NFS, `hidden` and everything below it seem to be missing until its parent is opened.
+        let opened = |wanted: &str, hidden: &str| {
+            let mut hidden = Some(std::path::Path::new(hidden));
+            let mut opened = Vec::new();
+            let open = |directory: &std::path::Path| -> std::io::Result<()> {
+                if hidden.is_some_and(|it| directory.starts_with(it)) || directory.ends_with("none")
+                {
+                    return Err(ErrorKind::NotFound.into());
+                }
+                hidden.take_if(|it| it.parent() == Some(directory));
+                opened.push(directory.display().to_string());
+                Ok(())
+            };
+            refresh(std::path::Path::new("/r"), &Path::from(wanted), open).unwrap();
+            opened
+        };
+        assert_eq!(opened("t/p/pins", "/r/t/p/pins"), ["/r/t/p"]);
+        assert_eq!(opened("t/p/pins", "/r/t"), ["/r", "/r/t", "/r/t/p"]);
+        assert_eq!(opened("t/none/pins", "/r/t"), ["/r", "/r/t"]);
+        assert!(opened("", "/r/t").is_empty());
+        let stale = |_: &std::path::Path| Err(ErrorKind::StaleNetworkFileHandle.into());
+        assert!(refresh(std::path::Path::new("/r"), &Path::from("t"), stale).is_err());
     }
 
     #[tokio::test]

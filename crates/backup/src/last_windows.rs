@@ -16,14 +16,14 @@ pub(crate) struct LastWindow {
     pub detached_reads: Arc<Semaphore>,
 }
 
-/// By table and the time at which its recovery was enabled.
+/// The cached windows, by table and the time at which its recovery was enabled.
 #[derive(Default)]
 pub(crate) struct LastWindows(Mutex<BTreeMap<(TableId, Option<u64>), LastWindow>>);
 
 impl LastWindows {
     pub fn of(&self, state: &RegionState, table: &TableRecord) -> LastWindow {
         let key = |table: &TableRecord| (table.id, table.own.recovery.map(|it| it.since_ms));
-        let mut windows = self.0.lock().expect("no holder panics");
+        let mut windows = self.0.lock().expect("the lock is not poisoned");
         if !windows.contains_key(&key(table)) {
             windows
                 .retain(|known, _| state.table_by_id(known.0).is_some_and(|it| key(it) == *known));

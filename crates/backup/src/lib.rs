@@ -16,9 +16,12 @@
 mod abandoned;
 pub mod archive;
 pub mod archiving;
+pub mod audit;
 pub mod backups;
 pub mod buckets;
 pub mod bundles;
+pub mod catalog;
+pub mod completeness;
 pub mod copy_attempts;
 pub mod folder_store;
 pub mod inventory;

@@ -12,51 +12,54 @@ use meridian_base::BackupId;
 use meridian_control::region::{BackupKind, Recovery, RegionState, TableRecord};
 use meridian_partition::Consumer;
 use meridian_replica::partitions::hosting::HostedPartition;
-use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
+use meridian_replica::tasks::leader_tasks::{LeaderTask, NextTick};
 use meridian_replica::tasks::task::Task;
-use meridian_replica::tasks::task_board::Report;
+use meridian_replica::tasks::task_board::TaskReporter;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Before an order that failed is given again.
+/// The delay before tasks that could not be started or stopped are tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs what the archive needs of a partition.
+/// Starts and stops the archiver, the backup writers and the restorer of a partition.
 pub struct ArchiveSupervisor {
-    node: Arc<Archive>,
+    archive: Arc<Archive>,
     hosted: Arc<HostedPartition>,
-    /// The term and the settings with which it was started, and whether the partition was sealed.
+    /// The archiver, with the term and the settings of its start, and whether the partition was sealed then.
     archiving: Option<((u64, Recovery, bool), Task)>,
     restoring: Option<(u64, Task)>,
     /// Shows why a restore cannot start.
-    unconfigured: Option<Report>,
+    unconfigured_report: Option<TaskReporter>,
     backing_up: BTreeMap<BackupId, (u64, Task)>,
 }
 
 impl ArchiveSupervisor {
-    /// Runs what the archive needs of a partition.
-    pub fn new(node: &Arc<Archive>, hosted: &Arc<HostedPartition>) -> Self {
-        let (node, hosted) = (Arc::clone(node), Arc::clone(hosted));
+    pub fn new(archive: &Arc<Archive>, hosted: &Arc<HostedPartition>) -> Self {
+        let archive = Arc::clone(archive);
+        let hosted = Arc::clone(hosted);
         ArchiveSupervisor {
-            node,
+            archive,
             hosted,
             archiving: None,
             restoring: None,
-            unconfigured: None,
+            unconfigured_report: None,
             backing_up: BTreeMap::new(),
         }
     }
 
-    async fn back_up(&mut self, term: u64, state: &RegionState) -> bool {
+    /// Starts and stops the writers of the backups in progress. Returns false if this must be retried.
+    async fn reconcile_backup_writers(&mut self, term: u64, state: &RegionState) -> bool {
         let table = self.hosted.spec.table;
-        let of_user = |state: &RegionState| -> Vec<BackupId> {
-            let under_way = state.backups_under_way(table);
-            under_way.filter(|one| one.kind == BackupKind::User).map(|one| one.id).collect()
+        let user_backups = |state: &RegionState| -> Vec<BackupId> {
+            let in_progress = state.backups_in_progress(table);
+            let begun = in_progress.filter(|one| one.waits_for().is_none());
+            begun.filter(|one| one.kind == BackupKind::User).map(|one| one.id).collect()
         };
-        let mut wanted = of_user(state);
+        let mut wanted = user_backups(state);
         // The children of a split take over from their sealed parent once the catalog lists them.
-        let (partition, is_sealed) = (self.hosted.spec.partition, self.is_sealed());
+        let partition = self.hosted.spec.partition;
+        let is_sealed = self.is_sealed();
         let has_part = |id: &BackupId| {
             state.all_backups().get(id).is_some_and(|one| one.parts.contains_key(&partition))
         };
@@ -67,69 +70,77 @@ impl ArchiveSupervisor {
                 continue;
             }
             let subject = Subject::Backup(*backup);
-            let Some(objects) = self.node.objects_of(subject) else {
-                if self.node.is_kept() {
+            let Some(objects) = self.archive.objects_of(subject) else {
+                if self.archive.is_configured() {
                     return false;
                 }
                 self.warn_unarchived("a backup is pending");
                 return true;
             };
-            let (node, hosted, backup) =
-                (Arc::clone(&self.node), Arc::clone(&self.hosted), *backup);
-            let task = BackupWriter { node, hosted, objects, backup }.start();
+            let archive = Arc::clone(&self.archive);
+            let hosted = Arc::clone(&self.hosted);
+            let backup = *backup;
+            let task = BackupWriter { archive, hosted, objects, backup }.start();
             self.backing_up.insert(backup, (term, task));
         }
-        let is_wanted = |state: &RegionState| !of_user(state).is_empty();
+        let is_wanted = |state: &RegionState| !user_backups(state).is_empty();
         !wanted.is_empty()
-            || self.node.drop_consumer(&self.hosted, Consumer::Backup, is_wanted).await
+            || self.archive.node.drop_consumer(&self.hosted, Consumer::Backup, is_wanted).await
     }
 
     fn is_sealed(&self) -> bool {
         self.hosted.replica.marks().seal.is_some()
     }
 
-    fn warn_unarchived(&self, why: &str) {
+    fn warn_unarchived(&self, reason: &str) {
         tracing::warn!(
             partition = self.hosted.spec.partition.0,
-            "{why}, but this node leads the partition and has no archive: the change log retains \
+            "{reason}, but this node leads the partition and has no archive: the change log retains \
              the changes"
         );
     }
 
-    async fn archive(&mut self, term: u64, table: &TableRecord) -> bool {
+    /// Starts or stops the archiver. Returns false if this must be retried.
+    async fn reconcile_archiver(&mut self, term: u64, table: &TableRecord) -> bool {
         let Some(recovery) = table.own.recovery else {
             self.archiving = None;
             let id = table.id;
-            let is_kept = |state: &RegionState| {
+            let has_recovery = |state: &RegionState| {
                 state.table_by_id(id).is_some_and(|table| table.own.recovery.is_some())
             };
-            return self.node.drop_consumer(&self.hosted, Consumer::Archive, is_kept).await;
+            return self
+                .archive
+                .node
+                .drop_consumer(&self.hosted, Consumer::Archive, has_recovery)
+                .await;
         };
-        let purpose = (term, recovery, self.is_sealed());
-        if self.archiving.as_ref().is_some_and(|(old, _)| *old == purpose) {
+        let start_conditions = (term, recovery, self.is_sealed());
+        if self.archiving.as_ref().is_some_and(|(old, _)| *old == start_conditions) {
             return true;
         }
         self.archiving = None;
-        let Some(objects) = self.node.objects_of(Subject::Table(table.id)) else {
-            if self.node.is_kept() {
+        let Some(objects) = self.archive.objects_of(Subject::Table(table.id)) else {
+            if self.archive.is_configured() {
                 return false;
             }
             self.warn_unarchived("point-in-time recovery is enabled");
             return true;
         };
-        let (node, hosted) = (Arc::clone(&self.node), Arc::clone(&self.hosted));
+        let archive = Arc::clone(&self.archive);
+        let hosted = Arc::clone(&self.hosted);
         let log = LogWriter { hosted: Arc::clone(&hosted), objects: Arc::clone(&objects) };
         let clock_steps = ClockSteps::default();
-        let task = Archiver { node, hosted, objects, log, recovery, clock_steps }.start();
-        self.archiving = Some((purpose, task));
+        let task = Archiver { archive, hosted, objects, log, recovery, clock_steps }.start();
+        self.archiving = Some((start_conditions, task));
         true
     }
 
-    fn restore(&mut self, term: u64, table: &TableRecord) -> bool {
+    /// Starts or stops the restorer. Returns false if this must be retried.
+    fn reconcile_restorer(&mut self, term: u64, table: &TableRecord) -> bool {
         let partition = self.hosted.spec.partition;
         let restore = table.restore.as_ref().filter(|r| r.pending.contains(&partition));
         let Some(restore) = restore else {
-            (self.restoring, self.unconfigured) = (None, None);
+            (self.restoring, self.unconfigured_report) = (None, None);
             return true;
         };
         if self.restoring.as_ref().is_some_and(|(old, _)| *old == term) {
@@ -137,17 +148,18 @@ impl ArchiveSupervisor {
         }
         self.restoring = None;
         let source = restore.source.clone();
-        let objects = self.node.objects_of_source(&source).filter(|_| !restore.is_bulk);
+        let objects = self.archive.objects_of_source(&source).filter(|_| !restore.is_bulk);
         if objects.is_none() && !restore.is_bulk {
             let report = self
-                .unconfigured
+                .unconfigured_report
                 .get_or_insert_with(|| self.hosted.tasks.begin("restore", "source"));
-            report.fails(Interrupted::Unconfigured.to_string());
+            report.record_failure(Interrupted::Unconfigured.to_string());
             return false;
         }
-        self.unconfigured = None;
-        let (node, hosted) = (Arc::clone(&self.node), Arc::clone(&self.hosted));
-        let restore = PartitionRestore::new(node, hosted.spec.clone(), source);
+        self.unconfigured_report = None;
+        let archive = Arc::clone(&self.archive);
+        let hosted = Arc::clone(&self.hosted);
+        let restore = PartitionRestore::new(archive, hosted.spec.clone(), source);
         let task = Restorer { restore, hosted, objects }.start();
         self.restoring = Some((term, task));
         true
@@ -160,17 +172,17 @@ impl LeaderTask for ArchiveSupervisor {
         "backups"
     }
 
-    /// Starts and ends what the table asks for.
-    async fn tick(&mut self, term: Option<u64>) -> Result<Next, String> {
-        let state = self.node.control.region_state();
+    /// Starts and stops tasks to match the table's state.
+    async fn tick(&mut self, term: Option<u64>) -> Result<NextTick, String> {
+        let state = self.archive.node.control.region_state();
         let (Some(term), Some(table)) = (term, state.table_by_id(self.hosted.spec.table)) else {
-            (self.archiving, self.restoring, self.unconfigured) = (None, None, None);
+            (self.archiving, self.restoring, self.unconfigured_report) = (None, None, None);
             self.backing_up.clear();
             return Ok(None);
         };
-        let archived = self.archive(term, table).await;
-        let backed_up = self.back_up(term, &state).await;
-        let is_settled = self.restore(term, table) && archived && backed_up;
+        let archived = self.reconcile_archiver(term, table).await;
+        let backed_up = self.reconcile_backup_writers(term, &state).await;
+        let is_settled = self.reconcile_restorer(term, table) && archived && backed_up;
         Ok((!is_settled).then_some(RETRY_INTERVAL))
     }
 }

@@ -53,7 +53,7 @@ impl SpillDir {
 pub struct Workspace {
     memory: Semaphore,
     memory_bytes: u64,
-    /// Without it nothing is spilled.
+    /// The directory for spill files; `None` disables spilling.
     pub(crate) spill_dir: Option<SpillDir>,
     pub(crate) bundles: BundleCache,
 }
@@ -96,18 +96,19 @@ impl Workspace {
 }
 
 /// Lets the replicas of restored partitions load in order, so that the nodes complete the same partitions together.
-pub(crate) struct LoadTurns {
+pub(crate) struct LoadPermits {
     pub sizing: Semaphore,
     /// One for each reader that fits into the memory.
     pub loading: Semaphore,
-    /// Beside clients, one load writes at a time, because a sync of the Raft log queues behind those of all loads.
+    /// While the node serves clients, one load writes at a time, because a sync of the Raft log queues behind those of
+    /// all loads.
     pub writing: Semaphore,
 }
 
-impl LoadTurns {
+impl LoadPermits {
     pub fn new(memory_bytes: u64) -> Self {
         let readers = (memory_bytes / READER_BYTES_MIN).clamp(1, READERS_MAX);
-        LoadTurns {
+        LoadPermits {
             sizing: Semaphore::new(SIZINGS_MAX),
             loading: Semaphore::new(readers as usize),
             writing: Semaphore::new(1),

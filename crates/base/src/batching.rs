@@ -12,8 +12,8 @@ impl BatchHistory {
         self.0 = (self.0 << 1) | u8::from(members > 1);
     }
 
-    /// Whether the first member of the next batch should wait for others.
-    pub fn is_likely(self) -> bool {
+    /// Whether a recent batch had several members, so that the first member of the next one should wait for others.
+    pub fn expects_batch(self) -> bool {
         self.0 != 0
     }
 }
@@ -25,12 +25,12 @@ mod tests {
     #[test]
     fn batching_is_expected_until_eight_batches_had_one_member() {
         let mut batch_history = BatchHistory::default();
-        assert!(!batch_history.is_likely());
+        assert!(!batch_history.expects_batch());
         batch_history.note_batch(2);
         for _ in 0..8 {
-            assert!(batch_history.is_likely());
+            assert!(batch_history.expects_batch());
             batch_history.note_batch(1);
         }
-        assert!(!batch_history.is_likely());
+        assert!(!batch_history.expects_batch());
     }
 }

@@ -9,10 +9,10 @@
 //!
 //! Tested below.
 
-use crate::codec::{DecodeError, Reader, put_bytes, put_var, put_vector, put_version};
+use crate::codec::{DecodeError, Reader, put_bytes, put_varint, put_version, put_version_vector};
 use crate::hlc::{Hlc, Version, VersionVector};
 use crate::ids::{Incarnation, PartitionId, RegionId};
-use crate::merge::Side;
+use crate::merge::MergeInput;
 use bytes::Bytes;
 use std::fmt;
 
@@ -37,14 +37,21 @@ impl fmt::Display for Position {
 /// Where a change was first written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Origin {
-    /// The region that took the write.
+    /// The region that accepted the write.
     pub region: RegionId,
-    /// The partition of that region that took it.
+    /// The partition of that region that accepted the write.
     pub partition: PartitionId,
-    /// The tenure of that partition's pipeline.
+    /// The incarnation of that partition's pipeline.
     pub incarnation: Incarnation,
-    /// Its position in that partition's change log; 0 for a copied item, which has none.
+    /// The position in that partition's change log, or 0 for a copied item, which has no position.
     pub position: Position,
+}
+
+/// The encoded values of [`Cause`].
+mod cause_tag {
+    pub const WRITE: u8 = 0;
+    pub const TTL: u8 = 1;
+    pub const REPLICATED: u8 = 2;
 }
 
 /// Why an item changed.
@@ -52,28 +59,27 @@ pub struct Origin {
 pub enum Cause {
     /// A client's write in this region.
     Write,
-    /// Time to live ran out.
+    /// The item's time to live expired.
     Ttl,
-    /// A change of another region.
+    /// A change replicated from another region.
     Replicated,
 }
 
 impl Cause {
-    /// The stored and sent form.
+    /// Returns the tag that is stored and sent.
     pub fn to_u8(self) -> u8 {
         match self {
-            Cause::Write => 0,
-            Cause::Ttl => 1,
-            Cause::Replicated => 2,
+            Cause::Write => cause_tag::WRITE,
+            Cause::Ttl => cause_tag::TTL,
+            Cause::Replicated => cause_tag::REPLICATED,
         }
     }
 
-    /// Reads the stored and sent form.
     pub fn from_u8(raw: u8) -> Result<Self, DecodeError> {
         match raw {
-            0 => Ok(Cause::Write),
-            1 => Ok(Cause::Ttl),
-            2 => Ok(Cause::Replicated),
+            cause_tag::WRITE => Ok(Cause::Write),
+            cause_tag::TTL => Ok(Cause::Ttl),
+            cause_tag::REPLICATED => Ok(Cause::Replicated),
             _ => Err(DecodeError::Unknown("cause")),
         }
     }
@@ -87,73 +93,72 @@ pub struct Change {
     pub image: Option<Bytes>,
     /// The version of the write.
     pub version: Version,
-    /// What its writer had seen.
+    /// The causal context: the versions that the writer had seen.
     pub base: VersionVector,
-    /// Where it was written.
     pub origin: Origin,
-    /// Why, at its origin.
+    /// The cause of the change in its origin region.
     pub cause: Cause,
-    /// When its origin committed it, in ms since the epoch by the origin's clock.
+    /// The commit time, in milliseconds since the Unix epoch on the origin's clock.
     pub commit_ms: u64,
 }
 
 impl Change {
-    /// The change as the merge rule sees it.
-    pub fn side(&self) -> Side<'_> {
-        Side { version: self.version, base: &self.base, image: self.image.as_deref() }
+    /// Returns the change as an input of the merge rule.
+    pub fn merge_input(&self) -> MergeInput<'_> {
+        MergeInput { version: self.version, base: &self.base, image: self.image.as_deref() }
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, &self.key);
-        put_image(out, self.image.as_deref());
+        put_optional_bytes(out, self.image.as_deref());
         put_version(out, self.version);
-        put_vector(out, &self.base);
+        put_version_vector(out, &self.base);
         put_origin(out, self.origin);
         out.push(self.cause.to_u8());
-        put_var(out, self.commit_ms);
+        put_varint(out, self.commit_ms);
     }
 
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Change {
             key: reader.bytes()?.to_vec(),
-            image: read_image(reader)?,
+            image: read_optional_bytes(reader)?,
             version: reader.version()?,
-            base: reader.vector()?,
+            base: reader.version_vector()?,
             origin: read_origin(reader)?,
             cause: Cause::from_u8(reader.u8()?)?,
-            commit_ms: reader.var()?,
+            commit_ms: reader.varint()?,
         })
     }
 }
 
-/// What an origin partition has announced to a partition that receives from it.
+/// The closed timestamp and key range that a partition of another region has sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Received {
+pub struct Announcement {
     pub region: RegionId,
     pub partition: PartitionId,
     /// First encoded key of the origin partition's range.
     pub start: Vec<u8>,
-    /// First encoded key after it; `None` is the end of the table.
+    /// The first encoded key after the range; `None` is the end of the table.
     pub end: Option<Vec<u8>>,
-    /// Nothing at or below this version follows from that partition (W).
+    /// The closed timestamp: that partition sends no more writes at or below it.
     pub closed: Hlc,
-    /// Everything of that partition at or below this version is in every replica region.
+    /// The stable timestamp: every replica region has that partition's writes up to it.
     pub stable: Hlc,
 }
 
-impl Received {
+impl Announcement {
     /// Whether the announcement concerns the write of a key with this version.
-    pub fn concerns(&self, key: &[u8], version: Version) -> bool {
-        self.region == version.region && self.holds(key)
+    pub fn applies_to_write(&self, key: &[u8], version: Version) -> bool {
+        self.region == version.region && self.contains_key(key)
     }
 
     /// Whether a key is in the range of the origin partition.
-    pub fn holds(&self, key: &[u8]) -> bool {
+    pub fn contains_key(&self, key: &[u8]) -> bool {
         self.start.as_slice() <= key && self.end.as_deref().is_none_or(|end| key < end)
     }
 
-    /// Whether this comes from a descendant of the other's partition, which therefore announces nothing more.
-    pub fn supersedes(&self, other: &Received) -> bool {
+    /// Whether this announcement comes from a descendant of `other`'s partition, which therefore announces nothing more.
+    pub fn supersedes(&self, other: &Announcement) -> bool {
         let ends_within = other.end.is_none() || self.end.is_some() && self.end <= other.end;
         self.region == other.region
             && self.partition.may_descend_from(other.partition)
@@ -163,28 +168,28 @@ impl Received {
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_var(out, u64::from(self.region.to_u32()));
-        put_var(out, self.partition.0);
+        put_varint(out, u64::from(self.region.to_u32()));
+        put_varint(out, self.partition.0);
         put_bytes(out, &self.start);
-        put_image(out, self.end.as_deref());
-        put_var(out, self.closed.0);
-        put_var(out, self.stable.0);
+        put_optional_bytes(out, self.end.as_deref());
+        put_varint(out, self.closed.0);
+        put_varint(out, self.stable.0);
     }
 
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Received {
+        Ok(Announcement {
             region: read_region(reader)?,
-            partition: PartitionId(reader.var()?),
+            partition: PartitionId(reader.varint()?),
             start: reader.bytes()?.to_vec(),
-            end: read_image(reader)?.map(Vec::from),
-            closed: Hlc(reader.var()?),
-            stable: Hlc(reader.var()?),
+            end: read_optional_bytes(reader)?.map(Vec::from),
+            closed: Hlc(reader.varint()?),
+            stable: Hlc(reader.varint()?),
         })
     }
 }
 
 /// Appends bytes that may be absent.
-pub fn put_image(out: &mut Vec<u8>, image: Option<&[u8]>) {
+pub fn put_optional_bytes(out: &mut Vec<u8>, image: Option<&[u8]>) {
     match image {
         None => out.push(0),
         Some(bytes) => {
@@ -195,7 +200,7 @@ pub fn put_image(out: &mut Vec<u8>, image: Option<&[u8]>) {
 }
 
 /// Reads bytes that may be absent.
-pub fn read_image(reader: &mut Reader<'_>) -> Result<Option<Bytes>, DecodeError> {
+pub fn read_optional_bytes(reader: &mut Reader<'_>) -> Result<Option<Bytes>, DecodeError> {
     match reader.u8()? {
         0 => Ok(None),
         1 => reader.shared_bytes().map(Some),
@@ -204,24 +209,24 @@ pub fn read_image(reader: &mut Reader<'_>) -> Result<Option<Bytes>, DecodeError>
 }
 
 pub fn put_origin(out: &mut Vec<u8>, origin: Origin) {
-    put_var(out, u64::from(origin.region.to_u32()));
-    put_var(out, origin.partition.0);
-    put_var(out, origin.incarnation.0);
-    put_var(out, origin.position.0);
+    put_varint(out, u64::from(origin.region.to_u32()));
+    put_varint(out, origin.partition.0);
+    put_varint(out, origin.incarnation.0);
+    put_varint(out, origin.position.0);
 }
 
 pub fn read_origin(reader: &mut Reader<'_>) -> Result<Origin, DecodeError> {
     Ok(Origin {
         region: read_region(reader)?,
-        partition: PartitionId(reader.var()?),
-        incarnation: Incarnation(reader.var()?),
-        position: Position(reader.var()?),
+        partition: PartitionId(reader.varint()?),
+        incarnation: Incarnation(reader.varint()?),
+        position: Position(reader.varint()?),
     })
 }
 
-/// Reads a region written as a `var`.
+/// Reads a region written as a `varint`.
 pub fn read_region(reader: &mut Reader<'_>) -> Result<RegionId, DecodeError> {
-    let raw = u32::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?;
+    let raw = u32::try_from(reader.varint()?).map_err(|_| DecodeError::Unknown("region"))?;
     Ok(RegionId::from_u32(raw))
 }
 
@@ -263,7 +268,7 @@ mod tests {
         #[test]
         fn any_bytes_are_read_without_panic(bytes: Vec<u8>) {
             let _ = Change::decode(&mut Reader::new(&bytes));
-            let _ = Received::decode(&mut Reader::new(&bytes));
+            let _ = Announcement::decode(&mut Reader::new(&bytes));
         }
     }
 }

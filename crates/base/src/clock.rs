@@ -1,11 +1,12 @@
 //! The wall clock abstraction: the real clock in a process, and a virtual one with an offset in a
 //! simulation.
 
-/// How far clocks of a region may be apart before a node gives up its leaderships; a new
-/// incarnation's floor stands above what a predecessor with such a clock may have promised, and no
-/// commit time is closed before it is over on such a clock. It is no setting: a leader reckons with
-/// the clocks that other nodes were allowed, so that all must be allowed the same.
-pub const CLOCK_APART_MS_MAX: u64 = 250;
+/// The largest clock skew within a region that a node tolerates before it gives up its leaderships.
+///
+/// A new incarnation starts its timestamps above any that a predecessor with this skew may have closed, and a commit
+/// time is closed only once it has passed on a clock with this skew. The limit is not configurable, because each
+/// leader relies on all other nodes having the same one.
+pub const CLOCK_SKEW_MS_MAX: u64 = 250;
 
 /// Reads wall-clock time. One per node, so that a simulation can offset each node's clock.
 pub trait Clock: Send + Sync + 'static {
@@ -13,8 +14,9 @@ pub trait Clock: Send + Sync + 'static {
     /// [`crate::Hlc`].
     fn now_ms(&self) -> u64;
 
-    /// Whether the time was compared with that of others, where there are any: nothing is stamped before.
-    fn is_sure(&self) -> bool {
+    /// Whether the clock has been checked against those of the peers, if there are any. No timestamp is assigned
+    /// until then.
+    fn is_verified(&self) -> bool {
         true
     }
 }
@@ -24,7 +26,7 @@ pub fn is_ahead_of_clock(timestamp_ms: u64, now_ms: u64) -> bool {
     timestamp_ms > now_ms.saturating_add(crate::limits::CLOCK_STEP_MS_MIN)
 }
 
-/// The latest time that can be closed: one that is over on every clock of the region.
+/// The latest time that can be closed, because it has passed on every clock of the region.
 pub fn closable_ms(now_ms: u64) -> u64 {
-    now_ms.saturating_sub(CLOCK_APART_MS_MAX).saturating_sub(1)
+    now_ms.saturating_sub(CLOCK_SKEW_MS_MAX).saturating_sub(1)
 }

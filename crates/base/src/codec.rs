@@ -1,13 +1,12 @@
 //! Reading and writing the primitive parts of stored bytes.
 //!
-//! Integers are unsigned LEB128 (`var`) or fixed big-endian; byte strings carry their length as a
-//! `var`. A reader never panics and never allocates more than the input holds.
+//! Integers are unsigned LEB128 (`varint`) or fixed big-endian; byte strings carry their length as a
+//! `varint`. A reader never panics and never allocates more than the input holds.
 
 use crate::hlc::{Hlc, Version, VersionVector};
 use crate::ids::RegionId;
 use bytes::Bytes;
 
-/// Why bytes could not be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The input ended within a value.
@@ -22,7 +21,7 @@ pub enum DecodeError {
 }
 
 /// Appends `value` as unsigned LEB128.
-pub fn put_var(out: &mut Vec<u8>, mut value: u64) {
+pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     loop {
         let low = value.to_le_bytes()[0] & 0x7f;
         value >>= 7;
@@ -36,7 +35,7 @@ pub fn put_var(out: &mut Vec<u8>, mut value: u64) {
 
 /// Appends a byte string with its length.
 pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_var(out, bytes.len() as u64);
+    put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
@@ -47,16 +46,16 @@ pub fn put_version(out: &mut Vec<u8>, version: Version) {
 }
 
 /// Appends a version vector.
-pub fn put_vector(out: &mut Vec<u8>, vector: &VersionVector) {
-    put_var(out, vector.len() as u64);
+pub fn put_version_vector(out: &mut Vec<u8>, vector: &VersionVector) {
+    put_varint(out, vector.len() as u64);
     vector.iter().for_each(|v| put_version(out, v));
 }
 
-/// Reads values off the front of a byte slice.
+/// Decodes values from the front of a byte slice.
 #[derive(Debug, Clone, Copy)]
 pub struct Reader<'a> {
     rest: &'a [u8],
-    /// What it reads from, where byte strings may share it.
+    /// The whole input, if decoded byte strings may share its buffer.
     shared: Option<&'a Bytes>,
 }
 
@@ -66,7 +65,7 @@ impl<'a> Reader<'a> {
         Reader { rest: bytes, shared: None }
     }
 
-    /// Starts at the front of `bytes`; what [`Reader::shared_bytes`] gives is a part of them, not a copy.
+    /// Like [`Reader::new`], but [`Reader::shared_bytes`] returns slices of `bytes` instead of copies.
     pub fn sharing(bytes: &'a Bytes) -> Self {
         Reader { rest: bytes, shared: Some(bytes) }
     }
@@ -76,7 +75,7 @@ impl<'a> Reader<'a> {
         self.rest
     }
 
-    /// True when all is read.
+    /// Whether all bytes have been read.
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
@@ -110,7 +109,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an unsigned LEB128.
-    pub fn var(&mut self) -> Result<u64, DecodeError> {
+    pub fn varint(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
             let byte = self.u8()?;
@@ -125,19 +124,19 @@ impl<'a> Reader<'a> {
         Err(DecodeError::Unknown("integer"))
     }
 
-    /// Reads a length or count that the remaining bytes can hold.
-    pub fn len(&mut self) -> Result<usize, DecodeError> {
-        let len = usize::try_from(self.var()?).map_err(|_| DecodeError::Unknown("length"))?;
+    /// Reads a length or count, and fails if it exceeds the number of remaining bytes.
+    pub fn length_prefix(&mut self) -> Result<usize, DecodeError> {
+        let len = usize::try_from(self.varint()?).map_err(|_| DecodeError::Unknown("length"))?;
         if len > self.rest.len() { Err(DecodeError::Short) } else { Ok(len) }
     }
 
     /// Reads a byte string with its length.
     pub fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
-        let len = self.len()?;
+        let len = self.length_prefix()?;
         self.take(len)
     }
 
-    /// Reads a byte string with its length, to keep: a copy, unless the reader is [`Reader::sharing`].
+    /// Reads a byte string as an owned value. It is copied unless the reader was created by [`Reader::sharing`].
     pub fn shared_bytes(&mut self) -> Result<Bytes, DecodeError> {
         let bytes = self.bytes()?;
         Ok(self.shared.map_or_else(|| Bytes::copy_from_slice(bytes), |all| all.slice_ref(bytes)))
@@ -154,8 +153,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a version vector.
-    pub fn vector(&mut self) -> Result<VersionVector, DecodeError> {
-        let count = self.len()?;
+    pub fn version_vector(&mut self) -> Result<VersionVector, DecodeError> {
+        let count = self.length_prefix()?;
         (0..count).map(|_| self.version()).collect()
     }
 
@@ -174,10 +173,10 @@ mod tests {
         #[test]
         fn integers_and_bytes_round_trip(n: u64, bytes: Vec<u8>) {
             let mut out = Vec::new();
-            put_var(&mut out, n);
+            put_varint(&mut out, n);
             put_bytes(&mut out, &bytes);
             let mut reader = Reader::new(&out);
-            prop_assert_eq!(reader.var(), Ok(n));
+            prop_assert_eq!(reader.varint(), Ok(n));
             prop_assert_eq!(reader.bytes(), Ok(bytes.as_slice()));
             prop_assert_eq!(reader.end(), Ok(()));
         }
@@ -185,7 +184,7 @@ mod tests {
         #[test]
         fn any_bytes_are_read_without_panic(bytes: Vec<u8>) {
             let mut reader = Reader::new(&bytes);
-            let _ = (reader.vector(), reader.str(), reader.var(), reader.version());
+            let _ = (reader.version_vector(), reader.str(), reader.varint(), reader.version());
         }
     }
 }

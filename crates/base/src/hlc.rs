@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// A hybrid logical clock value: 48 bits of milliseconds since the Unix epoch, 16 bits of counter
-/// (Kulkarni et al., 2014). Ordered as the number it is.
+/// (Kulkarni et al., 2014). Values are ordered as integers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Hlc(pub u64);
 
@@ -44,9 +44,9 @@ impl fmt::Display for Hlc {
 /// decides which write wins everywhere.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Version {
-    /// When the leader stamped the write.
+    /// The timestamp that the leader assigned to the write.
     pub hlc: Hlc,
-    /// The region that took the write.
+    /// The region that accepted the write.
     pub region: RegionId,
 }
 
@@ -56,7 +56,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// The highest version seen of each origin region: the causal base of a write.
+/// The highest version seen from each origin region: the causal context of a write.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct VersionVector(BTreeMap<RegionId, Hlc>);
 
@@ -66,13 +66,13 @@ impl VersionVector {
         self.0.get(&version.region).is_some_and(|seen| *seen >= version.hlc)
     }
 
-    /// Notes that `version` was seen.
+    /// Records that `version` was seen.
     pub fn observe(&mut self, version: Version) {
         let seen = self.0.entry(version.region).or_default();
         *seen = (*seen).max(version.hlc);
     }
 
-    /// Notes all that `other` has seen.
+    /// Records every version that `other` has seen.
     pub fn merge(&mut self, other: &VersionVector) {
         for (region, hlc) in &other.0 {
             self.observe(Version { hlc: *hlc, region: *region });
@@ -84,7 +84,7 @@ impl VersionVector {
         self.0.iter().map(|(region, hlc)| Version { hlc: *hlc, region: *region })
     }
 
-    /// How many origins it names.
+    /// The number of origins.
     pub fn len(&self) -> usize {
         self.0.len()
     }

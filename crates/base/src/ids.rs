@@ -37,36 +37,35 @@ id!(
     LogIndex
 );
 id!(
-    /// One tenure of a partition's pipeline; grows with each new pipeline of the partition.
+    /// A counter that increases whenever a leader starts a partition's pipeline.
     Incarnation
 );
 id!(
-    /// The number of a decision within an incarnation, from 1.
+    /// The sequence number of a batch within an incarnation, from 1.
     Sequence
 );
 
-/// A region as origin of writes: its number in the cluster and how often it was rebuilt from
-/// nothing. A rebuilt region is a new origin, so its versions are never taken for old ones.
+/// A region as an origin of writes: its number in the cluster and its incarnation. A region that was rebuilt from
+/// empty disks is a new origin, so its versions are never mistaken for those of an earlier incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct RegionId {
     /// Number of the region in the cluster, from 1.
     pub number: u16,
-    /// How many times the region was rebuilt from nothing, from 0.
+    /// How many times the region was rebuilt from empty disks.
     pub incarnation: u16,
 }
 
 impl RegionId {
-    /// A region in its first life.
+    /// The first incarnation of a region.
     pub fn new(number: u16) -> Self {
         RegionId { number, incarnation: 0 }
     }
 
-    /// The stored form: number in the high half.
+    /// Encodes the id with the number in the upper 16 bits.
     pub fn to_u32(self) -> u32 {
         (u32::from(self.number) << 16) | u32::from(self.incarnation)
     }
 
-    /// Reads the stored form.
     pub fn from_u32(raw: u32) -> Self {
         let [n1, n0, i1, i0] = raw.to_be_bytes();
         RegionId { number: u16::from_be_bytes([n1, n0]), incarnation: u16::from_be_bytes([i1, i0]) }
@@ -79,19 +78,19 @@ impl fmt::Display for RegionId {
     }
 }
 
-/// Which of the global groups that a cluster has had: one that lost its majority is replaced by another.
+/// Identifies one generation of the global group. A global group that has lost its majority is replaced by a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Founding(u64);
+pub struct GlobalGroupId(u64);
 
-impl Founding {
+impl GlobalGroupId {
     /// The group that was created when the cluster was bootstrapped.
-    pub const FIRST: Founding = Founding(0);
-    /// Set in the ids of all later groups, and of no partition.
+    pub const FIRST: GlobalGroupId = GlobalGroupId(0);
+    /// This bit is set in the id of every replacement group, and in no partition's id.
     const LATER: u64 = 1 << 63;
 
-    /// A later group, by a random number.
-    pub fn later(random: u64) -> Founding {
-        Founding(random | Founding::LATER)
+    /// Creates the id of a replacement group from a random number.
+    pub fn later(random: u64) -> GlobalGroupId {
+        GlobalGroupId(random | GlobalGroupId::LATER)
     }
 }
 
@@ -123,17 +122,17 @@ impl PartitionId {
         self > other
     }
 
-    /// Among the partitions of a table, it ascends from a parent to its children.
+    /// The counter part of the id. Within a table, a child partition has a higher counter than its parent.
     pub const fn counter(self) -> u64 {
         self.0 & ((1 << Self::COUNTER_BITS) - 1)
     }
 }
 
-/// A Raft group as a node knows it. Global groups come first in order.
+/// Identifies a Raft group on a node. Global groups sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum GroupId {
     /// The group of the cluster that holds regions and global tables.
-    Global(Founding),
+    Global(GlobalGroupId),
     /// The group of this node's region that holds its catalog.
     Region,
     /// The group of one partition.
@@ -141,26 +140,25 @@ pub enum GroupId {
 }
 
 impl GroupId {
-    /// The stored and sent form. Partition ids start at [`GroupId::FIRST_PARTITION`].
+    /// Encodes the id for storage and messages. Partition ids start at [`GroupId::FIRST_PARTITION`].
     pub fn to_u64(self) -> u64 {
         match self {
-            GroupId::Global(Founding(id)) => id,
+            GroupId::Global(GlobalGroupId(id)) => id,
             GroupId::Region => 1,
             GroupId::Partition(p) => p.0,
         }
     }
 
-    /// Reads the stored and sent form.
     pub fn from_u64(raw: u64) -> Self {
         match raw {
-            0 => GroupId::Global(Founding::FIRST),
+            0 => GroupId::Global(GlobalGroupId::FIRST),
             1 => GroupId::Region,
-            id if id >= Founding::LATER => GroupId::Global(Founding(id)),
+            id if id >= GlobalGroupId::LATER => GroupId::Global(GlobalGroupId(id)),
             p => GroupId::Partition(PartitionId(p)),
         }
     }
 
-    /// The lowest partition id ever given out; those below name the control groups.
+    /// The lowest partition id. Lower values are reserved for the control groups.
     pub const FIRST_PARTITION: u64 = 16;
 }
 
@@ -183,8 +181,8 @@ mod tests {
         let r = RegionId { number: 3, incarnation: 7 };
         assert_eq!(RegionId::from_u32(r.to_u32()), r);
         for g in [
-            GroupId::Global(Founding::FIRST),
-            GroupId::Global(Founding::later(7)),
+            GroupId::Global(GlobalGroupId::FIRST),
+            GroupId::Global(GlobalGroupId::later(7)),
             GroupId::Region,
             GroupId::Partition(PartitionId(16)),
         ] {

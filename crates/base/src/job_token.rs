@@ -1,14 +1,14 @@
 //! The fencing token of an import, a bulk put, a rewind or a restore.
 
 use crate::RegionId;
-use crate::codec::{DecodeError, Reader, put_var};
+use crate::codec::{DecodeError, Reader, put_varint};
 
-/// A partition refuses a write whose token is below the fence that it stores for the token's region.
+/// Identifies a job's writes. For each region, a partition stores a *job fence*: the lowest token that it accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JobToken {
-    /// The region that runs the job. Its writes may be forwarded to another.
+    /// The region that runs the job. The job's writes may be forwarded to another region.
     pub region: RegionId,
-    /// Odd exactly if the job needs tombstones.
+    /// Twice the job's rank, plus 1 if the job needs tombstones.
     pub number: u64,
 }
 
@@ -18,7 +18,7 @@ impl JobToken {
         JobToken { region, number: rank.saturating_mul(2) }
     }
 
-    /// The same job's token if every delete must leave a tombstone for as long as this is a partition's fence.
+    /// Returns the variant of this token that makes every delete leave a tombstone while it is the job fence.
     pub fn with_tombstones(self) -> JobToken {
         JobToken { number: self.number | 1, ..self }
     }
@@ -27,18 +27,18 @@ impl JobToken {
         self.number & 1 == 1
     }
 
-    /// The fence that refuses this job's tokens, and needs no tombstones.
+    /// The lowest job fence that rejects this job's tokens. That fence requires no tombstones.
     pub fn next(self) -> JobToken {
         JobToken { number: self.with_tombstones().number.saturating_add(1), ..self }
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_var(out, u64::from(self.region.to_u32()));
-        put_var(out, self.number);
+        put_varint(out, u64::from(self.region.to_u32()));
+        put_varint(out, self.number);
     }
 
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let region = u32::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?;
-        Ok(JobToken { region: RegionId::from_u32(region), number: reader.var()? })
+        let region = u32::try_from(reader.varint()?).map_err(|_| DecodeError::Unknown("region"))?;
+        Ok(JobToken { region: RegionId::from_u32(region), number: reader.varint()? })
     }
 }

@@ -21,15 +21,15 @@ pub mod merge;
 pub mod packed;
 pub mod panics;
 
-pub use async_recursion::async_recursion as boxed;
-pub use batching::BatchHistory;
-pub use change::{Cause, Change, Origin, Position, Received};
-pub use clock::{CLOCK_APART_MS_MAX, Clock, closable_ms, is_ahead_of_clock};
-pub use hlc::{Hlc, Version, VersionVector};
-pub use ids::{
-    BackupId, Founding, GroupId, Incarnation, LogIndex, NodeId, PartitionId, RegionId, Sequence,
-    TableId,
-};
 /// Makes an `async fn` return a boxed future, so that its own crate compiles it once. Otherwise every crate that awaits
 /// it compiles it again, with everything that it awaits in turn.
+pub use async_recursion::async_recursion as boxed;
+pub use batching::BatchHistory;
+pub use change::{Announcement, Cause, Change, Origin, Position};
+pub use clock::{CLOCK_SKEW_MS_MAX, Clock, closable_ms, is_ahead_of_clock};
+pub use hlc::{Hlc, Version, VersionVector};
+pub use ids::{
+    BackupId, GlobalGroupId, GroupId, Incarnation, LogIndex, NodeId, PartitionId, RegionId,
+    Sequence, TableId,
+};
 pub use job_token::JobToken;

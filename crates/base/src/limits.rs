@@ -36,7 +36,7 @@ pub const SEARCH_RESPONSE_BYTES_MAX: usize = 16 << 20;
 pub const TABLES_MAX: usize = 2500;
 /// How far in the future of the local clock a replicated version may be before it is parked, ms.
 pub const CLOCK_AHEAD_MS_MAX: u64 = 500;
-/// No skew between correct clocks explains a timestamp that is further ahead of the local clock, ms.
+/// A timestamp that is more than this many ms ahead of the local clock cannot be explained by skew between correct clocks.
 pub const CLOCK_STEP_MS_MIN: u64 = 2_000;
 
 /// The size at which a partition splits unless `split_bytes` is set.

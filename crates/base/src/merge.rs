@@ -2,7 +2,7 @@
 //! were concurrent.
 //!
 //! A state of an item is `(version, base, image)`. Joining two states keeps the greater
-//! `(version, image)` and a base that names everything either side had seen.
+//! `(version, image)` and a base (the causal context) that covers every version that either side had seen.
 //!
 //! # Invariants
 //!
@@ -14,27 +14,28 @@
 
 use crate::hlc::{Version, VersionVector};
 
-/// One state of an item as the rule sees it.
+/// A state of an item, as an input of the merge rule.
 #[derive(Debug, Clone, Copy)]
-pub struct Side<'a> {
-    /// The version of the write that made the state.
+pub struct MergeInput<'a> {
+    /// The version of the write that produced the state.
     pub version: Version,
-    /// What the writer had seen.
+    /// The causal context: the versions that the writer had seen.
     pub base: &'a VersionVector,
     /// The encoded item; `None` is a delete.
     pub image: Option<&'a [u8]>,
 }
 
-impl Side<'_> {
+impl MergeInput<'_> {
     /// True when the writer of this state had seen the write at `version`. Writes of its own
     /// region up to its own version count as seen.
-    pub fn saw(&self, version: Version) -> bool {
-        let own = self.version.region == version.region && self.version.hlc >= version.hlc;
-        own || self.base.covers(version)
+    pub fn had_seen(&self, version: Version) -> bool {
+        let is_from_same_region =
+            self.version.region == version.region && self.version.hlc >= version.hlc;
+        is_from_same_region || self.base.covers(version)
     }
 }
 
-/// What becomes of an incoming state.
+/// The effect of an incoming state on the stored one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MergeOutcome {
     /// The incoming state replaces the stored one.
@@ -43,8 +44,8 @@ pub enum MergeOutcome {
     Stale,
     /// Both are the same write.
     Same,
-    /// Two writes claim one version with different bytes, which no correct cluster makes. The
-    /// larger bytes win: `apply` tells whether those are the incoming ones.
+    /// Two writes have the same version but different images, which never happens in a correct cluster. The
+    /// lexicographically greater image wins.
     Diverged {
         /// True when the incoming bytes win.
         apply: bool,
@@ -62,7 +63,7 @@ impl MergeOutcome {
     }
 }
 
-/// The verdict on an incoming state.
+/// The result of merging an incoming state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Merge {
     pub outcome: MergeOutcome,
@@ -71,7 +72,7 @@ pub struct Merge {
 }
 
 /// Decides between a stored state and an incoming one.
-pub fn merge(stored: Option<Side<'_>>, incoming: Side<'_>) -> Merge {
+pub fn merge(stored: Option<MergeInput<'_>>, incoming: MergeInput<'_>) -> Merge {
     let Some(stored) = stored else {
         return Merge { outcome: MergeOutcome::Apply, conflict: false };
     };
@@ -83,12 +84,15 @@ pub fn merge(stored: Option<Side<'_>>, incoming: Side<'_>) -> Merge {
             MergeOutcome::Diverged { apply: incoming.image > stored.image }
         }
     };
-    let conflict = !incoming.saw(stored.version) && !stored.saw(incoming.version);
+    let conflict = !incoming.had_seen(stored.version) && !stored.had_seen(incoming.version);
     Merge { outcome, conflict }
 }
 
-/// The base of the state that stays: all that either side had seen, and the side that goes.
-pub fn joined_base(stored: Option<Side<'_>>, incoming: Side<'_>) -> VersionVector {
+/// The causal context of the winning state: every version that either side had seen, and the loser's version.
+pub fn merged_causal_context(
+    stored: Option<MergeInput<'_>>,
+    incoming: MergeInput<'_>,
+) -> VersionVector {
     let mut base = incoming.base.clone();
     let Some(stored) = stored else { return base };
     base.merge(stored.base);
@@ -106,13 +110,13 @@ mod tests {
 
     type State = (Version, VersionVector, Option<Vec<u8>>);
 
-    fn side(state: &State) -> Side<'_> {
-        Side { version: state.0, base: &state.1, image: state.2.as_deref() }
+    fn merge_input(state: &State) -> MergeInput<'_> {
+        MergeInput { version: state.0, base: &state.1, image: state.2.as_deref() }
     }
 
     fn join(stored: &State, incoming: &State) -> State {
-        let verdict = merge(Some(side(stored)), side(incoming));
-        let base = joined_base(Some(side(stored)), side(incoming));
+        let verdict = merge(Some(merge_input(stored)), merge_input(incoming));
+        let base = merged_causal_context(Some(merge_input(stored)), merge_input(incoming));
         let winner = if verdict.outcome.applies() { incoming } else { stored };
         (winner.0, base, winner.2.clone())
     }
@@ -148,16 +152,16 @@ mod tests {
 
         #[test]
         fn conflict_is_symmetric_and_never_within_a_region(a in state(), b in state()) {
-            let there = merge(Some(side(&a)), side(&b)).conflict;
-            prop_assert_eq!(there, merge(Some(side(&b)), side(&a)).conflict);
+            let there = merge(Some(merge_input(&a)), merge_input(&b)).conflict;
+            prop_assert_eq!(there, merge(Some(merge_input(&b)), merge_input(&a)).conflict);
             prop_assert!(!(there && a.0.region == b.0.region));
         }
 
         #[test]
         fn a_settled_conflict_is_not_found_again(a in state(), b in state()) {
             let joined = join(&a, &b);
-            prop_assert!(!merge(Some(side(&joined)), side(&a)).conflict);
-            prop_assert!(!merge(Some(side(&joined)), side(&b)).conflict);
+            prop_assert!(!merge(Some(merge_input(&joined)), merge_input(&a)).conflict);
+            prop_assert!(!merge(Some(merge_input(&joined)), merge_input(&b)).conflict);
         }
     }
 }

@@ -5,21 +5,21 @@
 //! - Decompressed data always has the recorded length.
 //! - No memory is allocated based on an unchecked length.
 //!
-//! Tested here and by those who keep packed bytes.
+//! Tested below, and by the crates that store compressed bytes.
 
-/// By how much of itself the packed form is shorter, at least, for unpacking to pay: one in this many bytes.
-const SAVED: usize = 8;
-/// What is packed first, to see whether the rest is worth it, bytes.
+/// Compression must save at least one in this many bytes to be worth the cost of decompression.
+const SAVING_DIVISOR: usize = 8;
+/// The size of the sample that is compressed first, to decide whether a long input is worth compressing.
 const SAMPLE_BYTES: usize = 16 * 1024;
 
-/// The packed form of `plain` where it is shorter by an eighth or more. What is long is judged by its
-/// middle first: packing what does not shorten costs as much as packing what does.
+/// Compresses `plain` if that saves at least an eighth. For a long input, a sample from the middle is tried first,
+/// because incompressible data takes as long to process as compressible data.
 ///
 /// # Panics
 ///
 /// As [`pack`].
 pub fn pack_if_shorter(plain: &[u8]) -> Option<Vec<u8>> {
-    let shorter = |packed: usize, plain: usize| packed <= plain - plain / SAVED;
+    let shorter = |packed: usize, plain: usize| packed <= plain - plain / SAVING_DIVISOR;
     if plain.len() >= 4 * SAMPLE_BYTES {
         let sample = &plain[plain.len() / 2..][..SAMPLE_BYTES];
         if !shorter(pack(sample).len(), SAMPLE_BYTES) {
@@ -29,8 +29,7 @@ pub fn pack_if_shorter(plain: &[u8]) -> Option<Vec<u8>> {
     Some(pack(plain)).filter(|packed| shorter(packed.len(), plain.len()))
 }
 
-/// The packed form of `plain`, which may be longer than `plain`: where nothing repeats, by 4 bytes and
-/// one in 255.
+/// Compresses `plain`. Incompressible data grows by 4 bytes, plus one byte in 255.
 ///
 /// # Panics
 ///
@@ -42,7 +41,7 @@ pub fn pack(plain: &[u8]) -> Vec<u8> {
     packed
 }
 
-/// What was packed, if it is no longer than `bytes_max`. Error: what is wrong with the bytes.
+/// Decompresses data of at most `bytes_max` bytes. The error describes the defect in the input.
 pub fn unpack(packed: &[u8], bytes_max: usize) -> Result<Vec<u8>, &'static str> {
     let (length, block) = packed.split_first_chunk::<4>().ok_or("its content is truncated")?;
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);

@@ -1,11 +1,10 @@
 //! Checks the serializability of transactions that append to lists.
 //!
-//! Every element is appended once in a history. The lists that are read then tell in which order
-//! the appends came, and from that which transaction must precede which: one that appended
-//! immediately before another (`ww`), one whose element was read before its reader (`wr`), a reader
-//! before the one that appended the first element that it did not see (`rw`). Where these orders
-//! form a cycle, no serial order explains what was read. This is the idea of Elle (Kingsbury and
-//! Alvaro, VLDB 2020) for transactions that only append or only read.
+//! Every element is appended once in a history. The lists that are read therefore reveal the order of the appends,
+//! which implies three kinds of dependencies. A writer precedes the writer of the next element (`ww`), and a reader of
+//! its element (`wr`). A reader precedes the writer of the first element that it did not see (`rw`). If the
+//! dependencies form a cycle, no serial order explains the reads. This is the idea of Elle (Kingsbury and Alvaro, VLDB
+//! 2020) for transactions that only append or only read.
 //!
 //! # Invariants
 //!
@@ -24,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
     Done,
-    /// It certainly was not.
+    /// The transaction certainly had no effect.
     Failed,
     Unknown,
 }
@@ -49,70 +48,70 @@ pub struct Transaction {
     pub action: Action,
     /// When it was sent, ns.
     pub invoked: u64,
-    /// When its answer came, ns; meaningless when its ending is unknown.
+    /// When its response arrived, ns. It is meaningless if the outcome is unknown.
     pub completed: u64,
 }
 
-/// What no serial order explains. Transactions are told by their places in the history.
+/// An observation that no serial order explains. Transactions are identified by their indexes in the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Anomaly {
-    /// An element was read that nobody appended, or a transaction that was not done.
+    /// An element was read that no transaction appended, or only one that failed.
     Foreign { list: ListId, element: Element, reader: usize },
     /// A list holds an element twice.
     Twice { list: ListId, element: Element, reader: usize },
-    /// Two readings of a list, of which neither is the beginning of the other.
+    /// Two reads of a list, neither of which is a prefix of the other.
     Orders { list: ListId, readers: (usize, usize) },
-    /// An element that was acknowledged before a reading began is not in it.
+    /// A read lacks an element that was acknowledged before the read began.
     Missed { list: ListId, element: Element, reader: usize },
-    /// Each of these must stand before the next, and the last before the first.
-    Circle(Vec<usize>),
+    /// A dependency cycle: each transaction must precede the next, and the last must precede the first.
+    Cycle(Vec<usize>),
 }
 
-/// Finds what no serial order explains; nothing when there is one as far as can be told.
+/// Returns the anomalies of a history. The result is empty if the observations are consistent with a serial order.
 pub fn check_append(history: &[Transaction]) -> Vec<Anomaly> {
-    let appended = appended(history);
-    let mut found = Vec::new();
-    let longest = longest(history, &appended, &mut found);
-    missed(history, &mut found);
-    if found.iter().any(|one| !matches!(one, Anomaly::Missed { .. })) {
-        // Without one order of each list there is none of the transactions.
-        return found;
+    let appended = index_appends(history);
+    let mut anomalies = Vec::new();
+    let longest = longest_reads(history, &appended, &mut anomalies);
+    find_missed_appends(history, &mut anomalies);
+    if anomalies.iter().any(|anomaly| !matches!(anomaly, Anomaly::Missed { .. })) {
+        // The dependencies between transactions are defined only if each list has a single order.
+        return anomalies;
     }
-    found.extend(circle(&edges(history, &appended, &longest), history.len()));
-    found
+    anomalies.extend(find_cycle(&dependency_edges(history, &appended, &longest), history.len()));
+    anomalies
 }
 
-/// Who appended each element.
-fn appended(history: &[Transaction]) -> BTreeMap<(ListId, Element), (usize, Ending)> {
+/// Returns the index and outcome of the transaction that appended each element.
+fn index_appends(history: &[Transaction]) -> BTreeMap<(ListId, Element), (usize, Ending)> {
     let mut appended = BTreeMap::new();
-    for (number, one) in history.iter().enumerate() {
-        if let Action::Append(elements, ending) = &one.action {
+    for (number, transaction) in history.iter().enumerate() {
+        if let Action::Append(elements, ending) = &transaction.action {
             appended.extend(elements.iter().map(|element| (*element, (number, *ending))));
         }
     }
     appended
 }
 
-/// The longest reading of each list, of which all others are beginnings.
-fn longest<'h>(
+/// Returns the longest read of each list, of which all other reads must be prefixes.
+fn longest_reads<'h>(
     history: &'h [Transaction],
     appended: &BTreeMap<(ListId, Element), (usize, Ending)>,
-    found: &mut Vec<Anomaly>,
+    anomalies: &mut Vec<Anomaly>,
 ) -> BTreeMap<ListId, &'h [Element]> {
     let mut longest: BTreeMap<ListId, (usize, &[Element])> = BTreeMap::new();
-    for (reader, one) in history.iter().enumerate() {
-        let Action::Read(lists) = &one.action else { continue };
+    for (reader, transaction) in history.iter().enumerate() {
+        let Action::Read(lists) = &transaction.action else { continue };
         for (list, elements) in lists {
             let list = *list;
             let mut seen = BTreeSet::new();
             for element in elements.iter().copied() {
                 if !seen.insert(element) {
-                    found.push(Anomaly::Twice { list, element, reader });
+                    anomalies.push(Anomaly::Twice { list, element, reader });
                 }
                 match appended.get(&(list, element)) {
                     Some((_, Ending::Done | Ending::Unknown)) => {}
                     Some((_, Ending::Failed)) | None => {
-                        found.push(Anomaly::Foreign { list, element, reader });
+                        anomalies.push(Anomaly::Foreign { list, element, reader });
                     }
                 }
             }
@@ -124,7 +123,7 @@ fn longest<'h>(
                         (elements.as_slice(), known)
                     };
                     if !long.starts_with(short) {
-                        found.push(Anomaly::Orders { list, readers: (other, reader) });
+                        anomalies.push(Anomaly::Orders { list, readers: (other, reader) });
                     } else if long.len() > known.len() {
                         longest.insert(list, (reader, elements));
                     }
@@ -138,24 +137,24 @@ fn longest<'h>(
     longest.into_iter().map(|(list, (_, elements))| (list, elements)).collect()
 }
 
-/// Readings that began after an append was acknowledged and lack it.
-fn missed(history: &[Transaction], found: &mut Vec<Anomaly>) {
+/// Reports the reads that lack an element although they began after its append was acknowledged.
+fn find_missed_appends(history: &[Transaction], anomalies: &mut Vec<Anomaly>) {
     let mut acknowledged: BTreeMap<ListId, Vec<(u64, Element)>> = BTreeMap::new();
-    for one in history {
-        if let Action::Append(elements, Ending::Done) = &one.action {
+    for transaction in history {
+        if let Action::Append(elements, Ending::Done) = &transaction.action {
             for (list, element) in elements {
-                acknowledged.entry(*list).or_default().push((one.completed, *element));
+                acknowledged.entry(*list).or_default().push((transaction.completed, *element));
             }
         }
     }
-    for (reader, one) in history.iter().enumerate() {
-        let Action::Read(lists) = &one.action else { continue };
+    for (reader, transaction) in history.iter().enumerate() {
+        let Action::Read(lists) = &transaction.action else { continue };
         for (list, elements) in lists {
             let seen: BTreeSet<Element> = elements.iter().copied().collect();
             let before = acknowledged.get(list).into_iter().flatten();
-            let before = before.filter(|(completed, _)| *completed < one.invoked);
+            let before = before.filter(|(completed, _)| *completed < transaction.invoked);
             let lacking = before.filter(|(_, element)| !seen.contains(element));
-            found.extend(lacking.map(|(_, element)| Anomaly::Missed {
+            anomalies.extend(lacking.map(|(_, element)| Anomaly::Missed {
                 list: *list,
                 element: *element,
                 reader,
@@ -164,14 +163,15 @@ fn missed(history: &[Transaction], found: &mut Vec<Anomaly>) {
     }
 }
 
-/// Which transaction must stand before which.
-fn edges(
+/// Returns, for each transaction, the transactions that must follow it.
+fn dependency_edges(
     history: &[Transaction],
     appended: &BTreeMap<(ListId, Element), (usize, Ending)>,
     longest: &BTreeMap<ListId, &[Element]>,
 ) -> Vec<BTreeSet<usize>> {
     let mut edges = vec![BTreeSet::new(); history.len()];
-    let writer = |list: ListId, element: Element| appended.get(&(list, element)).map(|one| one.0);
+    let writer =
+        |list: ListId, element: Element| appended.get(&(list, element)).map(|(index, _)| *index);
     let mut add = |from: Option<usize>, to: Option<usize>| {
         if let (Some(from), Some(to)) = (from, to)
             && from != to
@@ -184,8 +184,8 @@ fn edges(
             add(writer(*list, pair[0]), writer(*list, pair[1]));
         }
     }
-    for (reader, one) in history.iter().enumerate() {
-        let Action::Read(lists) = &one.action else { continue };
+    for (reader, transaction) in history.iter().enumerate() {
+        let Action::Read(lists) = &transaction.action else { continue };
         for (list, elements) in lists {
             if let Some(last) = elements.last() {
                 add(writer(*list, *last), Some(reader));
@@ -199,34 +199,34 @@ fn edges(
     edges
 }
 
-/// A circle of the edges, if there is one.
-fn circle(edges: &[BTreeSet<usize>], count: usize) -> Option<Anomaly> {
+/// Returns a cycle in the dependency graph, if there is one.
+fn find_cycle(edges: &[BTreeSet<usize>], count: usize) -> Option<Anomaly> {
     let mut incoming = vec![0usize; count];
     edges.iter().flatten().for_each(|to| incoming[*to] += 1);
-    let mut free: Vec<usize> = (0..count).filter(|node| incoming[*node] == 0).collect();
-    let mut left = count;
-    while let Some(node) = free.pop() {
-        left -= 1;
+    let mut ready: Vec<usize> = (0..count).filter(|node| incoming[*node] == 0).collect();
+    let mut remaining = count;
+    while let Some(node) = ready.pop() {
+        remaining -= 1;
         for to in &edges[node] {
             incoming[*to] -= 1;
             if incoming[*to] == 0 {
-                free.push(*to);
+                ready.push(*to);
             }
         }
     }
-    if left == 0 {
+    if remaining == 0 {
         return None;
     }
-    // What is left has, each, one before it that is left too: going back leads into a circle.
+    // Every remaining node has a remaining predecessor, so following predecessors leads into a cycle.
     let before =
         |node: usize| (0..count).find(|from| incoming[*from] > 0 && edges[*from].contains(&node));
     let mut path = vec![(0..count).find(|node| incoming[*node] > 0)?];
     loop {
         let next = before(*path.last()?)?;
-        if let Some(at) = path.iter().position(|known| *known == next) {
-            let mut circle = path.split_off(at);
-            circle.reverse();
-            return Some(Anomaly::Circle(circle));
+        if let Some(index) = path.iter().position(|known| *known == next) {
+            let mut cycle = path.split_off(index);
+            cycle.reverse();
+            return Some(Anomaly::Cycle(cycle));
         }
         path.push(next);
     }

@@ -1,29 +1,28 @@
-//! Durability: what was acknowledged is visible, or superseded.
+//! Checks that every acknowledged write is visible or superseded.
 
 use crate::history::{Operation, Reply, State};
 
-/// What became of the acknowledged writes of one key.
+/// The result of checking the acknowledged writes of one key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Durability {
-    /// Positions in the history of acknowledged writes that are neither visible nor superseded by
-    /// a write that can have come after them.
+    /// The history indexes of the acknowledged writes that are neither visible nor superseded by a write that may have
+    /// followed them.
     pub lost: Vec<usize>,
-    /// The key holds something that no call of the history can have written.
+    /// Whether the final value is one that no call in the history can have written.
     pub foreign: bool,
 }
 
-/// Checks the acknowledged writes of one key against what the key holds in the end.
+/// Checks the acknowledged writes of one key against the key's final state.
 ///
-/// The write that is visible was ordered somewhere in its interval; every write that had begun
-/// before that interval ended may lie before it and counts as superseded. A write that began only
-/// after the visible one was acknowledged cannot, and is lost. Weaker than linearizability, but
-/// linear in time and free of false alarms.
+/// The visible write took effect at some point in its interval. Any write that began before that interval ended may
+/// precede it, and counts as superseded. A write that began after the visible one was acknowledged cannot precede it,
+/// and is lost. This check is weaker than linearizability, but takes linear time and has no false positives.
 ///
 /// `initial` is what the key held before the history.
-pub fn check_durable(initial: State, history: &[Operation], finally: State) -> Durability {
+pub fn check_durable(initial: State, history: &[Operation], final_state: State) -> Durability {
     let latest = history
         .iter()
-        .filter(|operation| operation.written() == Some(finally))
+        .filter(|operation| operation.written() == Some(final_state))
         .map(|operation| match operation.reply {
             Reply::Unknown => u64::MAX,
             Reply::Got(_) | Reply::Done | Reply::Refused(_) | Reply::Failed => operation.completed,
@@ -32,11 +31,11 @@ pub fn check_durable(initial: State, history: &[Operation], finally: State) -> D
     let lost = history
         .iter()
         .enumerate()
-        .filter(|(_, operation)| operation.acknowledged_write())
+        .filter(|(_, operation)| operation.is_acknowledged_write())
         .filter(|(_, operation)| latest.is_none_or(|end| operation.invoked > end))
         .map(|(position, _)| position)
         .collect();
-    Durability { lost, foreign: latest.is_none() && finally != initial }
+    Durability { lost, foreign: latest.is_none() && final_state != initial }
 }
 
 #[cfg(test)]
@@ -48,8 +47,8 @@ mod tests {
         Operation { client: 0, call: Call::Put(Some(Value(value))), reply, invoked, completed }
     }
 
-    fn check(history: &[Operation], finally: Option<u64>) -> Durability {
-        check_durable(None, history, finally.map(Value))
+    fn check(history: &[Operation], final_state: Option<u64>) -> Durability {
+        check_durable(None, history, final_state.map(Value))
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What clients saw of one key.
+//! The operations that clients observed on one key.
 
 /// A value as the clients wrote it. Drills write each value at most once, which keeps checking
 /// fast; repeated values are allowed and only cost time.
@@ -8,7 +8,7 @@ pub struct Value(pub u64);
 /// The content of one key: a value, or absent.
 pub type State = Option<Value>;
 
-/// What a client asked of the key.
+/// A client's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Call {
     /// A strongly consistent read.
@@ -17,9 +17,9 @@ pub enum Call {
     Put(State),
     /// A write on the condition that the key holds `expected`.
     PutIf {
-        /// What the key must hold.
+        /// The state that the key must have.
         expected: State,
-        /// What it holds afterwards.
+        /// The state to write.
         new: State,
     },
 }
@@ -27,33 +27,33 @@ pub enum Call {
 /// How a call ended, as its client saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reply {
-    /// A read answered with this.
+    /// A read returned this state.
     Got(State),
     /// A write was acknowledged.
     Done,
-    /// The condition was refused; the content that refused it, where the answer told.
+    /// The condition failed. The field is the key's state, if the response included it.
     Refused(Option<State>),
-    /// The call certainly had no effect and told nothing.
+    /// The call certainly had no effect, and observed nothing.
     Failed,
-    /// No answer, or one that leaves it open: it may still take effect.
+    /// There was no response, or an inconclusive one. The call may still take effect.
     Unknown,
 }
 
 /// One call with its interval on the client's monotonic clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Operation {
-    /// Who called; for messages only.
+    /// The caller, used only in messages.
     pub client: u32,
     pub call: Call,
     pub reply: Reply,
     /// When the call was sent, in nanoseconds.
     pub invoked: u64,
-    /// When the answer arrived, in nanoseconds; meaningless when the reply is unknown.
+    /// When the response arrived, in nanoseconds; meaningless when the reply is unknown.
     pub completed: u64,
 }
 
 impl Operation {
-    /// The state that the call leaves behind when it takes effect, if it may have taken effect.
+    /// The state that the call writes, if it may have taken effect.
     pub fn written(&self) -> Option<State> {
         let new = match self.call {
             Call::Get => return None,
@@ -65,8 +65,8 @@ impl Operation {
         }
     }
 
-    /// True for a write whose client was told that it happened.
-    pub fn acknowledged_write(&self) -> bool {
+    /// Whether this is a write that was acknowledged to its client.
+    pub fn is_acknowledged_write(&self) -> bool {
         self.reply == Reply::Done && self.written().is_some()
     }
 }

@@ -1,20 +1,19 @@
 //! Linearizability of one key, by just-in-time search (Wing and Gong; Lowe, "Testing for
 //! linearizability", 2017).
 //!
-//! The search walks through the calls and returns in time order and keeps every *configuration*
-//! that can explain what was seen so far: the content of the key and which of the open calls have
-//! already taken effect. Calls take effect only when some call must return, as few as are needed.
+//! The search visits invocations and returns in time order, and keeps every *configuration* that can explain the
+//! observations so far: the state of the key, and the open calls that have already taken effect. Calls take effect only
+//! when some call must return, and only as many as are needed.
 //!
-//! What keeps it fast is that drills write each value once. A content that will not come back
-//! pins its readers: it may be overwritten only when all of them are served. A write that somebody
-//! reads must take effect before its first reader returns; an unknown write that nobody reads may
-//! be left out.
+//! The search is fast because drills write each value once. A state that cannot recur may be overwritten only after all
+//! its readers have taken effect. A write that is read must take effect before its first reader returns, and an unknown
+//! write that is never read can be omitted.
 //!
 //! # Invariants
 //!
 //! - Every optimization preserves a valid linearization if one exists, so a violation is never a
 //!   false alarm.
-//! - Configurations never outgrow the budget: beyond it the verdict is [`Verdict::Undecided`].
+//! - The search never exceeds its budget. If it would, the verdict is [`Verdict::Undecided`].
 //!
 //! Tested by `linear/tests.rs`: known histories and generated ones.
 
@@ -31,11 +30,10 @@ use crate::history::{Operation, Reply, State};
 /// Steps that [`check_keys`] spends on one key before it gives up.
 pub const SEARCH_STEPS_MAX: u64 = 5_000_000;
 
-/// Where a history cannot be explained.
+/// The call at which a history stops being linearizable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Violation {
-    /// Position in the history of the call with the earliest return that no order explains
-    /// together with everything seen before it.
+    /// The history index of the earliest-returning call that no order explains together with the earlier observations.
     pub operation: usize,
 }
 
@@ -45,13 +43,12 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The answer to "could one register have answered so?".
+/// Whether a single register could have produced a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// Yes: there is an order.
     Linearizable,
     Violated(Violation),
-    /// The budget ended before the answer.
+    /// The search exhausted its budget.
     Undecided,
 }
 
@@ -66,7 +63,7 @@ pub fn check_register(initial: State, history: &[Operation], steps_max: u64) -> 
     }
 }
 
-/// Checks many keys, each with what it held at first; the keys that do not pass are returned.
+/// Checks many keys, each with its initial state. Returns the verdicts of the keys that do not pass.
 pub fn check_keys<K: Ord + Clone>(
     histories: &BTreeMap<K, (State, Vec<Operation>)>,
 ) -> BTreeMap<K, Verdict> {
@@ -96,11 +93,11 @@ fn decide(initial: State, history: &[Operation], steps_max: u64) -> Decision {
 /// and therefore fails early, but the reader of a report needs the call that exposed the violation.
 fn first_violation(initial: State, history: &[Operation], steps_max: u64) -> Violation {
     let mut returns: Vec<usize> =
-        (0..history.len()).filter(|one| history[*one].reply != Reply::Unknown).collect();
-    returns.sort_unstable_by_key(|one| (history[*one].completed, *one));
+        (0..history.len()).filter(|index| history[*index].reply != Reply::Unknown).collect();
+    returns.sort_unstable_by_key(|index| (history[*index].completed, *index));
     let explained = |count: &usize| {
         let end = history[returns[*count]].completed;
-        match decide(initial, &seen_until(history, end), steps_max) {
+        match decide(initial, &history_until(history, end), steps_max) {
             Decision::Explained | Decision::OutOfBudget => true,
             Decision::Unexplained => false,
         }
@@ -110,16 +107,19 @@ fn first_violation(initial: State, history: &[Operation], steps_max: u64) -> Vio
     Violation { operation: returns.get(first).copied().unwrap_or(0) }
 }
 
-/// The history as it stood at a time: calls still open then are unknown.
-fn seen_until(history: &[Operation], end: u64) -> Vec<Operation> {
+/// Returns the history up to a time. Calls that were still open then have an unknown outcome.
+fn history_until(history: &[Operation], end: u64) -> Vec<Operation> {
     history
         .iter()
-        .filter(|one| one.invoked <= end)
-        .map(|one| match one.reply {
-            Reply::Unknown => *one,
+        .filter(|operation| operation.invoked <= end)
+        .map(|operation| match operation.reply {
+            Reply::Unknown => *operation,
             Reply::Got(_) | Reply::Done | Reply::Refused(_) | Reply::Failed => {
-                let open = one.completed > end;
-                Operation { reply: if open { Reply::Unknown } else { one.reply }, ..*one }
+                let open = operation.completed > end;
+                Operation {
+                    reply: if open { Reply::Unknown } else { operation.reply },
+                    ..*operation
+                }
             }
         })
         .collect()

@@ -33,7 +33,7 @@ pub enum AwsService {
 }
 
 impl AwsService {
-    /// Its name in settings.
+    /// The service's name in AWS settings.
     fn id(self) -> &'static str {
         match self {
             AwsService::DynamoDb => "dynamodb",
@@ -53,18 +53,22 @@ struct Location {
 }
 
 impl Location {
-    /// Also returns whether the host is a public endpoint of DynamoDB.
+    /// Parses an endpoint's URL, and also returns whether the host is a public endpoint of DynamoDB.
     fn of(url: &str) -> Option<(Location, bool)> {
         let host = url.parse::<http::Uri>().ok()?.host()?.to_ascii_lowercase();
-        let before = |domain: &str| host.strip_suffix(domain)?.strip_suffix('.');
+        let without_domain = |domain: &str| host.strip_suffix(domain)?.strip_suffix('.');
         let (name, is_dual_stack) = PARTITIONS.iter().find_map(|(_, domain, dual_stack)| {
-            before(domain).map(|it| (it, false)).or(before(dual_stack).map(|it| (it, true)))
+            without_domain(domain)
+                .map(|it| (it, false))
+                .or(without_domain(dual_stack).map(|it| (it, true)))
         })?;
-        let of_vpc = name.strip_suffix(".vpce");
-        let mut labels = of_vpc.unwrap_or(name).rsplit('.');
-        let (region, label) = (labels.next()?.to_owned(), labels.next()?);
-        let (is_fips, label) = (label.ends_with("-fips"), label.trim_end_matches("-fips"));
-        let is_dynamodb = of_vpc.is_none() && matches!(label, "dynamodb" | "ddb");
+        let vpc_name = name.strip_suffix(".vpce");
+        let mut labels = vpc_name.unwrap_or(name).rsplit('.');
+        let region = labels.next()?.to_owned();
+        let label = labels.next()?;
+        let is_fips = label.ends_with("-fips");
+        let label = label.trim_end_matches("-fips");
+        let is_dynamodb = vpc_name.is_none() && matches!(label, "dynamodb" | "ddb");
         LABELS
             .contains(&label)
             .then_some((Location { region, is_fips, is_dual_stack }, is_dynamodb))
@@ -101,7 +105,7 @@ pub fn region_of(url: &str) -> Option<String> {
     named_region(url).map(str::to_owned).or_else(|| Some(Location::of(url)?.0.region))
 }
 
-/// The URL to call for `url`, which may have the form `aws:REGION`. For Streams, it may be that of DynamoDB.
+/// The URL to call for `url`, which may have the form `aws:REGION`. For Streams, `url` may be DynamoDB's endpoint.
 pub fn resolve(url: &str, service: AwsService, profile: Option<&str>) -> anyhow::Result<String> {
     if let Some(region) = named_region(url) {
         return Ok(configured(
@@ -118,7 +122,8 @@ pub fn resolve(url: &str, service: AwsService, profile: Option<&str>) -> anyhow:
 
 /// The URL that the settings select for a service.
 pub(crate) fn configured(profile: &Profile, service: AwsService, region: &str) -> String {
-    let (id, variable) = (service.id(), |name: &str| profile.environment.get(name));
+    let id = service.id();
+    let variable = |name: &str| profile.environment.get(name);
     let custom = variable(&format!("AWS_ENDPOINT_URL_{}", id.to_ascii_uppercase()))
         .or_else(|| variable("AWS_ENDPOINT_URL"))
         .or_else(|| profile.get(&format!("{id}.endpoint_url")).map(str::to_owned))
@@ -166,7 +171,8 @@ mod tests {
         let text = "[default]\nuse_fips_endpoint = true\nservices = s\n[services s]\nkinesis =\n  endpoint_url = https://k";
         std::fs::write(&file, text).unwrap();
         let path = file.path().to_str().unwrap();
-        let (none, dual_stack) = (("", ""), ("AWS_USE_DUALSTACK_ENDPOINT", "True"));
+        let none = ("", "");
+        let dual_stack = ("AWS_USE_DUALSTACK_ENDPOINT", "True");
         for (variable, service, region, host) in [
             (none, Sts, "r", "sts-fips.r.amazonaws.com"),
             (none, Sts, "us-gov-1", "sts.us-gov-1.amazonaws.com"),

@@ -39,8 +39,9 @@ impl Environment {
     /// The text of the file that a variable names, or else of one in the home directory. A missing file is empty.
     fn file(&self, variable: &str, default: &str) -> anyhow::Result<String> {
         // A service often has no access to its home directory.
-        let at_home = || Some(std::env::home_dir()?.join(default)).filter(|file| file.exists());
-        let Some(file) = self.get(variable).map(PathBuf::from).or_else(at_home) else {
+        let in_home_directory =
+            || Some(std::env::home_dir()?.join(default)).filter(|file| file.exists());
+        let Some(file) = self.get(variable).map(PathBuf::from).or_else(in_home_directory) else {
             return Ok(String::new());
         };
         match operator_file::read(&file) {
@@ -53,7 +54,7 @@ impl Environment {
 
 pub(crate) struct Profile {
     pub name: String,
-    /// False for the default profile, unless it was asked for.
+    /// False for the default profile, unless the user named it.
     pub is_named: bool,
     pub environment: Environment,
     settings: Settings,
@@ -64,7 +65,8 @@ impl Profile {
     /// the configuration file.
     pub fn read(environment: &Environment, name: Option<&str>) -> anyhow::Result<Profile> {
         let named = name.map(str::to_owned).or_else(|| environment.get("AWS_PROFILE"));
-        let (is_named, name) = (named.is_some(), named.unwrap_or_else(|| "default".to_owned()));
+        let is_named = named.is_some();
+        let name = named.unwrap_or_else(|| "default".to_owned());
         let config = environment.file("AWS_CONFIG_FILE", ".aws/config")?;
         let credentials = environment.file("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")?;
         let mut settings = section(&config, "profile ", &name);
@@ -98,11 +100,13 @@ impl Profile {
 
 /// The settings of the sections `[NAME]` and `[KIND NAME]` that have a value.
 fn section(text: &str, kind: &str, name: &str) -> Settings {
-    let (mut settings, mut is_wanted) = (Settings::new(), false);
+    let mut settings = Settings::new();
+    let mut is_wanted = false;
     // The last key without a value, and its indentation. Lines that are indented further belong to it.
     let mut parent: Option<(String, usize)> = None;
     for line in text.lines() {
-        let (indentation, line) = (line.len() - line.trim_start().len(), line.trim());
+        let indentation = line.len() - line.trim_start().len();
+        let line = line.trim();
         if line.starts_with(['#', ';']) {
             continue;
         }
@@ -111,7 +115,8 @@ fn section(text: &str, kind: &str, name: &str) -> Settings {
             is_wanted = header.strip_prefix(kind).unwrap_or(header).trim() == name;
             parent = None;
         } else if let Some((key, value)) = line.split_once('=').filter(|_| is_wanted) {
-            let (key, value) = (key.trim().to_ascii_lowercase(), value.trim().to_owned());
+            let key = key.trim().to_ascii_lowercase();
+            let value = value.trim().to_owned();
             parent.take_if(|(_, outer)| indentation <= *outer);
             match &parent {
                 Some((outer, _)) => drop(settings.insert(format!("{outer}.{key}"), value)),

@@ -1,4 +1,4 @@
-//! `cluster.json`: where a cluster's router, regions and nodes are.
+//! `cluster.json`, which lists the addresses of a cluster's router, regions and nodes.
 //!
 //! # Invariants
 //!
@@ -27,12 +27,12 @@ pub struct Cluster {
     /// Admin URLs of further routers; see [`Cluster::all_router_admins`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub router_admins: Vec<String>,
-    /// URL of the playground itself, which starts nodes again.
+    /// URL of the playground's control listener, which restarts nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control: Option<String>,
-    /// The regions, the router's preferred one first.
+    /// The regions, starting with the one that the router prefers.
     pub regions: Vec<Region>,
-    /// What the admin listeners ask for; never in the file.
+    /// The cluster secret for the admin listeners. The file never contains it.
     #[serde(skip)]
     pub secret: Option<Secret>,
 }
@@ -49,13 +49,12 @@ pub struct Region {
 /// A node of a region.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Its id, unique in the cluster.
+    /// Unique in the cluster.
     pub id: u64,
-    /// Its process, where it runs on this machine.
+    /// The process id, if the node runs on this machine.
     pub pid: Option<u32>,
     pub endpoint: String,
     pub admin: String,
-    /// Where its data is.
     #[serde(default)]
     pub data_dir: String,
 }
@@ -71,10 +70,10 @@ impl Cluster {
         Cluster::read_as(file, |text| Ok(serde_json::from_str(text)?))
     }
 
-    /// Reads the file of a cluster that can be drilled, and the secret of its admin listeners where
-    /// there is one.
-    pub fn read_whole(file: &Path, secret: Option<&Path>) -> anyhow::Result<Cluster> {
-        let mut cluster = Cluster::read_as(file, Cluster::parse_whole)?;
+    /// Reads and validates the file of a cluster that can be drilled, and reads the cluster secret if `secret` is
+    /// given.
+    pub fn read_validated(file: &Path, secret: Option<&Path>) -> anyhow::Result<Cluster> {
+        let mut cluster = Cluster::read_as(file, Cluster::parse_validated)?;
         cluster.secret = secret.map(Secret::read_first_line).transpose()?;
         Ok(cluster)
     }
@@ -89,7 +88,7 @@ impl Cluster {
     }
 
     /// Parses the file's text; there must be a region, and a node in each.
-    pub fn parse_whole(text: &str) -> anyhow::Result<Cluster> {
+    pub fn parse_validated(text: &str) -> anyhow::Result<Cluster> {
         let cluster: Cluster = serde_json::from_str(text)?;
         anyhow::ensure!(!cluster.regions.is_empty(), "the cluster has no region");
         for region in &cluster.regions {
@@ -98,7 +97,6 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The region of that name.
     pub fn region(&self, name: &str) -> anyhow::Result<&Region> {
         self.regions.iter().find(|region| region.name == name).with_context(|| {
             let names: Vec<&str> = self.regions.iter().map(|region| region.name.as_str()).collect();
@@ -118,7 +116,6 @@ impl Cluster {
             .flat_map(|region| region.nodes.iter().map(|node| (region.name.as_str(), node)))
     }
 
-    /// The node of that id.
     pub fn node(&self, id: u64) -> anyhow::Result<&Node> {
         self.nodes()
             .map(|(_, node)| node)
@@ -126,7 +123,6 @@ impl Cluster {
             .with_context(|| format!("there is no node {id} in the cluster file"))
     }
 
-    /// The node of that id, to change it.
     pub fn node_mut(&mut self, id: u64) -> Option<&mut Node> {
         self.regions.iter_mut().flat_map(|region| &mut region.nodes).find(|node| node.id == id)
     }
@@ -144,7 +140,7 @@ mod tests {
 
     #[test]
     fn the_playgrounds_file_is_read() {
-        let cluster = Cluster::parse_whole(TWO_REGIONS).unwrap();
+        let cluster = Cluster::parse_validated(TWO_REGIONS).unwrap();
         assert_eq!(cluster.region("us-east-1").unwrap().nodes[0].pid, Some(11));
         assert_eq!(cluster.node(4).unwrap().pid, None);
         assert_eq!(cluster.others("us-east-1")[0].name, "eu-west-1");
@@ -152,25 +148,26 @@ mod tests {
 
     #[test]
     fn what_is_missing_is_named() {
-        let cluster = Cluster::parse_whole(TWO_REGIONS).unwrap();
+        let cluster = Cluster::parse_validated(TWO_REGIONS).unwrap();
         let error = cluster.region("mars").unwrap_err().to_string();
         assert_eq!(error, "there is no region mars; the cluster has us-east-1, eu-west-1");
         assert!(cluster.node(9).is_err());
-        assert!(Cluster::parse_whole(r#"{"router":"http://x","regions":[]}"#).is_err());
+        assert!(Cluster::parse_validated(r#"{"router":"http://x","regions":[]}"#).is_err());
     }
 
     #[test]
     fn only_a_drill_needs_a_node_in_every_region() {
         let folder = tempfile::tempdir().unwrap();
-        let (file, secret) = (folder.path().join("cluster.json"), folder.path().join("secret"));
+        let file = folder.path().join("cluster.json");
+        let secret = folder.path().join("secret");
         let empty = r#"{"router":"http://x","regions":[{"name":"r","endpoints":[],"nodes":[]}]}"#;
         std::fs::write(&file, empty).unwrap();
         assert_eq!(Cluster::read(&file).unwrap().regions.len(), 1);
-        let error = format!("{:#}", Cluster::read_whole(&file, None).unwrap_err());
+        let error = format!("{:#}", Cluster::read_validated(&file, None).unwrap_err());
         assert!(error.ends_with("is not a valid cluster file: region r has no node"), "{error}");
         std::fs::write(&file, TWO_REGIONS).unwrap();
         std::fs::write(&secret, "correct-horse-battery\n").unwrap();
-        let cluster = Cluster::read_whole(&file, Some(&secret)).unwrap();
+        let cluster = Cluster::read_validated(&file, Some(&secret)).unwrap();
         assert!(!serde_json::to_string(&cluster).unwrap().contains("correct-horse"));
         assert_eq!(cluster.secret.unwrap().reveal(), "correct-horse-battery");
     }

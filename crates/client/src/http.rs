@@ -11,7 +11,7 @@
 //!   costs more than a request, so under load clients would otherwise spend their time
 //!   reconnecting, which would make every request late.
 //!
-//! Tested below against sockets that answer, hang up and take nobody.
+//! Tested by `http/tests.rs` against sockets that respond, close the connection, or accept no connection.
 
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
@@ -39,33 +39,33 @@ use crate::tls::{MaybeTls, Trust};
 /// The header in which a router names the region whose node responded.
 pub const REGION_HEADER: &str = "x-meridian-region";
 
-/// Largest answer that is read, in bytes: DynamoDB pages end at 1 MB, batch reads at 16 MB.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// Most connections kept for the next requests.
+/// The largest response that is read. DynamoDB's pages end at 1 MB, and its batch reads at 16 MB.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The most idle connections in a pool.
 const IDLE_CONNECTIONS_MAX: usize = 1024;
 /// A connection that was idle for longer is not used again: the peer may be closing it.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// A connection that has been idle for longer is about to expire, and does not count as spare.
 const SPARE_IDLE_MAX: Duration = Duration::from_secs(50);
-/// How long an answer is waited for that nobody wants any more, so that its connection can be used again.
+/// How long the response to an abandoned request is awaited, so that its connection can be reused.
 const ABANDONED_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Such answers of one endpoint at the same time; the connections of others are closed.
-const UNWANTED_MAX: usize = 64;
+/// The most abandoned requests per endpoint whose responses are awaited. The connections of any others are closed.
+const ABANDONED_REQUESTS_MAX: usize = 64;
 /// Maximum concurrent TLS handshakes with one endpoint. After a failover all clients of the region
 /// reconnect, and a handshake costs more than a request.
 pub const HANDSHAKES_MAX: usize = 8;
-/// Connect timeout. A machine that is off the network does not even refuse the connection.
+/// The connect timeout. An unreachable machine sends no refusal, so only a timeout ends the attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same outside the cluster, where it includes the connection that a proxy opens.
+/// The connect timeout outside the cluster, where it includes the connection that a proxy opens.
 const EXTERNAL_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why there is no answer.
+/// The reason why a request has no response.
 #[derive(Debug, thiserror::Error)]
-pub enum NoAnswer {
-    /// Not a byte of the request was written. The kind is `WouldBlock` when too many others were connecting.
+pub enum NoResponse {
+    /// No byte of the request was written. The kind is `WouldBlock` if too many other requests were connecting.
     #[error("not sent: {0}")]
     NotSent(io::Error),
-    /// The request may have been received. The kind is `TimedOut` when no answer came in time.
+    /// The request may have been received. The kind is `TimedOut` if no response arrived in time.
     #[error("no answer: {0}")]
     Unknown(io::Error),
 }
@@ -85,32 +85,33 @@ impl Progress {
     }
 }
 
-/// A connection that speaks HTTP/1.1.
+/// An HTTP/1.1 connection.
 pub struct Connection(SendRequest<Full<Bytes>>);
 
 impl Connection {
-    /// Begins to speak HTTP over a stream. Needs a tokio runtime.
+    /// Starts an HTTP connection over a stream. Requires a tokio runtime.
     pub async fn over<S>(stream: S) -> io::Result<Connection>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let (mut sender, connection) =
             handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        // Ends by itself when the sender is dropped or the peer closes; its error reaches the call.
+        // The task ends when the sender is dropped or the peer closes the connection. The call receives its error.
         tokio::spawn(connection);
         sender.ready().await.map_err(io::Error::other)?;
         Ok(Connection(sender))
     }
 }
 
-/// What stands before an address to which everything is encrypted.
-const ENCRYPTED: &str = "https://";
+/// The prefix of an address that requires TLS.
+const HTTPS_PREFIX: &str = "https://";
 
-/// Connects to `host:port`, or to `https://host:port`, which has to prove that it is that host.
-pub async fn connect(to: &str, trust: Option<&Trust>) -> io::Result<MaybeTls<TcpStream>> {
-    let address = to.strip_prefix(ENCRYPTED);
-    let stream = crate::tcp::connect(address.unwrap_or(to)).await?;
-    // Only a matter of speed: a socket that is gone says so at the first write.
+/// Connects to `host:port`, or with TLS to `https://host:port`, in which case the server's certificate must name the
+/// host.
+pub async fn connect(target: &str, trust: Option<&Trust>) -> io::Result<MaybeTls<TcpStream>> {
+    let address = target.strip_prefix(HTTPS_PREFIX);
+    let stream = crate::tcp::connect(address.unwrap_or(target)).await?;
+    // This option affects only latency, and a closed socket fails at the first write anyway.
     let _ = stream.set_nodelay(true);
     let Some(address) = address else { return Ok(MaybeTls::Plain(stream)) };
     let trust = trust.cloned().map_or_else(Trust::of_process, Ok)?;
@@ -127,159 +128,172 @@ fn connect_external(
     })
 }
 
-/// `host:port`, also of `https://host:port`.
-pub fn address(to: &str) -> &str {
-    to.strip_prefix(ENCRYPTED).unwrap_or(to)
+/// Removes the scheme from `https://host:port`, and returns `host:port` unchanged.
+pub fn address(target: &str) -> &str {
+    target.strip_prefix(HTTPS_PREFIX).unwrap_or(target)
 }
 
 /// An endpoint: `host:port`, or `https://host:port`.
 pub struct Endpoint {
-    to: String,
-    /// Whom to trust; as the whole process where absent.
+    target: String,
+    /// The trusted CAs, or `None` for the default of the process.
     trust: Option<Trust>,
-    /// None inside the cluster.
+    /// `None` for an endpoint inside the cluster.
     route: Option<Arc<Route>>,
     pool: Arc<Pool>,
-    /// A permit for each connection that may be begun at the same time.
+    /// Limits the concurrent connection attempts.
     connecting: Arc<Semaphore>,
-    /// A permit for each answer that is waited for though nobody wants it.
-    unwanted: Arc<Semaphore>,
+    /// Limits the abandoned requests whose responses are still awaited.
+    abandoned_permits: Arc<Semaphore>,
 }
 
-/// Connections for the next requests.
+/// Idle connections for later requests.
 #[derive(Default)]
 struct Pool {
-    /// With the time since when each is idle, the last used one last.
+    /// Each connection with the time at which it became idle, oldest first.
     idle: Mutex<Vec<(Connection, Instant)>>,
-    /// Told when one becomes idle.
+    /// Notified when a connection becomes idle.
     freed: Notify,
 }
 
 impl Endpoint {
-    /// Names an endpoint; connects to nothing yet.
-    pub fn new(to: impl Into<String>) -> Endpoint {
-        let to = to.into();
-        let is_encrypted = to.starts_with(ENCRYPTED);
+    /// Creates an endpoint without connecting to it.
+    pub fn new(target: impl Into<String>) -> Endpoint {
+        let target = target.into();
+        let is_encrypted = target.starts_with(HTTPS_PREFIX);
         let plain = Endpoint {
-            to,
+            target,
             trust: None,
             route: None,
             pool: Arc::default(),
             connecting: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
-            unwanted: Arc::new(Semaphore::new(0)),
+            abandoned_permits: Arc::new(Semaphore::new(0)),
         };
-        if is_encrypted { plain.connecting_at_most(HANDSHAKES_MAX) } else { plain }
+        if is_encrypted { plain.with_connect_limit(HANDSHAKES_MAX) } else { plain }
     }
 
-    /// Begins at most so many connections at the same time. Other requests wait for that or for a connection that is
-    /// idle again: where a handshake costs more than a request, one for each would keep everybody from being served.
-    /// For the same reason a connection outlives a request that is given up.
-    pub fn connecting_at_most(self, connections: usize) -> Endpoint {
+    /// Limits the concurrent connection attempts. Other requests wait for a permit or for an idle connection, because a
+    /// handshake for every request would overload the server if handshakes cost more than requests. For the same
+    /// reason, a connection then outlives an abandoned request.
+    pub fn with_connect_limit(self, connections: usize) -> Endpoint {
         let permits = |number| Arc::new(Semaphore::new(number));
-        Endpoint { connecting: permits(connections), unwanted: permits(UNWANTED_MAX), ..self }
+        Endpoint {
+            connecting: permits(connections),
+            abandoned_permits: permits(ABANDONED_REQUESTS_MAX),
+            ..self
+        }
     }
 
-    /// Trusts others than the whole process does.
-    pub fn trusting(self, trust: Trust) -> Endpoint {
+    /// Uses these CAs instead of the default of the process.
+    pub fn with_trust(self, trust: Trust) -> Endpoint {
         Endpoint { trust: Some(trust), ..self }
     }
 
     /// For an endpoint outside the cluster: [`Endpoint::call`] uses the environment's proxy, and TCP keep-alive.
     pub fn external(self) -> Endpoint {
-        let is_encrypted = self.to.starts_with(ENCRYPTED);
+        let is_encrypted = self.target.starts_with(HTTPS_PREFIX);
         let route = Route::find(&Environment::of_process(), self.address(), is_encrypted);
         Endpoint { route: Some(Arc::new(route)), ..self }
     }
 
     /// The value of the header `Host`. It omits the default port, which a proxy would remove.
     pub fn host(&self) -> &str {
-        let port = if self.to.starts_with(ENCRYPTED) { ":443" } else { ":80" };
+        let port = if self.target.starts_with(HTTPS_PREFIX) { ":443" } else { ":80" };
         self.address().strip_suffix(port).unwrap_or(self.address())
     }
 
     /// `host:port`.
     pub fn address(&self) -> &str {
-        address(&self.to)
+        address(&self.target)
     }
 
     /// `http://host:port` or `https://host:port`.
     pub fn url(&self) -> String {
-        if self.to.starts_with(ENCRYPTED) { self.to.clone() } else { format!("http://{}", self.to) }
+        if self.target.starts_with(HTTPS_PREFIX) {
+            self.target.clone()
+        } else {
+            format!("http://{}", self.target)
+        }
     }
 
-    /// Sends one request and reads its whole answer within `time`, connecting included.
+    /// Sends one request and reads its whole response. `time` is the timeout, and includes connecting.
     pub async fn call(
         &self,
         mut request: Request<Full<Bytes>>,
         time: Duration,
-    ) -> Result<Response<Bytes>, NoAnswer> {
-        let (to, trust, route) = (self.to.clone(), self.trust.clone(), self.route.clone());
+    ) -> Result<Response<Bytes>, NoResponse> {
+        let target = self.target.clone();
+        let trust = self.trust.clone();
+        let route = self.route.clone();
         if let Some(route) = &route {
-            route.prepare(&mut request).map_err(NoAnswer::NotSent)?;
+            route.prepare(&mut request).map_err(NoResponse::NotSent)?;
         }
         let connect = async move {
             if let Some(route) = route {
                 return connect_external(route, trust).await;
             }
-            let stream = timeout(CONNECT_TIMEOUT, connect(&to, trust.as_ref())).await??;
+            let stream = timeout(CONNECT_TIMEOUT, connect(&target, trust.as_ref())).await??;
             Connection::over(stream).await
         };
-        let is_out = AtomicBool::new(false);
-        match timeout(time, self.call_over(connect, request, &is_out, None)).await {
+        let may_be_sent = AtomicBool::new(false);
+        match timeout(time, self.call_over(connect, request, &may_be_sent, None)).await {
             Ok(Ok(response)) => {
                 let checked = self.route.as_ref().map(|it| it.check(response.status().as_u16()));
-                checked.transpose().map(|_| response).map_err(NoAnswer::Unknown)
+                checked.transpose().map(|_| response).map_err(NoResponse::Unknown)
             }
-            Ok(ended) => ended,
-            Err(late) if is_out.load(Ordering::Relaxed) => Err(NoAnswer::Unknown(late.into())),
-            Err(late) => Err(NoAnswer::NotSent(late.into())),
+            Ok(result) => result,
+            Err(elapsed) if may_be_sent.load(Ordering::Relaxed) => {
+                Err(NoResponse::Unknown(elapsed.into()))
+            }
+            Err(elapsed) => Err(NoResponse::NotSent(elapsed.into())),
         }
     }
 
-    /// Sends one request over a kept connection, or over the one that `connect` makes, and reads its whole answer. It
-    /// has no limit of time: who drops the future has given up, and sees by `is_out` whether somebody may have the
-    /// request.
+    /// Sends one request over an idle connection, or over the one that `connect` opens, and reads the whole response.
+    /// There is no timeout. A caller that drops the future learns from `may_be_sent` whether the server may have
+    /// received the request.
     pub async fn call_over(
         &self,
         connect: impl Future<Output = io::Result<Connection>> + Send + 'static,
         mut request: Request<Full<Bytes>>,
-        is_out: &AtomicBool,
+        may_be_sent: &AtomicBool,
         progress: Option<&Progress>,
-    ) -> Result<Response<Bytes>, NoAnswer> {
+    ) -> Result<Response<Bytes>, NoResponse> {
         let connect_deadline = Instant::now() + CONNECT_TIMEOUT;
-        let mut begun = None;
-        let begun = loop {
-            if let Some(kept) = self.pool.kept() {
-                // Somebody else may connect meanwhile.
-                begun = None;
-                match self.exchange(kept, request, is_out, progress).await {
-                    Ok(ended) => return ended,
+        let mut connect_permit = None;
+        let connect_permit = loop {
+            if let Some(connection) = self.pool.take() {
+                // Release the permit, so that another request can connect meanwhile.
+                connect_permit = None;
+                match self.exchange(connection, request, may_be_sent, progress).await {
+                    Ok(result) => return result,
                     Err(unsent) => request = unsent,
                 }
                 continue;
             }
-            if let Some(begun) = begun {
-                break begun;
+            if let Some(connect_permit) = connect_permit {
+                break connect_permit;
             }
             tokio::select! {
                 biased;
-                permit = Arc::clone(&self.connecting).acquire_owned() => begun = Some(permit),
+                acquired = Arc::clone(&self.connecting).acquire_owned() => connect_permit = Some(acquired),
                 () = self.pool.freed.notified() => {}
-                () = sleep_until(connect_deadline) => return Err(NoAnswer::NotSent(ErrorKind::WouldBlock.into())),
+                () = sleep_until(connect_deadline) => return Err(NoResponse::NotSent(ErrorKind::WouldBlock.into())),
             }
         };
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let pool = Arc::clone(&self.pool);
         tokio::spawn(async move {
-            if let Err(Ok(unwanted)) = tell.send(connect.await) {
-                pool.keep(unwanted);
+            if let Err(Ok(unused)) = sender.send(connect.await) {
+                pool.put(unused);
             }
-            drop(begun);
+            drop(connect_permit);
         });
-        let connection = told.await.unwrap_or_else(|_| Err(io::Error::other("connecting ended")));
-        let connection = connection.map_err(NoAnswer::NotSent)?;
-        self.exchange(connection, request, is_out, progress).await.unwrap_or_else(|_unsent| {
-            Err(NoAnswer::NotSent(io::Error::other(
+        let connection =
+            receiver.await.unwrap_or_else(|_| Err(io::Error::other("connecting ended")));
+        let connection = connection.map_err(NoResponse::NotSent)?;
+        self.exchange(connection, request, may_be_sent, progress).await.unwrap_or_else(|_unsent| {
+            Err(NoResponse::NotSent(io::Error::other(
                 "the connection was closed before the request was sent",
             )))
         })
@@ -289,14 +303,18 @@ impl Endpoint {
         &self,
         connection: Connection,
         request: Request<Full<Bytes>>,
-        is_out: &AtomicBool,
+        may_be_sent: &AtomicBool,
         progress: Option<&Progress>,
-    ) -> Exchanged {
-        is_out.store(true, Ordering::Relaxed);
-        let going = exchange(Arc::clone(&self.pool), connection, request, progress.cloned());
-        let ended = Exchange { going: Some(Box::pin(going)), unwanted: &self.unwanted }.await;
-        is_out.store(ended.is_ok(), Ordering::Relaxed);
-        ended
+    ) -> ExchangeResult {
+        may_be_sent.store(true, Ordering::Relaxed);
+        let in_flight = exchange(Arc::clone(&self.pool), connection, request, progress.cloned());
+        let result = Exchange {
+            in_flight: Some(Box::pin(in_flight)),
+            abandoned_permits: &self.abandoned_permits,
+        }
+        .await;
+        may_be_sent.store(result.is_ok(), Ordering::Relaxed);
+        result
     }
 
     /// Closes the idle connections that have expired, and counts those that will be usable for some more seconds.
@@ -308,7 +326,7 @@ impl Endpoint {
 
     /// Adds a connection for later requests.
     pub fn add_connection(&self, connection: Connection) {
-        self.pool.keep(connection);
+        self.pool.put(connection);
     }
 
     /// Closes the connections that are idle.
@@ -317,65 +335,65 @@ impl Endpoint {
     }
 }
 
-/// The answer, or the request back if it never left.
-type Exchanged = Result<Result<Response<Bytes>, NoAnswer>, Request<Full<Bytes>>>;
+/// The outcome of a request, or the request itself if it was not sent.
+type ExchangeResult = Result<Result<Response<Bytes>, NoResponse>, Request<Full<Bytes>>>;
 
 async fn exchange(
     pool: Arc<Pool>,
     mut connection: Connection,
     request: Request<Full<Bytes>>,
     progress: Option<Progress>,
-) -> Exchanged {
-    let answer = match connection.0.try_send_request(request).await {
-        Ok(answer) => answer,
+) -> ExchangeResult {
+    let response = match connection.0.try_send_request(request).await {
+        Ok(response) => response,
         Err(mut error) => {
             return match error.take_message() {
                 Some(unsent) => Err(unsent),
-                None => Ok(Err(NoAnswer::Unknown(io::Error::other(error.into_error())))),
+                None => Ok(Err(NoResponse::Unknown(io::Error::other(error.into_error())))),
             };
         }
     };
-    let (head, body) = answer.into_parts();
+    let (head, body) = response.into_parts();
     let body = body.map_frame(move |frame| {
         if let Some(progress) = &progress {
             progress.record();
         }
         frame
     });
-    Ok(match Limited::new(body, ANSWER_BYTES_MAX).collect().await {
+    Ok(match Limited::new(body, RESPONSE_BYTES_MAX).collect().await {
         Ok(body) => {
-            pool.keep(connection);
+            pool.put(connection);
             Ok(Response::from_parts(head, body.to_bytes()))
         }
-        Err(error) => Err(NoAnswer::Unknown(io::Error::other(error))),
+        Err(error) => Err(NoResponse::Unknown(io::Error::other(error))),
     })
 }
 
-/// An exchange that goes on for a while when it is dropped, if there is a permit for that.
+/// An exchange that continues in the background when it is dropped, if a permit is available.
 struct Exchange<'e> {
-    going: Option<Pin<Box<dyn Future<Output = Exchanged> + Send>>>,
-    unwanted: &'e Arc<Semaphore>,
+    in_flight: Option<Pin<Box<dyn Future<Output = ExchangeResult> + Send>>>,
+    abandoned_permits: &'e Arc<Semaphore>,
 }
 
 impl Future for Exchange<'_> {
-    type Output = Exchanged;
+    type Output = ExchangeResult;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Exchanged> {
-        let Some(going) = &mut self.going else { return Poll::Pending };
-        let ended = ready!(going.as_mut().poll(cx));
-        self.going = None;
-        Poll::Ready(ended)
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ExchangeResult> {
+        let Some(in_flight) = &mut self.in_flight else { return Poll::Pending };
+        let result = ready!(in_flight.as_mut().poll(cx));
+        self.in_flight = None;
+        Poll::Ready(result)
     }
 }
 
 impl Drop for Exchange<'_> {
     fn drop(&mut self) {
-        let Some(going) = self.going.take() else { return };
-        let permit = Arc::clone(self.unwanted).try_acquire_owned();
+        let Some(in_flight) = self.in_flight.take() else { return };
+        let permit = Arc::clone(self.abandoned_permits).try_acquire_owned();
         if let (Ok(permit), Ok(runtime)) = (permit, Handle::try_current()) {
             runtime.spawn(async move {
-                // Late or broken, it is the end of its connection.
-                let _ = timeout(ABANDONED_RESPONSE_TIMEOUT, going).await;
+                // A timeout or an error closes the connection.
+                let _ = timeout(ABANDONED_RESPONSE_TIMEOUT, in_flight).await;
                 drop(permit);
             });
         }
@@ -387,11 +405,11 @@ impl Pool {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn kept(&self) -> Option<Connection> {
+    fn take(&self) -> Option<Connection> {
         let mut idle = self.idle();
         while let Some((connection, since)) = idle.pop() {
             if since.elapsed() > IDLE_MAX {
-                // Those below are older still.
+                // The remaining connections are even older.
                 idle.clear();
                 return None;
             }
@@ -402,8 +420,8 @@ impl Pool {
         None
     }
 
-    /// Keeps a connection for the next request.
-    fn keep(&self, connection: Connection) {
+    /// Returns a connection to the pool.
+    fn put(&self, connection: Connection) {
         let mut idle = self.idle();
         if !connection.0.is_closed() && idle.len() < IDLE_CONNECTIONS_MAX {
             idle.push((connection, Instant::now()));
@@ -412,186 +430,17 @@ impl Pool {
     }
 }
 
-/// `host:port` of `http://host:port/`, and `https://host:port` of `https://host:port/`.
+/// Converts `http://host:port/` to `host:port`, and `https://host:port/` to `https://host:port`.
 pub fn authority(url: &str) -> anyhow::Result<String> {
     let uri: http::Uri = url.parse()?;
-    let (before, port) = match uri.scheme_str() {
+    let (prefix, port) = match uri.scheme_str() {
         Some("http") => ("", 80),
-        Some("https") => (ENCRYPTED, 443),
+        Some("https") => (HTTPS_PREFIX, 443),
         _ => anyhow::bail!("{url} is neither an http:// nor an https:// address"),
     };
     let host = uri.host().ok_or_else(|| anyhow::anyhow!("{url} has no host"))?;
-    Ok(format!("{before}{host}:{}", uri.port_u16().unwrap_or(port)))
+    Ok(format!("{prefix}{host}:{}", uri.port_u16().unwrap_or(port)))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::{TcpListener, TcpSocket};
-
-    const TIME: Duration = Duration::from_secs(20);
-
-    /// Answers one request on each connection, then hangs up.
-    async fn curt() -> Endpoint {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let endpoint = Endpoint::new(listener.local_addr().unwrap().to_string());
-        tokio::spawn(async move {
-            loop {
-                let (mut socket, _) = listener.accept().await.unwrap();
-                read_request(&mut socket).await;
-                socket.write_all(ANSWER).await.unwrap();
-            }
-        });
-        endpoint
-    }
-
-    const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}";
-
-    async fn read_request(socket: &mut TcpStream) {
-        let mut seen = Vec::new();
-        while !seen.ends_with(b"\r\n\r\n") {
-            assert!(socket.read_buf(&mut seen).await.unwrap() > 0, "the client hung up");
-        }
-    }
-
-    async fn call(
-        endpoint: &Endpoint,
-        connect: impl Future<Output = io::Result<Connection>> + Send + 'static,
-    ) -> Result<Response<Bytes>, NoAnswer> {
-        endpoint.call_over(connect, Request::default(), &AtomicBool::new(false), None).await
-    }
-
-    #[tokio::test]
-    async fn a_kept_connection_that_was_closed_is_replaced() {
-        let endpoint = curt().await;
-        assert_eq!(endpoint.call(Request::default(), TIME).await.unwrap().body(), "{}");
-        // The pool notices the closed connection before it is used, so nothing was sent in vain.
-        let deadline = Instant::now() + TIME;
-        while endpoint.pool.kept().map(|kept| endpoint.pool.keep(kept)).is_some() {
-            assert!(Instant::now() < deadline);
-            tokio::task::yield_now().await;
-        }
-        assert_eq!(endpoint.call(Request::default(), TIME).await.unwrap().body(), "{}");
-    }
-
-    #[tokio::test]
-    async fn who_does_not_take_the_connection_got_no_request() {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        // Has room for one connection, which nobody accepts.
-        let silent = socket.listen(0).unwrap();
-        let address = silent.local_addr().unwrap().to_string();
-        let _first = TcpStream::connect(&address).await.unwrap();
-        let endpoint = Endpoint::new(address);
-        let failed = endpoint.call(Request::default(), Duration::from_millis(100)).await;
-        let Err(NoAnswer::NotSent(why)) = &failed else { panic!("{failed:?}") };
-        assert_eq!(why.kind(), io::ErrorKind::TimedOut);
-    }
-
-    #[tokio::test]
-    async fn who_waits_to_connect_takes_a_connection_that_is_free_again() {
-        let endpoint = curt().await.connecting_at_most(1);
-        let handshake = call(&endpoint, std::future::pending());
-        let waiting = call(&endpoint, async { panic!("a second handshake at the same time") });
-        let freeing = async {
-            let stream = TcpStream::connect(endpoint.address()).await.unwrap();
-            endpoint.pool.keep(Connection::over(stream).await.unwrap());
-        };
-        tokio::select! {
-            biased;
-            _ = handshake => panic!("it never ends"),
-            (answer, ()) = async { tokio::join!(waiting, freeing) } => {
-                assert_eq!(answer.unwrap().body(), "{}");
-            }
-        }
-    }
-
-    #[tokio::test]
-    async fn a_connection_is_made_also_when_the_request_that_began_it_gave_up() {
-        let endpoint = curt().await.connecting_at_most(1);
-        let address = endpoint.address().to_owned();
-        let (go, gone) = oneshot::channel::<()>();
-        let slow = async move {
-            gone.await.unwrap();
-            Connection::over(TcpStream::connect(address).await?).await
-        };
-        assert!(timeout(Duration::from_millis(10), call(&endpoint, slow)).await.is_err());
-        go.send(()).unwrap();
-        let answer = call(&endpoint, async { panic!("a second handshake") }).await;
-        assert_eq!(answer.unwrap().body(), "{}");
-    }
-
-    #[tokio::test]
-    async fn a_request_on_a_kept_connection_holds_up_no_handshake() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let endpoint = Endpoint::new(address.clone()).connecting_at_most(1);
-        let (see, seen) = oneshot::channel::<()>();
-        // Answers on the second connection only.
-        tokio::spawn(async move {
-            let (mut silent, _) = listener.accept().await.unwrap();
-            read_request(&mut silent).await;
-            see.send(()).unwrap();
-            let (mut socket, _) = listener.accept().await.unwrap();
-            read_request(&mut socket).await;
-            socket.write_all(ANSWER).await.unwrap();
-            std::future::pending::<()>().await;
-        });
-        let connect =
-            |to: String| async move { Connection::over(TcpStream::connect(to).await?).await };
-        let (go, gone) = oneshot::channel::<()>();
-        let to = address.clone();
-        let slow = async move {
-            gone.await.unwrap();
-            connect(to).await
-        };
-        assert!(timeout(Duration::from_millis(10), call(&endpoint, slow)).await.is_err());
-        let waiting = call(&endpoint, async { panic!("the connection is made already") });
-        let next = async {
-            go.send(()).unwrap();
-            seen.await.unwrap();
-            call(&endpoint, connect(address)).await
-        };
-        tokio::select! {
-            _ = waiting => panic!("nobody answers it"),
-            answer = next => assert_eq!(answer.unwrap().body(), "{}"),
-        }
-    }
-
-    #[tokio::test]
-    async fn a_request_that_was_given_up_costs_no_connection() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let endpoint = Endpoint::new(address.clone()).connecting_at_most(1);
-        let (see, seen) = oneshot::channel::<()>();
-        let (go, gone) = oneshot::channel::<()>();
-        // Takes a single connection.
-        tokio::spawn(async move {
-            let (mut socket, _) = listener.accept().await.unwrap();
-            read_request(&mut socket).await;
-            see.send(()).unwrap();
-            gone.await.unwrap();
-            socket.write_all(ANSWER).await.unwrap();
-            read_request(&mut socket).await;
-            socket.write_all(ANSWER).await.unwrap();
-            std::future::pending::<()>().await;
-        });
-        let connect = async move { Connection::over(TcpStream::connect(address).await?).await };
-        tokio::select! {
-            _ = call(&endpoint, connect) => panic!("nobody has answered"),
-            seen = seen => seen.unwrap(),
-        }
-        go.send(()).unwrap();
-        timeout(TIME, endpoint.pool.freed.notified()).await.unwrap();
-        assert_eq!(endpoint.call(Request::default(), TIME).await.unwrap().body(), "{}");
-    }
-
-    #[test]
-    fn an_endpoint_is_named_by_its_url() {
-        assert_eq!(authority("http://127.0.0.1:8000/").unwrap(), "127.0.0.1:8000");
-        assert_eq!(authority("http://node.example").unwrap(), "node.example:80");
-        assert_eq!(authority("https://node.example/").unwrap(), "https://node.example:443");
-        assert!(authority("127.0.0.1:8000").is_err());
-    }
-}
+mod tests;

@@ -20,13 +20,17 @@ pub mod open_files;
 pub mod operator_file;
 pub mod operator_key;
 pub mod prometheus;
+pub mod proxy;
+pub mod readable;
 mod route;
 mod secret;
 pub mod stderr;
 pub mod tcp;
 pub mod tls;
 
-pub use access_key::{ADMIN_CALLS, AccessKey, SERVICE, region_of_environment, variable};
+pub use access_key::{
+    ADMIN_CALLS, AccessKey, SERVICE, SigningScope, region_from_environment, variable,
+};
 pub use secret::Secret;
 
 /// The system time in milliseconds since the Unix epoch.

@@ -20,7 +20,7 @@ const LOOKUP_WAIT: Duration = Duration::from_millis(100);
 /// The number of names that are remembered. The least recently resolved one is dropped first.
 const NAMES_MAX: usize = 4096;
 
-static OF_PROCESS: LazyLock<NameCache> = LazyLock::new(|| NameCache::new(LOOKUP_WAIT));
+static PROCESS_CACHE: LazyLock<NameCache> = LazyLock::new(|| NameCache::new(LOOKUP_WAIT));
 
 /// Returns the addresses of `host:port`. Fails only for a name that this process has never resolved.
 pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
@@ -29,18 +29,18 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     }
     let name = address.to_owned();
     let lookup = async move { Ok(tokio::net::lookup_host(name).await?.collect()) };
-    OF_PROCESS.resolve(address, lookup).await
+    PROCESS_CACHE.resolve(address, lookup).await
 }
 
 /// Receives the result of a lookup, and then closes.
-type Outcome = watch::Receiver<Option<io::Result<Vec<SocketAddr>>>>;
+type LookupReceiver = watch::Receiver<Option<io::Result<Vec<SocketAddr>>>>;
 
 struct Entry {
     /// Empty during the first lookup.
     addresses: Vec<SocketAddr>,
     resolved: Instant,
     /// The latest lookup, and when it began.
-    lookup: Option<(Instant, Outcome)>,
+    lookup: Option<(Instant, LookupReceiver)>,
     is_failing: bool,
 }
 
@@ -89,23 +89,24 @@ impl NameCache {
         }
     }
 
-    /// Starts `lookup` unless one is in progress, and returns the one that is.
+    /// Starts `lookup` unless a lookup of the name is in progress, and returns the lookup that is now running.
     fn refresh(
         &self,
         name: &str,
         entry: &mut Entry,
         lookup: impl Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
-    ) -> (Instant, Outcome) {
+    ) -> (Instant, LookupReceiver) {
         if let Some(running) = entry.lookup.as_ref().filter(|(_, it)| it.has_changed().is_ok()) {
             return running.clone();
         }
         let (running, outcome) = watch::channel(None);
-        let (cache, name) = (self.clone(), name.to_owned());
+        let cache = self.clone();
+        let name = name.to_owned();
         tokio::spawn(async move {
             let result = lookup.await;
             match &result {
                 Ok(found) if !found.is_empty() => cache.store(&name, found),
-                other => cache.fail(&name, other.as_ref().err()),
+                other => cache.record_failure(&name, other.as_ref().err()),
             }
             running.send_replace(Some(result));
         });
@@ -123,8 +124,8 @@ impl NameCache {
         }
     }
 
-    /// Forgets a name that has no addresses. For another, logs the first of a series of errors.
-    fn fail(&self, name: &str, error: Option<&io::Error>) {
+    /// Removes a name that has no known addresses. For any other name, logs the first of a series of errors.
+    fn record_failure(&self, name: &str, error: Option<&io::Error>) {
         let mut entries = self.entries();
         let Some(entry) = entries.get_mut(name) else { return };
         if entry.addresses.is_empty() {

@@ -8,13 +8,14 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// The limit from which on no listener is restricted by it.
+/// With at least this limit, no listener is restricted by it.
 pub const RECOMMENDED: usize = 32_768;
 /// The soft limit is raised no further: the kernel's default `fs.nr_open`.
 const SOFT_LIMIT_MAX: u64 = 1 << 20;
 /// Most descriptors reserved for the log, the engine, snapshots, object stores and connections to peers.
 const RESERVE_MAX: usize = 2048;
-/// The engine's part of the reserve. It also gets what the listeners leave, up to the maximum.
+/// The engine's part of the reserve. The engine also gets the descriptors that the listeners do not need, up to the
+/// maximum.
 const TABLE_FILES_MIN: usize = 256;
 const TABLE_FILES_MAX: usize = 131_072;
 /// Most connections at one HTTP listener.
@@ -56,8 +57,8 @@ impl Budget {
         let peers = (limit / 8).min(PEER_CONNECTIONS_MAX);
         let admin = (limit / 16).min(HTTP_CONNECTIONS_MAX);
         let clients = (limit - reserve - peers - admin).min(HTTP_CONNECTIONS_MAX);
-        let left = limit - reserve - peers - admin - clients;
-        let table_files = (TABLE_FILES_MIN + left).min(TABLE_FILES_MAX);
+        let remaining = limit - reserve - peers - admin - clients;
+        let table_files = (TABLE_FILES_MIN + remaining).min(TABLE_FILES_MAX);
         Budget { limit, clients, router_clients: clients.min(limit / 3), admin, peers, table_files }
     }
 }

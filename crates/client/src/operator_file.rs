@@ -13,7 +13,6 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-/// Largest file, bytes.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 /// What `copy a+b` of `cmd.exe` appends.
@@ -37,14 +36,16 @@ pub(crate) fn read_bytes(file: &Path) -> io::Result<Vec<u8>> {
 /// Decodes UTF-8 or UTF-16 to text with LF line endings and without byte order marks.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let text = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(invalid("it is UTF-32")),
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
+            return Err(invalid_data_error("it is UTF-32"));
+        }
         // Without a byte order mark, the zero byte of an ASCII character shows the order.
         [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
         [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(bytes, u16::from_be_bytes)?,
         _ => utf8(bytes)?,
     };
     if text.contains('\0') {
-        return Err(invalid("it contains zero bytes, so it is binary or partly UTF-16"));
+        return Err(invalid_data_error("it contains zero bytes, so it is binary or partly UTF-16"));
     }
     // Concatenated files have a byte order mark at the start of each part.
     let lines = text.trim_end_matches(END_OF_FILE_MARK).split_inclusive('\n');
@@ -56,18 +57,20 @@ fn utf8(bytes: &[u8]) -> io::Result<String> {
     std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
         let line =
             bytes.iter().take(error.valid_up_to()).filter(|byte| **byte == b'\n').count() + 1;
-        invalid(&format!("line {line} is in another encoding, such as Windows-1252"))
+        invalid_data_error(&format!("line {line} is in another encoding, such as Windows-1252"))
     })
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
     let (pairs, rest) = bytes.as_chunks();
     let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok().filter(|_| rest.is_empty()).ok_or_else(|| invalid("it is not valid UTF-16"))
+    text.ok()
+        .filter(|_| rest.is_empty())
+        .ok_or_else(|| invalid_data_error("it is not valid UTF-16"))
 }
 
-fn invalid(why: &str) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, format!("{why}; save it as UTF-8"))
+fn invalid_data_error(reason: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, format!("{reason}; save it as UTF-8"))
 }
 
 #[cfg(test)]
@@ -92,7 +95,7 @@ mod tests {
 
     #[test]
     fn what_would_have_to_be_guessed_is_refused() {
-        for (bytes, why) in [
+        for (bytes, reason) in [
             (&b"hush\nZ\xfcrich"[..], "line 2 is in another encoding"),
             (b"\xff\xfe\0\0h\0\0\0", "UTF-32"),
             (b"\xff\xfeh\0u", "not valid UTF-16"),
@@ -100,7 +103,7 @@ mod tests {
             (b"hush\nm\0o\0r\0e\0", "partly UTF-16"),
         ] {
             let error = decode(bytes).unwrap_err().to_string();
-            assert!(error.contains(why) && error.ends_with("save it as UTF-8"), "{error}");
+            assert!(error.contains(reason) && error.ends_with("save it as UTF-8"), "{error}");
             assert!(!error.contains("hush"), "{error}");
         }
     }

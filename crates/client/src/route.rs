@@ -8,6 +8,7 @@
 //! Tested below, and by `tests/operations/triggers/test_aws_settings.py`.
 
 use crate::aws_profile::Environment;
+use crate::proxy::{ProxyVariables, invalid_proxy_error};
 use crate::tls::{MaybeTls, Trust};
 use http::{HeaderValue, Request, Uri, header};
 use hyper_util::client::proxy::matcher::Matcher;
@@ -17,12 +18,10 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// AWS's NAT gateways and load balancers forget a connection that is idle for 350 s, as during a long function.
+/// AWS's NAT gateways and load balancers drop a connection that is idle for 350 s, as during a long Lambda invocation.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const TUNNEL_RESPONSE_BYTES_MAX: usize = 16 * 1024;
-/// For a proxy, these would name its own machine.
-const NEVER_PROXIED: &str = "localhost,127.0.0.1,::1,0.0.0.0";
 
 pub(crate) struct Route {
     /// `host:port`.
@@ -45,13 +44,13 @@ impl Route {
     }
 
     /// The proxy that receives the requests themselves, instead of opening a tunnel.
-    fn forwarder(&self) -> Option<&Proxy> {
+    fn forwarding_proxy(&self) -> Option<&Proxy> {
         self.proxy.as_ref().ok()?.as_ref().filter(|_| !self.is_encrypted)
     }
 
-    /// Gives a request the form that a forwarding proxy needs.
+    /// Rewrites a request into the form that a forwarding proxy needs.
     pub fn prepare<B>(&self, request: &mut Request<B>) -> io::Result<()> {
-        let Some(proxy) = self.forwarder() else { return Ok(()) };
+        let Some(proxy) = self.forwarding_proxy() else { return Ok(()) };
         // The proxy derives `Host` from the URL, and the signature covers it.
         let host = request.headers().get(header::HOST).and_then(|it| it.to_str().ok());
         let url = format!("http://{}{}", host.unwrap_or(&self.address), request.uri());
@@ -62,10 +61,11 @@ impl Route {
         Ok(())
     }
 
-    /// An error if a status is that of a forwarding proxy, so that the caller does not blame its request.
+    /// Returns an error if the status comes from a forwarding proxy, so that the caller does not attribute it to its
+    /// request.
     pub fn check(&self, status: u16) -> io::Result<()> {
-        match self.forwarder().filter(|_| matches!(status, 407 | 502 | 504)) {
-            Some(proxy) => Err(proxy.explain(refusal(status))),
+        match self.forwarding_proxy().filter(|_| matches!(status, 407 | 502 | 504)) {
+            Some(proxy) => Err(proxy.explain(proxy_refusal_error(status))),
             None => Ok(()),
         }
     }
@@ -91,28 +91,24 @@ impl Proxy {
         address: &str,
         scheme: &str,
     ) -> Result<Option<Proxy>, String> {
-        let get = |name: &str| {
-            environment.get(name).or_else(|| environment.get(&name.to_ascii_uppercase()))
-        };
-        let Some(url) = get(&format!("{scheme}_proxy")) else { return Ok(None) };
+        let variables = ProxyVariables::read(|name| environment.get(name));
+        let Some(url) = variables.url(scheme) else { return Ok(None) };
         let target = format!("{scheme}://{address}").parse::<Uri>().map_err(|it| it.to_string())?;
-        if is_exempt(&target, &get("no_proxy").unwrap_or_default()) {
+        if variables.exempts(&target) {
             return Ok(None);
         }
-        let proxy = Matcher::builder().all(url).build().intercept(&target).and_then(|found| {
-            let (is_encrypted, port) = match found.uri().scheme_str()? {
-                "http" => (false, 80),
-                "https" => (true, 443),
-                _ => return None,
-            };
-            let address =
-                format!("{}:{}", found.uri().host()?, found.uri().port_u16().unwrap_or(port));
-            Some(Proxy { address, is_encrypted, authorization: found.basic_auth().cloned() })
-        });
-        proxy.map(Some).ok_or_else(|| {
-            let name = scheme.to_ascii_uppercase();
-            format!("{name}_PROXY is not an http:// or https:// URL; correct it, or add the host to NO_PROXY")
-        })
+        let proxy =
+            Matcher::builder().all(url.to_owned()).build().intercept(&target).and_then(|found| {
+                let (is_encrypted, port) = match found.uri().scheme_str()? {
+                    "http" => (false, 80),
+                    "https" => (true, 443),
+                    _ => return None,
+                };
+                let address =
+                    format!("{}:{}", found.uri().host()?, found.uri().port_u16().unwrap_or(port));
+                Some(Proxy { address, is_encrypted, authorization: found.basic_auth().cloned() })
+            });
+        proxy.map(Some).ok_or_else(|| invalid_proxy_error(scheme))
     }
 
     async fn connect(&self, tunnel: Option<&str>) -> io::Result<MaybeTls<TcpStream>> {
@@ -139,7 +135,7 @@ impl Proxy {
             String::from_utf8_lossy(&head).split_whitespace().nth(1).and_then(|it| it.parse().ok());
         match status.unwrap_or(0) {
             200..300 => Ok(stream),
-            status => Err(refusal(status)),
+            status => Err(proxy_refusal_error(status)),
         }
     }
 
@@ -148,26 +144,12 @@ impl Proxy {
     }
 }
 
-fn refusal(status: u16) -> io::Error {
+fn proxy_refusal_error(status: u16) -> io::Error {
     let hint = match status {
         407 => "check the user and the password in its URL",
         _ => "if the endpoint needs no proxy, add its host to NO_PROXY",
     };
     io::Error::other(format!("status {status}; {hint}"))
-}
-
-/// The matcher knows domains, addresses and networks, but neither ports nor a `*` that covers addresses.
-fn is_exempt(target: &Uri, no_proxy: &str) -> bool {
-    let port = format!(":{}", target.port_u16().unwrap_or_default());
-    let mut list = NEVER_PROXIED.to_owned();
-    for entry in no_proxy.split(',').map(str::trim) {
-        if entry == "*" {
-            return true;
-        }
-        let host = entry.strip_suffix(&port).unwrap_or(entry);
-        list.extend([",", host.trim_matches(['*', '[', ']'])]);
-    }
-    Matcher::builder().all("http://proxy").no(list).build().intercept(target).is_none()
 }
 
 async fn connect_kept_alive(address: &str) -> io::Result<TcpStream> {
@@ -239,7 +221,8 @@ mod tests {
         let environment = Environment::of(&[("HTTPS_PROXY", &format!("http://u:p@{address}"))]);
         let route = Route::find(&environment, "127.0.0.2:1", true);
         let proxy = async {
-            let (mut socket, mut head) = (listener.accept().await.unwrap().0, Vec::new());
+            let mut socket = listener.accept().await.unwrap().0;
+            let mut head = Vec::new();
             while !head.ends_with(b"\r\n\r\n") {
                 assert!(socket.read_buf(&mut head).await.unwrap() > 0);
             }

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - It prints as `<hidden>`.
-//! - A file that both readers accept gives both the same secret.
+//! - If both [`Secret::read`] and [`Secret::read_first_line`] accept a file, they return the same secret.
 //!
 //! Tested below.
 
@@ -12,46 +12,47 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-/// Shortest secret that nodes and routers accept, bytes.
+/// The shortest secret that nodes and routers accept.
 const SECRET_BYTES_MIN: usize = 16;
 
-/// A secret that is never printed. While it is exchanged for another one, the other one is accepted too.
+/// A secret that is never printed. During a rotation, a secondary secret is accepted too.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret {
-    own: String,
-    other: Option<String>,
+    primary: String,
+    secondary: Option<String>,
 }
 
 impl Secret {
     pub fn new(secret: impl Into<String>) -> Secret {
-        Secret { own: secret.into(), other: None }
+        Secret { primary: secret.into(), secondary: None }
     }
 
-    /// The secret itself, for proving and sending.
+    /// The primary secret, which this process uses to authenticate itself.
     pub fn reveal(&self) -> &str {
-        &self.own
+        &self.primary
     }
 
-    /// What is accepted from others: the secret itself, then the other one.
+    /// The secrets that are accepted from others: the primary, then the secondary.
     pub fn accepted(&self) -> impl Iterator<Item = &str> {
-        std::iter::once(self.own.as_str()).chain(self.other.as_deref())
+        std::iter::once(self.primary.as_str()).chain(self.secondary.as_deref())
     }
 
-    /// Reads a secret from a file, without the line end. A second line is the one that is accepted too.
+    /// Reads a secret from a file, without the line ending. A second line is the secondary secret.
     ///
-    /// Fails with what is wrong: unreadable, shorter than 16 bytes, or more than two lines.
+    /// Fails if the file is unreadable, a line is shorter than 16 bytes, or there are more than two lines.
     pub fn read(file: &Path) -> Result<Secret, String> {
         let text = crate::operator_file::read(file).map_err(|e| format!("cannot be read: {e}"))?;
         let lines: Vec<&str> = text.trim_end_matches(['\n', '\r']).lines().collect();
         if lines.iter().any(|line| line.len() < SECRET_BYTES_MIN) || lines.is_empty() {
             return Err(format!("contains fewer than {SECRET_BYTES_MIN} bytes"));
         }
-        let is_readable = lines.iter().all(|line| line.chars().all(|c| c.is_ascii_graphic()));
+        let is_printable = lines.iter().all(|line| line.chars().all(|c| c.is_ascii_graphic()));
         match lines.as_slice() {
-            [own] if is_readable => Ok(Secret::new(*own)),
-            [own, other] if is_readable => {
-                Ok(Secret { own: (*own).to_owned(), other: Some((*other).to_owned()) })
-            }
+            [primary] if is_printable => Ok(Secret::new(*primary)),
+            [primary, secondary] if is_printable => Ok(Secret {
+                primary: (*primary).to_owned(),
+                secondary: Some((*secondary).to_owned()),
+            }),
             _ => Err(
                 "must hold one line of printable ASCII without spaces, or two while the secret \
                       is changed"
@@ -60,8 +61,7 @@ impl Secret {
         }
     }
 
-    /// Reads the first line of a file, whatever it holds, without the white space at its ends: what
-    /// `drill` and `verify` accept.
+    /// Reads and trims the first line of a file, without validating it. `drill` and `verify` use this.
     pub fn read_first_line(file: &Path) -> anyhow::Result<Secret> {
         let text = crate::operator_file::read(file)
             .with_context(|| format!("cannot read the cluster secret {}", file.display()))?;

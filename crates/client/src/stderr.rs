@@ -29,7 +29,7 @@ static WRITER: Once = Once::new();
 pub fn start() {
     WRITER.call_once(|| {
         let run = || loop {
-            QUEUE.write_next(&mut Unlocked);
+            QUEUE.write_next(&mut UnlockedStderr);
         };
         // Without the thread the queue fills up, and lines are counted as dropped.
         let _ = std::thread::Builder::new().name("stderr".to_owned()).spawn(run);
@@ -62,15 +62,15 @@ pub fn dropped_lines() -> u64 {
     QUEUE.state().dropped
 }
 
-/// Sets what is called with the number of dropped lines when the reader has caught up.
+/// Sets the function that is called with the number of dropped lines when the reader has caught up.
 pub fn report_drops_with(report: fn(u64)) {
     let _ = QUEUE.report.set(report);
 }
 
 /// Standard error without the lock of [`io::Stderr`], which a stalled write would hold.
-struct Unlocked;
+struct UnlockedStderr;
 
-impl Write for Unlocked {
+impl Write for UnlockedStderr {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         loop {
             match rustix::io::write(io::stderr(), bytes).map_err(io::Error::from) {
@@ -161,7 +161,8 @@ impl Queue {
     }
 
     fn flush(&self) {
-        let (began, mut state) = (Instant::now(), self.state());
+        let began = Instant::now();
+        let mut state = self.state();
         while state.writing_since.is_some() || !state.lines.is_empty() {
             let is_stalled =
                 state.writing_since.is_some_and(|since| since.elapsed() >= STALL_TIMEOUT);

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// How long an address may be silent before the next one is tried as well (RFC 8305).
+/// How long a connection attempt may be pending before the next address is tried as well (RFC 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Connects to `host:port`, at whichever of its addresses accepts first.
@@ -15,10 +15,11 @@ pub async fn connect(address: &str) -> io::Result<TcpStream> {
     connect_any(crate::name_cache::resolve(address).await?).await
 }
 
-/// Tries the addresses in order, without waiting for a silent one to time out. Fails with the last error.
+/// Tries the addresses in order, without waiting for an unresponsive one to time out. Fails with the last error.
 pub async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut error = io::Error::new(io::ErrorKind::NotFound, "its host name resolves to no address");
-    let (mut untried, mut attempts) = (addresses.into_iter(), FuturesUnordered::new());
+    let mut untried = addresses.into_iter();
+    let mut attempts = FuturesUnordered::new();
     loop {
         attempts.extend(untried.next().map(TcpStream::connect));
         tokio::select! {
@@ -46,7 +47,8 @@ mod tests {
 
     #[tokio::test]
     async fn silent_and_closed_addresses_do_not_hide_one_that_accepts() {
-        let ((socket, silent), (_not_listening, closed)) = (bound(), bound());
+        let (socket, silent) = bound();
+        let (_not_listening, closed) = bound();
         // Its backlog holds one connection, which is never accepted.
         let _full = socket.listen(0).unwrap();
         let _first = TcpStream::connect(silent).await.unwrap();

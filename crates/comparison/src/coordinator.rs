@@ -5,6 +5,7 @@ use super::{regions, replicas, reports, serve};
 use crate::state::Comparator;
 use futures_util::FutureExt;
 use meridian_base::PartitionId;
+use meridian_replica::context::NodeContext;
 use meridian_replica::messages::comparison::{Difference, Subject};
 use meridian_runtime as rt;
 use std::sync::Arc;
@@ -12,59 +13,63 @@ use std::time::Duration;
 
 /// The interval between checks for due comparisons and abandoned sessions, and between saves while comparing.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval at which a node copies the differences that the others know.
+/// The interval at which a node copies the differences that the other nodes know.
 const SYNCHRONIZE_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause after each comparison, which limits the rate for empty partitions.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs until the node stops.
-pub async fn run(node: Arc<Comparator>) {
+pub async fn run(comparator: Arc<Comparator>) {
     metrics::counter!("meridian_comparison_repairs_total").increment(0);
     let expire_sessions = async {
         loop {
             rt::sleep(POLL_INTERVAL).await;
-            node.sessions.expire();
+            comparator.sessions.expire();
         }
     };
     let synchronize = async {
         loop {
             rt::sleep(SYNCHRONIZE_INTERVAL).await;
-            reports::synchronize(&node).await;
+            reports::synchronize(&comparator).await;
         }
     };
-    futures_util::join!(coordinate(&node), expire_sessions, synchronize);
+    futures_util::join!(coordinate(&comparator), expire_sessions, synchronize);
 }
 
-async fn coordinate(node: &Arc<Comparator>) {
+async fn coordinate(comparator: &Arc<Comparator>) {
+    let node = &comparator.node;
     let interval =
         node.options.comparison.interval.map_or(POLL_INTERVAL, |it| it.min(POLL_INTERVAL));
     loop {
-        let _ = rt::timeout(interval, node.requested.notified()).await;
-        let (mut saved, mut is_synchronized) = (rt::now(), false);
+        let _ = rt::timeout(interval, comparator.requested.notified()).await;
+        let mut saved = rt::now();
+        let mut is_synchronized = false;
         loop {
-            // A comparison ends only a difference that its coordinator knows.
-            let is_requested = node.requested.notified().now_or_never().is_some();
-            if is_requested || (!is_synchronized && next_due(node).is_some()) {
-                reports::synchronize(node).await;
+            // A comparison can clear only a difference that its coordinator knows.
+            let is_requested = comparator.requested.notified().now_or_never().is_some();
+            if is_requested || (!is_synchronized && next_due(comparator).is_some()) {
+                reports::synchronize(comparator).await;
+                comparator.recent_announcements.clear();
                 is_synchronized = true;
             }
-            let Some(attempt) = next_due(node) else { break };
-            let outcome = compare(node, attempt.subject).await;
+            let Some(attempt) = next_due(comparator) else { break };
+            let outcome = compare(comparator, attempt.subject).await;
             report(node, attempt.subject, &outcome);
-            node.schedule().finish(attempt, outcome, node.options.clock.now_ms());
+            comparator.schedule().finish(attempt, outcome, node.options.clock.now_ms());
             if saved.elapsed() >= POLL_INTERVAL {
-                node.save().await;
+                comparator.save().await;
                 saved = rt::now();
             }
             rt::sleep(PAUSE).await;
         }
-        node.save().await;
+        comparator.save().await;
     }
 }
 
-/// Also updates the gauges.
-fn next_due(node: &Comparator) -> Option<Attempt> {
-    let (schedule, now_ms) = (serve::current_schedule(node).ok()?, node.options.clock.now_ms());
+/// The next comparison that is due. Also updates the gauges.
+fn next_due(comparator: &Comparator) -> Option<Attempt> {
+    let schedule = serve::current_schedule(comparator).ok()?;
+    let now_ms = comparator.node.options.clock.now_ms();
     let summary = schedule.summary(now_ms, false);
     let unresolved = summary.differences.iter().filter(|(_, found)| !found.is_repaired());
     metrics::gauge!("meridian_comparison_differences").set(unresolved.count() as f64);
@@ -72,16 +77,20 @@ fn next_due(node: &Comparator) -> Option<Attempt> {
     schedule.next_due(now_ms)
 }
 
-async fn compare(node: &Arc<Comparator>, subject: Subject) -> Result<Option<Difference>, String> {
+async fn compare(
+    comparator: &Arc<Comparator>,
+    subject: Subject,
+) -> Result<Option<Difference>, String> {
     let partition = PartitionId(subject.partition);
     match subject.region {
-        None => replicas::compare(node, partition).await,
-        Some(region) => regions::compare(node, partition, region).await,
+        None => replicas::compare(comparator, partition).await,
+        Some(region) => regions::compare(comparator, partition, region).await,
     }
 }
 
-fn report(node: &Comparator, subject: Subject, outcome: &Result<Option<Difference>, String>) {
-    let (partition, table) = (subject.partition, node.table_of(PartitionId(subject.partition)));
+fn report(node: &NodeContext, subject: Subject, outcome: &Result<Option<Difference>, String>) {
+    let partition = subject.partition;
+    let table = node.table_name_of(PartitionId(subject.partition));
     let region = subject.region.map(|number| node.region_name(number));
     let outcome = match outcome {
         Ok(None) => "equal",

@@ -11,6 +11,7 @@
 //!
 //! Tested by `cluster_tests/comparison.rs` of `meridian-node`.
 
+mod announcements;
 pub mod coordinator;
 mod regions;
 mod replace;

@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //!
-//! - A key is reported only if it was unchanged in both regions while replication passed it.
+//! - A key is reported only if it was unchanged in both regions while the closed timestamp passed its version.
 //! - Only an older version is repaired, by the merge rule. An absent item may have been deleted, and nothing shows
 //!   which of two images with one version is right.
 //!
@@ -14,7 +14,7 @@
 use super::serve::{UNEXPECTED, call_any, read_page};
 use crate::state::Comparator;
 use meridian_base::codec::Reader;
-use meridian_base::{Change, Hlc, NodeId, PartitionId, TableId};
+use meridian_base::{Announcement, Change, Hlc, NodeId, PartitionId, TableId};
 use meridian_control::global::RegionStatus;
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::ReceivedTimestamps;
@@ -30,7 +30,7 @@ use std::time::Duration;
 
 /// An older stable timestamp would exclude too many items for the comparison to count.
 const STABLE_AGE_MS_MAX: u64 = 60_000;
-/// How long replication may take to pass the suspects.
+/// How long the closed timestamps may take to pass the versions of the suspect items.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A comparison ends after the page in which it reaches this many differences.
@@ -40,21 +40,23 @@ const NAMED_KEYS_MAX: usize = 20;
 const BEHIND: &str = "replication is behind; see `meridian admin lag`";
 
 pub async fn compare(
-    node: &Arc<Comparator>,
+    comparator: &Arc<Comparator>,
     partition: PartitionId,
     region: u16,
 ) -> Result<Option<Difference>, String> {
+    let node = &comparator.node;
     let record =
         node.catalog().partition(partition).cloned().ok_or("the partition no longer exists")?;
-    let (global, name) = (node.control.global_state(), node.region_name(region));
+    let global = node.control.global_state();
+    let name = node.region_name(region);
     let mut remote: Vec<NodeId> = global.nodes_of(&name).map(|(id, _)| id).collect();
     // Spreads the reads over that region's nodes.
     remote.sort_by_cached_key(|_| rt::random());
     let comparison = Comparison {
-        node,
+        comparator,
         table: record.table,
         range: record.range.clone(),
-        origins: Origins::of(node, record.table)?,
+        origins: Origins::of(comparator, record.table)?,
         local: record.replicas.voters.clone(),
         remote,
     };
@@ -65,7 +67,8 @@ pub async fn compare(
     Ok((found != ItemDifferences::default()).then_some(Difference::Items(found)))
 }
 
-/// The regions that write to a table. Their timestamps do not cover backfills and relays, so there must be none.
+/// The regions that write to a table. Their closed timestamps do not cover backfills and relays, so neither may be in
+/// progress.
 #[derive(PartialEq, Eq)]
 struct Origins {
     table_version: u64,
@@ -74,7 +77,8 @@ struct Origins {
 }
 
 impl Origins {
-    fn of(node: &Comparator, table: TableId) -> Result<Self, String> {
+    fn of(comparator: &Comparator, table: TableId) -> Result<Self, String> {
+        let node = &comparator.node;
         let global = node.control.global_state();
         let table =
             global.table_by_id(table).filter(|it| it.replicas.contains_key(&node.options.region));
@@ -117,7 +121,7 @@ impl Defect {
 }
 
 struct Comparison<'a> {
-    node: &'a Arc<Comparator>,
+    comparator: &'a Arc<Comparator>,
     table: TableId,
     range: KeyRange,
     origins: Origins,
@@ -127,11 +131,9 @@ struct Comparison<'a> {
 
 impl Comparison<'_> {
     async fn run(mut self) -> Result<ItemDifferences, String> {
-        let (_, cutoff) = self.received().await.ok_or(BEHIND)?;
-        if cutoff.ms() + STABLE_AGE_MS_MAX < self.node.options.clock.now_ms() {
-            return Err(BEHIND.to_owned());
-        }
-        let (mut found, mut rest) = (ItemDifferences::default(), self.range.clone());
+        let cutoff = self.cutoff().await.ok_or(BEHIND)?;
+        let mut found = ItemDifferences::default();
+        let mut rest = self.range.clone();
         while !rest.is_empty() && found.absent + found.diverged + found.repaired < DIFFERENCES_MAX {
             let (suspects, end) = self.scan_page(&rest, cutoff).await?;
             for (key, defect) in self.confirm(suspects).await? {
@@ -153,20 +155,46 @@ impl Comparison<'_> {
         Ok(found)
     }
 
-    /// The lowest closed and stable timestamps that this region has received from the others for the range.
-    async fn received(&self) -> Option<(Hlc, Hlc)> {
-        let (node, table) = (self.node, self.table);
-        let all = node
+    /// The timestamp up to which versions are compared, unless it is too old.
+    async fn cutoff(&self) -> Option<Hlc> {
+        let cutoff_in = |announcements: &[Announcement]| {
+            let (_, stable) = self.timestamps_in(announcements)?;
+            let now_ms = self.comparator.node.options.clock.now_ms();
+            (stable.ms() + STABLE_AGE_MS_MAX >= now_ms).then_some(stable)
+        };
+        let recent = &self.comparator.recent_announcements;
+        if let Some(cutoff) = recent.get(self.table).and_then(|known| cutoff_in(&known)) {
+            return Some(cutoff);
+        }
+        let current: Arc<[Announcement]> = self.announcements().await.into();
+        recent.set(self.table, Arc::clone(&current));
+        cutoff_in(&current)
+    }
+
+    async fn received_timestamps(&self) -> Option<(Hlc, Hlc)> {
+        self.timestamps_in(&self.announcements().await)
+    }
+
+    /// Asks the nodes of this region what they have received for the table.
+    async fn announcements(&self) -> Vec<Announcement> {
+        let comparator = self.comparator;
+        let table = self.table;
+        comparator
             .replicas
             .replication
-            .standing_in(&node.options.region, table..=table)
+            .status_of_tables(&comparator.node.options.region, table..=table)
             .await
-            .received_of(table);
-        let (all, start, end) =
-            (ReceivedTimestamps::new(&all), &self.range.start, self.range.end.as_deref());
+            .received_of(table)
+    }
+
+    /// The lowest closed and stable timestamps of the other regions for the range.
+    fn timestamps_in(&self, announcements: &[Announcement]) -> Option<(Hlc, Hlc)> {
+        let all = ReceivedTimestamps::new(announcements);
+        let start = &self.range.start;
+        let end = self.range.end.as_deref();
         let origins = || self.origins.others.iter().copied();
-        let closed = origins().map(|origin| all.closed(origin, start, end)).min()??;
-        let stable = origins().map(|origin| all.stable(origin, start, end)).min()??;
+        let closed = origins().map(|origin| all.closed_timestamp(origin, start, end)).min()??;
+        let stable = origins().map(|origin| all.stable_timestamp(origin, start, end)).min()??;
         Some((closed, stable.min(closed)))
     }
 
@@ -176,7 +204,7 @@ impl Comparison<'_> {
         rest: &KeyRange,
         cutoff: Hlc,
     ) -> Result<(Vec<ItemDigest>, Option<Hex>), String> {
-        let page = read_page(self.node, self.table, rest.clone()).await?;
+        let page = read_page(self.comparator, self.table, rest.clone()).await?;
         let request = Request::Page {
             table: self.table.0,
             start: Hex(rest.start.clone()),
@@ -185,13 +213,13 @@ impl Comparison<'_> {
             hash: page.hash_upto(cutoff),
         };
         let Response::Page { end, mut digests } =
-            call_any(self.node, &mut self.remote, request).await?
+            call_any(self.comparator, &mut self.remote, request).await?
         else {
             return Err(UNEXPECTED.to_owned());
         };
         digests.retain(|remote| {
-            let at = page.digests.binary_search_by(|local| local.key.cmp(&remote.key.0));
-            let local = at.ok().map(|at| ItemDigest::from(&page.digests[at]));
+            let index = page.digests.binary_search_by(|local| local.key.cmp(&remote.key.0));
+            let local = index.ok().map(|index| ItemDigest::from(&page.digests[index]));
             Defect::of(local.as_ref(), Some(remote)).is_some()
         });
         Ok((digests, end))
@@ -206,15 +234,16 @@ impl Comparison<'_> {
         }
         self.await_replication().await?;
         let confirmed = self.recheck(suspects.into_iter().map(|(item, _)| item).collect()).await?;
-        if !self.node.replicas.replication.confirm_global().await
-            || Origins::of(self.node, self.table)? != self.origins
+        if !self.comparator.replicas.replication.confirm_global().await
+            || Origins::of(self.comparator, self.table)? != self.origins
         {
             return Err("cannot confirm that the regions of the table are unchanged".to_owned());
         }
         Ok(confirmed.into_iter().map(|(item, defect)| (item.key, defect)).collect())
     }
 
-    /// This region is read first. If it has dropped a tombstone by then, the other region has the delete too.
+    /// Reads the suspects again, and returns those that still differ. This region is read first: if it has dropped a
+    /// tombstone by then, the other region has the delete too.
     async fn recheck(
         &mut self,
         suspects: Vec<ItemDigest>,
@@ -224,8 +253,8 @@ impl Comparison<'_> {
         }
         let keys = suspects.iter().map(|item| item.key.clone()).collect();
         let request = Request::Read { table: self.table.0, keys };
-        let local = call_any(self.node, &mut self.local, request.clone()).await?;
-        let remote = call_any(self.node, &mut self.remote, request).await?;
+        let local = call_any(self.comparator, &mut self.local, request.clone()).await?;
+        let remote = call_any(self.comparator, &mut self.remote, request).await?;
         let (Response::Digests(local), Response::Digests(remote)) = (local, remote) else {
             return Err(UNEXPECTED.to_owned());
         };
@@ -238,12 +267,13 @@ impl Comparison<'_> {
         Ok(defects.collect())
     }
 
-    /// The cutoff alone is no proof, because a region writes below it after its clock has stepped back.
+    /// Waits until the closed timestamps have passed the current time. The cutoff alone is not a proof, because a
+    /// region writes below it after its clock has stepped back.
     async fn await_replication(&self) -> Result<(), String> {
-        let (closed, _) = self.received().await.ok_or(BEHIND)?;
-        let target = closed.max(Hlc::from_ms(self.node.options.clock.now_ms()));
+        let (closed, _) = self.received_timestamps().await.ok_or(BEHIND)?;
+        let target = closed.max(Hlc::from_ms(self.comparator.node.options.clock.now_ms()));
         let passed = async {
-            while self.received().await.is_none_or(|(closed, _)| closed <= target) {
+            while self.received_timestamps().await.is_none_or(|(closed, _)| closed <= target) {
                 rt::sleep(POLL_INTERVAL).await;
             }
         };
@@ -252,14 +282,20 @@ impl Comparison<'_> {
 
     async fn repair(&mut self, key: Hex) -> Result<(), String> {
         let request = Request::Fetch { table: self.table.0, key };
-        let Response::Repair(repair) = call_any(self.node, &mut self.remote, request).await? else {
+        let Response::Repair(repair) = call_any(self.comparator, &mut self.remote, request).await?
+        else {
             return Err(UNEXPECTED.to_owned());
         };
-        // If the item has just been deleted, replication delivers that.
+        // If the item has just been deleted, replication delivers the delete.
         if let Some(Hex(bytes)) = repair {
             let change = Change::decode(&mut Reader::new(&bytes)).map_err(|e| e.to_string())?;
             let merge = |changes| ItemRequest::Replicate(changes, false, None);
-            let merged = self.node.items.scatter(self.table, vec![change], change_key, merge).await;
+            let merged = self
+                .comparator
+                .node
+                .items
+                .scatter(self.table, vec![change], change_key, merge)
+                .await;
             merged.map_err(|e| e.to_string())?;
         }
         metrics::counter!("meridian_comparison_repairs_total").increment(1);

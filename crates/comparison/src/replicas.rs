@@ -14,29 +14,29 @@ use std::sync::Arc;
 
 /// Reports a mismatch only if a second comparison has one too.
 pub async fn compare(
-    node: &Arc<Comparator>,
+    comparator: &Arc<Comparator>,
     partition: PartitionId,
 ) -> Result<Option<Difference>, String> {
-    if group_by_hash(node, partition).await?.len() == 1 {
+    if group_by_hash(comparator, partition).await?.len() == 1 {
         return Ok(None);
     }
-    let groups = group_by_hash(node, partition).await?;
+    let groups = group_by_hash(comparator, partition).await?;
     Ok((groups.len() > 1).then_some(Difference::Replicas(groups)))
 }
 
 async fn group_by_hash(
-    node: &Arc<Comparator>,
+    comparator: &Arc<Comparator>,
     partition: PartitionId,
 ) -> Result<Vec<Vec<u64>>, String> {
-    let status = node.hosting.status(GroupId::Partition(partition));
+    let status = comparator.node.hosting.status(GroupId::Partition(partition));
     let voters = status.map(|status| status.voters).unwrap_or_default();
     match voters[..] {
-        [] => return Err(format!("the replica on node {} is not open", node.id())),
+        [] => return Err(format!("the replica on node {} is not open", comparator.node.id())),
         [only] => return Ok(vec![vec![only.0]]),
         _ => {}
     }
-    let session = open_views(node, partition.0, &voters).await?;
-    let hashes = try_join_all(voters.iter().map(|voter| hash(node, *voter, session))).await?;
+    let session = open_views(comparator, partition.0, &voters).await?;
+    let hashes = try_join_all(voters.iter().map(|voter| hash(comparator, *voter, session))).await?;
     if hashes.windows(2).any(|pair| pair[0].0 != pair[1].0) {
         return Err("the replicas were at different log indexes".to_owned());
     }
@@ -49,16 +49,17 @@ async fn group_by_hash(
     Ok(groups)
 }
 
-/// Idle and sleeping replicas already share a log index. Others get one from a marker in their log.
+/// Opens a view on every voter at the same log index, and returns the session. Idle and sleeping replicas already share
+/// a log index. Other replicas open the view when they apply a marker entry.
 async fn open_views(
-    node: &Arc<Comparator>,
+    comparator: &Arc<Comparator>,
     partition: u64,
     voters: &[NodeId],
 ) -> Result<u64, String> {
     let session = rt::random();
     let open = |awaits_marker| {
         let request = Request::Open { partition, session, awaits_marker };
-        join_all(voters.iter().map(move |voter| call(node, *voter, request.clone())))
+        join_all(voters.iter().map(move |voter| call(comparator, *voter, request.clone())))
     };
     let opened = open(false).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     if !opened
@@ -66,15 +67,19 @@ async fn open_views(
         .all(|pair| matches!(pair, [Response::Opened(a), Response::Opened(b)] if a == b))
     {
         open(true).await.into_iter().try_for_each(|opened| opened.map(drop))?;
-        call_any(node, &mut voters.to_vec(), Request::Mark { partition, session }).await?;
+        call_any(comparator, &mut voters.to_vec(), Request::Mark { partition, session }).await?;
     }
     Ok(session)
 }
 
 /// Returns the log index and the hash.
-async fn hash(node: &Arc<Comparator>, voter: NodeId, session: u64) -> Result<(u64, u64), String> {
+async fn hash(
+    comparator: &Arc<Comparator>,
+    voter: NodeId,
+    session: u64,
+) -> Result<(u64, u64), String> {
     loop {
-        match call(node, voter, Request::Hash { session }).await? {
+        match call(comparator, voter, Request::Hash { session }).await? {
             Response::Hashed { index, hash: Some(hash) } => return Ok((index, hash)),
             Response::Hashed { hash: None, .. } => {}
             _ => return Err(UNEXPECTED.to_owned()),

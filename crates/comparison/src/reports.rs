@@ -19,6 +19,7 @@ use meridian_admin::types::{
 use meridian_base::boxed;
 use meridian_base::{NodeId, TableId};
 use meridian_control::feature_level::Feature;
+use meridian_replica::context::NodeContext;
 use meridian_replica::messages::comparison::{
     ComparisonRequest as Request, ComparisonResponse as Response, Difference, Subject,
 };
@@ -32,56 +33,73 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the other calls wait for a node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
-fn require_level(node: &Comparator) -> Result<(), AdminError> {
+fn require_level(node: &NodeContext) -> Result<(), AdminError> {
     node.feature_level()
         .require(Feature::Comparison)
         .map_err(|e| AdminError::Refused(e.to_string()))
 }
 
+/// Whether the reported differences name the keys of their items.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Keys {
+    Included,
+    Omitted,
+}
+
 async fn call_region(
-    node: &Arc<Comparator>,
+    comparator: &Arc<Comparator>,
     request: &Request,
     timeout: Duration,
 ) -> Vec<(u64, Option<Response>)> {
-    let state = node.control.region_state();
+    let state = comparator.node.control.region_state();
     let members = state.nodes().iter().filter(|(_, known)| !known.state.is_removed());
     let calls = members.map(|(id, _)| async move {
         (
             id.0,
-            rt::timeout(timeout, call(node, *id, request.clone())).await.ok().and_then(Result::ok),
+            rt::timeout(timeout, call(comparator, *id, request.clone()))
+                .await
+                .ok()
+                .and_then(Result::ok),
         )
     });
     join_all(calls).await
 }
 
 #[boxed]
-pub async fn show(node: &Arc<Comparator>, with_keys: bool) -> Result<Comparisons, AdminError> {
-    require_level(node)?;
-    Ok(collect(node, with_keys, NODE_TIMEOUT).await)
+pub async fn show(
+    comparator: &Arc<Comparator>,
+    with_keys: bool,
+) -> Result<Comparisons, AdminError> {
+    require_level(&comparator.node)?;
+    let keys = if with_keys { Keys::Included } else { Keys::Omitted };
+    Ok(collect(comparator, keys, NODE_TIMEOUT).await)
 }
 
-/// Empty until the upgrade is finalized.
+/// The results for `admin status`, which are empty until the upgrade is finalized.
 #[boxed]
-pub async fn for_status(node: &Arc<Comparator>) -> Comparisons {
-    if require_level(node).is_err() {
+pub async fn for_status(comparator: &Arc<Comparator>) -> Comparisons {
+    if require_level(&comparator.node).is_err() {
         return Comparisons::default();
     }
-    collect(node, false, STATUS_TIMEOUT).await
+    collect(comparator, Keys::Omitted, STATUS_TIMEOUT).await
 }
 
 /// Copies the differences that the other nodes of the region know.
-pub(crate) async fn synchronize(node: &Arc<Comparator>) {
-    if node.feature_level().allows(Feature::SharedDifferences) {
-        collect(node, false, NODE_TIMEOUT).await;
-        node.save().await;
+pub(crate) async fn synchronize(comparator: &Arc<Comparator>) {
+    if comparator.node.feature_level().allows(Feature::SharedDifferences) {
+        collect(comparator, Keys::Omitted, NODE_TIMEOUT).await;
+        comparator.save().await;
     }
 }
 
-async fn collect(node: &Arc<Comparator>, with_keys: bool, timeout: Duration) -> Comparisons {
-    let (mut all, mut reported) = (Comparisons::default(), BTreeSet::new());
+async fn collect(comparator: &Arc<Comparator>, keys: Keys, timeout: Duration) -> Comparisons {
+    let with_keys = keys == Keys::Included;
+    let node = &comparator.node;
+    let mut all = Comparisons::default();
+    let mut reported = BTreeSet::new();
     let mut progress =
         ComparisonProgress { region: node.options.region.clone(), ..Default::default() };
-    for (id, response) in call_region(node, &Request::Summary { with_keys }, timeout).await {
+    for (id, response) in call_region(comparator, &Request::Summary { with_keys }, timeout).await {
         let Some(Response::Summary(summary)) = response else {
             progress.silent_nodes.push(id);
             continue;
@@ -94,14 +112,14 @@ async fn collect(node: &Arc<Comparator>, with_keys: bool, timeout: Duration) -> 
             let table = node.table_name(TableId(table));
             progress.last_error = Some(format!("partition {partition} of table {table}: {error}"));
         }
-        node.schedule().merge(summary.shared);
+        comparator.schedule().merge(summary.shared);
         for (subject, found) in summary.differences {
             reported.insert(subject);
             add(node, &mut all, subject, found);
         }
     }
-    // The differences whose coordinator is down, or has not taken them over yet.
-    let shared = current_schedule(node).map(|schedule| schedule.shared()).unwrap_or_default();
+    // Add the differences whose coordinator is down, or has not adopted them yet.
+    let shared = current_schedule(comparator).map(|schedule| schedule.shared()).unwrap_or_default();
     let others = shared.into_iter().filter(|(subject, _)| !reported.contains(subject));
     let others = others.filter_map(|(subject, result)| Some((subject, result.difference?)));
     others.take(DIFFERENCES_MAX).for_each(|(subject, found)| add(node, &mut all, subject, found));
@@ -109,9 +127,11 @@ async fn collect(node: &Arc<Comparator>, with_keys: bool, timeout: Duration) -> 
     all
 }
 
-fn add(node: &Comparator, all: &mut Comparisons, subject: Subject, found: Difference) {
-    let (id, partition) = (TableId(subject.table), subject.partition);
-    let (region, table) = (node.options.region.clone(), node.table_name(id));
+fn add(node: &NodeContext, all: &mut Comparisons, subject: Subject, found: Difference) {
+    let id = TableId(subject.table);
+    let partition = subject.partition;
+    let region = node.options.region.clone();
+    let table = node.table_name(id);
     match found {
         Difference::Replicas(groups) => {
             let (majority, minority) = split_majority(&groups);
@@ -145,21 +165,21 @@ fn split_majority(groups: &[Vec<u64>]) -> (Vec<u64>, Vec<u64>) {
     }
 }
 
-/// A table includes its global indexes and its witness.
+/// Starts the comparisons of one table, including its global indexes and its witness, or of all tables.
 #[boxed]
-pub async fn start(node: &Arc<Comparator>, table: Option<&str>) -> Result<(), AdminError> {
-    require_level(node)?;
-    let state = node.control.region_state();
+pub async fn start(comparator: &Arc<Comparator>, table: Option<&str>) -> Result<(), AdminError> {
+    require_level(&comparator.node)?;
+    let state = comparator.node.control.region_state();
     let ids = |name: &str| {
         let named = state
             .tables()
             .values()
             .filter(|it| it.name == name || it.name.split(['/', '#']).next() == Some(name));
         let ids: Vec<u64> = named.map(|table| table.id.0).collect();
-        if ids.is_empty() { Err(AdminError::no_table(name)) } else { Ok(ids) }
+        if ids.is_empty() { Err(AdminError::table_not_found(name)) } else { Ok(ids) }
     };
     let request = Request::Start { tables: table.map(ids).transpose()? };
-    match call_region(node, &request, NODE_TIMEOUT)
+    match call_region(comparator, &request, NODE_TIMEOUT)
         .await
         .iter()
         .find(|(_, response)| response.is_none())
@@ -173,12 +193,13 @@ pub async fn start(node: &Arc<Comparator>, table: Option<&str>) -> Result<(), Ad
 
 #[boxed]
 pub async fn replace(
-    node: &Arc<Comparator>,
+    comparator: &Arc<Comparator>,
     request: ReplaceReplicaRequest,
 ) -> Result<ReplicaReplaced, AdminError> {
-    require_level(node)?;
+    require_level(&comparator.node)?;
     let ReplaceReplicaRequest { partition, node: target, from } = request;
-    let mut known = collect(node, false, NODE_TIMEOUT).await.differing_replicas.into_iter();
+    let mut known =
+        collect(comparator, Keys::Omitted, NODE_TIMEOUT).await.differing_replicas.into_iter();
     let Some(found) =
         known.find(|it| it.partition == partition && it.nodes().any(|id| id == target))
     else {
@@ -187,15 +208,18 @@ pub async fn replace(
         )));
     };
     let sources = sources(&found, target, from).map_err(AdminError::Refused)?;
-    let replaced = call(node, NodeId(target), Request::Replace { partition, sources }).await;
-    if let Response::Refused(why) = replaced.map_err(AdminError::Unavailable)? {
-        return Err(AdminError::Refused(format!("node {target}: {why}")));
+    let replaced = call(comparator, NodeId(target), Request::Replace { partition, sources }).await;
+    if let Response::Refused(reason) = replaced.map_err(AdminError::Unavailable)? {
+        return Err(AdminError::Refused(format!("node {target}: {reason}")));
     }
     // Every coordinator is a voter. One that misses this request rechecks the difference on its schedule.
-    let tables = Some(Vec::from_iter(node.catalog().table(&found.table).map(|table| table.id.0)));
+    let tables =
+        Some(Vec::from_iter(comparator.node.catalog().table(&found.table).map(|table| table.id.0)));
     let voters = Vec::from_iter(found.nodes().map(NodeId));
     join_all(
-        voters.into_iter().map(|id| call(node, id, Request::Start { tables: tables.clone() })),
+        voters
+            .into_iter()
+            .map(|id| call(comparator, id, Request::Start { tables: tables.clone() })),
     )
     .await;
     Ok(ReplicaReplaced { table: found.table, partition, node: target })

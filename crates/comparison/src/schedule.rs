@@ -21,7 +21,7 @@ const FORMAT: u32 = 1;
 const SOON_MS: u64 = 3_600_000;
 const BACKOFF_MS_MIN: u64 = 1_000;
 const BACKOFF_MS_MAX: u64 = 600_000;
-/// The differences that one node reports.
+/// The maximum number of differences that one node reports.
 pub const DIFFERENCES_MAX: usize = 100;
 
 #[derive(Serialize, Deserialize)]
@@ -37,7 +37,7 @@ struct Record {
     /// When the last comparison completed, or else when this node became the coordinator.
     since_ms: u64,
     has_completed: bool,
-    /// The requests of operators that are not yet satisfied.
+    /// The number of operators' requests that are not yet satisfied.
     requests: u64,
     difference: Option<Difference>,
     #[serde(skip)]
@@ -127,7 +127,7 @@ impl Schedule {
     }
 
     /// Reconciles this node's results with the shared ones; see [`SharedResults::follow`] for `all`. A result of
-    /// another coordinator is adopted, and checked at once.
+    /// another coordinator is adopted, and its comparison becomes due immediately.
     pub fn share(&mut self, all: &[(Subject, Option<u64>)]) {
         let shared = self.shared.get_or_insert_default();
         self.is_unsaved |= shared.follow(all);
@@ -148,7 +148,8 @@ impl Schedule {
     pub fn request(&mut self, tables: Option<&[u64]>) {
         for (subject, record) in &mut self.records {
             if tables.is_none_or(|tables| tables.contains(&subject.table)) {
-                (record.requests, record.failure) = (record.requests.saturating_add(1), None);
+                record.requests = record.requests.saturating_add(1);
+                record.failure = None;
                 self.is_unsaved = true;
             }
         }
@@ -252,7 +253,8 @@ mod tests {
 
     #[test]
     fn hourly_restarts_neither_postpone_nor_repeat_a_comparison() {
-        let (mut file, mut runs) = (None, Vec::new());
+        let mut file = None;
+        let mut runs = Vec::new();
         for hour in 0..200 {
             let mut schedule = weekly(file.as_deref(), hour * SOON_MS);
             if let Some(attempt) = schedule.next_due(hour * SOON_MS) {
@@ -287,7 +289,8 @@ mod tests {
 
     #[test]
     fn a_difference_outlasts_a_restart_a_move_and_a_split_until_it_is_compared_again() {
-        let (parent, found) = (subjects()[0], Difference::Replicas(vec![vec![1, 2], vec![3]]));
+        let parent = subjects()[0];
+        let found = Difference::Replicas(vec![vec![1, 2], vec![3]]);
         let mut first = weekly(None, 0);
         first.share(&[(parent, None)]);
         first.finish(first.next_due(SOON_MS).unwrap(), Ok(Some(found.clone())), SOON_MS);

@@ -16,20 +16,21 @@ use meridian_base::{Hlc, NodeId, PartitionId, TableId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_model::KeyRange;
-use meridian_partition::comparison::{DigestPage, digest_of, has_parked, marker, repair_of};
+use meridian_partition::comparison::{DigestPage, digest_of, has_parked, marker, repair_change};
 use meridian_partition::{PartitionError, PartitionSpec};
+use meridian_replica::context::NodeContext;
 use meridian_replica::control::freshness::Freshness;
 use meridian_replica::messages::comparison::{
     ComparisonRequest as Request, ComparisonResponse as Response, Hex, ItemDigest, Subject,
 };
-use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
+use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
 use meridian_runtime as rt;
 use meridian_storage::View;
 use meridian_transport::Kind;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-/// Includes the wait for the receiver's rate limit.
+/// The timeout of a call, which includes the wait for the receiver's rate limit.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long [`call_any`] retries, which covers an election or a split.
@@ -42,25 +43,26 @@ pub(super) const UNEXPECTED: &str = "a node sent an unexpected response";
 /// Calls a node, which may be this one.
 #[boxed]
 pub async fn call(
-    node: &Arc<Comparator>,
+    comparator: &Arc<Comparator>,
     to: NodeId,
     request: Request,
 ) -> Result<Response, String> {
+    let node = &comparator.node;
     let timeout =
         if matches!(request, Request::Replace { .. }) { REPLACE_TIMEOUT } else { CALL_TIMEOUT };
     let response = async {
         if to == node.id() {
-            return rt::timeout(timeout, handle(node, to, request))
+            return rt::timeout(timeout, handle(comparator, to, request))
                 .await
                 .map_err(|e| e.to_string())?;
         }
-        if !node.answers(to) {
+        if !node.is_alive(to) {
             return Err("it does not respond".to_owned());
         }
         let message = Bytes::from(encode(&ControlRequest::Comparison(request)));
         let response = node.peers.call(to, Kind::Control, message, timeout).await;
         match decode(&response.map_err(|e| e.to_string())?) {
-            Ok(ControlAnswer::Comparison(response)) => Ok(response),
+            Ok(ControlResponse::Comparison(response)) => Ok(response),
             Ok(_) | Err(_) => Err(UNEXPECTED.to_owned()),
         }
     };
@@ -69,7 +71,7 @@ pub async fn call(
 
 /// Calls the nodes in turn until one succeeds, and leaves that one first for the next call.
 pub(super) async fn call_any(
-    node: &Arc<Comparator>,
+    comparator: &Arc<Comparator>,
     nodes: &mut [NodeId],
     request: Request,
 ) -> Result<Response, String> {
@@ -77,7 +79,7 @@ pub(super) async fn call_any(
     loop {
         let mut errors = Vec::new();
         for _ in 0..nodes.len() {
-            match call(node, nodes[0], request.clone()).await {
+            match call(comparator, nodes[0], request.clone()).await {
                 Ok(response) => return Ok(response),
                 Err(error) => errors.push(error),
             }
@@ -92,40 +94,45 @@ pub(super) async fn call_any(
 
 #[boxed]
 pub async fn handle(
-    node: &Arc<Comparator>,
+    comparator: &Arc<Comparator>,
     from: NodeId,
     request: Request,
 ) -> Result<Response, String> {
+    let node = &comparator.node;
     Ok(match request {
         Request::Open { partition, session, awaits_marker: false } => {
             let spec = node.hosting.spec(PartitionId(partition)).ok_or(NO_REPLICA)?;
             let hashing = Hashing::begin(node.engine.view().map_err(|e| e.to_string())?, &spec)?;
             let index = hashing.index.0;
-            node.sessions.open(from, session, Session::Hashing(hashing));
+            comparator.sessions.open(from, session, Session::Hashing(hashing));
             Response::Opened(index)
         }
         Request::Open { partition, session, awaits_marker: true } => {
             let hosted = node.hosting.wake(PartitionId(partition)).await.ok_or(NO_REPLICA)?;
             let view = hosted.replica.marked_views().after(marker(session));
-            node.sessions.open(from, session, Session::AwaitingMarker(hosted.spec.clone(), view));
+            comparator.sessions.open(
+                from,
+                session,
+                Session::AwaitingMarker(hosted.spec.clone(), view),
+            );
             Response::Done
         }
         Request::Mark { partition, session } => {
             let hosted = node.hosting.partition(PartitionId(partition)).ok_or(NO_REPLICA)?;
-            let term = hosted.group.leading().ok_or("it is not the leader")?;
+            let term = hosted.group.leader_term().ok_or("it is not the leader")?;
             hosted.group.expedite_commit_notices();
             let proposal = hosted.group.propose_in_term(term, marker(session).into()).await;
             proposal.map_err(|e| e.to_string())?.wait().await.map_err(|e| e.to_string())?;
             Response::Done
         }
         Request::Hash { session } => {
-            let (bytes, response) = node.sessions.step(from, session).await?;
-            node.throttle(bytes).await;
+            let (bytes, response) = comparator.sessions.step(from, session).await?;
+            comparator.throttle(bytes).await;
             response
         }
         Request::Page { table, start, end, cutoff, hash } => {
             let range = KeyRange { start: start.0, end: end.map(|end| end.0) };
-            let page = read_page(node, TableId(table), range).await?;
+            let page = read_page(comparator, TableId(table), range).await?;
             let differs = page.hash_upto(Hlc(cutoff)) != hash;
             let digests =
                 page.upto(Hlc(cutoff)).filter(|_| differs).map(ItemDigest::from).collect();
@@ -136,7 +143,8 @@ pub async fn handle(
         }
         Request::Fetch { table, key } => {
             let spec = confirm_leader(node, TableId(table), std::slice::from_ref(&key)).await?;
-            let repair = read(node, spec, move |view, spec| repair_of(view, spec, &key.0)).await?;
+            let repair =
+                read(node, spec, move |view, spec| repair_change(view, spec, &key.0)).await?;
             Response::Repair(repair.map(|change| {
                 let mut bytes = Vec::new();
                 change.encode(&mut bytes);
@@ -144,36 +152,35 @@ pub async fn handle(
             }))
         }
         Request::Start { tables } => {
-            current_schedule(node)?.request(tables.as_deref());
-            node.requested.notify_one();
-            node.save().await;
+            current_schedule(comparator)?.request(tables.as_deref());
+            comparator.requested.notify_one();
+            comparator.save().await;
             Response::Done
         }
         Request::Summary { with_keys } => Response::Summary(
-            current_schedule(node)?.summary(node.options.clock.now_ms(), with_keys),
+            current_schedule(comparator)?.summary(node.options.clock.now_ms(), with_keys),
         ),
         Request::Replace { partition, sources } => {
             // The replica must be reopened even if the caller gives up.
             let task = rt::spawn(replace::run(
-                Arc::clone(&node.replicas),
+                Arc::clone(&comparator.replicas),
                 PartitionId(partition),
                 sources,
             ));
             let sends_refusals = node.feature_level().allows(Feature::ReplacementRefusals);
             match task.await.map_err(|e| e.to_string())? {
                 Ok(()) => Response::Done,
-                Err(ReplaceError::Refused(why)) if sends_refusals => {
-                    Response::Refused(why.to_owned())
+                Err(ReplaceError::Refused(reason)) if sends_refusals => {
+                    Response::Refused(reason.to_owned())
                 }
-                Err(ReplaceError::Refused(why)) => return Err(why.to_owned()),
-                Err(ReplaceError::Failed(why)) => return Err(why),
+                Err(error) => return Err(error.to_string()),
             }
         }
     })
 }
 
 async fn read<T: Send + 'static>(
-    node: &Comparator,
+    node: &NodeContext,
     spec: PartitionSpec,
     read: impl FnOnce(&dyn View, &PartitionSpec) -> Result<T, PartitionError> + Send + 'static,
 ) -> Result<T, String> {
@@ -185,7 +192,7 @@ async fn read<T: Send + 'static>(
     .await
 }
 
-fn replica_at(node: &Comparator, table: TableId, key: &[u8]) -> Result<PartitionSpec, String> {
+fn replica_at(node: &NodeContext, table: TableId, key: &[u8]) -> Result<PartitionSpec, String> {
     let catalog = node.catalog();
     let record =
         catalog.partition_at(table, key).filter(|it| it.replicas.voters.contains(&node.id()));
@@ -194,19 +201,20 @@ fn replica_at(node: &Comparator, table: TableId, key: &[u8]) -> Result<Partition
 
 /// Reads from this node's replica, which may be asleep or behind.
 pub async fn read_page(
-    node: &Comparator,
+    comparator: &Comparator,
     table: TableId,
     range: KeyRange,
 ) -> Result<DigestPage, String> {
-    let spec = replica_at(node, table, &range.start)?;
-    let page = read(node, spec, move |view, spec| DigestPage::read(view, spec, &range)).await?;
-    node.throttle(page.bytes).await;
+    let spec = replica_at(&comparator.node, table, &range.start)?;
+    let page = read(&comparator.node, spec, move |view, spec| DigestPage::read(view, spec, &range))
+        .await?;
+    comparator.throttle(page.bytes).await;
     Ok(page)
 }
 
 /// Waits until the replica with these keys has applied everything that was committed before the call.
 async fn confirm_leader(
-    node: &Comparator,
+    node: &NodeContext,
     table: TableId,
     keys: &[Hex],
 ) -> Result<PartitionSpec, String> {
@@ -220,7 +228,7 @@ async fn confirm_leader(
 }
 
 async fn read_current(
-    node: &Comparator,
+    node: &NodeContext,
     table: TableId,
     keys: Vec<Hex>,
 ) -> Result<Vec<Option<ItemDigest>>, String> {
@@ -236,14 +244,18 @@ async fn read_current(
         .ok_or("changes from a region whose clock is ahead are waiting to be merged")?)
 }
 
-/// The schedule, updated to the catalog. A node that is replaying old catalogs would discard its results.
-pub(super) fn current_schedule(node: &Comparator) -> Result<MutexGuard<'_, Schedule>, String> {
+/// The schedule, updated to the catalog. Fails on a node that is replaying old catalogs, which would discard its
+/// results.
+pub(super) fn current_schedule(
+    comparator: &Comparator,
+) -> Result<MutexGuard<'_, Schedule>, String> {
+    let node = &comparator.node;
     node.feature_level().require(Feature::Comparison).map_err(|e| e.to_string())?;
     if node.control.region_freshness.get() != Freshness::Confirmed {
         return Err("it has not caught up with its region".to_owned());
     }
-    // Under the lock, so that an older catalog never follows a newer one.
-    let mut schedule = node.schedule();
+    // Read the catalog under the lock, so that an older catalog never follows a newer one.
+    let mut schedule = comparator.schedule();
     let (coordinated, all) = subjects(node);
     schedule.assign(coordinated, node.options.clock.now_ms());
     if node.feature_level().allows(Feature::SharedDifferences) {
@@ -255,9 +267,11 @@ pub(super) fn current_schedule(node: &Comparator) -> Result<MutexGuard<'_, Sched
 /// The subjects that this node coordinates, and all those of its region with the parents of their partitions.
 ///
 /// The partition's id selects the coordinator among its voters in this region, so an election changes nothing.
-fn subjects(node: &Comparator) -> (Vec<Subject>, Vec<(Subject, Option<u64>)>) {
-    let (state, global) = (node.control.region_state(), node.control.global_state());
-    let (mut coordinated, mut all) = (Vec::new(), Vec::new());
+fn subjects(node: &NodeContext) -> (Vec<Subject>, Vec<(Subject, Option<u64>)>) {
+    let state = node.control.region_state();
+    let global = node.control.global_state();
+    let mut coordinated = Vec::new();
+    let mut all = Vec::new();
     for table in state.tables().values() {
         if matches!(table.status, TableStatus::Creating | TableStatus::Deleting) {
             continue;
@@ -269,7 +283,8 @@ fn subjects(node: &Comparator) -> (Vec<Subject>, Vec<(Subject, Option<u64>)>) {
         let regions =
             others.filter_map(|(name, _)| global.regions().get(name)).map(|it| Some(it.id.number));
         for record in table.partitions.iter().filter_map(|id| state.partitions().get(id)) {
-            let (voters, partition) = (&record.replicas.voters, record.id.0);
+            let voters = &record.replicas.voters;
+            let partition = record.id.0;
             let rank = voters.iter().filter(|voter| **voter < node.id()).count();
             let scopes = regions.clone().chain([None]);
             let subjects = scopes.map(|region| Subject { table: table.id.0, partition, region });

@@ -2,7 +2,7 @@
 
 use meridian_base::{LogIndex, NodeId};
 use meridian_partition::PartitionSpec;
-use meridian_partition::comparison::{STEP_BYTES, StateHasher, complete_at};
+use meridian_partition::comparison::{STEP_BYTES, StateHasher, log_index_if_complete};
 use meridian_replica::messages::comparison::ComparisonResponse;
 use meridian_runtime as rt;
 use meridian_storage::View;
@@ -37,7 +37,7 @@ impl Hashing {
 
 /// Fails unless the view contains the replica's items.
 pub fn log_index(view: &dyn View, spec: &PartitionSpec) -> Result<LogIndex, String> {
-    let index = complete_at(view, spec).map_err(|e| e.to_string())?;
+    let index = log_index_if_complete(view, spec).map_err(|e| e.to_string())?;
     index.ok_or_else(|| "the replica is being copied or split".to_owned())
 }
 
@@ -52,7 +52,7 @@ pub struct Sessions(Mutex<BTreeMap<NodeId, Slot>>);
 
 impl Sessions {
     fn slots(&self) -> MutexGuard<'_, BTreeMap<NodeId, Slot>> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     pub fn open(&self, coordinator: NodeId, id: u64, session: Session) {
@@ -76,7 +76,8 @@ impl Sessions {
         let (step, hashing) =
             rt::blocking(move || (hashing.hasher.step(hashing.view.as_ref(), STEP_BYTES), hashing))
                 .await;
-        let ((bytes, hash), index) = (step.map_err(|e| e.to_string())?, hashing.index.0);
+        let (bytes, hash) = step.map_err(|e| e.to_string())?;
+        let index = hashing.index.0;
         if hash.is_none() {
             let slot = Slot { id, used: rt::now(), session: Session::Hashing(hashing) };
             self.slots().entry(coordinator).or_insert(slot);

@@ -2,8 +2,9 @@
 //!
 //! # Invariants
 //!
-//! - Only a completed comparison ends a difference, unless its table or the compared region is gone.
-//! - The higher version wins, and of equal versions a difference does. A wrong difference only causes a comparison.
+//! - Only a completed comparison clears a difference, unless its table or the compared region is gone.
+//! - The result with the higher version wins. Among equal versions, a difference wins, because a false difference only
+//!   causes another comparison.
 //!
 //! Tested in `schedule.rs`.
 
@@ -32,9 +33,11 @@ impl SharedResults {
         Vec::from_iter(self.0.clone())
     }
 
-    /// Records the result of this node's own comparison. Returns whether anything has changed, as the others do.
+    /// Records the result of this node's own comparison. Like `merge` and `follow`, it returns whether anything has
+    /// changed.
     pub fn record(&mut self, subject: Subject, result: Option<&Difference>) -> bool {
-        let (known, difference) = (self.0.get(&subject), shareable(result));
+        let known = self.0.get(&subject);
+        let difference = shareable(result);
         let version = known.map_or(1, |it| it.version.saturating_add(1));
         known.and_then(|it| it.difference.as_ref()) != difference.as_ref()
             && self.merge(subject, SharedResult { version, difference })
@@ -45,7 +48,7 @@ impl SharedResults {
         let is_accepted = match self.0.get(&subject) {
             Some(known) => rank(&result) > rank(known),
             None if self.0.len() < RESULTS_MAX => true,
-            None => result.difference.is_some() && self.forget_one_that_ended(),
+            None => result.difference.is_some() && self.evict_resolved_result(),
         };
         if is_accepted {
             self.0.insert(subject, result);
@@ -53,7 +56,7 @@ impl SharedResults {
         is_accepted
     }
 
-    fn forget_one_that_ended(&mut self) -> bool {
+    fn evict_resolved_result(&mut self) -> bool {
         let ended = self.0.iter().find(|(_, it)| it.difference.is_none());
         ended.map(|(subject, _)| *subject).is_some_and(|subject| self.0.remove(&subject).is_some())
     }

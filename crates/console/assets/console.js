@@ -1,9 +1,12 @@
-// Refreshes the live elements of a page while it is visible, and switches the theme. Pages work without it.
+// Refreshes the live elements of a page while it is visible, fits its tables to the window, copies commands, and
+// switches the theme. Pages work without it.
 "use strict";
 
 const REFRESH_TIMEOUT_MS = 5000;
 const FOCUSABLE = "a[href], button, input, select, textarea, summary, [tabindex]";
+const COPIED_SHOWN_MS = 1500;
 const root = document.documentElement;
+root.classList.add("scripted");
 
 /**
  * The markup that each live element last received, by id.
@@ -12,6 +15,37 @@ const root = document.documentElement;
 const received = new Map();
 let lastRefresh = Date.now();
 let isPointerDown = false;
+
+/**
+ * Stacks the cells of each table that is wider than its container, and labels them with the headings of their columns.
+ * @param {ParentNode} parent
+ */
+function fitTables(parent) {
+  const containers = [...parent.querySelectorAll(".scroll:has(> table)")];
+  for (const container of containers) container.classList.remove("stacked");
+  for (const container of containers.filter((one) => one.scrollWidth > one.clientWidth)) {
+    container.classList.add("stacked");
+    const headings = [...container.querySelectorAll("thead th")].map((heading) => heading.textContent);
+    for (const cell of container.querySelectorAll("td")) {
+      const heading = headings[cell.cellIndex];
+      if (heading) cell.dataset.label = heading;
+    }
+  }
+}
+
+/** @param {Element} button */
+async function copyCommand(button) {
+  const command = button.parentElement?.querySelector("code");
+  if (!command) return;
+  try {
+    await navigator.clipboard.writeText(command.textContent ?? "");
+    button.textContent = "Copied";
+    setTimeout(() => (button.textContent = "Copy"), COPIED_SHOWN_MS);
+  } catch {
+    // A page without TLS has no clipboard unless it is on loopback. The user can copy the selection.
+    getSelection()?.selectAllChildren(command);
+  }
+}
 
 /**
  * Replaces the content of a live element, and keeps its focus, scroll positions and open details.
@@ -33,6 +67,7 @@ function replace(element, fresh) {
   element.replaceChildren(...fresh.childNodes);
 
   element.querySelectorAll("details").forEach((one, at) => (one.open = open[at] ?? one.open));
+  fitTables(element);
   scrolling().forEach((one, at) => one.scrollTo(offsets[at]?.[0] ?? 0, offsets[at]?.[1] ?? 0));
   const successor = focused && twins(focused)[position];
   if (successor instanceof HTMLElement) successor.focus({ preventScroll: true });
@@ -95,6 +130,7 @@ function offerThemes() {
   const isDark = () => (root.dataset.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches && "dark")) === "dark";
   const relabel = () => (button.textContent = isDark() ? "Light theme" : "Dark theme");
   relabel();
+  matchMedia("(prefers-color-scheme: dark)").addEventListener("change", relabel);
   button.hidden = false;
   button.addEventListener("click", () => {
     root.dataset.theme = isDark() ? "light" : "dark";
@@ -106,12 +142,24 @@ function offerThemes() {
 addEventListener("pointerdown", () => (isPointerDown = true));
 for (const type of ["pointerup", "pointercancel", "contextmenu"]) addEventListener(type, () => (isPointerDown = false));
 addEventListener("click", (event) => {
-  if (event.target instanceof Element && event.target.closest("[data-back]") && history.length > 1) {
+  if (!(event.target instanceof Element)) return;
+  const { target } = event;
+  if (target.matches(".copy")) void copyCommand(target);
+  if (target.matches("#menu")) target.ariaExpanded = String(target.ariaExpanded !== "true");
+  if (target.closest("[data-back]") && history.length > 1) {
     event.preventDefault();
     history.back();
   }
 });
+// The plan below the choices must describe them, so a changed choice is checked at once.
+addEventListener("change", (event) => {
+  const form = event.target instanceof Element && event.target.closest("form#choices");
+  if (form instanceof HTMLFormElement) form.requestSubmit();
+});
+addEventListener("resize", () => fitTables(document));
+addEventListener("toggle", () => fitTables(document), { capture: true });
 addEventListener("DOMContentLoaded", () => {
+  fitTables(document);
   void keepCurrent();
   offerThemes();
 });

@@ -11,12 +11,12 @@ use tokio::time::timeout;
 /// Bounds the wait for a node that has failed since its last poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Why a request has no result.
+/// The error of a request to the DynamoDB API.
 #[derive(Debug)]
 pub struct RequestError {
     /// The name of the API's error, if a node returned one.
     code: Option<String>,
-    /// For the user. It includes the code.
+    /// The text for the user, which includes the code.
     pub message: String,
 }
 
@@ -41,7 +41,7 @@ impl From<RequestError> for String {
 pub struct Api<'a> {
     pub credentials: &'a Credentials,
     pub region: &'a str,
-    /// The client URLs of nodes that are ready; not empty.
+    /// The client URLs of the ready nodes. There is at least one.
     pub endpoints: Vec<&'a str>,
 }
 
@@ -66,8 +66,8 @@ impl Api<'_> {
                     let message = format!("{code}: {}", message.unwrap_or_default());
                     Err(RequestError { code: Some(code), message })
                 }
-                Outcome::Unknown(why) => Err(format!(
-                    "The outcome of {} is unknown ({why}). Check whether it was applied before you retry.",
+                Outcome::Unknown(reason) => Err(format!(
+                    "The outcome of {} is unknown ({reason}). Check whether it was applied before you retry.",
                     operation.name()
                 )
                 .into()),
@@ -97,7 +97,7 @@ impl Api<'_> {
 
     pub fn command(&self, operation: Operation, request: &Value) -> String {
         let endpoint = self.endpoints.first().copied().unwrap_or_default();
-        command_line::aws(operation, request, endpoint, self.region)
+        command_line::aws_cli_command(operation, request, endpoint, self.region)
     }
 }
 
@@ -110,14 +110,15 @@ pub fn key_names(description: &Value) -> Vec<&str> {
     list(description, "KeySchema").iter().map(|part| text(part, "AttributeName")).collect()
 }
 
-/// `S`, `N` or `B`.
+/// The type of a key attribute: `S`, `N` or `B`.
 pub fn key_type<'a>(table: &'a Value, name: &str) -> &'a str {
-    let definition =
-        list(table, "AttributeDefinitions").iter().find(|one| one["AttributeName"] == name);
-    definition.map_or("S", |one| text(one, "AttributeType"))
+    let definition = list(table, "AttributeDefinitions")
+        .iter()
+        .find(|attribute| attribute["AttributeName"] == name);
+    definition.map_or("S", |attribute| text(attribute, "AttributeType"))
 }
 
-/// None if the item lacks a key attribute.
+/// The key of an item, or `None` if the item lacks a key attribute.
 pub fn key_of(table: &Value, item: &Value) -> Option<Value> {
     key_names(table).into_iter().map(|name| Some((name, item.get(name)?.clone()))).collect()
 }
@@ -129,13 +130,13 @@ pub fn indexes(table: &Value) -> impl Iterator<Item = (&'static str, &Value)> {
 }
 
 /// Parses an object in DynamoDB's JSON. Its numbers and binary values are strings, so they are never converted.
-pub fn parse_object(what: &str, json: &str) -> Result<Value, String> {
+pub fn parse_object(label: &str, json: &str) -> Result<Value, String> {
     match serde_json::from_str(json) {
         Ok(object @ Value::Object(_)) => Ok(object),
         Ok(_) => {
-            Err(format!("The {what} must be a JSON object, such as {{\"id\": {{\"S\": \"a\"}}}}."))
+            Err(format!("The {label} must be a JSON object, such as {{\"id\": {{\"S\": \"a\"}}}}."))
         }
-        Err(error) => Err(format!("The {what} is not valid JSON: {error}.")),
+        Err(error) => Err(format!("The {label} is not valid JSON: {error}.")),
     }
 }
 

@@ -30,7 +30,7 @@ impl App {
             sessions,
             monitor: Arc::new(monitor),
             jobs: Jobs::default(),
-            scenarios: scenarios::installed(options.scenarios.as_deref())?,
+            scenarios: scenarios::load_installed(options.scenarios.as_deref())?,
             options,
         })
     }

@@ -28,7 +28,12 @@ fn quote(word: &str) -> String {
 }
 
 /// The AWS CLI's form of a request.
-pub fn aws(operation: Operation, request: &Value, endpoint: &str, region: &str) -> String {
+pub fn aws_cli_command(
+    operation: Operation,
+    request: &Value,
+    endpoint: &str,
+    region: &str,
+) -> String {
     let mut words = vec!["aws".to_owned(), "dynamodb".to_owned(), kebab_case(operation.name())];
     for (name, value) in request.as_object().into_iter().flatten() {
         let name = kebab_case(name);
@@ -77,7 +82,7 @@ mod tests {
         let request =
             json!({"TableName": "-t", "Key": {"id": {"S": "o'k"}}, "ConsistentRead": true});
         assert_eq!(
-            aws(Operation::GetItem, &request, "http://db:8000", "eu"),
+            aws_cli_command(Operation::GetItem, &request, "http://db:8000", "eu"),
             r#"aws dynamodb get-item --table-name=-t --key '{"id":{"S":"o'\''k"}}' --consistent-read --endpoint-url http://db:8000 --region eu"#
         );
     }

@@ -20,7 +20,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::process::{Child, Command};
 use tokio::sync::{Notify, watch};
 
-/// The oldest finished job is forgotten when there are more.
+/// Beyond this many jobs, the oldest finished one is discarded.
 const JOBS_MAX: usize = 100;
 const RUNNING_MAX: usize = 16;
 const LINES_MAX: usize = 1000;
@@ -30,10 +30,14 @@ pub enum Kind {
     /// A request of the DynamoDB API. It can contain items, so only its author sees it.
     Request,
     Admin,
-    /// Also seen only by its author. A preview has the link to the page that confirms it.
+    /// `meridian protect`, with the link to the page of its table.
+    Protection(String),
+    /// A rewind, which only its author sees. For a preview, the payload is the link to the confirmation page.
     Rewind(Option<String>),
-    /// With the name of its directory of reports.
+    /// A drill, with the name of its report directory.
     Drill(String),
+    /// `meridian report`, with the name of its directory.
+    Report(String),
 }
 
 pub struct Description {
@@ -60,7 +64,7 @@ pub struct End {
 
 pub struct Job {
     pub id: u64,
-    pub about: Description,
+    pub description: Description,
     pub started: Instant,
     pub started_at: SystemTime,
     pub progress: watch::Sender<Progress>,
@@ -73,10 +77,10 @@ impl Job {
     }
 
     pub fn is_drill(&self) -> bool {
-        matches!(self.about.kind, Kind::Drill(_))
+        matches!(self.description.kind, Kind::Drill(_))
     }
 
-    /// Sends SIGINT, but only once: a second one would keep a drill from undoing its changes.
+    /// Sends SIGINT, but only once: a second signal would prevent a drill from undoing its changes.
     pub fn interrupt(&self) {
         if self
             .progress
@@ -122,10 +126,11 @@ impl Job {
     async fn follow(&self, mut child: Child, input: String) -> std::io::Result<(bool, Value)> {
         let pipes = child.stdin.take().zip(child.stdout.take()).zip(child.stderr.take());
         let ((mut stdin, mut stdout), stderr) = pipes.ok_or(std::io::ErrorKind::BrokenPipe)?;
-        // A child that has ended already reports why.
+        // Ignore a failed write: a child that has already exited reports the reason itself.
         let _ = stdin.write_all(input.as_bytes()).await;
         drop(stdin);
-        let (pid, mut output) = (child.id(), Vec::new());
+        let pid = child.id();
+        let mut output = Vec::new();
         let log = async {
             let mut lines = BufReader::new(stderr).split(b'\n');
             while let Ok(Some(line)) = lines.next_segment().await {
@@ -147,7 +152,7 @@ impl Job {
     }
 }
 
-/// The oldest first.
+/// The jobs of the console, the oldest first.
 #[derive(Default)]
 pub struct Jobs(Mutex<VecDeque<Arc<Job>>>);
 
@@ -157,20 +162,20 @@ impl Jobs {
     }
 
     /// Registers a job, which the caller must finish.
-    pub fn begin(&self, about: Description) -> Result<Arc<Job>, String> {
+    pub fn begin(&self, description: Description) -> Result<Arc<Job>, String> {
         let mut all = self.all();
         let running = || all.iter().filter(|job| job.is_running());
-        if matches!(about.kind, Kind::Drill(_)) && running().any(|job| job.is_drill()) {
+        if matches!(description.kind, Kind::Drill(_)) && running().any(|job| job.is_drill()) {
             return Err("A drill is already running. Wait for its report, or stop it.".to_owned());
         }
-        if about.kind != Kind::Request && running().count() >= RUNNING_MAX {
+        if description.kind != Kind::Request && running().count() >= RUNNING_MAX {
             return Err(format!(
                 "{RUNNING_MAX} commands are already running. Wait for one to finish."
             ));
         }
         let job = Arc::new(Job {
             id: all.back().map_or(1, |last| last.id + 1),
-            about,
+            description,
             started: Instant::now(),
             started_at: SystemTime::now(),
             progress: watch::Sender::default(),
@@ -185,7 +190,7 @@ impl Jobs {
         Ok(job)
     }
 
-    /// The newest first.
+    /// All jobs, the newest first.
     pub fn list(&self) -> Vec<Arc<Job>> {
         self.all().iter().rev().cloned().collect()
     }

@@ -15,6 +15,7 @@ mod actions;
 mod api;
 mod app;
 mod command_line;
+mod item_json;
 mod jobs;
 mod monitor;
 mod options;
@@ -33,7 +34,7 @@ use meridian_client::tls::Encryption;
 use meridian_server::certificate_watch;
 use meridian_server::listener::{HttpServer, ListenLimits};
 use meridian_transport::Switch;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -47,7 +48,7 @@ pub struct Console {
     app: Arc<App>,
     url: String,
     server: HttpServer,
-    /// Dropped with the console, which ends them.
+    /// The background tasks, which end when the console is dropped.
     _tasks: JoinSet<()>,
 }
 
@@ -58,13 +59,13 @@ impl Console {
         let app = Arc::new(App::new(options, address)?);
         if !address.ip().is_loopback() {
             check_exposure(&app, address).await?;
-        } else if let Some(name) = app.options.hosts.iter().find(|name| !is_local(name)) {
-            access::probes::all_require_keys(&app.monitor.cluster()).await.with_context(|| {
-                format!(
-                    "--host {name} lets a proxy serve the console to other machines, so the cluster must \
-                     require access keys"
-                )
-            })?;
+        } else if let Some(name) = app.options.public_host()
+            && let Err(error) = access::probes::all_require_keys(&app.monitor.cluster()).await
+        {
+            meridian_client::stderr::line(format_args!(
+                "warning: --host {name} lets a proxy serve the console to other machines. Until the cluster \
+                 requires access keys, only the token in the URL below gives access: {error}"
+            ));
         }
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&app.monitor).run());
@@ -72,7 +73,8 @@ impl Console {
             tasks.spawn(certificate_watch::follow(tls.clone()));
             Encryption { tls, is_required: true }
         });
-        let (site, limits) = (Arc::new(web::Site(Arc::clone(&app))), ListenLimits::for_admin());
+        let site = Arc::new(web::Site(Arc::clone(&app)));
+        let limits = ListenLimits::for_admin();
         let server = HttpServer::start_with(listener, encryption, Switch::new(), limits, site)
             .context("cannot start the console's HTTP server")?;
         let host = match app.options.hosts.first() {
@@ -86,35 +88,30 @@ impl Console {
         Ok(Console { app, url, server, _tasks: tasks })
     }
 
-    /// Contains the one-time token if the cluster needs credentials.
+    /// The console's URL. It contains the one-time token if the cluster needs credentials.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Interrupts a running drill, and waits until all commands have ended or `hurry` completes.
-    pub async fn stop(self, hurry: impl Future<Output = ()>) {
+    /// Interrupts a running drill, and waits until all commands have ended or `stop_waiting` completes.
+    pub async fn stop(self, stop_waiting: impl Future<Output = ()>) {
         self.server.stop(Duration::ZERO).await;
         if let Some(drill) = self.app.jobs.running_drill() {
             drill.interrupt();
         }
         let finished = async {
             for job in self.app.jobs.list().into_iter().filter(|job| job.is_running()) {
-                meridian_client::stderr::line(format_args!("waiting for: {}", job.about.title));
+                meridian_client::stderr::line(format_args!(
+                    "waiting for: {}",
+                    job.description.title
+                ));
                 job.wait().await;
             }
         };
         tokio::select! {
             _ = tokio::time::timeout(STOP_TIMEOUT, finished) => {}
-            () = hurry => {}
+            () = stop_waiting => {}
         }
-    }
-}
-
-/// Whether browsers resolve a name of `--host` to their own machine.
-fn is_local(name: &str) -> bool {
-    match name.trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(address) => address.is_loopback(),
-        Err(_) => name.rsplit('.').next().is_some_and(|top| top.eq_ignore_ascii_case("localhost")),
     }
 }
 

@@ -1,16 +1,20 @@
-//! What a console is started with.
+//! The options of a console.
 
 use meridian_client::cluster_file::{Cluster, Node, Region};
 use meridian_client::tls::Tls;
+use meridian_drill::workload::sample::Sample;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 pub struct Options {
     pub source: Source,
     pub owner: Owner,
-    /// Whether the cluster has a secret or requires access keys. The console asks the cluster if this is absent.
+    /// Whether the cluster has a secret or requires access keys. The console probes the cluster if this is `None`.
     pub is_protected: Option<bool>,
     /// A playground, in which a region can be killed without confirmation.
     pub is_playground: bool,
+    /// The sample table, on a playground that requires no access keys.
+    pub sample: Option<Sample>,
     /// The directory of drill reports.
     pub reports: PathBuf,
     /// A directory of scenario files, which are offered in addition to the shipped ones.
@@ -20,7 +24,25 @@ pub struct Options {
     pub tls: Option<Tls>,
 }
 
-/// Where the nodes are.
+impl Options {
+    /// A name under which other machines can reach the console.
+    pub(crate) fn public_host(&self) -> Option<&str> {
+        self.hosts.iter().map(String::as_str).find(|name| !is_local(name))
+    }
+}
+
+/// Whether browsers resolve a name of `--host` to their own machine.
+fn is_local(name: &str) -> bool {
+    match name.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(address) => address.is_loopback(),
+        Err(_) => name
+            .rsplit('.')
+            .next()
+            .is_some_and(|top_label| top_label.eq_ignore_ascii_case("localhost")),
+    }
+}
+
+/// The source of the nodes' addresses.
 #[derive(Clone)]
 pub enum Source {
     File(PathBuf),
@@ -32,7 +54,8 @@ pub enum Source {
     },
 }
 
-/// The credentials of whoever started the console. They record the history, and the one-time token grants them.
+/// The credentials of the user who started the console. The console records its history with them, and the one-time
+/// token grants them to a browser.
 #[derive(Default)]
 pub struct Owner {
     pub secret_file: Option<PathBuf>,
@@ -44,7 +67,7 @@ pub struct Owner {
 impl Source {
     pub(crate) fn read(&self) -> anyhow::Result<Cluster> {
         match self.clone() {
-            Source::File(file) => Cluster::read_whole(&file, None),
+            Source::File(file) => Cluster::read_validated(&file, None),
             Source::Node { region, endpoint, admin } => {
                 let endpoints = vec![endpoint.clone()];
                 let node = Node { id: 1, pid: None, endpoint, admin, data_dir: String::new() };

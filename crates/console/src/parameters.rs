@@ -1,6 +1,6 @@
 //! The fields of a query string or a form, and links that carry them.
 
-/// Further fields are ignored. No form has as many.
+/// The maximum number of fields that are parsed. Every form of the console has fewer.
 const FIELDS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Default)]

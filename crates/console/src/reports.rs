@@ -1,4 +1,5 @@
-//! The directory of `--reports`: one subdirectory for each drill, and `failbacks` for the console's own failbacks.
+//! The directory of `--reports`: one subdirectory for each drill and for each period of `meridian report`, and
+//! `failbacks` for the console's own failbacks.
 //!
 //! These functions block on the file system.
 
@@ -9,9 +10,10 @@ use std::time::SystemTime;
 
 /// The number of reports or failbacks that are read, the newest first.
 const LISTED_MAX: usize = 50;
+const PERIOD_PREFIX: &str = "period-";
 
 /// A JSON file in a subdirectory.
-pub struct Saved {
+pub struct SavedReport {
     pub directory: String,
     pub written: SystemTime,
     pub content: Value,
@@ -24,13 +26,20 @@ pub fn create(root: &Path, scenario: &str) -> std::io::Result<String> {
     fs::create_dir_all(root.join(&name)).map(|()| name)
 }
 
-pub fn drills(root: &Path) -> Vec<Saved> {
-    newest(root, |name| name == "report.json")
+pub fn drills(root: &Path) -> Vec<SavedReport> {
+    let mut reports = read_newest(root, |name| name == "report.json");
+    reports.retain(|report| !report.directory.starts_with(PERIOD_PREFIX));
+    reports
+}
+
+/// The directory of the report on a period. A new report on the same period replaces the previous one.
+pub fn period_directory(period: &str) -> String {
+    format!("{PERIOD_PREFIX}{period}")
 }
 
 /// The responses of failbacks, which list stranded writes.
-pub fn failbacks(root: &Path) -> Vec<Saved> {
-    newest(root, |name| name.starts_with("failback-") && name.ends_with(".json"))
+pub fn failbacks(root: &Path) -> Vec<SavedReport> {
+    read_newest(root, |name| name.starts_with("failback-") && name.ends_with(".json"))
 }
 
 pub fn save_failback(root: &Path, response: &Value) -> std::io::Result<()> {
@@ -42,26 +51,27 @@ pub fn save_failback(root: &Path, response: &Value) -> std::io::Result<()> {
 }
 
 /// The `report.html` of a subdirectory. The name is compared with the existing ones, and never used as a path.
-pub fn html(root: &Path, name: &str) -> Option<Vec<u8>> {
-    let directory = entries(root).find(|path| path.file_name().is_some_and(|own| own == name))?;
-    fs::read(directory.join("report.html")).ok()
+pub fn html(root: &Path, name: &str) -> Option<String> {
+    let directory =
+        entries(root).find(|path| path.file_name().is_some_and(|file_name| file_name == name))?;
+    fs::read_to_string(directory.join("report.html")).ok()
 }
 
 fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
-fn newest(root: &Path, is_wanted: fn(&str) -> bool) -> Vec<Saved> {
+fn read_newest(root: &Path, is_wanted: fn(&str) -> bool) -> Vec<SavedReport> {
     let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let files = entries(root)
         .flat_map(|directory| entries(&directory))
         .filter(|file| is_wanted(&name(file)));
     let mut files: Vec<_> =
         files.filter_map(|file| Some((file.metadata().ok()?.modified().ok()?, file))).collect();
-    files.sort_by(|one, other| other.cmp(one));
+    files.sort_by(|left, right| right.cmp(left));
     let read = |(written, file): (SystemTime, PathBuf)| {
         let content = serde_json::from_slice(&fs::read(&file).ok()?).ok()?;
-        Some(Saved { directory: name(file.parent()?), written, content })
+        Some(SavedReport { directory: name(file.parent()?), written, content })
     };
     files.into_iter().take(LISTED_MAX).filter_map(read).collect()
 }
@@ -77,7 +87,7 @@ mod tests {
         let name = create(&root, "region-loss").unwrap();
         fs::write(root.join(&name).join("report.html"), "inside").unwrap();
         fs::write(outer.path().join("report.html"), "outside").unwrap();
-        assert_eq!(html(&root, &name).unwrap(), b"inside");
+        assert_eq!(html(&root, &name).unwrap(), "inside");
         for name in ["..", &format!("{name}/../.."), outer.path().to_str().unwrap()] {
             assert_eq!(html(&root, name), None, "{name}");
         }

@@ -1,41 +1,11 @@
 //! The drills that a browser can start. It selects one by name, and never supplies a path or a command.
 
 use anyhow::Context as _;
-use meridian_drill::scenario_description;
+use meridian_drill::{SHIPPED_SCENARIOS, scenario_description};
 use std::path::Path;
 
 /// The scenario of the overview's button that kills a region.
 pub const REGION_LOSS: &str = "region-loss";
-
-macro_rules! shipped {
-    ($($name:literal),*) => {
-        [$(($name, include_str!(concat!("../../../deploy/drills/", $name, ".toml")))),*]
-    };
-}
-
-const SHIPPED: [(&str, &str); 21] = shipped!(
-    "clock-skew",
-    "control-groups-lost",
-    "disk-full",
-    "evacuation",
-    "hung-node",
-    "link-cut",
-    "link-limited",
-    "node-crash",
-    "one-way-partition",
-    "region-blackhole",
-    "region-crash",
-    "region-full-disks",
-    "region-hung-disks",
-    "region-isolated",
-    "region-return",
-    "region-slow-disks",
-    "replication-paused",
-    "slow-node",
-    "slow-region",
-    "table-move",
-    "zone-blackhole"
-);
 
 pub struct Scenario {
     pub name: String,
@@ -45,7 +15,7 @@ pub struct Scenario {
 }
 
 /// The shipped scenarios and those in `directory`, which replace shipped ones of the same name.
-pub fn installed(directory: Option<&Path>) -> anyhow::Result<Vec<Scenario>> {
+pub fn load_installed(directory: Option<&Path>) -> anyhow::Result<Vec<Scenario>> {
     let description = "Every node of the region that has the traffic is killed under load. The region is then restarted and fails back.";
     let mut all = vec![Scenario {
         name: REGION_LOSS.to_owned(),
@@ -58,7 +28,7 @@ pub fn installed(directory: Option<&Path>) -> anyhow::Result<Vec<Scenario>> {
         all.push(Scenario { name: name.to_owned(), description, file: Some(text) });
         anyhow::Ok(())
     };
-    SHIPPED.into_iter().try_for_each(|(name, text)| add(name, text.to_owned()))?;
+    SHIPPED_SCENARIOS.into_iter().try_for_each(|(name, text)| add(name, text.to_owned()))?;
     let Some(directory) = directory else { return Ok(all) };
     let unreadable = || format!("cannot read the scenarios in {}", directory.display());
     let entries = std::fs::read_dir(directory).with_context(unreadable)?;
@@ -87,14 +57,17 @@ mod tests {
     #[test]
     fn every_shipped_file_is_embedded() {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/drills");
-        assert_eq!(installed(Some(&directory)).unwrap().len(), installed(None).unwrap().len());
+        assert_eq!(
+            load_installed(Some(&directory)).unwrap().len(),
+            load_installed(None).unwrap().len()
+        );
     }
 
     #[test]
     fn an_invalid_file_is_named() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("typo.toml"), "[[step]]\nfalut = 'crash'").unwrap();
-        let error = format!("{:#}", installed(Some(directory.path())).err().unwrap());
+        let error = format!("{:#}", load_installed(Some(directory.path())).err().unwrap());
         assert!(error.contains("typo.toml") && error.contains("falut"), "{error}");
     }
 }

@@ -12,19 +12,21 @@ use crate::access::sessions::Session;
 use crate::api::{Api, RequestError};
 use crate::app::App;
 use crate::jobs::{Job, Kind};
+use crate::monitor::health::Health;
 use crate::monitor::snapshot::Snapshot;
 use crate::options::Source;
 use crate::parameters::Parameters;
 use http::StatusCode;
+use meridian_admin::types::Readiness;
 use meridian_client::cluster_file::Node;
 use meridian_client::tls::Trust;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// Timeout for finding a ready node in a region that has not been polled.
 const READY_TIMEOUT: Duration = Duration::from_millis(600);
-/// The same for an action, which does not rely on a failed poll either.
+/// Timeout for finding a ready node for an action, which also probes a region whose last poll failed.
 const ACTION_READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a page or an action is unavailable.
@@ -43,7 +45,7 @@ impl Refusal {
         Refusal::new(StatusCode::NOT_FOUND, message)
     }
 
-    fn lacks(permission: Permission) -> Refusal {
+    fn missing_permission(permission: Permission) -> Refusal {
         let message = format!(
             "This action requires the operator permission \"{}\", which your credentials do not have. An identity \
              administrator can grant it with \"meridian admin user rights\".",
@@ -68,7 +70,8 @@ impl From<RequestError> for Refusal {
     }
 }
 
-pub struct Visit<'a> {
+/// A browser's request for a page or an action, with everything that its handler needs.
+pub struct PageRequest<'a> {
     pub app: &'a App,
     pub session: Arc<Session>,
     pub path: &'a str,
@@ -76,17 +79,18 @@ pub struct Visit<'a> {
     pub parameters: Parameters,
     pub may_read: bool,
     pub snapshot: Snapshot,
+    health: OnceLock<Health>,
     /// The regions in which this request has found no ready node.
     unready: Mutex<BTreeSet<String>>,
 }
 
-impl<'a> Visit<'a> {
+impl<'a> PageRequest<'a> {
     pub async fn begin(
         app: &'a App,
         session: Arc<Session>,
         path: &'a str,
         parameters: Parameters,
-    ) -> Visit<'a> {
+    ) -> PageRequest<'a> {
         let cluster = app.monitor.cluster();
         let may_read = session.may_read(&cluster).await;
         let snapshot = if may_read {
@@ -94,18 +98,37 @@ impl<'a> Visit<'a> {
         } else {
             Snapshot::of(cluster)
         };
-        Visit { app, session, path, parameters, may_read, snapshot, unready: Mutex::default() }
+        PageRequest {
+            app,
+            session,
+            path,
+            parameters,
+            may_read,
+            snapshot,
+            health: OnceLock::new(),
+            unready: Mutex::default(),
+        }
     }
 
     pub fn credentials(&self) -> &Credentials {
         &self.session.credentials
     }
 
-    pub fn require_read(&self) -> Result<(), Refusal> {
-        if self.may_read { Ok(()) } else { Err(Refusal::lacks(Permission::Read)) }
+    /// The health of the cluster, which is computed once so that all parts of a page agree.
+    pub fn health(&self) -> &Health {
+        self.health.get_or_init(|| Health::of(&self.snapshot))
     }
 
-    /// Asks the cluster each time.
+    /// Bases the health that this page shows on a prediction that it has just made. Call it before [`Self::health`].
+    pub fn use_readiness(&self, readiness: Readiness) {
+        self.health.get_or_init(|| Health::of(&self.app.monitor.record_readiness(readiness)));
+    }
+
+    pub fn require_read(&self) -> Result<(), Refusal> {
+        if self.may_read { Ok(()) } else { Err(Refusal::missing_permission(Permission::Read)) }
+    }
+
+    /// Checks the permission with the cluster on every call.
     pub async fn require_operate(&self) -> Result<(), Refusal> {
         match probes::has_permission(
             self.credentials(),
@@ -115,7 +138,7 @@ impl<'a> Visit<'a> {
         .await
         {
             Some(true) => Ok(()),
-            Some(false) => Err(Refusal::lacks(Permission::Operate)),
+            Some(false) => Err(Refusal::missing_permission(Permission::Operate)),
             None if self.credentials().signed_in_key().is_none() => Ok(()),
             None => Err(Refusal::new(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -143,18 +166,25 @@ impl<'a> Visit<'a> {
         Ok(up.or(names.first()).copied().unwrap_or_default())
     }
 
-    /// The ready nodes of a region; not empty.
+    /// The ready nodes of a region. Fails if there is none.
     pub async fn nodes_in(&self, region: &str) -> Result<Vec<&Node>, String> {
         let unready = || self.unready.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut nodes, is_action) =
-            (self.snapshot.ready_nodes(region), self.path.starts_with("/do/"));
+        let mut nodes = self.snapshot.ready_nodes(region);
+        let is_action = self.path.starts_with("/do/");
         let is_down = unready().contains(region) || (self.snapshot.is_down(region) && !is_action);
         if nodes.is_empty() && !is_down {
-            let probes: Vec<_> =
-                self.snapshot.nodes_of(region).iter().map(|node| self.if_ready(node)).collect();
+            let probes: Vec<_> = self
+                .snapshot
+                .nodes_of(region)
+                .iter()
+                .map(|node| self.node_if_ready(node))
+                .collect();
             nodes.extend(
-                probes::first(probes, if is_action { ACTION_READY_TIMEOUT } else { READY_TIMEOUT })
-                    .await,
+                probes::first_conclusive_result(
+                    probes,
+                    if is_action { ACTION_READY_TIMEOUT } else { READY_TIMEOUT },
+                )
+                .await,
             );
         }
         if nodes.is_empty() {
@@ -164,8 +194,8 @@ impl<'a> Visit<'a> {
         Ok(nodes)
     }
 
-    async fn if_ready<'n>(&self, node: &'n Node) -> Option<&'n Node> {
-        self.credentials().admin(&node.admin).answers("/health/ready").await.then_some(node)
+    async fn node_if_ready<'n>(&self, node: &'n Node) -> Option<&'n Node> {
+        self.credentials().admin(&node.admin).get_succeeds("/health/ready").await.then_some(node)
     }
 
     pub async fn api<'v>(&'v self, region: &'v str) -> Result<Api<'v>, String> {
@@ -178,8 +208,9 @@ impl<'a> Visit<'a> {
     pub fn jobs(&self) -> Vec<Arc<Job>> {
         let mut jobs = self.app.jobs.list();
         jobs.retain(|job| {
-            job.about.author == self.credentials().principal
-                || (self.may_read && !matches!(job.about.kind, Kind::Request | Kind::Rewind(_)))
+            job.description.author == self.credentials().principal
+                || (self.may_read
+                    && !matches!(job.description.kind, Kind::Request | Kind::Rewind(_)))
         });
         jobs
     }
@@ -206,7 +237,7 @@ impl<'a> Visit<'a> {
         flags
     }
 
-    /// The same flags, as they are displayed.
+    /// The [`PageRequest::cluster_flags`], quoted for display.
     pub fn displayed_flags(&self) -> String {
         crate::command_line::join(&self.cluster_flags("KEY.json"))
     }

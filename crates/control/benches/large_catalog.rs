@@ -21,14 +21,16 @@ fn apply(state: &mut RegionState, command: &Command) -> Done {
 }
 
 fn join(state: &mut RegionState, node: u64) {
-    let (zone, addresses) = ((node % 3).to_string(), NodeAddresses::default());
+    let zone = (node % 3).to_string();
+    let addresses = NodeAddresses::default();
     apply(state, &Command::JoinNode { node: NodeId(node), zone, addresses });
 }
 
 /// One voter in each zone. The nodes hold equal shares, in as many combinations as possible.
 fn placement(number: u64, range: KeyRange) -> PartitionPlacement {
     let per_zone = NODES / 3;
-    let (round, cycle) = (number / per_zone, number / (per_zone * per_zone));
+    let round = number / per_zone;
+    let cycle = number / (per_zone * per_zone);
     let offsets = [0, round, 2 * round + cycle];
     let voter = |zone: u64, offset: u64| NodeId(1 + zone + 3 * ((number + offset) % per_zone));
     let mut voters: Vec<NodeId> = (0..).zip(offsets).map(|(zone, it)| voter(zone, it)).collect();
@@ -82,7 +84,7 @@ fn view(state: &RegionState) -> View<'_> {
         state,
         silent_ms: state.nodes().keys().map(|id| (*id, 0)).collect(),
         held_back: BTreeSet::new(),
-        merely_slow: BTreeSet::new(),
+        evicted_only: BTreeSet::new(),
         unconfirmed: BTreeSet::new(),
         groups: groups.collect(),
         stalled: BTreeSet::new(),

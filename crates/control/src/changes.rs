@@ -7,10 +7,9 @@ use crate::region::{RegionState, TableRecord};
 use meridian_base::TableId;
 use std::collections::BTreeSet;
 
-/// Whom a change may concern.
+/// The tables that a change may affect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Changed {
-    /// These tables.
     Tables(BTreeSet<TableId>),
     All,
 }
@@ -24,15 +23,29 @@ impl Changed {
     }
 }
 
-/// A table, and those that hold its indexes or whose index it holds.
+/// The ids of a table, of its global indexes and, for an index, of its base table.
 fn related(table: &TableRecord) -> impl Iterator<Item = TableId> + '_ {
     std::iter::once(table.id)
         .chain(table.index_of)
         .chain(table.indexes.iter().map(|index| index.id))
 }
 
+/// Whether two records of a table differ at most in the partitions that have backfilled its indexes. Each partition
+/// reports that separately, so notifying all the others would be quadratic.
+fn differ_only_in_backfills(one: &TableRecord, other: &TableRecord) -> bool {
+    if one.indexes == other.indexes {
+        return one == other;
+    }
+    let mut aligned = one.clone();
+    for (index, known) in aligned.indexes.iter_mut().zip(&other.indexes) {
+        index.unfilled.clone_from(&known.unfilled);
+    }
+    aligned == *other
+}
+
 impl RegionState {
-    /// Whom it may concern that this follows `before`.
+    /// The tables that may be affected by the changes since `before`. The progress of an index's backfill affects none
+    /// until it changes the index's status.
     pub fn changed_since(&self, before: &RegionState) -> Changed {
         let is_same = self.region == before.region
             && self.nodes == before.nodes
@@ -41,7 +54,12 @@ impl RegionState {
         if !is_same {
             return Changed::All;
         }
-        let tables = self.tables.differing(&before.tables).flat_map(|table| related(table));
+        let is_relevant = |id: TableId| match self.table_by_id(id).zip(before.table_by_id(id)) {
+            Some((new, old)) => !differ_only_in_backfills(new, old),
+            None => true,
+        };
+        let tables = self.tables.differing(&before.tables).filter(|table| is_relevant(table.id));
+        let tables = tables.flat_map(|table| related(table));
         let partitions = self.partitions.differing(&before.partitions).map(|one| one.table);
         let backups = self.backups.differing(&before.backups).map(|one| one.table);
         Changed::Tables(tables.chain(partitions).chain(backups).collect())
@@ -49,7 +67,7 @@ impl RegionState {
 }
 
 impl GlobalState {
-    /// Whom it may concern that this follows `before`.
+    /// The tables that may be affected by the changes since `before`.
     pub fn changed_since(&self, before: &GlobalState) -> Changed {
         let is_same = self.cluster == before.cluster
             && self.regions == before.regions
@@ -76,7 +94,8 @@ mod tests {
         before.apply(LogIndex(1), &init).unwrap();
         assert_eq!(before.changed_since(&GlobalState::new()), Changed::All);
         let mut after = before.clone();
-        let (by, about) = ("a".to_owned(), "b".to_owned());
+        let by = "a".to_owned();
+        let about = "b".to_owned();
         let report = Command::ReportSilence { by, about, since_ms: Some(1), at_ms: 2 };
         after.apply(LogIndex(2), &report).unwrap();
         assert_eq!(after.changed_since(&before), Changed::Tables(BTreeSet::new()));

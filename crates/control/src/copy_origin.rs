@@ -1,17 +1,19 @@
-//! What a copy in a vault records about its backup, so that copies can be compared after the cluster is lost.
+//! What a backup, and its copy in a vault, record about themselves for the time when their region's state is lost.
 //!
-//! It is an additional member of the regional settings in the copy's meta object, which readers of those settings ignore.
+//! Each is an additional member of the regional settings in the meta object, which readers of those settings ignore.
 //!
 //! Tested by `tests/vault_recovery.rs`.
 
 use crate::feature_level::{Feature, FeatureLevel};
-use crate::region::BackupRecord;
+use crate::region::{BackupRecord, ScheduledRun};
 use crate::stored;
 use meridian_base::TableId;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-const MEMBER: &str = "copy_origin";
+const ORIGIN_MEMBER: &str = "copy_origin";
+const FACTS_MEMBER: &str = "backup_facts";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyOrigin {
@@ -28,23 +30,81 @@ impl CopyOrigin {
     }
 
     /// Adds the origin to encoded regional settings, if the feature level allows it.
-    pub fn added_to(self, settings: Vec<u8>, level: FeatureLevel) -> Vec<u8> {
-        let members = match settings.as_slice() {
-            [] => Ok(Map::new()),
-            settings => stored::decode::<Map<String, Value>>(settings),
-        };
-        match members {
-            Ok(mut members) if level.allows(Feature::VaultRecovery) => {
-                members.insert(MEMBER.to_owned(), json!(self));
-                stored::encode(&members)
-            }
-            _ => settings,
+    pub fn add_to_settings(self, settings: Vec<u8>, level: FeatureLevel) -> Vec<u8> {
+        if !level.allows(Feature::VaultRecovery) {
+            return settings;
+        }
+        with_member(settings, ORIGIN_MEMBER, json!(self))
+    }
+
+    /// `None` for a copy that was created below feature level 4.
+    pub fn in_settings(settings: &[u8]) -> Option<Self> {
+        member(settings, ORIGIN_MEMBER)
+    }
+}
+
+/// The fields of a [`BackupRecord`] that the backup's objects would otherwise lack.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupFacts {
+    pub name: String,
+    pub created_ms: u64,
+    #[serde(with = "stored::id")]
+    pub table: TableId,
+    pub table_created_ms: u64,
+    pub items: u64,
+    pub bytes: u64,
+    pub run: Option<ScheduledRun>,
+    pub received_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited_region: Option<String>,
+}
+
+impl BackupFacts {
+    pub fn of(backup: &BackupRecord) -> Self {
+        BackupFacts {
+            name: backup.name.clone(),
+            created_ms: backup.created_ms,
+            table: backup.table,
+            table_created_ms: backup.table_created_ms,
+            items: backup.items,
+            bytes: backup.bytes,
+            run: backup.run,
+            received_ms: backup.received_ms,
+            awaited_region: backup.awaited_region.clone(),
         }
     }
 
-    /// `None` for a copy that was made below feature level 4.
-    pub fn in_settings(settings: &[u8]) -> Option<Self> {
-        let mut members: Map<String, Value> = stored::decode(settings).ok()?;
-        serde_json::from_value(members.remove(MEMBER)?).ok()
+    /// Adds the facts to encoded regional settings, if the feature level allows it.
+    pub fn add_to_settings(&self, settings: Vec<u8>, level: FeatureLevel) -> Vec<u8> {
+        if !level.allows(Feature::EarlierIncarnations) {
+            return settings;
+        }
+        with_member(settings, FACTS_MEMBER, json!(self))
     }
+
+    /// `None` for a backup that was created below feature level 5.
+    pub fn in_settings(settings: &[u8]) -> Option<Self> {
+        member(settings, FACTS_MEMBER)
+    }
+}
+
+/// The table that a backup or a copy records in its regional settings.
+pub fn table_in_settings(settings: &[u8]) -> Option<TableId> {
+    let of_backup = BackupFacts::in_settings(settings).map(|facts| facts.table);
+    of_backup.or_else(|| Some(CopyOrigin::in_settings(settings)?.table))
+}
+
+fn with_member(settings: Vec<u8>, name: &str, value: Value) -> Vec<u8> {
+    let members = match settings.as_slice() {
+        [] => Ok(Map::new()),
+        settings => stored::decode::<Map<String, Value>>(settings),
+    };
+    let Ok(mut members) = members else { return settings };
+    members.insert(name.to_owned(), value);
+    stored::encode(&members)
+}
+
+fn member<T: DeserializeOwned>(settings: &[u8], name: &str) -> Option<T> {
+    let mut members: Map<String, Value> = stored::decode(settings).ok()?;
+    serde_json::from_value(members.remove(name)?).ok()
 }

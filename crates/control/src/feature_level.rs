@@ -46,10 +46,11 @@ impl fmt::Display for FeatureLevel {
     }
 }
 
-/// Something that a node of an older version would misread, skip or lose.
+/// A format or behaviour that a node of an older version would misread, skip or lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
-    /// Policies that older nodes cannot parse, and would ignore together with their denies.
+    /// Resource policies with statements about other services. An older node cannot parse them, and would also ignore
+    /// their `Deny` statements.
     ExtendedPolicies,
     /// Records of `ClientRequestToken` that are replicated between regions.
     TokenRecords,
@@ -59,7 +60,7 @@ pub enum Feature {
     IdleWatermarks,
     /// Removing the record of an Active replica that its region has deleted. Older nodes refuse that command.
     DeletedReplicaRemoval,
-    /// The floors of groups, in a partition's record and in `node.json`.
+    /// The floor of a group (`PartitionRecord::floor`), in a partition's record and in `node.json`.
     Floors,
     /// Partition splits: their commands, the seal, and lineage in the catalog and the archive.
     Splits,
@@ -91,8 +92,10 @@ pub enum Feature {
     ConversionChanges,
     /// Splitting a partition whose cluster-wide id another region assigned.
     ForeignSplits,
-    /// Several rounds of splits in a conversion, and the splits and sleep of partitions with cluster-wide ids.
+    /// The splits and sleep of partitions with cluster-wide ids. Up to 0.5.0, also several rounds of splits in a conversion.
     ResizedConversions,
+    /// Splits of strong partitions: their commands, their records, and the requests between the catalogs.
+    StrongSplits,
     /// Deferring commit notices, to which a follower of an older version would not subscribe.
     DeferredCommitNotices,
     /// Omitting commit notices, for followers that commit the entry which a batched heartbeat names.
@@ -151,8 +154,9 @@ pub enum Feature {
     DurableTokens,
     /// The timestamps that other regions have acknowledged, in a partition's log and its marks.
     StoredAcknowledgements,
-    /// The removed sources of an index partition, in its log and its marks.
-    RemovedSources,
+    /// The positions of an index partition's sources under their own keys, and backfills whose end is not sent to the
+    /// partitions of the index.
+    SourcePositions,
     /// The discards of removed parents, in the command that removes them and in the record of their table.
     DiscardTotals,
     /// The copies of regional settings in the global state, and the commands by which a new table succeeds another.
@@ -176,6 +180,26 @@ pub enum Feature {
     FormerWriteRegions,
     /// The role of a witness in the record of a region, and the command that sets it.
     WitnessRole,
+    /// Transactions on strong tables: their steps, their relay between regions, and the placement in a partition's marks.
+    StrongTransactions,
+    /// The notes in the record of a restore.
+    RestoreProvenance,
+    /// The facts in the description of a backup, and the expiry of what a region archived before it was rebuilt.
+    EarlierIncarnations,
+    /// The history of outages in the global state, its command, and the reports of routers.
+    OutageRecords,
+    /// The archive's receipt log, the time up to which a restored table or an export has the writes of all regions, and
+    /// backups that wait for a write region.
+    Completeness,
+    /// The descriptions of regions in the archive, and the request that reads them.
+    ArchiveDescriptions,
+    /// The predecessor that a swap records for a table, and the command that carries the progress of consumers over.
+    SwapPredecessors,
+    /// The commands that offer settings to a new replica, and that add tables to an objective.
+    Protection,
+    /// Strong tables with items, time to live or local indexes, the time to live in a partition's marks, and the
+    /// commands that convert or revert several tables together.
+    OrdinaryStrongTables,
 }
 
 impl Feature {
@@ -231,7 +255,7 @@ impl Feature {
             Feature::Rewind => FeatureLevel(4),
             Feature::DurableTokens => FeatureLevel(4),
             Feature::StoredAcknowledgements => FeatureLevel(4),
-            Feature::RemovedSources => FeatureLevel(4),
+            Feature::SourcePositions => FeatureLevel(5),
             Feature::DiscardTotals => FeatureLevel(4),
             Feature::LoadMarkers => FeatureLevel(4),
             Feature::Manifests => FeatureLevel(4),
@@ -242,11 +266,21 @@ impl Feature {
             Feature::ReplacementRefusals => FeatureLevel(4),
             Feature::AutomaticLosses => FeatureLevel(5),
             Feature::FormerWriteRegions => FeatureLevel(5),
+            Feature::EarlierIncarnations => FeatureLevel(5),
             Feature::WitnessRole => FeatureLevel(5),
+            Feature::StrongTransactions => FeatureLevel(5),
+            Feature::RestoreProvenance => FeatureLevel(5),
+            Feature::StrongSplits => FeatureLevel(5),
+            Feature::OutageRecords => FeatureLevel(5),
+            Feature::Completeness => FeatureLevel(5),
+            Feature::ArchiveDescriptions => FeatureLevel(5),
+            Feature::SwapPredecessors => FeatureLevel(5),
+            Feature::Protection => FeatureLevel(5),
+            Feature::OrdinaryStrongTables => FeatureLevel(5),
         }
     }
 
-    /// The subject of a sentence.
+    /// Describes the feature as the subject of the message of [`NotFinalized`].
     fn description(self) -> &'static str {
         match self {
             Feature::ExtendedPolicies => "a policy with statements about other services",
@@ -263,6 +297,7 @@ impl Feature {
             Feature::Fencing => "recording an operation",
             Feature::TableRoutes => "moving the traffic of a table",
             Feature::ReadLeases => "`read_leases`",
+            Feature::StrongSplits => "splitting a partition of a strong table",
             Feature::ResizedConversions => "splitting a partition of a formerly strong table",
             Feature::ConversionChanges => "cancelling a change of a table's consistency",
             Feature::ForeignSplits => "splitting a table that another region made strong",
@@ -299,7 +334,7 @@ impl Feature {
             Feature::Drills => "keeping the lease of a drill or the history of runs",
             Feature::DurableTokens => "storing the claim of a ClientRequestToken",
             Feature::StoredAcknowledgements => "storing the acknowledged time of an RPO limit",
-            Feature::RemovedSources => "dropping the index positions of removed partitions",
+            Feature::SourcePositions => "storing the positions of an index separately",
             Feature::LoadMarkers => "recording that a replica may lack its initial load",
             Feature::Manifests => "a backup that shares the objects of the archive",
             Feature::BulkLoads => "loading a restored table in bulk",
@@ -310,7 +345,18 @@ impl Feature {
             Feature::ReplacementRefusals => "reporting a refused replacement",
             Feature::FormerWriteRegions => "recording the former write regions of a table",
             Feature::AutomaticLosses => "recording what marked a region Lost",
+            Feature::RestoreProvenance => "recording the source and the changes of a restore",
+            Feature::EarlierIncarnations => "expiring the archive of a rebuilt region",
             Feature::WitnessRole => "the role of a witness",
+            Feature::StrongTransactions => "a transaction on a strong table",
+            Feature::OutageRecords => "recording outages",
+            Feature::SwapPredecessors => "recording the predecessor of a swapped table",
+            Feature::ArchiveDescriptions => "describing a region in its archive",
+            Feature::Protection => "protecting a table",
+            Feature::OrdinaryStrongTables => {
+                "a strong table with existing items, time to live or local indexes"
+            }
+            Feature::Completeness => "recording how complete a restore point is",
         }
     }
 }

@@ -6,8 +6,8 @@
 //!
 //! # Invariants
 //!
-//! - `apply` is a function of state and command: no clock, no randomness, no I/O, no panic. Times
-//!   and placements are part of the command.
+//! - `apply` is a function of state and command: no clock, no randomness, no I/O, and no panic in a release
+//!   build. Times and placements are part of the command.
 //! - Replicas at the same log index have byte-identical state.
 //! - Item requests depend on this crate only for a lookup in a [`region::Catalog`].
 //!
@@ -15,34 +15,32 @@
 //! `docs/internals/control.md`.
 
 pub mod backup_plan;
-pub mod change_history;
 pub mod changes;
+pub mod collections;
 pub mod copy_origin;
 pub mod drills;
 pub mod feature_level;
 pub mod global;
 pub mod health;
 pub mod identities;
-pub mod key_name;
 pub mod node;
+pub mod outages;
 pub mod partition_count;
 pub mod planner;
 pub mod region;
-pub mod regional_settings;
-pub mod replica_settings;
-pub mod rpo_limit;
-pub mod shared;
-pub mod shared_map;
 pub mod stored;
 pub mod strong;
 pub mod table;
-pub mod table_map;
-pub mod table_route;
 pub mod table_selector;
+mod table_settings;
 pub mod time;
 
+pub use collections::shared;
 pub use node::{NodeAddresses, NodeState};
 pub use stored::Stored;
+pub use table_settings::{
+    change_history, key_name, regional_settings, replica_settings, rpo_limit, table_route,
+};
 
 #[cfg(test)]
 mod tests;

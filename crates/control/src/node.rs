@@ -1,43 +1,43 @@
-//! What both control groups know of a node.
+//! The properties of a node that both control groups store.
 
 use crate::stored;
 use meridian_base::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Where a node is reached, each as `host:port`.
+/// The addresses of a node's listeners, each as `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeAddresses {
     pub peer: String,
     pub client: String,
-    /// By operators and by the metrics collector.
+    /// Used by operators and by the metrics collector.
     pub admin: String,
 }
 
-/// Whether a node takes replicas.
+/// The membership state of a node, which determines whether it accepts replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeState {
-    /// Is registered, but has not confirmed its invitation. It has no replicas and no vote in its region.
+    /// The node is registered, but has not confirmed its invitation. It has no replicas and no vote in its region.
     Joining,
-    /// Takes replicas and leads.
+    /// The node accepts replicas and leaderships.
     Active,
-    /// Gives its replicas and leaderships away; may become Active again.
+    /// The node's replicas and leaderships are being moved to other nodes. It may become Active again.
     Draining,
-    /// Lost its Raft log, and with it its votes: it takes part in no group until it is a member of
-    /// none, and then comes back as a new member.
+    /// The node has lost its Raft log, including its votes. It takes part in no group until all groups have removed
+    /// it, and then rejoins as a new member.
     LostLog {
-        /// Which loss: a number that the node chose.
+        /// The id of this loss, which the node chose.
         loss: u64,
     },
-    /// Gone for good: its id is never used again.
+    /// The node was removed permanently, and its id is never reused.
     Removed {
-        /// The node that takes its place, if the operator named one.
+        /// The node that replaces it, if the operator named one.
         #[serde(with = "stored::id_option", default)]
         replaced_by: Option<NodeId>,
     },
 }
 
 impl NodeState {
-    /// True for a node that new replicas may go to.
+    /// Whether new replicas may be placed on the node.
     pub fn takes_replicas(self) -> bool {
         self == NodeState::Active
     }
@@ -50,8 +50,8 @@ impl NodeState {
         }
     }
 
-    /// The loss of its log that a node reports, once it is known here.
-    pub fn loss(self) -> Option<u64> {
+    /// The id of the log loss, if the state is `LostLog`.
+    pub fn log_loss_id(self) -> Option<u64> {
         match self {
             NodeState::LostLog { loss } => Some(loss),
             NodeState::Joining
@@ -61,7 +61,6 @@ impl NodeState {
         }
     }
 
-    /// True for a node that will not come back.
     pub fn is_removed(self) -> bool {
         match self {
             NodeState::Joining
@@ -73,14 +72,14 @@ impl NodeState {
     }
 }
 
-/// What is intended for a node. Unlike its [`NodeState`], it does not change when the node loses its log.
+/// The desired state of a node. Unlike its [`NodeState`], it does not change when the node loses its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Intent {
     Joining,
     Active,
-    /// Keeps each replica and vote that no other node can take.
+    /// The node keeps only the replicas and votes that no other node can accept.
     Draining,
-    /// Gives up all replicas and votes, and is then removed by the leader of its region group.
+    /// The node gives up all replicas and votes, and is then removed by the leader of its region group.
     Removing,
     Removed,
 }
@@ -97,7 +96,7 @@ impl Intent {
     }
 }
 
-/// The region group owns it, and the global group has a copy. Requires `Feature::Fencing`.
+/// A node's versioned [`Intent`]. The region group owns it, and the global group has a copy. Requires `Feature::Fencing`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lifecycle {
     pub intent: Intent,
@@ -107,7 +106,7 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
-    /// That of a node that has not changed since the upgrade was finalized.
+    /// The lifecycle of a node that has not changed since the upgrade was finalized.
     pub(crate) fn implied_by(state: NodeState) -> Lifecycle {
         let intent = match state {
             NodeState::Joining => Intent::Joining,
@@ -120,7 +119,7 @@ impl Lifecycle {
 
     /// The state of a node whose lifecycle becomes this one.
     pub(crate) fn applied_to(self, state: NodeState) -> NodeState {
-        let is_rejoining = state.loss().is_some() && self.intent != Intent::Removed;
+        let is_rejoining = state.log_loss_id().is_some() && self.intent != Intent::Removed;
         if is_rejoining { state } else { self.intent.state() }
     }
 }

@@ -6,9 +6,9 @@ use crate::table::{TableDefinition, Throughput};
 use meridian_model::KeyRange;
 use std::ops::RangeInclusive;
 
-/// Most partitions that a table or index is created with for its throughput.
+/// The most partitions that a table or index is created with for its throughput.
 pub const INITIAL_PARTITIONS_MAX: u32 = 1024;
-/// Most partitions that a table is created with for its data, so that the command fits into one log entry. Requires
+/// The most partitions that a table is created with for its data, so that the command fits into one log entry. Requires
 /// `Feature::BulkLoads`.
 pub const FILLED_PARTITIONS_MAX: u32 = 65_536;
 /// The capacity of one partition in DynamoDB, in units per second.
@@ -44,8 +44,8 @@ pub fn for_index(
     bounded(table_partitions as u64).max(for_throughput(table, Some(index), nodes))
 }
 
-/// A `count` of ranges of about `partition_bytes` each, for data of which `sources` gives the ranges, in order,
-/// and their sizes. Boundaries follow those of the sources, which reflect any skew and are then read only once.
+/// Returns ranges of about `partition_bytes` each, whose number is within `count`. `sources` lists the ranges and sizes
+/// of the data in order. The boundaries follow those of the sources, which reflect any skew and are then read only once.
 pub fn ranges_for_data(
     sources: &[(KeyRange, u64)],
     mut partition_bytes: u64,
@@ -69,7 +69,8 @@ pub fn ranges_for_data(
 
 /// Divides the large sources, and joins adjacent small ones.
 fn divide(sources: &[(KeyRange, u64)], partition_bytes: u64) -> Vec<KeyRange> {
-    let (mut ranges, mut last_bytes) = (Vec::<KeyRange>::new(), 0u64);
+    let mut ranges = Vec::<KeyRange>::new();
+    let mut last_bytes = 0u64;
     for (range, bytes) in sources {
         last_bytes = last_bytes.saturating_add(*bytes);
         match ranges.last_mut().filter(|_| last_bytes <= partition_bytes) {
@@ -99,7 +100,8 @@ mod tests {
     fn throughput_decides_within_the_limit_for_the_nodes() {
         let mut table = crate::region::tests::definition();
         assert_eq!(for_throughput(&table, None, 3), 1);
-        (table.billing, table.throughput) = (BillingMode::Provisioned, units(18_001, 2_000));
+        table.billing = BillingMode::Provisioned;
+        table.throughput = units(18_001, 2_000);
         assert_eq!(for_throughput(&table, None, 3), 7);
         table.warm = units(12_000, 40_000);
         assert_eq!([1, 3].map(|nodes| for_throughput(&table, None, nodes)), [16, 40]);

@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 pub const FORMAT_VERSION: u8 = 1;
 /// The format of a global state with identities, which releases without identities must not read.
 pub(crate) const WITH_IDENTITIES: u8 = 2;
-/// That of a global state above the baseline feature level.
+/// The format of a global state above the baseline feature level.
 pub(crate) const WITH_FEATURE_LEVEL: u8 = 3;
 
 /// Values with a versioned byte form; [`stored!`] implements it.
@@ -38,8 +38,8 @@ pub trait Stored: Sized {
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError>;
 }
 
-/// Implements [`Stored`] by functions that are not generic: what reads and writes JSON is much
-/// code, and would otherwise be compiled again in every crate that calls it.
+/// Implements [`Stored`] with non-generic functions. The JSON code is large, and would otherwise be compiled again
+/// in every crate that calls it.
 macro_rules! stored {
     ($name:ident) => {
         impl $crate::stored::Stored for $name {
@@ -69,7 +69,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError
     decode_upto(FORMAT_VERSION, bytes)
 }
 
-/// Reads every version up to `newest`: they differ in what may stand in them.
+/// Reads every version up to `newest`. The versions differ only in which fields may be present.
 pub(crate) fn decode_upto<T: DeserializeOwned>(newest: u8, bytes: &[u8]) -> Result<T, DecodeError> {
     match bytes.split_first() {
         None => Err(DecodeError::Short),
@@ -131,7 +131,7 @@ pub(crate) mod id {
     }
 }
 
-/// An id or nothing.
+/// An optional id.
 pub(crate) mod id_option {
     use super::*;
 

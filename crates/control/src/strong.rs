@@ -10,32 +10,32 @@
 
 use crate::stored;
 use crate::table::{ReplicaStatus, TableDefinition};
-use meridian_base::PartitionId;
+use meridian_base::{PartitionId, TableId};
 use meridian_model::KeyRange;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Strong tables in a cluster. Their partitions never sleep, and each sends its own heartbeats to other regions.
+/// The most strong tables in a cluster. Their partitions never sleep, and each sends its own heartbeats to other regions.
 pub const STRONG_TABLES_MAX: usize = 32;
 /// The regions of a strong table, including a witness.
 pub const REGIONS: usize = 3;
 /// The voters of a partition in a region that has enough nodes.
 pub const VOTERS_PER_REGION: usize = 3;
-/// Ends the name of a witness's copy. No client can name such a table.
+/// The suffix of the table's name in a witness. No client can name such a table.
 pub const WITNESS_SUFFIX: &str = "#witness";
 
 /// One conversion of a table to strong consistency.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Strong {
-    /// When it was requested, ms since the Unix epoch. Distinguishes conversions of the same table.
+    /// When the conversion was requested, ms since the Unix epoch. Distinguishes conversions of the same table.
     pub since_ms: u64,
-    /// The region that had the table before.
+    /// The region that had the table before the conversion.
     pub home: String,
     pub witness: Option<Witness>,
     /// The longest round trip between the regions, at first only from the home region. The groups derive their timeouts
     /// from it, and reopen when it changes, so it follows only large changes.
     pub round_trip_ms: u64,
-    /// The longest one from each region; empty until a region has reported a change.
+    /// The longest round trip from each region; empty until a region has reported a change.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub round_trips_ms: BTreeMap<String, u64>,
     /// In the order of their ranges; empty until all partitions of the home region have cluster-wide ids.
@@ -47,6 +47,10 @@ pub struct Strong {
     /// is removed. Requires `Feature::ConversionChanges`.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub is_converting: bool,
+    /// While several tables are converted or reverted together: all of them, including this one. Requires
+    /// `Feature::OrdinaryStrongTables`.
+    #[serde(default, with = "stored::id_list", skip_serializing_if = "Vec::is_empty")]
+    pub together: Vec<TableId>,
 }
 
 /// A region that votes and stores every item, but serves no clients.
@@ -64,6 +68,8 @@ pub struct StrongPartition {
     pub range: KeyRange,
 }
 
+/// How far a strong table has progressed in returning to one region, which is called the *keeper*. That return is
+/// called a *reversal*.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// The groups span the regions, or are growing into them.
@@ -72,7 +78,7 @@ pub enum Phase {
     Ending { keeper: String },
     /// Every group has committed a membership within that region, so the others may delete their replicas.
     Ended { keeper: String },
-    /// A group has lost its majority for good, and a client has deleted the table. No region keeps it.
+    /// A group has permanently lost its majority, and a client has deleted the table. No region keeps it.
     Abandoned,
 }
 
@@ -86,6 +92,7 @@ impl Phase {
         }
     }
 
+    /// The region that keeps the table after a reversal.
     pub fn keeper(&self) -> Option<&str> {
         match self {
             Phase::Shared | Phase::Abandoned => None,
@@ -103,12 +110,31 @@ impl Strong {
         self.witness.as_ref().is_some_and(|witness| witness.region == region)
     }
 
+    /// Whether the table is being converted or reverted.
+    pub fn is_changing(&self) -> bool {
+        self.is_converting || self.phase != Phase::Shared
+    }
+
+    /// Cancels a reversal by beginning the next round.
+    pub(crate) fn resume(&mut self) {
+        self.phase = Phase::Shared;
+        self.round = self.round.saturating_add(1);
+        self.forget_finished_change();
+    }
+
+    /// Forgets the other tables of a conversion that has ended, or of a reversal that was cancelled.
+    pub(crate) fn forget_finished_change(&mut self) {
+        if !self.is_changing() {
+            self.together.clear();
+        }
+    }
+
     /// The longest round trip from a region, as recorded.
     pub fn round_trip_ms_from(&self, region: &str) -> u64 {
         self.round_trips_ms.get(region).copied().unwrap_or(self.round_trip_ms)
     }
 
-    /// Whether a region that takes part may still add members to the groups.
+    /// Whether a region of this table may still add members to its groups.
     pub fn admits(&self, region: &str) -> bool {
         self.phase == Phase::Shared || self.phase.keeper() == Some(region)
     }
@@ -151,8 +177,8 @@ pub fn voters_wanted(own: usize, others: impl IntoIterator<Item = usize>) -> usi
     own.min(most).min(VOTERS_PER_REGION)
 }
 
-/// Whether timeouts that were derived from one of two round trips do not suit the other: the longer exceeds half the
-/// lease of the shorter, without the lease's minimum.
+/// Whether `round_trip_ms` is too long for timeouts that were derived from `than_ms`. That is the case if it exceeds
+/// half the leader lease for `than_ms`, ignoring the lease's minimum.
 pub const fn is_much_longer(round_trip_ms: u64, than_ms: u64) -> bool {
     round_trip_ms > than_ms.saturating_mul(2).saturating_add(150)
 }

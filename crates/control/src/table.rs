@@ -11,11 +11,11 @@
 //! Tested beside the code and by `region/tests.rs`.
 
 use crate::feature_level::{Feature, FeatureLevel, NotFinalized};
-use crate::replica_settings::{Dimension, ReplicaOverrides, Scaling};
-use crate::rpo_limit::RpoLimit;
 use crate::stored;
 use crate::strong::{Phase, Strong};
-use crate::table_route::WriteRegion;
+use crate::table_settings::replica_settings::{Dimension, ReplicaOverrides, Scaling};
+use crate::table_settings::rpo_limit::RpoLimit;
+use crate::table_settings::table_route::WriteRegion;
 use meridian_model::{GlobalIndex, KeyAttribute, KeyKind, KeySchema, LocalIndex, VectorSpec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,8 +52,8 @@ pub enum TableClass {
     StandardInfrequentAccess,
 }
 
-/// `OnDemandThroughput`: most request units per second of a table that is billed per request; none
-/// where there is no limit. Stored and shown, not enforced yet.
+/// `OnDemandThroughput`: the maximum request units per second of a table that is billed per request. `None` means
+/// that there is no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct OnDemandMaximum {
     /// Read request units.
@@ -72,22 +72,22 @@ impl OnDemandMaximum {
 /// `SSESpecification` with a key of the Key Management Service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encryption {
-    /// `KMSMasterKeyId` as [`crate::key_name`] stores it; none for the key that the service manages.
+    /// `KMSMasterKeyId` as [`crate::table_settings::key_name`] stores it; `None` for the AWS managed key.
     pub key: Option<String>,
 }
 
-/// A global secondary index as its user states it.
+/// A global secondary index as the user specifies it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GlobalIndexDefinition {
     /// Name, key and projection.
     #[serde(with = "stored::global_index")]
     pub index: GlobalIndex,
-    /// `ProvisionedThroughput`; none when billing is per request.
+    /// `ProvisionedThroughput`; `None` if billing is per request.
     pub throughput: Option<Throughput>,
     /// `OnDemandThroughput`.
     #[serde(default, skip_serializing_if = "OnDemandMaximum::is_none")]
     pub on_demand: OnDemandMaximum,
-    /// `WarmThroughput`; none where the user never raised it.
+    /// `WarmThroughput`; `None` if the user never raised it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warm: Option<Throughput>,
 }
@@ -109,19 +109,19 @@ pub struct TableDefinition {
     /// `KeySchema`, with the types of its attributes.
     #[serde(with = "stored::key_schema")]
     pub key: KeySchema,
-    /// `LocalSecondaryIndexes`: as many as there ever will be.
+    /// `LocalSecondaryIndexes`, which never change after the table is created.
     #[serde(with = "stored::local_indexes", default, skip_serializing_if = "Vec::is_empty")]
     pub local_indexes: Vec<LocalIndex>,
-    /// `GlobalSecondaryIndexes` and `VectorIndexes`: those that the table is to have.
+    /// `GlobalSecondaryIndexes` and `VectorIndexes`: the desired indexes, which may not exist yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub global_indexes: Vec<GlobalIndexDefinition>,
     /// `BillingMode`.
     pub billing: BillingMode,
-    /// `ProvisionedThroughput`; none when billing is per request.
+    /// `ProvisionedThroughput`; `None` if billing is per request.
     pub throughput: Option<Throughput>,
-    /// The view type of the stream; none when the stream is off.
+    /// The view type of the stream; `None` if the stream is off.
     pub stream: Option<StreamView>,
-    /// `TableClass`; none when the user never named one, and then DescribeTable shows none.
+    /// `TableClass`; `None` if the user never specified one, in which case DescribeTable omits it.
     pub class: Option<TableClass>,
     /// `DeletionProtectionEnabled`. Never copied between regions.
     #[serde(default)]
@@ -129,16 +129,16 @@ pub struct TableDefinition {
     /// `OnDemandThroughput`.
     #[serde(default, skip_serializing_if = "OnDemandMaximum::is_none")]
     pub on_demand: OnDemandMaximum,
-    /// `WarmThroughput`; none where the user never raised it.
+    /// `WarmThroughput`; `None` if the user never raised it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warm: Option<Throughput>,
-    /// `SSESpecification`; none for the key that the service owns.
+    /// `SSESpecification`; `None` for the AWS owned key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,
-    /// `TimeToLiveSpecification`: the attribute that says when an item expires; none when it is off.
+    /// `TimeToLiveSpecification`: the attribute that says when an item expires; `None` if it is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
-    /// What replicas of a global table have of their own, by region.
+    /// The overrides of a global table's replicas, by region.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub overrides: BTreeMap<String, ReplicaOverrides>,
     /// Auto scaling of a global table, in the order of the dimensions.
@@ -146,8 +146,8 @@ pub struct TableDefinition {
     pub scaling: Vec<(Dimension, Scaling)>,
 }
 
-/// Why a definition cannot be stored. The `api` crate refuses all of these before, with DynamoDB's
-/// own texts; the state machines check again since they cannot trust a proposer's version.
+/// Why a definition cannot be stored. The `api` crate refuses these cases earlier, with DynamoDB's messages. The state
+/// machines check again, because the proposer may run another version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum DefinitionError {
     /// A key attribute has no definition, or one of another type.
@@ -196,20 +196,20 @@ impl TableDefinition {
         local.chain(self.global_indexes.iter().map(|one| one.index.name.as_str()))
     }
 
-    /// The key attributes of the table and of all indexes; some come several times.
+    /// The key attributes of the table and of all indexes, possibly with duplicates.
     pub fn keys(&self) -> impl Iterator<Item = &KeyAttribute> {
         let local = self.local_indexes.iter().map(|index| &index.sort);
         let global = self.global_indexes.iter().flat_map(|one| one.index.attributes());
         self.key.attributes().chain(local).chain(global)
     }
 
-    /// Lets go of attributes that are no longer a key of anything: those of an index go with it.
+    /// Removes the attributes that are no longer a key of the table or of any index.
     pub fn drop_unused_attributes(&mut self) {
         let used: BTreeSet<String> = self.keys().map(|key| key.name.clone()).collect();
         self.attributes.retain(|attribute| used.contains(&attribute.name));
     }
 
-    /// Checks what the invariants of this file state.
+    /// Checks the invariants that this module lists.
     pub fn check(&self) -> Result<(), DefinitionError> {
         let names: BTreeSet<&str> = self.attributes.iter().map(|a| a.name.as_str()).collect();
         let same_keys =
@@ -239,7 +239,7 @@ pub enum TableStatus {
     /// CREATING: its partitions have no leaders yet.
     Creating,
     Active,
-    /// UPDATING: serves, takes no second change.
+    /// UPDATING: the table serves requests, but refuses most further changes.
     Updating,
     /// DELETING: its name is still taken.
     Deleting,
@@ -248,10 +248,10 @@ pub enum TableStatus {
 /// `IndexStatus` of a global index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IndexStatus {
-    /// CREATING: being made, then filled.
+    /// CREATING: the index is being created or backfilled.
     Creating,
     Active,
-    /// UPDATING: serves, takes no second change of its throughput.
+    /// UPDATING: the index serves requests, but refuses another change of its throughput.
     Updating,
     Deleting,
 }
@@ -259,7 +259,7 @@ pub enum IndexStatus {
 /// `ReplicaStatus` of a global table's copy in one region.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ReplicaStatus {
-    /// CREATING: being made and filled.
+    /// CREATING: the replica is being created or backfilled.
     Creating,
     /// CREATION_FAILED: the region has another table of that name.
     CreationFailed,
@@ -270,11 +270,11 @@ pub enum ReplicaStatus {
 /// The replicas of a global table as one region last saw them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GlobalSnapshot {
-    /// Version of the global table, to tell whether it is behind.
+    /// The version of the global record from which this snapshot was taken.
     pub version: u64,
     /// Status by region name, this region's own included.
     pub replicas: BTreeMap<String, ReplicaStatus>,
-    /// The region enforces this copy, which it knows even while it cannot reach the global group.
+    /// A copy of the table's RPO limit, which the region can enforce even while it cannot reach the global group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rpo_limit: Option<RpoLimit>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -295,11 +295,17 @@ impl GlobalSnapshot {
     }
 
     /// Whether regions are joining a strong table, or its conversion is being undone.
-    pub fn is_changing_mode(&self) -> bool {
+    pub fn is_changing_consistency(&self) -> bool {
         let is_joining = || self.statuses().any(|(_, status)| status == ReplicaStatus::Creating);
         self.strong.as_ref().is_some_and(|strong| strong.phase != Phase::Shared || is_joining())
     }
+
+    /// Whether the table is strong and all its regions have joined, so that the loss of one loses no write.
+    pub fn has_zero_rpo(&self) -> bool {
+        self.strong.as_ref().is_some_and(|strong| strong.phase == Phase::Shared)
+            && self.statuses().all(|(_, status)| status == ReplicaStatus::Active)
+    }
 }
 
-/// `GlobalTableVersion` of every global table here.
+/// The `GlobalTableVersion` of all global tables.
 pub const GLOBAL_TABLE_VERSION: &str = "2019.11.21";

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 /// The most entries in each list.
 pub const ENTRIES_MAX: usize = 1000;
+/// The maximum total size of the patterns and tags of one objective.
+pub const SELECTOR_BYTES_MAX: usize = 16 << 10;
 const PATTERN_BYTES_MAX: usize = 255;
 
 pub type Tags = BTreeMap<String, String>;
@@ -20,7 +22,8 @@ pub struct TableSelector<'a> {
     pub exclude: &'a [String],
 }
 
-pub(crate) fn matches(pattern: &str, text: &str) -> bool {
+/// Whether a pattern, in which `*` stands for any characters, matches a whole text.
+pub fn matches(pattern: &str, text: &str) -> bool {
     let Some((prefix, rest)) = pattern.split_once('*') else { return pattern == text };
     let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
     let between = text.strip_prefix(prefix).and_then(|text| text.strip_suffix(suffix));

@@ -23,13 +23,13 @@ use crate::region::{
     self, ExpectedPolicy, InsightsMode, Learner, LocalChange, RegionState, Replicas, Setting,
     TableSettings,
 };
-use crate::replica_settings::{Dimension, ReadOverride, ReplicaOverrides, Scaling};
-use crate::rpo_limit::RpoLimit;
 use crate::stored::Stored;
 use crate::table::{
     BillingMode, DefinitionError, Encryption, GlobalSnapshot, OnDemandMaximum, ReplicaStatus,
     StreamView, TableClass, TableDefinition, TableStatus, Throughput,
 };
+use crate::table_settings::replica_settings::{Dimension, ReadOverride, ReplicaOverrides, Scaling};
+use crate::table_settings::rpo_limit::RpoLimit;
 use meridian_base::codec::DecodeError;
 use meridian_base::{LogIndex, NodeId, PartitionId, RegionId, TableId};
 use meridian_model::{IndexProjection, KeyAttribute, KeyKind, LocalIndex};
@@ -160,9 +160,12 @@ fn region_state() -> RegionState {
 
 fn global_commands() -> Vec<global::Command> {
     use global::Command;
-    let (name, region) = (|| "orders".to_owned(), || "a".to_owned());
+    let name = || "orders".to_owned();
+    let region = || "a".to_owned();
     let addresses = NodeAddresses { peer: "p".into(), client: "c".into(), admin: "m".into() };
-    let (node, at_ms, expected_epoch) = (NodeId(1), 7, 1);
+    let node = NodeId(1);
+    let at_ms = 7;
+    let expected_epoch = 1;
     let set = |to| Command::SetRegionState { region: region(), to, expected_epoch, at_ms };
     vec![
         Command::InitCluster {
@@ -312,7 +315,8 @@ fn later_settings_round_trip() {
         ..full_definition()
     };
     let tags = [("k".to_owned(), "v".to_owned())].into();
-    let (text, expected) = ("{}".to_owned(), ExpectedPolicy::Revision(3));
+    let text = "{}".to_owned();
+    let expected = ExpectedPolicy::Revision(3);
     let own = vec![
         LocalChange::Tag(tags),
         LocalChange::Untag(names),
@@ -329,11 +333,13 @@ fn later_settings_round_trip() {
     let settings = TableSettings::between(&full_definition(), &definition);
     assert!(!settings.is_empty());
     let name = || "orders".to_owned();
-    let (partitions, at_ms) = (placed(1, &[1]), 5);
+    let partitions = placed(1, &[1]);
+    let at_ms = 5;
     let owner =
         Some(region::ArchiveOwner { cluster: "c".to_owned(), region: "r".to_owned(), vault: None });
-    let later = region::LaterSettings {
+    let later = region::DeferredSettings {
         inherits_from_replicas: false,
+        notes: Vec::new(),
         kinesis: None,
         stream: Some(StreamView::KeysOnly),
         ttl: Some("t".to_owned()),
@@ -384,10 +390,12 @@ fn later_settings_round_trip() {
 fn identities_are_stored_in_version_2() {
     let sample = include_bytes!("../samples/global-state-2.bin");
     let holder = |kind, name: &str| Holder { kind, name: name.to_owned() };
-    let (user, role) = (holder(Kind::User, "alice"), holder(Kind::Role, "batch"));
+    let user = holder(Kind::User, "alice");
+    let role = holder(Kind::Role, "batch");
     let text = |text: &str| text.to_owned();
     let key = |owner: &Holder, session: Option<&str>, until_ms: Option<u64>| {
-        let (owner, session) = (owner.clone(), session.map(str::to_owned));
+        let owner = owner.clone();
+        let session = session.map(str::to_owned);
         let secret = Sealed(vec![0xa1, 0x02]);
         AccessKey { owner, session, secret, is_on: until_ms.is_some(), created_ms: 5, until_ms }
     };
@@ -415,7 +423,8 @@ fn identities_are_stored_in_version_2() {
 #[test]
 fn a_raised_feature_level_is_stored_in_version_3() {
     let mut state = global_state();
-    let (level, confirmed) = (FeatureLevel(2), state.members().collect());
+    let level = FeatureLevel(2);
+    let confirmed = state.members().collect();
     let command = global::Command::RaiseFeatureLevel { level, confirmed };
     assert_eq!(global::Command::decode(&command.encode()), Ok(command.clone()));
     assert_eq!(state.apply(LogIndex(100), &command), Ok(global::Done::Changed));
@@ -424,12 +433,15 @@ fn a_raised_feature_level_is_stored_in_version_3() {
 
 #[test]
 fn claims_to_node_ids_match_their_samples() {
-    let (node, claim) = (NodeId(1), global::Claim { process: 9, incarnation: 2 });
-    let (region, zone) = ("a".to_owned(), "z".to_owned());
+    let node = NodeId(1);
+    let claim = global::Claim { process: 9, incarnation: 2 };
+    let region = "a".to_owned();
+    let zone = "z".to_owned();
     let addresses = NodeAddresses { peer: "p".into(), client: "c".into(), admin: "m".into() };
     let command = global::Command::ClaimNode { node, claim, region, zone, addresses };
     let mut cluster = global::tests::Cluster::of(&["a"], 1);
-    let (level, confirmed) = (FeatureLevel(2), vec![node]);
+    let level = FeatureLevel(2);
+    let confirmed = vec![node];
     cluster.done(global::Command::RaiseFeatureLevel { level, confirmed });
     cluster.done(command.clone());
     check("claim-command-1", include_bytes!("../samples/claim-command-1.bin"), &[command]);
@@ -455,7 +467,8 @@ fn a_floor_matches_its_sample_and_never_falls() {
 #[test]
 fn splits_match_their_samples() {
     use region::SplitCommand::{Abort, Begin, Finish, Remove};
-    let (first, second) = (PartitionId(16), PartitionId(17));
+    let first = PartitionId(16);
+    let second = PartitionId(17);
     let sealed = region::Sealed { at_ms: 5_000, position: 7, has_findings: true };
     let commands = [
         Begin {
@@ -490,7 +503,8 @@ fn splits_match_their_samples() {
 
 #[test]
 fn rpo_limits_match_their_samples() {
-    let (table, rpo_limit) = (TableId(7), Some(RpoLimit::MIN));
+    let table = TableId(7);
+    let rpo_limit = Some(RpoLimit::MIN);
     let set = |limit| global::Command::SetRpoLimit { name: "t".to_owned(), table, limit };
     let sample = include_bytes!("../samples/rpo-limit-commands-1.bin");
     check("rpo-limit-commands-1", sample, &[set(rpo_limit), set(None)]);

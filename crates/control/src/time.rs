@@ -12,7 +12,7 @@ pub fn iso_label(ms: u64) -> String {
     format!("{year}-{}", time.format("%m-%dT%H:%M:%S%.3f"))
 }
 
-/// `Friday, October 9, 2026 at 12:21:34 AM`, in UTC: how DynamoDB's messages tell a time.
+/// `Friday, October 9, 2026 at 12:21:34 AM`, the form of times in DynamoDB's messages, in UTC.
 pub fn long_date(ms: u64) -> String {
     let (year, time) = year_and_time(ms);
     format!("{}, {year} at {}", time.format("%A, %B %-d"), time.format("%-I:%M:%S %p"))

@@ -1,14 +1,14 @@
 //! Decides which changes of a backfill a consumer has missed, if its region had a replica of the table before.
 
 use super::subscription::Subscription;
-use meridian_base::{CLOCK_APART_MS_MAX, Cause};
+use meridian_base::{CLOCK_SKEW_MS_MAX, Cause};
 use meridian_control::region::TableRecord;
 use meridian_control::table::ReplicaStatus;
 use meridian_partition::ChangeRecord;
 use meridian_replica::context::NodeContext;
 
 pub(super) struct Backfill {
-    /// The consumer has every write whose version is at most this old.
+    /// The consumer has received every write whose version has this timestamp or an earlier one.
     delivered_ms: u64,
     /// The last commit time that can belong to the backfill.
     end_ms: u64,
@@ -23,7 +23,8 @@ impl Backfill {
         table: &TableRecord,
         subscription: &Subscription,
     ) -> Result<Option<Self>, String> {
-        let (global, own) = (node.control.global_state(), &node.options.region);
+        let global = node.control.global_state();
+        let own_region = &node.options.region;
         if table.succeeded_ms.is_none() {
             return Ok(None);
         }
@@ -31,23 +32,27 @@ impl Backfill {
             return Err("this node's copy of the global state lags".to_owned());
         }
         let backfill = || {
-            let replica = global.table_by_id(table.id)?.replicas.get(own)?;
-            let is_filling = replica.status == ReplicaStatus::Creating;
+            let replica = global.table_by_id(table.id)?.replicas.get(own_region)?;
+            let is_backfilling = replica.status == ReplicaStatus::Creating;
             let recorded_ms = global
-                .delivered((table.id, subscription.trigger()), own)
+                .delivery_progress((table.id, subscription.trigger()), own_region)
                 .and_then(|it| it.version_ms);
             Some(Backfill {
-                // Without a record, any write of this region's predecessor may be undelivered.
+                // Without a record, any write of this region's previous replica may be undelivered.
                 delivered_ms: recorded_ms
                     .or(subscription.skips_replicated.then_some(subscription.since_ms))?,
-                end_ms: if is_filling { u64::MAX } else { replica.since_ms + CLOCK_APART_MS_MAX },
+                end_ms: if is_backfilling {
+                    u64::MAX
+                } else {
+                    replica.since_ms + CLOCK_SKEW_MS_MAX
+                },
                 origin: subscription.skips_replicated.then_some(subscription.key.region),
             })
         };
         Ok(backfill())
     }
 
-    /// `None` for a change that is not part of the backfill.
+    /// Whether the consumer has missed this change. Returns `None` if the change is not part of the backfill.
     pub fn is_missed(&self, record: &ChangeRecord) -> Option<bool> {
         (record.cause == Cause::Replicated && record.commit_ms <= self.end_ms).then(|| {
             record.version.hlc.ms() > self.delivered_ms

@@ -3,8 +3,9 @@
 //! # Invariants
 //!
 //! - A change is skipped as belonging to no stream only according to a catalog that was confirmed after its commit.
-//! - Every batch confirms the leadership, so a deposed leader begins no further call. A steward instead stops when its
-//!   appointment lapses, because a confirmation would cost each batch a round trip between regions.
+//! - Every batch confirms the leadership, so a deposed leader begins no further call. For a strong partition, the
+//!   replica that delivers for this region instead stops when its appointment expires, because a confirmation would
+//!   cost each batch a round trip between regions.
 //!
 //! Tested by `cluster_tests/delivery` of `meridian-node`.
 
@@ -18,15 +19,15 @@ use meridian_api::streams::{Stream, StreamChange};
 use meridian_base::limits::is_long_work;
 use meridian_base::{Cause, PartitionId, Position};
 use meridian_control::region::{Backlog, RegionState, TableRecord};
+use meridian_partition::ChangeLogGap;
 use meridian_partition::ChangeRecord;
-use meridian_partition::Gap;
 use meridian_replica::context::NodeContext;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_runtime as rt;
 use meridian_wire::json::{self, Array, Object};
 use std::sync::Arc;
 
-/// Below the 6 MiB of an invocation. In Base64, it is also below the 5 MiB of PutRecords.
+/// The size limit of a batch. It is below Lambda's 6 MiB for an invocation and, in Base64, the 5 MiB of PutRecords.
 pub(super) const BYTES_MAX: usize = 6_000_000;
 const KINESIS_RECORD_BYTES_MAX: usize = 1_000_000;
 /// A batch is closed after this many reads, so that a selective filter does not prevent checkpoints.
@@ -39,14 +40,15 @@ pub(super) struct Entry {
     pub commit_ms: u64,
     /// None for Kinesis.
     pub stream: Option<Stream>,
-    /// Its sequence number; empty for Kinesis.
+    /// The record's sequence number; empty for Kinesis.
     pub number: String,
     /// An element of the request's `Records`; none if the record is too large to be sent.
     pub json: Option<Vec<u8>>,
 }
 
 impl Entry {
-    pub fn before(&self) -> Position {
+    /// The position just before this entry.
+    pub fn previous_position(&self) -> Position {
         Position(self.position.0.saturating_sub(1))
     }
 }
@@ -64,7 +66,7 @@ pub(super) fn write_records(request: &mut Object<'_>, entries: &[Entry]) {
 #[derive(Default)]
 pub(super) struct Batch {
     pub entries: Vec<Entry>,
-    /// The changes up to here have an entry or are skipped.
+    /// Every change up to this position either has an entry or is skipped.
     pub upto: Position,
     pub is_full: bool,
     bytes: usize,
@@ -77,7 +79,8 @@ impl Batch {
         node: &NodeContext,
         hosted: &HostedPartition,
         subscription: &Subscription,
-        (after, upto): (Position, Position),
+        after: Position,
+        upto: Position,
         records_max: usize,
         double_base64: bool,
     ) -> Result<Batch, String> {
@@ -94,7 +97,8 @@ impl Batch {
             let read =
                 hosted.applied_changes(batch.upto, limit).await.map_err(|it| it.to_string())?;
             let mut records = read.records;
-            Gap::check(&mut records, batch.upto, read.kept_after).map_err(|it| it.to_string())?;
+            ChangeLogGap::check(&mut records, batch.upto, read.kept_after)
+                .map_err(|it| it.to_string())?;
             records.retain(|record| record.position <= upto);
             if records.is_empty() {
                 return Err(format!("the replica has no changes after position {}", batch.upto));
@@ -110,7 +114,10 @@ impl Batch {
                 && records.iter().any(|it| stream_of(&table, it).is_none())
             {
                 table = table_in(
-                    &*node.region_as_of_now().await.ok_or("the region group has no leader")?,
+                    &*node
+                        .confirmed_region_state()
+                        .await
+                        .ok_or("the region group has no leader")?,
                 )?;
             }
             let backfill = Backfill::of(node, &table, subscription)?;
@@ -119,7 +126,8 @@ impl Batch {
             } else if table.name != subscription.table {
                 return Err("the table has been swapped".to_owned());
             }
-            let (region, partition) = (&node.options.region, hosted.spec.partition);
+            let region = &node.options.region;
+            let partition = hosted.spec.partition;
             let witness = table.strong().and_then(|it| it.witness.as_ref()).and_then(|it| {
                 node.control.global_state().regions().get(&it.region).map(|it| it.id.number)
             });
@@ -171,7 +179,7 @@ impl Batch {
 
 fn stream_of(table: &Arc<TableRecord>, record: &ChangeRecord) -> Option<Stream> {
     let covering = Stream::all_of(table).filter(|stream| stream.covers(record.commit_ms)).last();
-    // The replica of a strong table delivers the changes that its predecessor has left.
+    // A strong table's replica also delivers the undelivered changes of the table replica that it replaced.
     let is_inherited = table.strong().is_some() && table.succeeded_ms > Some(record.commit_ms);
     covering.or_else(|| Stream::all_of(table).next().filter(|_| is_inherited))
 }
@@ -191,7 +199,7 @@ struct Encoder<'a> {
 impl Encoder<'_> {
     /// Whether this region is the origin of a change. All regions of a strong table have the same records, so each
     /// belongs to the region of the leader that wrote it.
-    fn is_own(&self, record: &ChangeRecord) -> bool {
+    fn originated_here(&self, record: &ChangeRecord) -> bool {
         let writer = record.version.region.number;
         record.cause != Cause::Replicated
             && self.table.strong().is_none_or(|strong| match self.witness {
@@ -205,8 +213,8 @@ impl Encoder<'_> {
     fn encode(&self, stored: &ChangeRecord) -> Result<Option<Entry>, String> {
         let ChangeRecord { position, commit_ms, .. } = *stored;
         let is_missed = self.backfill.as_ref().and_then(|backfill| backfill.is_missed(stored));
-        let is_wanted =
-            is_missed.unwrap_or(!self.subscription.skips_replicated || self.is_own(stored));
+        let is_wanted = is_missed
+            .unwrap_or(!self.subscription.skips_replicated || self.originated_here(stored));
         if commit_ms < self.subscription.since_ms || !is_wanted {
             return Ok(None);
         }
@@ -221,10 +229,8 @@ impl Encoder<'_> {
         if change.old == change.new {
             return Ok(None);
         }
-        let (record, mut json) = (
-            Record { region: self.region, partition: self.partition, change: &change },
-            Vec::new(),
-        );
+        let record = Record { region: self.region, partition: self.partition, change: &change };
+        let mut json = Vec::new();
         if let Some(kinesis) = &self.subscription.kinesis {
             record.write_kinesis(&mut json, &self.table, kinesis.precision);
             if self.double_base64 {
@@ -264,14 +270,14 @@ fn kinesis_entry(key: &[u8], data: &[u8]) -> Vec<u8> {
 
 /// A call that did not deliver all of its entries.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Undelivered {
+pub(super) struct DeliveryFailure {
     /// The index of the first entry that must be sent again.
     pub first: usize,
     pub error: CallError,
 }
 
-impl From<CallError> for Undelivered {
+impl From<CallError> for DeliveryFailure {
     fn from(error: CallError) -> Self {
-        Undelivered { first: 0, error }
+        DeliveryFailure { first: 0, error }
     }
 }

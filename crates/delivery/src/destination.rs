@@ -21,24 +21,28 @@ const RESERVED_ONE_IN: usize = 4;
 /// Sends JSON to one address. Every call has a timeout.
 #[async_trait]
 pub trait Endpoint: Send + Sync {
-    /// Returns the body of a successful response. `operation` is one of Kinesis, or none to invoke a handler.
+    /// Returns the body of a successful response. `operation` names a Kinesis operation; `None` invokes a handler.
     async fn call(&self, operation: Option<&str>, body: Bytes) -> Result<Bytes, CallError>;
 }
 
-/// The text appears in the status, so it never quotes a response, which may contain items.
+/// The reason why a call failed. The text appears in the status, so it never quotes a response, which may contain
+/// items.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The records are not the cause, so the attempt does not count as a retry.
+    /// The destination is unavailable. The records are not the cause, so the attempt does not count as a retry.
     #[error("{0}")]
     Unavailable(String),
     /// The handler failed or timed out, or Kinesis rejected the request.
     #[error("{0}")]
     Failed(String),
+    /// Kinesis rejected the request because the stream does not exist. It counts as a failure.
+    #[error("{0}")]
+    StreamNotFound(String),
 }
 
 pub struct Destination {
     pub(super) endpoint: Arc<dyn Endpoint>,
-    /// The ARNs that it serves, of which each may end with `*`. Only a Kinesis destination has any.
+    /// The ARNs of the streams that this destination serves, each of which may end with `*`. Empty except for Kinesis.
     streams: Vec<String>,
     /// Whether Kinesis records encode binary values in Base64 twice.
     pub(super) double_base64: bool,
@@ -52,7 +56,7 @@ pub struct Destination {
 /// The table and the name of a subscription, and the size of its share.
 type ShareKey = (String, String, usize);
 
-/// Allows one call. A batch is in memory only while its worker holds one.
+/// Allows one call. A batch is in memory only while its worker holds a permit.
 pub(super) struct Permit<'a> {
     pub(super) destination: &'a Destination,
     _call: SemaphorePermit<'a>,
@@ -61,7 +65,8 @@ pub(super) struct Permit<'a> {
 
 impl Destination {
     pub fn new(endpoint: Arc<dyn Endpoint>, streams: Vec<String>, concurrency: usize) -> Self {
-        let (permits, shares) = (Semaphore::new(concurrency), Mutex::default());
+        let permits = Semaphore::new(concurrency);
+        let shares = Mutex::default();
         Destination { endpoint, streams, double_base64: false, concurrency, permits, shares }
     }
 
@@ -69,7 +74,7 @@ impl Destination {
         Destination { double_base64, ..self }
     }
 
-    /// `is_shared` says whether another trigger has this destination.
+    /// Waits for a permit to call the destination. `is_shared` says whether another trigger also uses it.
     pub(super) async fn permit(&self, table: &str, name: &str, is_shared: bool) -> Permit<'_> {
         let reserved = if is_shared { self.concurrency.div_ceil(RESERVED_ONE_IN) } else { 0 };
         let share =
@@ -80,7 +85,7 @@ impl Destination {
     }
 
     fn share(&self, key: ShareKey) -> Arc<Semaphore> {
-        let mut shares = self.shares.lock().expect("no holder panics");
+        let mut shares = self.shares.lock().expect("the lock is not poisoned");
         shares.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let share = Arc::new(Semaphore::new(key.2));
             shares.retain(|_, it| it.strong_count() > 0);
@@ -111,7 +116,7 @@ impl Delivery {
     pub(super) fn is_shared(&self, destination: &str, subscription: &Subscription) -> bool {
         let global = self.node.control.global_state();
         let mut others = global.triggers().iter().filter(|(name, _)| **name != subscription.name);
-        others.any(|(_, it)| calls(it, destination, &self.node.options.region))
+        others.any(|(_, it)| calls_destination(it, destination, &self.node.options.region))
     }
 
     pub(super) fn kinesis(&self, arn: &str) -> Result<&Destination, String> {
@@ -126,7 +131,11 @@ impl Delivery {
     }
 }
 
-fn calls(Trigger { source, settings, .. }: &Trigger, destination: &str, region: &str) -> bool {
+fn calls_destination(
+    Trigger { source, settings, .. }: &Trigger,
+    destination: &str,
+    region: &str,
+) -> bool {
     source.region.as_ref().is_none_or(|it| it == region)
         && (settings.destination == destination
             || settings.failure_destination.as_deref() == Some(destination))
@@ -157,7 +166,8 @@ mod tests {
                 let take = || destination.permit("t", name, is_shared).now_or_never();
                 Vec::from_iter(std::iter::from_fn(take))
             };
-            let (first, second) = (take_all("first"), take_all("second"));
+            let first = take_all("first");
+            let second = take_all("second");
             assert_eq!((first.len(), second.len()), expected);
         }
     }
@@ -173,7 +183,8 @@ mod tests {
                 ..TriggerSettings::default()
             };
             let trigger = Trigger { id: 1, version: 1, source, settings };
-            let called = ["main", "failures", "other"].map(|it| calls(&trigger, it, "east"));
+            let called =
+                ["main", "failures", "other"].map(|it| calls_destination(&trigger, it, "east"));
             assert_eq!(called, [expected, expected, false]);
         }
     }

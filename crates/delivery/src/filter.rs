@@ -10,19 +10,20 @@
 pub(super) mod feasibility;
 mod operators;
 
-use operators::{Test, elements};
+use operators::{Matcher, elements};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Dots deepen a pattern only up to here, which bounds recursion. No record is nested as deeply.
+/// The depth beyond which dots in a name no longer add nesting levels, which bounds recursion. No record is nested as
+/// deeply.
 const DEPTH_MAX: usize = 128;
 const OR: &str = "$or";
 
-/// All of its parts must hold.
+/// An event pattern. It matches an event if all of its parts do.
 #[derive(Default)]
 pub(super) struct Pattern {
     /// Each field must pass one of its tests.
-    leaves: BTreeMap<String, Vec<Test>>,
+    leaves: BTreeMap<String, Vec<Matcher>>,
     nested: BTreeMap<String, Pattern>,
     /// One pattern of each list must match.
     alternatives: Vec<Vec<Pattern>>,
@@ -58,16 +59,18 @@ impl Pattern {
                 }
                 Value::Array(list) => {
                     let last = path.pop().unwrap_or_default();
-                    self.at(&path).leaves.insert(last.to_owned(), Test::all_of(list)?);
+                    self.nested_at(&path).leaves.insert(last.to_owned(), Matcher::all_of(list)?);
                 }
-                Value::Object(_) if name != OR => self.at(&path).add(value, depth + path.len())?,
+                Value::Object(_) if name != OR => {
+                    self.nested_at(&path).add(value, depth + path.len())?
+                }
                 _ => return Err(format!("`{name}` must have a list, such as [{value}]")),
             }
         }
         Ok(())
     }
 
-    fn at(&mut self, path: &[&str]) -> &mut Pattern {
+    fn nested_at(&mut self, path: &[&str]) -> &mut Pattern {
         path.iter().fold(self, |outer, name| outer.nested.entry((*name).to_owned()).or_default())
     }
 
@@ -76,12 +79,12 @@ impl Pattern {
     }
 
     fn matches_fields(&self, fields: &[Field<'_>]) -> bool {
-        let passes = |name: &str, test: &Test| {
+        let passes = |name: &str, test: &Matcher| {
             let values = fields.iter().filter(|it| it.0 == name).flat_map(|it| elements(it.1));
             let mut leaves = values.filter(|it| !it.is_object());
             match test {
-                Test::Exists(false) => leaves.next().is_none(),
-                _ => leaves.any(|leaf| test.holds(leaf)),
+                Matcher::Exists(false) => leaves.next().is_none(),
+                _ => leaves.any(|leaf| test.matches_value(leaf)),
             }
         };
         self.leaves.iter().all(|(name, tests)| tests.iter().any(|test| passes(name, test)))
@@ -89,9 +92,10 @@ impl Pattern {
             && self.alternatives.iter().all(|list| list.iter().any(|it| it.matches_fields(fields)))
     }
 
-    /// In an array, one element must match the whole pattern.
+    /// Matches the pattern against the member `name`. If that is an array, one element must match the whole pattern.
     fn matches_below(&self, name: &str, fields: &[Field<'_>]) -> bool {
-        let (mut inner, mut list) = (Vec::new(), Vec::new());
+        let mut inner = Vec::new();
+        let mut list = Vec::new();
         for &(key, value) in fields {
             match (key.strip_prefix(name), value) {
                 (Some(""), Value::Array(values)) => list.extend(values),
@@ -116,18 +120,18 @@ fn fields_of(value: &Value) -> impl Iterator<Item = Field<'_>> {
 /// Whether a pattern has a dot outside the name of an attribute. Before `Feature::FilterPaths`, a node reads every dot as
 /// part of a name.
 pub(super) fn has_dotted_path(text: &str) -> bool {
-    fn is_in(pattern: &Value, depth: usize) -> bool {
+    fn has_dotted_path_at(pattern: &Value, depth: usize) -> bool {
         fields_of(pattern).any(|(name, value)| {
             if name == OR {
-                return elements(value).iter().any(|it| is_in(it, depth));
+                return elements(value).iter().any(|it| has_dotted_path_at(it, depth));
             }
             let can_be_attribute = depth >= 2
                 && value.is_object()
                 && !name.split('.').any(|it| matches!(it, "M" | "L"));
-            name.contains('.') && !can_be_attribute || is_in(value, depth + 1)
+            name.contains('.') && !can_be_attribute || has_dotted_path_at(value, depth + 1)
         })
     }
-    serde_json::from_str(text).is_ok_and(|pattern| is_in(&pattern, 0))
+    serde_json::from_str(text).is_ok_and(|pattern| has_dotted_path_at(&pattern, 0))
 }
 
 #[cfg(test)]

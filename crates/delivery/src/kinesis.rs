@@ -8,7 +8,7 @@
 //!
 //! Tested by `cluster_tests/delivery/kinesis.rs` of `meridian-node`.
 
-use super::batch::{Entry, Undelivered, write_records};
+use super::batch::{DeliveryFailure, Entry, write_records};
 use super::destination::{CallError, Delivery, Destination};
 use super::progress;
 use super::subscription::KINESIS;
@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use meridian_control::region::{
     Command, KinesisChange, KinesisDestination, KinesisStatus, TableRecord,
 };
-use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::leader_tasks::NextTick;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use meridian_runtime as rt;
 use meridian_wire::json::Object;
@@ -26,10 +26,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A transition lasts for at least this long, which exceeds the skew of clocks.
+/// The interval between checks, and therefore the minimum duration of a transition. It exceeds the clock skew.
 const INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a transition waits for a stream that is unavailable when enabled, or unlisted when disabled.
+/// How long a transition waits for a stream that is unavailable while being enabled, or missing from the configuration
+/// while being disabled.
 const TRANSITION_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn stream_name(arn: &str) -> Option<&str> {
@@ -39,12 +40,12 @@ fn stream_name(arn: &str) -> Option<&str> {
     }
 }
 
-/// The records after a rejected one are sent again, so that the last record of an item is its newest.
+/// Calls PutRecords. The records after a rejected one must be resent, so that an item's last record is its newest.
 pub(super) async fn put_records(
     destination: &Destination,
     arn: &str,
     entries: &[Entry],
-) -> Result<(), Undelivered> {
+) -> Result<(), DeliveryFailure> {
     let mut body = Vec::new();
     let mut request = Object::open(&mut body);
     write_records(request.text("StreamName", stream_name(arn).unwrap_or_default()), entries);
@@ -52,12 +53,13 @@ pub(super) async fn put_records(
     let response = destination.endpoint.call(Some("PutRecords"), body.into()).await?;
     let response: Value = serde_json::from_slice(&response).unwrap_or_default();
     let results = &response["Records"];
-    let Some(first) = (0..entries.len()).find(|at| !results[at]["SequenceNumber"].is_string())
+    let Some(first) =
+        (0..entries.len()).find(|index| !results[index]["SequenceNumber"].is_string())
     else {
         return Ok(());
     };
     let code = results[first]["ErrorCode"].as_str().unwrap_or("the response is incomplete");
-    Err(Undelivered {
+    Err(DeliveryFailure {
         first,
         error: CallError::Unavailable(format!("Kinesis rejected a record: {code:.80}")),
     })
@@ -81,11 +83,7 @@ async fn check_stream(delivery: &Delivery, arn: &str) -> Result<(), CallError> {
     }
 }
 
-fn is_deleted(error: &CallError) -> bool {
-    error.to_string().contains("ResourceNotFoundException")
-}
-
-/// The status that ends a transition which began at `since`, once it is due.
+/// Returns the final status of a transition that began at `since`, or `None` while the transition must continue.
 async fn next_status(
     delivery: &Delivery,
     table: &TableRecord,
@@ -95,14 +93,14 @@ async fn next_status(
     let is_overdue = since.elapsed() > TRANSITION_TIMEOUT;
     if kinesis.status == KinesisStatus::Disabling {
         let elapsed = since.elapsed();
-        let rows = progress::of_region(&delivery.node).await;
+        let rows = progress::region_progress(&delivery.node).await;
         let row = rows.iter().find(|it| it.table == table.name && it.trigger == KINESIS)?;
         let is_drained = Duration::from_millis(row.lag_ms) + INTERVAL < elapsed;
         if !is_drained {
             let arn = &kinesis.stream_arn;
-            let is_gone = (is_overdue && delivery.kinesis(arn).is_err())
-                || check_stream(delivery, arn).await.is_err_and(|it| is_deleted(&it));
-            if !is_gone {
+            let is_stream_gone = (is_overdue && delivery.kinesis(arn).is_err())
+                || matches!(check_stream(delivery, arn).await, Err(CallError::StreamNotFound(_)));
+            if !is_stream_gone {
                 return None;
             }
             tracing::warn!(
@@ -132,30 +130,33 @@ async fn next_status(
 /// Completes the enabling and disabling of destinations.
 pub struct Transitions {
     delivery: Arc<Delivery>,
-    seen: BTreeMap<(u64, bool), rt::Instant>,
+    /// When each transition was first seen, keyed by the destination's id and by whether it is being enabled.
+    first_seen_at: BTreeMap<(u64, bool), rt::Instant>,
 }
 
 impl Transitions {
     pub fn new(delivery: Arc<Delivery>) -> Self {
-        Transitions { delivery, seen: BTreeMap::default() }
+        Transitions { delivery, first_seen_at: BTreeMap::default() }
     }
 }
 
 #[async_trait]
 impl RegionTask for Transitions {
-    async fn tick(&mut self, _: u64) -> Result<Next, String> {
-        let (delivery, node) = (&self.delivery, &self.delivery.node);
-        let (state, before) = (node.control.region_state(), std::mem::take(&mut self.seen));
+    async fn tick(&mut self, _: u64) -> Result<NextTick, String> {
+        let delivery = &self.delivery;
+        let node = &self.delivery.node;
+        let state = node.control.region_state();
+        let before = std::mem::take(&mut self.first_seen_at);
         let mut checks = Vec::new();
         for table in state.tables().values() {
             let Some(kinesis) =
-                table.live_kinesis().filter(|it| it.status != KinesisStatus::Active)
+                table.enabled_kinesis_destination().filter(|it| it.status != KinesisStatus::Active)
             else {
                 continue;
             };
             let transition = (kinesis.id, kinesis.status == KinesisStatus::Enabling);
             let since = before.get(&transition).copied();
-            self.seen.insert(transition, since.unwrap_or_else(rt::now));
+            self.first_seen_at.insert(transition, since.unwrap_or_else(rt::now));
             let Some(since) = since else { continue };
             checks.push(async move {
                 if let Some(status) = next_status(delivery, table, kinesis, since).await {
@@ -166,7 +167,7 @@ impl RegionTask for Transitions {
                 }
             });
         }
-        // The timeouts of a destination that does not respond must not add up for the other tables.
+        // The checks run concurrently, so that an unresponsive destination does not delay the other tables.
         join_all(checks).await;
         Ok(Some(INTERVAL))
     }

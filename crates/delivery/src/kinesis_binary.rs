@@ -6,12 +6,12 @@ use serde_json::Value;
 /// Encodes the Base64 text of every binary value in a Kinesis record in Base64 again.
 pub(super) fn encode_again(record: &[u8]) -> serde_json::Result<Vec<u8>> {
     let mut record: Value = serde_json::from_slice(record)?;
-    visit(&mut record, false)?;
+    encode_binary_values(&mut record, false)?;
     serde_json::to_vec(&record)
 }
 
 /// An attribute that is named `B` holds an object, so only a type's tag directly precedes a string.
-fn visit(value: &mut Value, is_binary: bool) -> serde_json::Result<()> {
+fn encode_binary_values(value: &mut Value, is_binary: bool) -> serde_json::Result<()> {
     match value {
         Value::String(text) if is_binary => {
             let mut quoted = Vec::new();
@@ -19,10 +19,12 @@ fn visit(value: &mut Value, is_binary: bool) -> serde_json::Result<()> {
             *text = serde_json::from_slice(&quoted)?;
             Ok(())
         }
-        Value::Array(elements) => elements.iter_mut().try_for_each(|it| visit(it, is_binary)),
-        Value::Object(members) => {
-            members.iter_mut().try_for_each(|(name, it)| visit(it, name == "B" || name == "BS"))
+        Value::Array(elements) => {
+            elements.iter_mut().try_for_each(|it| encode_binary_values(it, is_binary))
         }
+        Value::Object(members) => members
+            .iter_mut()
+            .try_for_each(|(name, it)| encode_binary_values(it, name == "B" || name == "BS")),
         _ => Ok(()),
     }
 }

@@ -1,4 +1,5 @@
-//! What Lambda's event source mappings exchange with a handler: events, partial batch responses and failure records.
+//! The formats that Lambda's event source mappings exchange with a handler: events, partial batch responses and failure
+//! records.
 //!
 //! # Invariants
 //!
@@ -6,7 +7,7 @@
 //!
 //! Tested below.
 
-use super::batch::{BYTES_MAX, Entry, Undelivered, write_records};
+use super::batch::{BYTES_MAX, DeliveryFailure, Entry, write_records};
 use super::destination::{CallError, Destination};
 use super::subscription::Subscription;
 use meridian_api::streams::records::uuid;
@@ -49,7 +50,7 @@ impl Event<'_> {
         out
     }
 
-    pub async fn invoke(&self, destination: &Destination) -> Result<(), Undelivered> {
+    pub async fn invoke(&self, destination: &Destination) -> Result<(), DeliveryFailure> {
         let response = destination.endpoint.call(None, self.body().into()).await?;
         if !self.subscription.settings.reports_item_failures {
             return Ok(());
@@ -67,8 +68,11 @@ impl Event<'_> {
         condition: Condition,
         attempts: u32,
     ) -> Option<String> {
-        let (first, last, body) = (self.entries.first()?, self.entries.last()?, self.body());
-        let (stream, time) = (first.stream.as_ref()?, |ms| format!("{}Z", iso_label(ms)));
+        let first = self.entries.first()?;
+        let last = self.entries.last()?;
+        let body = self.body();
+        let stream = first.stream.as_ref()?;
+        let time = |ms| format!("{}Z", iso_label(ms));
         let condition = match condition {
             Condition::RetriesExhausted => "RetryAttemptsExhausted",
             Condition::AgeExceeded => "RecordAgeExceeded",
@@ -105,7 +109,7 @@ impl Event<'_> {
 fn check_response(
     response: &[u8],
     index_of: impl Fn(&str) -> Option<usize>,
-) -> Result<(), Undelivered> {
+) -> Result<(), DeliveryFailure> {
     if !response.trim_ascii_start().starts_with(b"{") {
         return Ok(());
     }
@@ -127,7 +131,7 @@ fn check_response(
         .ok_or_else(invalid)?
         .into_iter()
         .min()
-        .map_or(Ok(()), |first| Err(Undelivered { first, error }))
+        .map_or(Ok(()), |first| Err(DeliveryFailure { first, error }))
 }
 
 #[cfg(test)]

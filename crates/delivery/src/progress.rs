@@ -6,7 +6,7 @@
 //!
 //! Tested by `cluster_tests/delivery` of `meridian-node`.
 
-use super::filter::feasibility::Records;
+use super::filter::feasibility::RecordShape;
 use super::subscription::{KINESIS, Subscription, TASK};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -18,9 +18,9 @@ use meridian_control::region::{Discards, RegionState, SplitCommand};
 use meridian_partition::{Marks, PartitionSpec, Subscriber};
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::control::{
-    ControlAnswer, ControlRequest, DeliveryProgress, decode, encode,
+    ControlRequest, ControlResponse, DeliveryProgress, decode, encode,
 };
-use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
+use meridian_replica::messages::regions::{RegionsRequest, RegionsResponse};
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::tasks::task_board::TaskState;
 use meridian_runtime as rt;
@@ -31,23 +31,32 @@ use std::time::Duration;
 
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const METRICS_INTERVAL: Duration = Duration::from_secs(5);
-/// Fewer consecutive failures are usual during a change of leaders.
+/// The consecutive failures after which an error is reported. Fewer failures are normal during a change of leaders.
 const FAILURES_MIN: u32 = 3;
 
 /// The progress according to this node's replicas.
-pub fn of_node(node: &NodeContext) -> Vec<DeliveryProgress> {
-    let (global, state) = (node.control.global_state(), node.control.region_state());
-    let mut rows =
-        Vec::from_iter(node.hosting.partitions().iter().flat_map(|it| of_open(node, it)));
+pub fn node_progress(node: &NodeContext) -> Vec<DeliveryProgress> {
+    let global = node.control.global_state();
+    let state = node.control.region_state();
+    let mut rows = Vec::from_iter(
+        node.hosting.partitions().iter().flat_map(|it| open_partition_progress(node, it)),
+    );
     for sleeping in node.hosting.sleeping_partitions() {
-        let (spec, marks) = (&sleeping.spec, sleeping.marks());
+        let spec = &sleeping.spec;
+        let marks = sleeping.marks();
         let all = Subscription::of_partition(&global, &state, spec, &marks);
-        rows.extend(all.iter().map(|it| stored(it, spec, &marks)).filter(|it| it.discarded > 0));
+        rows.extend(
+            all.iter().map(|it| stored_progress(it, spec, &marks)).filter(|it| it.discarded > 0),
+        );
     }
     rows
 }
 
-fn stored(subscription: &Subscription, spec: &PartitionSpec, marks: &Marks) -> DeliveryProgress {
+fn stored_progress(
+    subscription: &Subscription,
+    spec: &PartitionSpec,
+    marks: &Marks,
+) -> DeliveryProgress {
     let checkpoint = marks.checkpoints.get(&subscription.key).copied().unwrap_or_default();
     DeliveryProgress {
         table: subscription.table.clone(),
@@ -60,16 +69,19 @@ fn stored(subscription: &Subscription, spec: &PartitionSpec, marks: &Marks) -> D
     }
 }
 
-fn of_open(node: &NodeContext, hosted: &HostedPartition) -> Vec<DeliveryProgress> {
-    let (global, state) = (node.control.global_state(), node.control.region_state());
-    let ((header, marks), now_ms) = (hosted.replica.state(), node.options.clock.now_ms());
+fn open_partition_progress(node: &NodeContext, hosted: &HostedPartition) -> Vec<DeliveryProgress> {
+    let global = node.control.global_state();
+    let state = node.control.region_state();
+    let (header, marks) = hosted.replica.state();
+    let now_ms = node.options.clock.now_ms();
     let row = |subscription: &Subscription| {
-        let row = stored(subscription, &hosted.spec, &marks);
-        let (backlog, oldest_ms) = subscription.undelivered(hosted, &marks, header.position)?;
+        let row = stored_progress(subscription, &hosted.spec, &marks);
+        let (backlog, oldest_ms) =
+            subscription.undelivered_changes(hosted, &marks, header.position)?;
         let task =
             hosted.tasks.all().into_iter().find(|it| it.name == TASK && it.about == row.name);
         let error = task.and_then(|task| match task.state {
-            TaskState::Fails { why, times, .. } if times >= FAILURES_MIN => Some(why),
+            TaskState::Failing { error, attempts, .. } if attempts >= FAILURES_MIN => Some(error),
             _ => None,
         });
         let lag_ms = oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms));
@@ -81,33 +93,35 @@ fn of_open(node: &NodeContext, hosted: &HostedPartition) -> Vec<DeliveryProgress
         .collect()
 }
 
-async fn ask(node: &NodeContext, other: NodeId) -> Vec<DeliveryProgress> {
+async fn fetch_progress(node: &NodeContext, other: NodeId) -> Vec<DeliveryProgress> {
     if other == node.id() {
-        return of_node(node);
+        return node_progress(node);
     }
     let request = Bytes::from(encode(&ControlRequest::Deliveries));
     match node.peers.call(other, Kind::Control, request, CALL_TIMEOUT).await.map(|it| decode(&it)) {
-        Ok(Ok(ControlAnswer::Deliveries(rows))) => rows,
+        Ok(Ok(ControlResponse::Deliveries(rows))) => rows,
         _ => Vec::new(),
     }
 }
 
 /// One row for each subscription of this region, from the most advanced replica of each partition.
 #[boxed]
-pub async fn of_region(node: &NodeContext) -> Vec<TriggerProgress> {
-    let (global, state) = (node.control.global_state(), node.control.region_state());
+pub async fn region_progress(node: &NodeContext) -> Vec<TriggerProgress> {
+    let global = node.control.global_state();
+    let state = node.control.region_state();
     let subscriptions = Subscription::of_region(&global, &state);
     let now_ms = node.options.clock.now_ms();
     if subscriptions.is_empty() {
-        return with_losses(&global, &state, of_removed_regions(&global).collect(), now_ms);
+        return add_lost_backlogs(&global, &state, removed_region_rows(&global).collect(), now_ms);
     }
     let members = state.nodes().iter().filter(|(_, it)| !it.state.is_removed());
     let (rows, missing) = tokio::join!(
-        join_all(members.map(|(id, _)| ask(node, *id))),
-        missing_everywhere(node, (&global, &state), &subscriptions)
+        join_all(members.map(|(id, _)| fetch_progress(node, *id))),
+        tables_missing_everywhere(node, &global, &state, &subscriptions)
     );
     let mut rows = rows.concat();
-    // The table's record has the discards of a removed parent, whose replicas can outlast it.
+    // Ignore removed parents. The table's record already counts their discards, and their replicas can outlast the
+    // removal.
     rows.retain(|it| state.partitions().get(&PartitionId(it.partition)).is_some());
     rows.sort_by_key(|it| (it.position, it.error.is_some(), it.backlog));
     let mut newest: BTreeMap<_, BTreeMap<u64, &DeliveryProgress>> = BTreeMap::new();
@@ -117,7 +131,7 @@ pub async fn of_region(node: &NodeContext) -> Vec<TriggerProgress> {
     let summary = |it: &Subscription| {
         let parts = || newest.get(&(&it.table, &it.name)).into_iter().flat_map(BTreeMap::values);
         let error = parts().find_map(|part| part.error.clone());
-        let (condition, error) = state_of(&state, it, &missing, error)?;
+        let (condition, error) = trigger_state_and_error(&state, it, &missing, error)?;
         let discarded_ms = parts().map(|part| part.discarded_ms).max().filter(|ms| *ms > 0);
         Some(TriggerProgress {
             region: state.name().to_owned(),
@@ -127,16 +141,16 @@ pub async fn of_region(node: &NodeContext) -> Vec<TriggerProgress> {
             lag_ms: parts().map(|part| part.lag_ms).max().unwrap_or(0),
             backlog: parts().map(|part| part.backlog).sum(),
             discarded: parts().map(|part| part.discarded).sum::<u64>()
-                + discarded_by_removed(&state, it),
+                + removed_partition_discards(&state, it),
             last_discard_age_s: discarded_ms.map(|ms| now_ms.saturating_sub(ms) / 1000),
             error,
         })
     };
-    let rows = subscriptions.iter().filter_map(summary).chain(of_removed_regions(&global));
-    with_losses(&global, &state, rows.collect(), now_ms)
+    let rows = subscriptions.iter().filter_map(summary).chain(removed_region_rows(&global));
+    add_lost_backlogs(&global, &state, rows.collect(), now_ms)
 }
 
-fn discarded_by_removed(state: &RegionState, subscription: &Subscription) -> u64 {
+fn removed_partition_discards(state: &RegionState, subscription: &Subscription) -> u64 {
     let Some(table) = state.tables().get(&subscription.table) else { return 0 };
     let count = match subscription.key.subscriber {
         Subscriber::Trigger(id) => table.discards.triggers.get(&id),
@@ -145,9 +159,11 @@ fn discarded_by_removed(state: &RegionState, subscription: &Subscription) -> u64
     count.copied().unwrap_or(0)
 }
 
-/// The command that removes a retired parent and preserves the counts of its discards.
-pub fn removal_of(node: &NodeContext, hosted: &HostedPartition) -> SplitCommand {
-    let (parent, mut discards) = (hosted.spec.partition, Discards::default());
+/// The command that removes a retired parent, or releases one that spans regions, and preserves the counts of its
+/// discards.
+pub fn removal_command(node: &NodeContext, hosted: &HostedPartition) -> SplitCommand {
+    let parent = hosted.spec.partition;
+    let mut discards = Discards::default();
     for (key, checkpoint) in &hosted.replica.marks().checkpoints {
         if key.region == hosted.spec.region.number && checkpoint.discarded > 0 {
             match key.subscriber {
@@ -156,6 +172,9 @@ pub fn removal_of(node: &NodeContext, hosted: &HostedPartition) -> SplitCommand 
             };
         }
     }
+    if node.control.region_state().is_strong(parent) {
+        return SplitCommand::MarkDrained { parent, discards };
+    }
     if discards == Discards::default() || !node.feature_level().allows(Feature::DiscardTotals) {
         return SplitCommand::Remove { parent };
     }
@@ -163,7 +182,7 @@ pub fn removal_of(node: &NodeContext, hosted: &HostedPartition) -> SplitCommand 
 }
 
 /// Counts the backlogs that were lost with a replica of this region, or with a removed region, as discarded.
-fn with_losses(
+fn add_lost_backlogs(
     global: &GlobalState,
     state: &RegionState,
     mut rows: Vec<TriggerProgress>,
@@ -195,8 +214,8 @@ fn with_losses(
     rows
 }
 
-/// Every region reports these, because none delivers them.
-fn of_removed_regions(global: &GlobalState) -> impl Iterator<Item = TriggerProgress> {
+/// The triggers of removed regions. Every region reports them, because no region delivers them.
+fn removed_region_rows(global: &GlobalState) -> impl Iterator<Item = TriggerProgress> {
     global.triggers().iter().filter_map(|(name, it)| {
         Some(TriggerProgress {
             region: it
@@ -220,9 +239,10 @@ pub fn has_recent_discard(marks: &Marks, now_ms: u64) -> bool {
 }
 
 /// The tables of triggers in origin mode that no region has. A region that does not respond may have any table.
-async fn missing_everywhere<'a>(
+async fn tables_missing_everywhere<'a>(
     node: &NodeContext,
-    (global, state): (&GlobalState, &RegionState),
+    global: &GlobalState,
+    state: &RegionState,
     subscriptions: &'a [Subscription],
 ) -> BTreeSet<&'a str> {
     let mut tables = BTreeSet::new();
@@ -231,18 +251,19 @@ async fn missing_everywhere<'a>(
             tables.insert(it.table.as_str());
         }
     }
-    let (mut asked, mut calls) = (Vec::new(), Vec::new());
+    let mut queried_tables = Vec::new();
+    let mut calls = Vec::new();
     for region in global.regions().keys().filter(|it| *it != state.name()) {
         let nodes = Vec::from_iter(global.nodes_of(region).map(|(id, _)| id));
-        let Some(other) = nodes.iter().find(|id| node.answers(**id)).or(nodes.first()) else {
+        let Some(other) = nodes.iter().find(|id| node.is_alive(**id)).or(nodes.first()) else {
             continue;
         };
         for &table in &tables {
-            asked.push(table);
+            queried_tables.push(table);
             calls.push(lacks_table(node, *other, table));
         }
     }
-    for (table, is_missing) in asked.into_iter().zip(join_all(calls).await) {
+    for (table, is_missing) in queried_tables.into_iter().zip(join_all(calls).await) {
         if !is_missing {
             tables.remove(table);
         }
@@ -253,18 +274,18 @@ async fn missing_everywhere<'a>(
 async fn lacks_table(node: &NodeContext, other: NodeId, table: &str) -> bool {
     let request = RegionsRequest::Table { name: table.to_owned() };
     let response = rt::timeout(CALL_TIMEOUT, node.call_regions(other, &request)).await;
-    matches!(response, Ok(Ok(RegionsAnswer::Table(None))))
+    matches!(response, Ok(Ok(RegionsResponse::Table(None))))
 }
 
 /// The state and the error to show. None for a trigger in origin mode whose table is only in other regions.
-fn state_of(
+fn trigger_state_and_error(
     state: &RegionState,
     subscription: &Subscription,
     missing_everywhere: &BTreeSet<&str>,
     error: Option<String>,
 ) -> Option<(TriggerState, Option<String>)> {
     let Subscription { table, settings, skips_replicated, .. } = subscription;
-    let shown = match state.tables().get(table) {
+    let trigger_state = match state.tables().get(table) {
         None if *skips_replicated && !missing_everywhere.contains(table.as_str()) => return None,
         None => TriggerState::NoTable,
         Some(_) if settings.is_paused => TriggerState::Paused,
@@ -274,17 +295,17 @@ fn state_of(
         }
         Some(it) => {
             let region = (!skips_replicated).then(|| state.name());
-            match Records::of(table, region, Some(&it.definition)).check(&settings.filters) {
+            match RecordShape::of(table, region, Some(&it.definition)).check(&settings.filters) {
                 Ok(()) => TriggerState::Active,
                 Err(reason) => return Some((TriggerState::BadFilter, Some(reason))),
             }
         }
     };
-    Some((shown, error))
+    Some((trigger_state, error))
 }
 
 /// Publishes the lag of the partitions for which this node delivers, until the node stops.
-pub async fn publish(node: Arc<NodeContext>) {
+pub async fn export_lag_metrics(node: Arc<NodeContext>) {
     loop {
         rt::sleep(METRICS_INTERVAL).await;
         let subscriptions =
@@ -295,7 +316,7 @@ pub async fn publish(node: Arc<NodeContext>) {
         let mut lags_ms: BTreeMap<(String, String), u64> = BTreeMap::new();
         let mut open = node.hosting.partitions();
         open.retain(|it| it.tasks.all().iter().any(|task| task.name == TASK));
-        for row in open.iter().flat_map(|it| of_open(&node, it)) {
+        for row in open.iter().flat_map(|it| open_partition_progress(&node, it)) {
             let lag_ms = lags_ms.entry((row.table, row.name)).or_default();
             *lag_ms = row.lag_ms.max(*lag_ms);
         }

@@ -1,4 +1,4 @@
-//! Decides what follows a handler's failure: bisection, a retry, or giving up.
+//! Decides how to handle a failed invocation: bisect the batch, retry it, or give up.
 
 use meridian_base::Position;
 use meridian_control::global::TriggerSettings;
@@ -12,7 +12,7 @@ pub(super) enum Decision {
 
 #[derive(Default)]
 pub(super) struct Retries {
-    /// The last positions of the batches that have failed or resulted from a bisection, the next one last.
+    /// A stack of the end positions of the batches that failed or resulted from a bisection. The next batch is on top.
     ends: Vec<Position>,
     /// The failed attempts of the next batch.
     pub attempts: u32,
@@ -28,10 +28,11 @@ impl Retries {
 
     pub fn advance(&mut self, position: Position) {
         self.ends.retain(|end| *end > position);
-        (self.attempts, self.is_exhausted) = (0, false);
+        self.attempts = 0;
+        self.is_exhausted = false;
     }
 
-    /// `failed` holds the positions of the records that remain of the batch.
+    /// Records a failed attempt. `failed` holds the positions of the batch's undelivered records.
     pub fn fail(&mut self, settings: &TriggerSettings, failed: &[Position]) -> Decision {
         let end = self.end();
         self.ends.extend(failed.last().filter(|last| Some(**last) != end));
@@ -56,7 +57,9 @@ mod tests {
     fn bisection_isolates_a_poison_record_and_does_not_count_as_a_retry() {
         let settings =
             TriggerSettings { bisects: true, retries_max: Some(1), ..Default::default() };
-        let (mut retries, mut after, mut calls) = (Retries::default(), 0, Vec::new());
+        let mut retries = Retries::default();
+        let mut after = 0;
+        let mut calls = Vec::new();
         while after < 8 {
             let end = retries.end().unwrap_or(Position(8));
             let batch = Vec::from_iter((after + 1..=end.0).map(Position));

@@ -1,4 +1,4 @@
-//! The triggers and the Kinesis destination that a region serves for a table, in one form.
+//! A common representation of the triggers and the Kinesis destination that a region serves for a table.
 
 use meridian_base::Position;
 use meridian_control::global::{GlobalState, Trigger, TriggerSettings};
@@ -20,14 +20,16 @@ pub(super) struct Subscription {
     pub key: CheckpointKey,
     pub name: String,
     pub table: String,
+    /// The commit time from which changes are delivered.
     pub since_ms: u64,
+    /// Whether only the writes that originate in this region are delivered.
     pub skips_replicated: bool,
     pub kinesis: Option<KinesisDestination>,
     pub settings: TriggerSettings,
-    /// Set if it only finishes what its table had under a former name.
+    /// Set if the subscription only delivers the remaining changes that its table received under a former name.
     pub backlog: Option<Backlog>,
-    /// Whether it must first finish the backlog of the table that had the name before.
-    pub is_waiting: bool,
+    /// Whether the subscription must first finish the backlog of the table that previously had this name.
+    pub awaits_earlier_backlog: bool,
 }
 
 impl Subscription {
@@ -40,7 +42,8 @@ impl Subscription {
     }
 
     fn of_trigger(state: &RegionState, name: &str, trigger: &Trigger) -> Option<Subscription> {
-        let (source, region) = (&trigger.source, state.region()?.number);
+        let source = &trigger.source;
+        let region = state.region()?.number;
         source.region.as_ref().is_none_or(|it| it == state.name()).then(|| Subscription {
             key: CheckpointKey { region, subscriber: Subscriber::Trigger(trigger.id) },
             name: name.to_owned(),
@@ -50,7 +53,7 @@ impl Subscription {
             kinesis: None,
             settings: trigger.settings.clone(),
             backlog: None,
-            is_waiting: false,
+            awaits_earlier_backlog: false,
         })
     }
 
@@ -68,7 +71,7 @@ impl Subscription {
             name: KINESIS.to_owned(),
             table: table.to_owned(),
             backlog: None,
-            is_waiting: false,
+            awaits_earlier_backlog: false,
             since_ms: kinesis.since_ms,
             skips_replicated: false,
             kinesis: Some(kinesis.clone()),
@@ -90,16 +93,13 @@ impl Subscription {
             .iter()
             .filter_map(|(name, it)| Subscription::of_trigger(state, name, it));
         triggers
-            .chain(
-                state
-                    .tables()
-                    .values()
-                    .filter_map(|it| Subscription::of_kinesis(state, &it.name, it.live_kinesis())),
-            )
+            .chain(state.tables().values().filter_map(|it| {
+                Subscription::of_kinesis(state, &it.name, it.enabled_kinesis_destination())
+            }))
             .collect()
     }
 
-    /// A partition has none while it retains no changes.
+    /// The subscriptions of a partition. There are none while the partition retains no changes.
     pub fn of_partition(
         global: &GlobalState,
         state: &RegionState,
@@ -111,17 +111,18 @@ impl Subscription {
         table.map_or_else(Vec::new, |table| Subscription::of_table(global, state, table))
     }
 
-    /// Those of its name, and those that it owes a backlog.
+    /// The subscriptions to a table's current name, and those to its former name that still have a backlog in it.
     pub fn of_table(
         global: &GlobalState,
         state: &RegionState,
         table: &TableRecord,
     ) -> Vec<Subscription> {
-        let mut all = Subscription::of_name(global, state, &table.name, table.live_kinesis());
+        let mut all =
+            Subscription::of_name(global, state, &table.name, table.enabled_kinesis_destination());
         if let Some(backlog) = state.backlogs().get(&table.id) {
             let former =
                 Subscription::of_name(global, state, &backlog.name, backlog.kinesis.as_ref());
-            let owed = former.into_iter().filter(|it| backlog.is_owed_to(it.trigger()));
+            let owed = former.into_iter().filter(|it| backlog.is_pending_for(it.trigger()));
             all.extend(owed.map(|it| Subscription { backlog: Some(backlog.clone()), ..it }));
         }
         for it in &mut all {
@@ -129,8 +130,8 @@ impl Subscription {
             it.since_ms = it.since_ms.max(start_ms.copied().unwrap_or(0));
             let end_ms = it.backlog.as_ref().map_or(u64::MAX, |own| own.end_ms);
             let mut earlier = state.backlogs().values().filter(|other| other.end_ms < end_ms);
-            it.is_waiting =
-                earlier.any(|other| other.name == it.table && other.is_owed_to(it.trigger()));
+            it.awaits_earlier_backlog =
+                earlier.any(|other| other.name == it.table && other.is_pending_for(it.trigger()));
         }
         all
     }
@@ -146,8 +147,8 @@ impl Subscription {
         triggers.chain(Subscription::of_kinesis(state, table, kinesis)).collect()
     }
 
-    /// The number of changes after its stored checkpoint, and the commit time of the first.
-    pub fn undelivered(
+    /// The number of changes after the stored checkpoint, and the commit time of the first such change.
+    pub fn undelivered_changes(
         &self,
         hosted: &HostedPartition,
         marks: &Marks,
@@ -156,21 +157,23 @@ impl Subscription {
         let stored = marks.checkpoints.get(&self.key).map(|it| it.position).unwrap_or_default();
         let after = stored.max(*marks.cursors.get(&Consumer::Stream)?);
         let after = hosted.last_change_before(after, end, self.since_ms).ok()?;
-        let count = self.end_in(hosted, after, end).ok()?.0.saturating_sub(after.0);
+        let count = self.last_position(hosted, after, end).ok()?.0.saturating_sub(after.0);
         let next =
             hosted.local_changes(after, ReadLimits { records: 1, bytes: 0 }).ok()?.records.pop();
         Some((count, next.map(|it| it.commit_ms).filter(|_| count > 0)))
     }
 
-    /// The last change that belongs to it, in a change log with these bounds.
-    pub fn end_in(
+    /// The position of the last change that belongs to this subscription, in a change log from `trimmed_upto` to `end`.
+    pub fn last_position(
         &self,
         hosted: &HostedPartition,
-        horizon: Position,
+        trimmed_upto: Position,
         end: Position,
     ) -> Result<Position, String> {
         match &self.backlog {
-            Some(backlog) => hosted.last_change_before(horizon, end, backlog.end_ms + 1),
+            Some(backlog) => hosted
+                .last_change_before(trimmed_upto, end, backlog.end_ms + 1)
+                .map_err(|error| error.to_string()),
             None => Ok(end),
         }
     }
@@ -185,7 +188,7 @@ pub fn is_delivered(
     end: Position,
 ) -> bool {
     let all = Subscription::of_partition(global, state, spec, marks);
-    // The end of a backlog is confirmed by a leader.
+    // Only a leader can confirm the end of a backlog.
     !state.backlogs().contains_key(&spec.table)
         && all.iter().all(|it| marks.checkpoints.get(&it.key).is_some_and(|it| it.has_reached(end)))
 }

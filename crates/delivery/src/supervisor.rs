@@ -6,8 +6,8 @@ use super::worker::Worker;
 use async_trait::async_trait;
 use meridian_partition::{CheckpointEntry, CheckpointKey, Consumer, Subscriber};
 use meridian_replica::partitions::hosting::HostedPartition;
-use meridian_replica::partitions::pipeline::Order;
-use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
+use meridian_replica::partitions::pipeline::InternalRequest;
+use meridian_replica::tasks::leader_tasks::{LeaderTask, NextTick};
 use meridian_replica::tasks::task::Task;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ pub struct DeliverySupervisor {
 
 impl DeliverySupervisor {
     pub fn new(delivery: &Arc<Delivery>, hosted: &Arc<HostedPartition>) -> Self {
-        let (delivery, hosted) = (Arc::clone(delivery), Arc::clone(hosted));
+        let delivery = Arc::clone(delivery);
+        let hosted = Arc::clone(hosted);
         DeliverySupervisor { delivery, hosted, term: None, workers: BTreeMap::new() }
     }
 
@@ -47,7 +48,7 @@ impl LeaderTask for DeliverySupervisor {
         "triggers"
     }
 
-    async fn tick(&mut self, term: Option<u64>) -> Result<Next, String> {
+    async fn tick(&mut self, term: Option<u64>) -> Result<NextTick, String> {
         if std::mem::replace(&mut self.term, term) != term {
             self.workers.clear();
         }
@@ -55,8 +56,9 @@ impl LeaderTask for DeliverySupervisor {
             return Ok(None);
         }
         let control = &self.delivery.node.control;
-        let (global, state, marks) =
-            (control.global_state(), control.region_state(), self.hosted.replica.marks());
+        let global = control.global_state();
+        let state = control.region_state();
+        let marks = self.hosted.replica.marks();
         self.adjust_workers(Subscription::of_partition(&global, &state, &self.hosted.spec, &marks));
         let table = self.hosted.spec.table;
         let is_wanted = |it| state.keeps_changes(it, self.delivery.node.options.clock.now_ms());
@@ -64,14 +66,14 @@ impl LeaderTask for DeliverySupervisor {
             && !marks.cursors.contains_key(&Consumer::Stream)
             && state.table_by_id(table).is_none_or(is_wanted)
         {
-            // The stream of a rebuilt region is about to begin at the checkpoints of its predecessor.
+            // A rebuilt region's stream is about to resume from the checkpoints of its previous incarnation.
             return Ok(None);
         }
-        let kinesis = state.table_by_id(table).and_then(|it| it.live_kinesis());
+        let kinesis = state.table_by_id(table).and_then(|it| it.enabled_kinesis_destination());
         let kinesis = [kinesis, state.backlogs().get(&table).and_then(|it| it.kinesis.as_ref())];
         for key in marks.checkpoints.keys().filter(|it| it.region == self.hosted.spec.region.number)
         {
-            // Absence proves a deletion only in a state that has passed the creation.
+            // A missing subscriber has been deleted only if this node's state has already applied its creation.
             let is_deleted = match key.subscriber {
                 Subscriber::Trigger(id) => {
                     global.revision() > id && global.triggers().values().all(|it| it.id != id)
@@ -81,8 +83,11 @@ impl LeaderTask for DeliverySupervisor {
                 }
             };
             if is_deleted || !marks.cursors.contains_key(&Consumer::Stream) {
-                let delete = Order::Checkpoint(CheckpointEntry(*key, None));
-                self.hosted.order(delete).await.map_err(|refused| refused.to_string())?;
+                let delete = InternalRequest::Checkpoint(CheckpointEntry(*key, None));
+                self.hosted
+                    .execute_internal(delete)
+                    .await
+                    .map_err(|refused| refused.to_string())?;
             }
         }
         Ok(None)

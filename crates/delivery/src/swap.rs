@@ -5,20 +5,24 @@
 use super::subscription::Subscription;
 use meridian_admin::backend::AdminError;
 use meridian_base::TableId;
+use meridian_control::feature_level::Feature;
+use meridian_control::global::{self, ProgressInheritance};
 use meridian_control::region::{
     Command, CommandResult, RegionState, Setting, Swap, TableRecord, TableSettings,
 };
 use meridian_control::table::StreamView;
 use meridian_replica::context::NodeContext;
-use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long the partitions may take to retain their changes.
+/// How long the partitions may take to begin retaining their changes.
 const RETENTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an earlier swap's consumers may take to finish.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a swap, which needs only its own region, waits for the global group.
+const INHERITANCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub async fn swap(
     node: &NodeContext,
@@ -26,9 +30,9 @@ pub async fn swap(
     second: &str,
 ) -> Result<CommandResult, AdminError> {
     let state = node.await_region_quorum().await?;
-    if !node.control.global_state().has_succession() {
+    if !node.control.global_state().supports_succession() {
         let swap = Command::SwapTables { first: first.to_owned(), second: second.to_owned() };
-        return node.control.region(&swap).await.map_err(unavailable);
+        return node.control.region(&swap).await.map_err(unavailable_error);
     }
     if let Err(refusal) = state.check_swap(first, second) {
         return Ok(Err(refusal));
@@ -38,12 +42,16 @@ pub async fn swap(
         [retain_changes(node, first, second).await?, retain_changes(node, second, first).await?];
     let state = node.control.region_state();
     let names = [first, second].map(|name| (name.to_owned(), triggers_of(node, &state, name)));
-    let done = node
-        .control
-        .region(&Command::Swap(Swap { names, at_ms: node.options.clock.now_ms() }))
-        .await;
-    let done = done.map_err(unavailable)?;
+    let swap = Swap {
+        names,
+        at_ms: node.options.clock.now_ms(),
+        records_predecessors: node.feature_level().allows(Feature::SwapPredecessors),
+    };
+    let done = node.control.region(&Command::Swap(swap)).await.map_err(unavailable_error)?;
     close_backlogs(node).await;
+    for name in [first, second] {
+        inherit_progress(node, name).await;
+    }
     for id in temporary.into_iter().flatten() {
         let state = node.control.region_state();
         let Some(table) = state.table_by_id(id) else { continue };
@@ -53,9 +61,24 @@ pub async fn swap(
     Ok(done)
 }
 
-/// The region's leader repeats this, in case the node that swapped has failed.
+/// Carries the progress of the consumers in other regions over to the new table of a name, so that a further swap can
+/// pass it on. If this fails, adding a replica repeats it.
+async fn inherit_progress(node: &NodeContext, name: &str) {
+    let state = node.control.region_state();
+    let Some(table) = state.tables().get(name) else { return };
+    let Some(inheritance) = ProgressInheritance::of(table) else { return };
+    let global = node.control.global_state();
+    if global.undelivered_after_ms(inheritance.predecessor.table, state.name()).is_some() {
+        let command = global::Command::InheritProgress(inheritance);
+        let _ = rt::timeout(INHERITANCE_TIMEOUT, node.control.global(&command)).await;
+    }
+}
+
+/// Closes the open backlogs of swapped tables. The region's leader also calls this, in case the swapping node has
+/// failed.
 pub(super) async fn close_backlogs(node: &NodeContext) {
-    let (state, at_ms) = (node.control.region_state(), node.options.clock.now_ms());
+    let state = node.control.region_state();
+    let at_ms = node.options.clock.now_ms();
     for (table, backlog) in state.backlogs().iter().filter(|(_, it)| !it.is_closed) {
         let _ = node
             .control
@@ -91,41 +114,53 @@ async fn await_backlogs(node: &NodeContext, [first, second]: [&str; 2]) -> Resul
     blocking(&node.control.region_state()).map_or(Ok(()), Err)
 }
 
-/// Makes `successor` retain its changes for the consumers of `name`. Returns its id if that has taken a stream which it
-/// needs only until it has the Kinesis destination.
+/// Makes `successor` retain its changes for the consumers of `name`. Returns the successor's id if this enabled a
+/// temporary stream, which is needed only until the successor has the Kinesis destination.
 async fn retain_changes(
     node: &NodeContext,
     name: &str,
     successor: &str,
 ) -> Result<Option<TableId>, AdminError> {
     let state = node.control.region_state();
-    let (Some(old), Some(new)) = (state.tables().get(name), state.tables().get(successor)) else {
+    let Some(old) = state.tables().get(name) else {
+        return Ok(None);
+    };
+    let Some(new) = state.tables().get(successor) else {
         return Ok(None);
     };
     let for_triggers =
         old.definition.stream.filter(|_| !triggers_of(node, &state, name).is_empty());
-    let for_kinesis = (old.live_kinesis().is_some() && new.live_kinesis().is_none())
-        .then_some(StreamView::NewAndOldImages);
+    let for_kinesis = (old.enabled_kinesis_destination().is_some()
+        && new.enabled_kinesis_destination().is_none())
+    .then_some(StreamView::NewAndOldImages);
     let view = for_triggers.or(for_kinesis).filter(|_| new.definition.stream.is_none());
     let not_retained = || {
-        unavailable(format!(
+        unavailable_error(format!(
             "nothing was swapped, because table {successor} does not retain its changes yet; repeat the command"
         ))
     };
     if let Some(view) = view {
-        // In a state that lacks the stream, no partition would seem to be waiting for it.
-        let enabled = node.control.region_visibly(&set_stream(node, new, Setting::Set(view))).await;
-        refused(Ok(enabled.map_err(|_| not_retained())?))?;
+        // Wait until this node's state includes the stream. Otherwise the check below would find no partition waiting
+        // for it.
+        let enabled = node
+            .control
+            .propose_region_and_await_catalog(&set_stream(node, new, Setting::Set(view)))
+            .await;
+        admin_result(Ok(enabled.map_err(|_| not_retained())?))?;
     }
     let mut states = node.control.watch_region();
     let is_ready = |state: &RegionState| {
-        state.table_by_id(new.id).is_none_or(|it| it.streamless.is_empty() && !it.is_settling())
+        state
+            .table_by_id(new.id)
+            .is_none_or(|it| it.streamless.is_empty() && !it.has_pending_change())
     };
     let is_retained = matches!(
         rt::timeout(RETENTION_TIMEOUT, states.wait_for(|it| is_ready(it))).await,
         Ok(Ok(_))
     );
-    is_retained
-        .then_some((view.is_some() && for_triggers.is_none()).then_some(new.id))
-        .ok_or_else(not_retained)
+    if !is_retained {
+        return Err(not_retained());
+    }
+    let is_temporary = view.is_some() && for_triggers.is_none();
+    Ok(is_temporary.then_some(new.id))
 }

@@ -9,18 +9,18 @@
 //! Tested by `cluster_tests/delivery/admin.rs` of `meridian-node`.
 
 use super::destination::Delivery;
-use super::filter::feasibility::Records;
+use super::filter::feasibility::RecordShape;
 use super::filter::{Pattern, has_dotted_path};
 use super::subscription::KINESIS;
 use meridian_admin::backend::{AdminError, TriggerCall};
 use meridian_admin::types::{CreateTriggerRequest, TriggerDescription, TriggerOptions, Triggers};
-use meridian_base::{CLOCK_APART_MS_MAX, boxed};
+use meridian_base::{CLOCK_SKEW_MS_MAX, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{
     Command, GlobalState, TRIGGERS_MAX, TriggerChange, TriggerSettings, TriggerSource,
 };
 use meridian_control::region::STREAM_KEPT_MS;
-use meridian_replica::errors::refused;
+use meridian_replica::errors::admin_result;
 use meridian_runtime as rt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const FILTERS_MAX: usize = 10;
 const FILTER_BYTES_MAX: usize = 4096;
 const UNLIMITED: i64 = -1;
 /// After this time, the starting time of a new trigger has passed on every clock of the cluster.
-const START_DELAY: Duration = Duration::from_millis(4 * CLOCK_APART_MS_MAX);
+const START_DELAY: Duration = Duration::from_millis(4 * CLOCK_SKEW_MS_MAX);
 
 pub fn list(global: &GlobalState) -> Triggers {
     Triggers {
@@ -65,9 +65,9 @@ fn describe(name: &str, source: &TriggerSource, settings: &TriggerSettings) -> T
     }
 }
 
-/// `global` must have been confirmed during the call.
+/// Executes an admin call. `global` must have been confirmed as current during the call.
 #[boxed]
-pub async fn change(
+pub async fn execute_call(
     delivery: &Delivery,
     global: &GlobalState,
     call: TriggerCall,
@@ -82,7 +82,7 @@ pub async fn change(
         TriggerCall::Create(request) => create(delivery, global, request).await,
         TriggerCall::Update(request) => {
             let old = existing(&request.name)?;
-            let settings = applied(delivery, old.settings.clone(), request.options)
+            let settings = apply_options(delivery, old.settings.clone(), request.options)
                 .map_err(AdminError::Invalid)?;
             if settings.filters != old.settings.filters {
                 check_filters(delivery, global, &old.source, &settings.filters).await?;
@@ -109,7 +109,7 @@ async fn propose(
     name: String,
     change: TriggerChange,
 ) -> Result<(), AdminError> {
-    refused(
+    admin_result(
         delivery.node.control.global(&Command::Trigger { name, change: Box::new(change) }).await,
     )
     .map(drop)
@@ -123,10 +123,10 @@ async fn create(
     check_source(delivery, &request).await?;
     let CreateTriggerRequest { name, table, origin, from_trim_horizon, options, .. } = request;
     let defaults = TriggerSettings { batch_size: BATCH_SIZE_DEFAULT, ..TriggerSettings::default() };
-    let (settings, node) =
-        (applied(delivery, defaults, options).map_err(AdminError::Invalid)?, &delivery.node);
+    let settings = apply_options(delivery, defaults, options).map_err(AdminError::Invalid)?;
+    let node = &delivery.node;
     let since_ms =
-        if from_trim_horizon { 0 } else { node.options.clock.now_ms() + CLOCK_APART_MS_MAX };
+        if from_trim_horizon { 0 } else { node.options.clock.now_ms() + CLOCK_SKEW_MS_MAX };
     let source =
         TriggerSource { table, region: (!origin).then(|| node.options.region.clone()), since_ms };
     let described = describe(&name, &source, &settings);
@@ -176,7 +176,7 @@ async fn check_source(
              no trigger can be named `{KINESIS}`"
         )));
     }
-    let state = delivery.node.region_as_of_now().await;
+    let state = delivery.node.confirmed_region_state().await;
     let state = state
         .ok_or_else(|| AdminError::Unavailable("the region group has no leader".to_owned()))?;
     match state.tables().get(table).filter(|it| it.is_visible()) {
@@ -184,7 +184,7 @@ async fn check_source(
             "the writes to strong table {table} have no origin; create the trigger for one region"
         ))),
         _ if request.allow_missing_stream => Ok(()),
-        None => Err(AdminError::no_table(table)),
+        None => Err(AdminError::table_not_found(table)),
         Some(it) if it.definition.stream.is_none() || !it.streamless.is_empty() => {
             Err(AdminError::Refused(format!(
                 "table {table} has no enabled stream; enable it with UpdateTable, and wait until the table is ACTIVE"
@@ -207,32 +207,32 @@ async fn check_filters(
         let allowed = global.feature_level().require(Feature::FilterPaths);
         allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
     }
-    // The status of the region that delivers reports what this node cannot know.
+    // This node cannot check another region's table. That region reports a filter that cannot match in its status.
     let region = source.region.as_deref();
     let state = match region.is_none_or(|it| it == delivery.node.options.region) {
-        true => delivery.node.region_as_of_now().await,
+        true => delivery.node.confirmed_region_state().await,
         false => None,
     };
     let table = state.as_ref().and_then(|it| it.tables().get(&source.table));
-    let records = Records::of(&source.table, region, table.map(|it| &it.definition));
+    let records = RecordShape::of(&source.table, region, table.map(|it| &it.definition));
     records.check(filters).map_err(AdminError::Invalid)
 }
 
-fn within(option: &str, value: i64, range: RangeInclusive<u32>) -> Result<u32, String> {
+fn check_range(option: &str, value: i64, range: RangeInclusive<u32>) -> Result<u32, String> {
     let valid = u32::try_from(value).ok().filter(|it| range.contains(it));
     valid.ok_or_else(|| {
         format!("`{option}` must be from {} to {}; found {value}", range.start(), range.end())
     })
 }
 
-fn applied(
+fn apply_options(
     delivery: &Delivery,
     mut settings: TriggerSettings,
     options: TriggerOptions,
 ) -> Result<TriggerSettings, String> {
     let ms = |seconds: u32| u64::from(seconds) * 1000;
     let limit = |option, value, range| {
-        (value != UNLIMITED).then(|| within(option, value, range)).transpose()
+        (value != UNLIMITED).then(|| check_range(option, value, range)).transpose()
     };
     let handler = |name: String| delivery.handler(&name).map(|_| name);
     settings.destination = options.destination.map_or(Ok(settings.destination), handler)?;
@@ -245,10 +245,10 @@ fn applied(
         settings.failure_destination = (!name.is_empty()).then(|| handler(name)).transpose()?;
     }
     if let Some(size) = options.batch_size {
-        settings.batch_size = within("batch_size", size, 1..=10_000)?;
+        settings.batch_size = check_range("batch_size", size, 1..=10_000)?;
     }
     if let Some(seconds) = options.batch_window_s {
-        settings.batch_window_ms = ms(within("batch_window_s", seconds, 0..=300)?);
+        settings.batch_window_ms = ms(check_range("batch_window_s", seconds, 0..=300)?);
     }
     if let Some(retries) = options.max_retries {
         settings.retries_max = limit("max_retries", retries, 0..=10_000)?;
@@ -256,10 +256,10 @@ fn applied(
     if let Some(seconds) = options.max_record_age_s {
         settings.record_age_ms_max = limit("max_record_age_s", seconds, 60..=604_800)?.map(ms);
     }
-    check(&settings).map(|()| settings)
+    check_settings(&settings).map(|()| settings)
 }
 
-fn check(settings: &TriggerSettings) -> Result<(), String> {
+fn check_settings(settings: &TriggerSettings) -> Result<(), String> {
     if settings.destination.is_empty() {
         return Err("`destination` is required".to_owned());
     }

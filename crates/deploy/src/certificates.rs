@@ -8,7 +8,7 @@
 
 use crate::directory::{Directory, Files, host_file};
 use crate::report::Report;
-use crate::secrets::{CA_KEY, Found, Secrets};
+use crate::secrets::{CA_KEY, LoadedSecret, Secrets};
 use crate::settings::{CA_CERTIFICATE, Kind, Process};
 use crate::topology::Topology;
 use meridian_client::tls::{Authority, ClusterName, Holder, Tls, TlsFiles};
@@ -18,22 +18,23 @@ use std::time::{Duration, SystemTime};
 const AUTHORITY_DAYS: u32 = 3650;
 const CERTIFICATE_DAYS: u32 = 365;
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Longer than the three weeks of the alert `MeridianCertificateExpires`.
+/// A certificate is renewed this long before it expires, which is earlier than the alert `MeridianCertificateExpires`
+/// (three weeks).
 const RENEWAL_DAYS: u32 = 30;
 
 /// Loads or creates the CA. Returns `None` after reporting an error.
-pub fn authority(
+pub fn load_or_create_authority(
     name: &ClusterName,
     secrets: &mut Secrets,
     report: &mut Report,
 ) -> Option<Authority> {
     let found = [CA_CERTIFICATE, CA_KEY].map(|file| secrets.load(file, report));
     let result = match found {
-        [Found::Stored(certificate), Found::Stored(key)] => {
+        [LoadedSecret::Stored(certificate), LoadedSecret::Stored(key)] => {
             read_authority(name, TlsFiles { certificate, key, authority: None }, report)
         }
-        [Found::Lost, _] | [_, Found::Lost] => return None,
-        [Found::Stored(_), _] | [_, Found::Stored(_)]
+        [LoadedSecret::Unusable, _] | [_, LoadedSecret::Unusable] => return None,
+        [LoadedSecret::Stored(_), _] | [_, LoadedSecret::Stored(_)]
             if !secrets.previous.is_creating_authority =>
         {
             Err(format!(
@@ -56,7 +57,8 @@ fn read_authority(
 ) -> Result<Authority, String> {
     let authority = Authority::read(&files.certificate, &files.key)?;
     if authority.cluster() != name {
-        let (file, cluster) = (files.certificate.display(), authority.cluster());
+        let file = files.certificate.display();
+        let cluster = authority.cluster();
         return Err(format!(
             "{file} belongs to the cluster \"{cluster}\", but `name` is \"{name}\""
         ));
@@ -79,8 +81,8 @@ pub struct Issuer<'a> {
 }
 
 impl Issuer<'_> {
-    /// Adds the certificate and key of a process to `files`: the current ones if they are still
-    /// right, or else new ones.
+    /// Adds the certificate and key of a process to `files`: the current ones if they are still valid for the process,
+    /// or else new ones.
     pub fn add(&self, process: &Process, files: &mut Files) -> anyhow::Result<()> {
         let paths = process.certificate_files().map(|name| host_file(&process.host.address, name));
         let holder = Holder { cluster: self.authority.cluster().clone(), part: process.part() };
@@ -112,9 +114,9 @@ impl Issuer<'_> {
         let contents = [std::fs::read(&certificate).ok()?, std::fs::read(&key).ok()?];
         let authority = Some(self.directory.path(&format!("secrets/{CA_CERTIFICATE}")));
         let tls = Tls::read(TlsFiles { certificate, key, authority }).ok()?;
-        let is_right = contents[0].starts_with(heading.as_bytes())
+        let is_valid = contents[0].starts_with(heading.as_bytes())
             && tls.between_nodes().ok()? == *holder
             && tls.validity().left(SystemTime::now()) > DAY * RENEWAL_DAYS;
-        is_right.then_some(contents)
+        is_valid.then_some(contents)
     }
 }

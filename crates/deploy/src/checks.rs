@@ -8,7 +8,7 @@ use meridian_client::tls::TlsMode;
 use std::collections::BTreeSet;
 use toml::Value;
 
-/// Replicas of a partition within a region.
+/// The number of replicas of a partition within a region.
 const REPLICAS: usize = 3;
 
 pub fn check(topology: &Topology, report: &mut Report) {
@@ -31,29 +31,30 @@ fn check_regions(topology: &Topology, report: &mut Report) {
 }
 
 fn check_nodes(topology: &Topology, report: &mut Report) {
-    let (mut names, mut ids) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut ids = BTreeSet::new();
     let has_remote_hosts = topology.hosts().any(|host| !host.address.is_loopback());
     for (_, node) in topology.nodes() {
-        let place = format!("node {}", node.host.address);
+        let location = format!("node {}", node.host.address);
         if !names.insert(node.host.address.host_name()) {
-            report.error(&place, "is listed twice; a host runs at most one node");
+            report.error(&location, "is listed twice; a host runs at most one node");
         }
         if let Some(id) = node.id.filter(|id| !ids.insert(*id)) {
-            report.error(&place, format_args!("another node also has `id = {id}`"));
+            report.error(&location, format_args!("another node also has `id = {id}`"));
         }
         if has_remote_hosts && node.host.address.is_loopback() {
             report.error(
-                &place,
+                &location,
                 "the other hosts cannot reach a loopback address; use a routable address",
             );
         }
     }
 }
 
-fn check_order(topology: &Topology, router: &Router, place: &str, report: &mut Report) {
+fn check_order(topology: &Topology, router: &Router, location: &str, report: &mut Report) {
     if router.preferred.is_some() && !router.order.is_empty() {
         report.error(
-            place,
+            location,
             "set `preferred` or `order`, not both; the first region in `order` is the preferred one",
         );
     }
@@ -61,9 +62,9 @@ fn check_order(topology: &Topology, router: &Router, place: &str, report: &mut R
     let mut seen = BTreeSet::new();
     for (key, name) in preferred.chain(router.order.iter().map(|name| ("order", name))) {
         if !topology.regions.iter().any(|region| region.name == *name && !region.is_witness) {
-            report.error(place, format!("{key}: \"{name}\" is not a region, or is a witness"));
+            report.error(location, format!("{key}: \"{name}\" is not a region, or is a witness"));
         } else if !seen.insert((key, name)) {
-            report.error(place, format!("{key}: \"{name}\" is listed twice"));
+            report.error(location, format!("{key}: \"{name}\" is listed twice"));
         }
     }
 }
@@ -71,11 +72,11 @@ fn check_order(topology: &Topology, router: &Router, place: &str, report: &mut R
 fn check_routers(topology: &Topology, report: &mut Report) {
     let mut names = BTreeSet::new();
     for router in &topology.routers {
-        let place = format!("router {}", router.host.address);
+        let location = format!("router {}", router.host.address);
         if !names.insert(router.host.address.host_name()) {
-            report.error(&place, "is listed twice; a host runs at most one router");
+            report.error(&location, "is listed twice; a host runs at most one router");
         }
-        check_order(topology, router, &place, report);
+        check_order(topology, router, &location, report);
         for (_, node) in topology.nodes().filter(|(_, n)| n.host.address == router.host.address) {
             if let Some(port) = router.ports().iter().find(|port| node.ports().contains(port)) {
                 let text = format!(
@@ -84,10 +85,11 @@ fn check_routers(topology: &Topology, report: &mut Report) {
                     router.host.address,
                     node.host.port + 90
                 );
-                report.error(&place, text);
+                report.error(&location, text);
             }
             if node.host.ssh.as_ref().zip(router.host.ssh.as_ref()).is_some_and(|(a, b)| a != b) {
-                report.error(&place, "ssh: must match the `ssh` setting of the node on this host");
+                report
+                    .error(&location, "ssh: must match the `ssh` setting of the node on this host");
             }
         }
     }

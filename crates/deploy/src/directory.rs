@@ -72,7 +72,8 @@ impl Directory {
     pub fn write(&self, name: &str, contents: &[u8]) -> anyhow::Result<bool> {
         let path = self.path(name);
         let is_changed = self.read(name)?.as_deref() != Some(contents);
-        let result = if is_changed { replace(&path, contents) } else { restrict(&path) };
+        let result =
+            if is_changed { replace(&path, contents) } else { restrict_permissions(&path) };
         result.with_context(|| format!("cannot write {}", path.display()))?;
         Ok(is_changed)
     }
@@ -105,7 +106,8 @@ fn lock(root: &Path) -> anyhow::Result<File> {
     let name = root.display();
     anyhow::ensure!(root.is_dir(), "{name} is not a directory");
     let file = File::open(root).with_context(|| format!("cannot open {name}"))?;
-    // A process that another thread is starting inherits a released lock until it executes its program.
+    // A child process that another thread is spawning inherits the lock's descriptor, and holds the lock until it calls
+    // `exec`.
     for _ in 0..LOCK_RETRIES {
         if file.try_lock().is_ok() {
             return Ok(file);
@@ -126,7 +128,7 @@ fn create_directory(path: &Path) -> io::Result<()> {
 fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
     let parent = path.with_file_name("");
     create_directory(&parent)?;
-    // The name is fixed, so that the next run replaces what an interrupted one has left.
+    // The temporary name is fixed, so that the next run overwrites the file that an interrupted run has left.
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".partial");
     let mut options = OpenOptions::new();
@@ -139,7 +141,7 @@ fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
 }
 
 /// Removes the permissions of others, which a copied or restored file may have.
-fn restrict(path: &Path) -> io::Result<()> {
+fn restrict_permissions(path: &Path) -> io::Result<()> {
     if path.is_symlink() || fs::metadata(path)?.permissions().mode() & 0o077 == 0 {
         return Ok(());
     }

@@ -21,7 +21,8 @@ const WRITABLE: [&str; 2] = [DATA_DIR, "/var/log/meridian"];
 const HIDDEN: [&str; 4] = ["/home", "/root", "/tmp", "/var/tmp"];
 
 pub fn inventory(topology: &Topology, state: &State, processes: &[Process]) -> String {
-    let (mut nodes, mut routers) = (Map::new(), Map::new());
+    let mut nodes = Map::new();
+    let mut routers = Map::new();
     for process in processes {
         let address = &process.host.address;
         let group = if let Kind::Node { .. } = process.kind { &mut nodes } else { &mut routers };
@@ -123,10 +124,10 @@ fn writable_paths(process: &Process) -> BTreeSet<PathBuf> {
 fn required_paths(process: &Process) -> BTreeSet<PathBuf> {
     let keys = ["data_dir", "archive_dir", "archive_url", "bucket_dir"];
     let buckets = entries(process, "buckets").filter_map(toml::Value::as_str);
-    let places = keys.into_iter().filter_map(|key| process.setting(key)).chain(buckets);
+    let locations = keys.into_iter().filter_map(|key| process.setting(key)).chain(buckets);
     let audit_file = process.config.get("audit").and_then(|audit| audit.get("file")?.as_str());
     let audit = audit_file.and_then(|file| Path::new(file).parent()).map(Path::to_owned);
-    places.filter_map(directory).chain(audit).filter(|path| is_protected(path)).collect()
+    locations.filter_map(directory).chain(audit).filter(|path| is_protected(path)).collect()
 }
 
 /// The writable directories without which the node must still start.
@@ -141,10 +142,10 @@ fn entries<'a>(process: &'a Process, table: &str) -> impl Iterator<Item = &'a to
 }
 
 /// The directory that a path or a `file` URL names.
-fn directory(place: &str) -> Option<PathBuf> {
-    match url::Url::parse(place) {
+fn directory(location: &str) -> Option<PathBuf> {
+    match url::Url::parse(location) {
         Ok(url) => url.to_file_path().ok().filter(|_| url.scheme() == "file"),
-        Err(_) => Some(PathBuf::from(place)),
+        Err(_) => Some(PathBuf::from(location)),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::topology::Topology;
 use crate::{checks, endpoints, inventory, validation};
 use anyhow::{Context, anyhow, bail};
 use meridian_client::tls::TlsMode;
-use meridian_server::config::StoreKinds;
+use meridian_config::StoreKinds;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -57,7 +57,8 @@ pub fn render(
     let mut secrets = Secrets::new(&directory, &previous);
     let needed = validation::validate(&processes, stores, &mut secrets, &mut report)?;
     let name = topology.name.as_ref().filter(|_| topology.tls != TlsMode::Off);
-    let authority = name.and_then(|name| certificates::authority(name, &mut secrets, &mut report));
+    let authority = name
+        .and_then(|name| certificates::load_or_create_authority(name, &mut secrets, &mut report));
     warn_about_secrets(&topology, &secrets, &mut report);
     secrets.check_master_keys(&mut report);
     report.check(file.display())?;

@@ -11,8 +11,8 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn error(&mut self, place: impl Display, text: impl Display) {
-        add_once(&mut self.errors, format!("{place}: {text}"));
+    pub fn error(&mut self, location: impl Display, text: impl Display) {
+        add_once(&mut self.errors, format!("{location}: {text}"));
     }
 
     pub fn warn(&mut self, text: impl Into<String>) {
@@ -38,27 +38,27 @@ fn add_once(lines: &mut Vec<String>, line: String) {
     }
 }
 
-/// A table of the topology file. Keys that nobody has asked for are unknown.
+/// A table of the topology file. [`Section::finish`] reports every key that was not read as unknown.
 pub struct Section<'a> {
     /// Names the table in messages; empty for the top level.
-    pub place: String,
+    pub location: String,
     pub report: &'a mut Report,
     table: Table,
     known: Vec<&'static str>,
 }
 
 impl<'a> Section<'a> {
-    pub fn new(place: String, table: Table, report: &'a mut Report) -> Self {
-        Section { place, report, table, known: Vec::new() }
+    pub fn new(location: String, table: Table, report: &'a mut Report) -> Self {
+        Section { location, report, table, known: Vec::new() }
     }
 
     pub fn error(&mut self, key: &str, text: impl Display) {
-        let separator = if self.place.is_empty() { "" } else { ": " };
-        self.report.error(format_args!("{}{separator}{key}", self.place), text);
+        let separator = if self.location.is_empty() { "" } else { ": " };
+        self.report.error(format_args!("{}{separator}{key}", self.location), text);
     }
 
     /// Reads an optional key and converts its value. `allowed` describes the valid values.
-    pub fn parsed<T: DeserializeOwned, U>(
+    pub fn parse_optional<T: DeserializeOwned, U>(
         &mut self,
         key: &'static str,
         allowed: &str,
@@ -68,7 +68,7 @@ impl<'a> Section<'a> {
         let value = self.table.remove(key)?;
         let converted = value.clone().try_into().ok().and_then(convert);
         if converted.is_none() {
-            // Tables may contain credentials.
+            // Do not quote a TOML table in the message, because it may contain credentials.
             let found = match &value {
                 Value::Table(_) => "a table".to_owned(),
                 Value::Array(items) if items.iter().any(Value::is_table) => "an array".to_owned(),
@@ -80,7 +80,7 @@ impl<'a> Section<'a> {
     }
 
     pub fn optional<T: DeserializeOwned>(&mut self, key: &'static str, allowed: &str) -> Option<T> {
-        self.parsed(key, allowed, Some)
+        self.parse_optional(key, allowed, Some)
     }
 
     pub fn required<T: DeserializeOwned, U>(
@@ -92,14 +92,19 @@ impl<'a> Section<'a> {
         if !self.table.contains_key(key) {
             self.error(key, format_args!("is required: {allowed}"));
         }
-        self.parsed(key, allowed, convert)
+        self.parse_optional(key, allowed, convert)
     }
 
     /// Reports the unknown keys.
     pub fn finish(mut self) {
         let known = self.known.join(", ");
+        let hint = if self.known.contains(&"node_settings") {
+            ". A setting of the nodes, such as allow_faults, belongs in node_settings"
+        } else {
+            ""
+        };
         for key in std::mem::take(&mut self.table).keys() {
-            self.error(key, format_args!("unknown key; the valid keys are {known}"));
+            self.error(key, format_args!("unknown key; the valid keys are {known}{hint}"));
         }
     }
 }

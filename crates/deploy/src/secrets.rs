@@ -22,14 +22,14 @@ pub struct Secrets<'a> {
     pub created: Vec<String>,
 }
 
-/// What is known about a secret.
-pub enum Found {
-    /// It is in this file.
+/// The result of loading a secret.
+pub enum LoadedSecret {
+    /// The secret is stored in this file.
     Stored(PathBuf),
-    /// It is not there, and never was.
+    /// The secret does not exist, and no earlier run has used it.
     Absent,
-    /// It is unusable, which has been reported.
-    Lost,
+    /// The secret is missing, empty or unreadable. The error has been reported.
+    Unusable,
 }
 
 impl<'a> Secrets<'a> {
@@ -45,24 +45,24 @@ impl<'a> Secrets<'a> {
         self.directory.path(&format!("secrets/{name}"))
     }
 
-    pub fn load(&mut self, name: &str, report: &mut Report) -> Found {
+    pub fn load(&mut self, name: &str, report: &mut Report) -> LoadedSecret {
         let problem = match self.directory.read(&format!("secrets/{name}")) {
             Ok(Some(bytes)) if bytes.trim_ascii().is_empty() => "is empty".to_owned(),
             Ok(Some(bytes)) => {
                 self.used.insert(name.to_owned(), bytes);
-                return Found::Stored(self.path(name));
+                return LoadedSecret::Stored(self.path(name));
             }
             Ok(None) if self.previous.secrets.contains(name) => "is missing".to_owned(),
-            Ok(None) => return Found::Absent,
+            Ok(None) => return LoadedSecret::Absent,
             Err(error) => format!("is unreadable ({})", error.root_cause()),
         };
         let advice = "restore it from a backup. It is not regenerated, because the cluster \
                       may depend on it";
         report.error(self.path(name).display(), format_args!("{problem}; {advice}"));
-        Found::Lost
+        LoadedSecret::Unusable
     }
 
-    /// Reports a master key that differs from a host's copy, which may be the last one of the key in use.
+    /// Reports a master key that differs from a host's copy, which may be the only remaining copy of the key in use.
     pub fn check_master_keys(&self, report: &mut Report) {
         for name in [DATA_KEY, ARCHIVE_KEY] {
             let Some(key) = self.used.get(name) else { continue };

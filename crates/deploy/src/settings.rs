@@ -86,18 +86,18 @@ pub fn processes<'a>(
     });
     let mut processes: Vec<Process> = nodes.chain(routers).collect();
     for process in &mut processes {
-        set(&mut process.config, "cluster_secret_file", installed(CLUSTER_SECRET));
+        set(&mut process.config, "cluster_secret_file", installed_path(CLUSTER_SECRET));
         set(&mut process.config, "log_format", "json");
         if topology.tls != TlsMode::Off {
             let [certificate, key] = process.certificate_files();
             let mut tls = Table::new();
             set(&mut tls, "mode", topology.tls.name());
-            set(&mut tls, "certificate_file", installed(certificate));
-            set(&mut tls, "key_file", installed(key));
-            set(&mut tls, "authority_file", installed(CA_CERTIFICATE));
+            set(&mut tls, "certificate_file", installed_path(certificate));
+            set(&mut tls, "key_file", installed_path(key));
+            set(&mut tls, "authority_file", installed_path(CA_CERTIFICATE));
             set(&mut process.config, "tls", tls);
         }
-        let settings = pass_through(process, report);
+        let settings = pass_through_settings(process, report);
         merge(&mut process.config, settings);
     }
     processes
@@ -107,14 +107,14 @@ pub fn set(table: &mut Table, key: &str, value: impl Into<Value>) {
     table.insert(key.to_owned(), value.into());
 }
 
-fn installed(name: &str) -> String {
+fn installed_path(name: &str) -> String {
     format!("{ETC}{name}")
 }
 
 fn node_config(topology: &Topology, state: &State, id: u64, region: &Region, node: &Node) -> Table {
     let Host { address, bind, settings, .. } = &node.host;
     let mut config = Table::new();
-    // The node's parser rejects the fallback.
+    // An id that does not fit becomes 0, which the node's parser rejects.
     set(&mut config, "node_id", i64::try_from(id).unwrap_or(0));
     set(&mut config, "region", region.name.as_str());
     set(&mut config, "zone", node.zone.as_str());
@@ -134,13 +134,13 @@ fn node_config(topology: &Topology, state: &State, id: u64, region: &Region, nod
     set(&mut config, "require_access_keys", topology.access_keys);
     set(&mut config, "require_s3_permissions", topology.access_keys);
     if topology.encryption_at_rest && !settings.contains_key("encryption_key_command") {
-        set(&mut config, "encryption_key_file", installed(DATA_KEY));
+        set(&mut config, "encryption_key_file", installed_path(DATA_KEY));
     }
     if let Some(archive) = &region.archive {
         let key = if archive.starts_with('/') { "archive_dir" } else { "archive_url" };
         set(&mut config, key, archive.as_str());
         if !settings.contains_key("archive_key_command") {
-            set(&mut config, "archive_key_file", installed(ARCHIVE_KEY));
+            set(&mut config, "archive_key_file", installed_path(ARCHIVE_KEY));
         }
     }
     config
@@ -149,7 +149,7 @@ fn node_config(topology: &Topology, state: &State, id: u64, region: &Region, nod
 fn router_config(topology: &Topology, state: &State, router: &Router) -> Table {
     let Host { address, bind, .. } = &router.host;
     let mut config = Table::new();
-    // A wildcard also serves the clients on the router's own machine.
+    // A wildcard address also serves the clients on the router's own machine.
     let bind = bind.unwrap_or(match address.ip() {
         Some(ip) if ip.is_loopback() => ip,
         Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
@@ -191,10 +191,10 @@ fn router_config(topology: &Topology, state: &State, router: &Router) -> Table {
     config
 }
 
-/// The operator's settings, without those that are not the operator's to set.
-fn pass_through(process: &Process, report: &mut Report) -> Table {
+/// The operator's pass-through settings. Settings that are derived from the topology are removed and reported.
+fn pass_through_settings(process: &Process, report: &mut Report) -> Table {
     let mut settings = process.host.settings.clone();
-    let place = format!("{} settings", process.role());
+    let location = format!("{} settings", process.role());
     for (names, source) in DERIVED {
         for name in names.split(' ') {
             let removed = match name.split_once('.') {
@@ -205,13 +205,13 @@ fn pass_through(process: &Process, report: &mut Report) -> Table {
                 None => settings.remove(name),
             };
             if removed.is_some() {
-                report.error(&place, format_args!("{name}: cannot be set here; use {source}"));
+                report.error(&location, format_args!("{name}: cannot be set here; use {source}"));
             }
         }
     }
     let data_dir = settings.get("data_dir").and_then(Value::as_str);
     if let Some(relative) = data_dir.filter(|path| !path.starts_with('/')) {
-        report.error(&place, format_args!("data_dir: \"{relative}\" is not an absolute path"));
+        report.error(&location, format_args!("data_dir: \"{relative}\" is not an absolute path"));
     }
     settings
 }

@@ -2,7 +2,7 @@
 
 use crate::tests::Site;
 use meridian_client::cluster_file::Cluster;
-use meridian_server::config::{Address, NodeConfig, RouterConfig};
+use meridian_config::{Address, NodeConfig, RouterConfig};
 use serde_yaml_ng::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - An id belongs to one region for good, and a removed id is never assigned again.
+//! - A node id belongs to one region permanently, and a removed id is never assigned again.
 //! - A seed stays a seed as long as a node has its address, so adding a node does not change the
 //!   configuration of the others.
 //!
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 pub const FILE: &str = "state.json";
 const FORMAT: u32 = 1;
-/// With two, a node that replaces a seed still finds a live node of its own region.
+/// With two seeds, a node that replaces a seed still finds a live node of its own region.
 const SEEDS_PER_REGION: usize = 2;
 const UNDO_REMOVAL: &str = "If that node is still a member and its entry was changed by mistake, delete it from \
                             `removed_nodes` in state.json and set its `id`";
@@ -43,7 +43,7 @@ pub struct State {
     pub seeds: Vec<String>,
     /// The files in `secrets/` that hosts may have received.
     pub secrets: BTreeSet<String>,
-    /// Set while a run writes the CA's two files. If it is interrupted, the next one starts over.
+    /// Set while a run writes the CA's two files. If that run is interrupted, the next run creates the CA again.
     pub is_creating_authority: bool,
 }
 

@@ -3,7 +3,7 @@
 use crate::render::{Summary, render};
 use meridian_client::cluster_file::Cluster;
 use meridian_client::tls::{Authority, Holder, Part, Tls, TlsFiles};
-use meridian_server::config::{NodeConfig, RouterConfig};
+use meridian_config::{NodeConfig, RouterConfig};
 use meridian_stores::Stores;
 use serde_yaml_ng::Value;
 use std::collections::BTreeMap;
@@ -64,7 +64,8 @@ impl Site {
     }
 
     fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
-        let (mut files, mut pending) = (BTreeMap::new(), vec![self.path("")]);
+        let mut files = BTreeMap::new();
+        let mut pending = vec![self.path("")];
         while let Some(path) = pending.pop() {
             match fs::read_dir(&path) {
                 Ok(entries) => pending.extend(entries.map(|entry| entry.unwrap().path())),
@@ -323,6 +324,7 @@ fn all_errors_are_reported_together() {
             "17 errors",
             "name: must be a name",
             "archiv: unknown key",
+            "belongs in node_settings",
             "router 10.1.0.11: the node on this host also uses port 8000",
             "\"mars\" is not a region",
             "node settings: partitons: no such setting; did you mean `partitions`?",

@@ -29,7 +29,7 @@ pub struct Topology {
     pub encryption_at_rest: bool,
     pub regions: Vec<Region>,
     pub routers: Vec<Router>,
-    /// Further names in the routers' certificates.
+    /// Additional names for the routers' certificates.
     pub router_names: Vec<Address>,
 }
 
@@ -46,7 +46,7 @@ pub struct Region {
 pub struct Node {
     pub host: Host,
     pub zone: String,
-    /// The id that the file prescribes.
+    /// The id that the topology file specifies, if any.
     pub id: Option<u64>,
 }
 
@@ -58,7 +58,7 @@ pub struct Router {
     pub order: Vec<String>,
 }
 
-/// What nodes and routers have in common.
+/// The settings that nodes and routers share.
 #[derive(Debug)]
 pub struct Host {
     pub address: Address,
@@ -105,32 +105,37 @@ impl Topology {
         let mut top = Section::new(String::new(), table, report);
         let allowed = "a name of up to 63 lowercase letters, digits and hyphens";
         let name = top.required("name", allowed, |name: String| name.parse().ok());
-        let tls = top.parsed("tls", r#""required", "optional" or "off""#, |value| match value {
-            Value::Boolean(true) => Some(TlsMode::Required),
-            Value::Boolean(false) => Some(TlsMode::Off),
-            other => other.as_str()?.parse().ok(),
-        });
+        let tls =
+            top.parse_optional("tls", r#""required", "optional" or "off""#, |value| match value {
+                Value::Boolean(true) => Some(TlsMode::Required),
+                Value::Boolean(false) => Some(TlsMode::Off),
+                other => other.as_str()?.parse().ok(),
+            });
         let access_keys = top.optional("access_keys", BOOLEAN).unwrap_or(true);
         let encryption_at_rest = top.optional("encryption_at_rest", BOOLEAN).unwrap_or(true);
-        let archive = archive(&mut top).flatten();
+        let archive = parse_archive(&mut top).flatten();
         let node_settings = top.optional("node_settings", SETTINGS).unwrap_or_default();
         let router_settings = top.optional("router_settings", SETTINGS).unwrap_or_default();
         let allowed = "an array of IP addresses or DNS names, without ports";
-        let router_names = top.parsed("router_names", allowed, |names: Vec<String>| {
+        let router_names = top.parse_optional("router_names", allowed, |names: Vec<String>| {
             names.iter().map(|name| Address::parse(name)).collect()
         });
-        let entries = top.parsed("routers", HOSTS, host_entries).unwrap_or_default();
-        let routers = hosts(&mut top, "router", entries, &router_settings, |section, host| {
-            let preferred = section.optional("preferred", "the name of a region");
-            let order =
-                section.parsed("order", "an array of one or more regions", non_empty::<String>);
-            Some(Router { host: host?, preferred, order: order.unwrap_or_default() })
-        });
+        let entries = top.parse_optional("routers", HOSTS, host_entries).unwrap_or_default();
+        let routers =
+            parse_hosts(&mut top, "router", entries, &router_settings, |section, host| {
+                let preferred = section.optional("preferred", "the name of a region");
+                let order = section.parse_optional(
+                    "order",
+                    "an array of one or more regions",
+                    non_empty::<String>,
+                );
+                Some(Router { host: host?, preferred, order: order.unwrap_or_default() })
+            });
         let tables = top.required("regions", "one or more [[regions]] tables", non_empty::<Table>);
         let mut regions = Vec::new();
         for (number, table) in (1..).zip(tables.unwrap_or_default()) {
             let section = Section::new(format!("region {number}"), table, top.report);
-            regions.push(region(section, archive.as_deref(), &node_settings));
+            regions.push(parse_region(section, archive.as_deref(), &node_settings));
         }
         top.finish();
         Topology {
@@ -161,53 +166,56 @@ impl Topology {
 
     /// How Ansible reaches the machine at `address`.
     pub fn ssh(&self, address: &Address) -> Ssh {
-        let given =
+        let configured =
             self.hosts().filter(|host| host.address == *address).find_map(|h| h.ssh.clone());
-        given.unwrap_or_else(|| Ssh { user: None, host: address.clone(), port: None })
+        configured.unwrap_or_else(|| Ssh { user: None, host: address.clone(), port: None })
     }
 }
 
-fn region(mut section: Section, default_archive: Option<&str>, inherited: &Table) -> Region {
+fn parse_region(mut section: Section, default_archive: Option<&str>, inherited: &Table) -> Region {
     let name: Option<String> = section.required("name", "a name such as \"us-east-1\"", Some);
     if let Some(name) = &name {
-        section.place = format!("region {name}");
+        section.location = format!("region {name}");
     }
     let is_witness = section.optional("witness", BOOLEAN).unwrap_or(false);
     let default_archive = default_archive.filter(|_| !is_witness).map(str::to_owned);
-    let own_archive = archive(&mut section);
+    let own_archive = parse_archive(&mut section);
     let mut settings = inherited.clone();
     match &own_archive {
         // The cluster's archive settings do not apply to a region without an archive, nor the
         // options of its object store to a directory.
         Some(None) => settings.retain(|key, _| !key.starts_with("archive_")),
         None if is_witness => settings.retain(|key, _| !key.starts_with("archive_")),
-        Some(Some(place)) if place.starts_with('/') => drop(settings.remove("archive_options")),
+        Some(Some(location)) if location.starts_with('/') => {
+            drop(settings.remove("archive_options"))
+        }
         Some(Some(_)) | None => {}
     }
     let archive = own_archive.unwrap_or(default_archive);
     merge(&mut settings, section.optional("node_settings", SETTINGS).unwrap_or_default());
     let allowed = format!("{HOSTS}, with at least one entry");
     let entries = section.required("nodes", &allowed, |list| non_empty(host_entries(list)?));
-    let role = format!("{}, node", section.place);
+    let role = format!("{}, node", section.location);
     let entries = entries.unwrap_or_default();
-    let nodes = hosts(&mut section, &role, entries, &settings, |section, host| {
+    let nodes = parse_hosts(&mut section, &role, entries, &settings, |section, host| {
         let zone = section.optional("zone", "a string").unwrap_or_else(|| "a".to_owned());
         let allowed = format!("an integer from 1 to {NODE_ID_MAX}");
-        let id = section.parsed("id", &allowed, |id| (1..=NODE_ID_MAX).contains(&id).then_some(id));
+        let id = section
+            .parse_optional("id", &allowed, |id| (1..=NODE_ID_MAX).contains(&id).then_some(id));
         Some(Node { host: host?, zone, id })
     });
-    let name = name.unwrap_or_else(|| section.place.replace(' ', "-"));
+    let name = name.unwrap_or_else(|| section.location.replace(' ', "-"));
     section.finish();
     Region { name, is_witness, archive, nodes }
 }
 
 /// Returns `Some(None)` for `archive = false`.
-fn archive(section: &mut Section) -> Option<Option<String>> {
+fn parse_archive(section: &mut Section) -> Option<Option<String>> {
     let allowed = "an absolute path, a URL such as \"s3://bucket/path\", or `false`";
-    section.parsed("archive", allowed, |value| match value {
+    section.parse_optional("archive", allowed, |value| match value {
         Value::Boolean(false) => Some(None),
-        Value::String(place) if place.starts_with('/') || place.contains("://") => {
-            Some(Some(place))
+        Value::String(location) if location.starts_with('/') || location.contains("://") => {
+            Some(Some(location))
         }
         _ => None,
     })
@@ -217,7 +225,7 @@ fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
     (!list.is_empty()).then_some(list)
 }
 
-/// A string is short for a table with only an address.
+/// Converts host entries to tables. A string is shorthand for a table with only an address.
 fn host_entries(list: Vec<Value>) -> Option<Vec<Table>> {
     let entry = |value| match value {
         Value::Table(table) => Some(table),
@@ -228,7 +236,7 @@ fn host_entries(list: Vec<Value>) -> Option<Vec<Table>> {
 }
 
 /// Reads the keys that nodes and routers share; `complete` reads the others.
-fn hosts<T>(
+fn parse_hosts<T>(
     parent: &mut Section,
     role: &str,
     entries: Vec<Table>,
@@ -240,11 +248,12 @@ fn hosts<T>(
         let mut section = Section::new(format!("{role} entry {number}"), entry, parent.report);
         let address = section.required("address", Address::ALLOWED, |a: String| Address::parse(&a));
         if let Some(address) = &address {
-            section.place = format!("{role} {address}");
+            section.location = format!("{role} {address}");
         }
-        let ssh = section.parsed("ssh", Ssh::ALLOWED, |text: String| Ssh::parse(&text));
-        let bind = section.parsed("bind", "an IP address", |text: String| text.parse().ok());
-        let port = section.parsed("port", "an integer from 1 to 65335", |port: u16| {
+        let ssh = section.parse_optional("ssh", Ssh::ALLOWED, |text: String| Ssh::parse(&text));
+        let bind =
+            section.parse_optional("bind", "an IP address", |text: String| text.parse().ok());
+        let port = section.parse_optional("port", "an integer from 1 to 65335", |port: u16| {
             (1..=65_335).contains(&port).then_some(port)
         });
         let port = port.unwrap_or(PORT_DEFAULT);

@@ -8,12 +8,12 @@
 //! Tested by `tests.rs`.
 
 use crate::report::Report;
-use crate::secrets::{CA_KEY, Found, Secrets, random_key};
+use crate::secrets::{CA_KEY, LoadedSecret, Secrets, random_key};
 use crate::settings::{ETC, Kind, Process, set};
 use anyhow::Context;
-use meridian_client::tls::directory::for_this_machine;
+use meridian_client::tls::directory::issue_for_loopback;
 use meridian_client::tls::{Part, Role, TlsFiles};
-use meridian_server::config::{NodeConfig, Problem, RouterConfig, StoreKinds};
+use meridian_config::{NodeConfig, Problem, RouterConfig, StoreKinds};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use toml::Value;
@@ -66,8 +66,8 @@ impl Substitutes {
     fn create() -> anyhow::Result<Self> {
         let folder = tempfile::tempdir()?;
         std::fs::write(folder.path().join(Self::KEY), random_key())?;
-        let node = for_this_machine(folder.path(), "node", Part::Node(Self::NODE_ID.into()))?;
-        let router = for_this_machine(folder.path(), "router", Part::Role(Role::Router))?;
+        let node = issue_for_loopback(folder.path(), "node", Part::Node(Self::NODE_ID.into()))?;
+        let router = issue_for_loopback(folder.path(), "router", Part::Role(Role::Router))?;
         Ok(Substitutes { folder, node, router })
     }
 }
@@ -109,7 +109,7 @@ impl Paths<'_, '_> {
                 set(&mut config, "node_id", Substitutes::NODE_ID);
                 NodeConfig::from_table(config, self.stores).err()
             }
-            // The topology's own errors explain why there is no region.
+            // If the region is missing, the topology parser has already reported the cause.
             Kind::Router(_) if process.setting("preferred").is_none() => None,
             Kind::Router(_) => RouterConfig::from_table(config).err(),
         };
@@ -157,16 +157,16 @@ impl Paths<'_, '_> {
                 self.report.error(key, "the CA's private key must not be copied to a host")
             }
             Some(name) => match self.secrets.load(name, self.report) {
-                Found::Stored(file) => {
+                LoadedSecret::Stored(file) => {
                     self.needed.insert(name.to_owned());
                     return text(&file);
                 }
-                Found::Absent if Secrets::is_generated(name) => {
+                LoadedSecret::Absent if Secrets::is_generated(name) => {
                     self.secrets.generate(name);
                     self.needed.insert(name.to_owned());
                     return text(&folder.join(Substitutes::KEY));
                 }
-                Found::Absent | Found::Lost => {}
+                LoadedSecret::Absent | LoadedSecret::Unusable => {}
             },
             None => {}
         }

@@ -13,10 +13,13 @@
 //!
 //! Tested beside the code without a cluster, and by running the drills.
 
+// These macros panic on a closed pipe; `outln!` and `errln!` do not.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 pub mod bench;
-mod calibration;
 pub mod cli;
 pub mod cluster;
+mod driver;
 mod faults;
 mod growth;
 pub mod measure;
@@ -30,13 +33,15 @@ mod restore;
 mod run;
 mod safety;
 mod scenario;
+mod scenario_drill;
 mod trials;
 mod unattended;
 mod vault_recovery;
 pub mod verify;
 pub mod workload;
 
-pub use cli::args::{Output, Shell};
+pub use cli::args::{GlobalOptions, Output};
 pub use cli::command::DrillArgs;
-pub use run::run;
+pub use run::{report_rejection, run};
 pub use scenario::file::description as scenario_description;
+pub use scenario::shipped::SHIPPED as SHIPPED_SCENARIOS;

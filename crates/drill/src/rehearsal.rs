@@ -1,6 +1,8 @@
 //! Runs the drills against a mock cluster that implements only their contract, both correctly and
 //! with planted faults, to show that the drills can fail.
 
+mod bystander;
+mod plant;
 mod world;
 
 use std::process::ExitCode;
@@ -9,15 +11,17 @@ use std::time::{Duration, Instant};
 use clap::Parser as _;
 use serde_json::Value;
 
-use crate::cli::args::{Output, Shell};
+use crate::cli::args::{GlobalOptions, Output};
 use crate::cli::command::DrillArgs;
 use crate::safety::journal::Journal;
 use crate::workload::load::eventually;
-use world::{Bystander, Plant, Shared, World};
+use bystander::Bystander;
+use plant::Plant;
+use world::{Shared, World};
 
-/// A machine that stands still for so long spoils what a drill measures.
-const STILL_MAX: Duration = Duration::from_millis(250);
-/// How often a drill is run at most, to have one without that.
+/// A pause of the machine that lasts this long invalidates a drill's measurements.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// The maximum number of attempts to run a drill without such a pause.
 const DRILLS_MAX: usize = 4;
 
 #[derive(clap::Parser)]
@@ -26,35 +30,35 @@ struct Program {
     drill: DrillArgs,
 }
 
-/// Runs a drill on a cluster with this fault planted; its report, the page, and whether it passed.
-async fn drilled(plant: Plant, line: &str) -> (Value, String, bool) {
+/// Runs a drill on a cluster with this bug planted. Returns the report, its HTML page, and whether the drill passed.
+async fn run_drill(plant: Plant, line: &str) -> (Value, String, bool) {
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let watch = tokio::spawn(stood_still());
+        let watch = tokio::spawn(await_machine_pause());
         let mut site = Site::new(plant).await;
         let (report, page) = site.drill(line).await;
         assert!(site.bystander.is_unharmed());
         if !watch.is_finished() || attempts == DRILLS_MAX {
             watch.abort();
-            assert_eq!(World::state(&site.world), AS_IT_WAS, "{report}");
+            assert_eq!(World::state(&site.world), INITIAL_STATE, "{report}");
             let passed = report["verdict"] == "passed";
             return (report, page, passed);
         }
     }
 }
 
-/// Ends when the machine has stood still.
-async fn stood_still() {
+/// Returns when the machine has paused.
+async fn await_machine_pause() {
     let mut checked_at = Instant::now();
-    while checked_at.elapsed() < STILL_MAX {
+    while checked_at.elapsed() < PAUSE_MAX {
         checked_at = Instant::now();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// The region is Active, and neither a fault nor the drill's table is there.
-const AS_IT_WAS: (&str, bool, bool) = ("Active", false, false);
+/// The region is Active, and has neither a fault nor the drill's table.
+const INITIAL_STATE: (&str, bool, bool) = ("Active", false, false);
 
 struct Site {
     folder: tempfile::TempDir,
@@ -64,8 +68,8 @@ struct Site {
 
 impl Site {
     async fn new(plant: Plant) -> Site {
-        let (folder, (world, cluster, bystander)) =
-            (tempfile::tempdir().unwrap(), World::serve(plant).await);
+        let folder = tempfile::tempdir().unwrap();
+        let (world, cluster, bystander) = World::serve(plant).await;
         std::fs::write(folder.path().join("cluster.json"), cluster.to_string()).unwrap();
         let scenario = "[objectives]\nrto_max = '1ms'\n[[step]]\nfault = 'blackhole'\nfor = '3s'";
         std::fs::write(folder.path().join("hole.toml"), scenario).unwrap();
@@ -79,7 +83,10 @@ impl Site {
         let args = Program::try_parse_from(words.split(' ')).unwrap().drill;
         Box::pin(crate::run(
             args,
-            Shell { cluster: Some(self.folder.path().join("cluster.json")), output: Output::Text },
+            GlobalOptions {
+                cluster: Some(self.folder.path().join("cluster.json")),
+                output: Output::Text,
+            },
         ))
         .await
     }
@@ -92,8 +99,8 @@ impl Site {
             .await;
         let read =
             |name| std::fs::read_to_string(self.folder.path().join("report").join(name)).unwrap();
-        let (report, page): (Value, _) =
-            (serde_json::from_str(&read("report.json")).unwrap(), read("report.html"));
+        let report: Value = serde_json::from_str(&read("report.json")).unwrap();
+        let page = read("report.html");
         let verdict = report["verdict"].as_str().unwrap();
         let status = [("passed", 0), ("failed", 1), ("objective_missed", 3)]
             .iter()
@@ -115,13 +122,14 @@ const BLACK_HOLE: &str = "region-loss --fault blackhole";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sound_cluster_loses_nothing() {
-    let (report, page, passed) = drilled(Plant::Nothing, BLACK_HOLE).await;
+    let (report, page, passed) = run_drill(Plant::Nothing, BLACK_HOLE).await;
     let trial = &report["trials"][0];
     assert!(passed, "{report} {page}");
     assert_eq!(number(trial, "lost"), 0.0);
     assert_eq!(trial["regions_equal"], true);
-    // What the cluster does: it replicates after 300 ms, and leaves a region after as long.
-    let (rto, rpo) = (number(trial, "rto_ms"), number(&trial["measures"], "rpo_ms_drill_table"));
+    // The mock cluster replicates after 300 ms, and fails over after 300 ms.
+    let rto = number(trial, "rto_ms");
+    let rpo = number(&trial["measures"], "rpo_ms_drill_table");
     assert!((250.0..60_000.0).contains(&rto), "{rto}");
     assert!((20.0..1000.0).contains(&rpo), "{rpo}");
     let missing = number(trial, "rpo_writes");
@@ -142,7 +150,7 @@ async fn a_sound_cluster_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pid_that_is_not_the_nodes_is_not_signalled() {
-    let (report, page, passed) = drilled(Plant::Nothing, "region-loss --start-node true").await;
+    let (report, page, passed) = run_drill(Plant::Nothing, "region-loss --start-node true").await;
     assert!(passed, "{report}");
     assert!(page.contains("a crash fault is injected instead of a signal"), "{page}");
 }
@@ -153,7 +161,7 @@ async fn a_fault_without_effect_fails_the_trial() {
         (Plant::IgnoresFaults, "run @/hole.toml --rto-max 1m"),
         (Plant::Nothing, "region-loss --stop-node true --start-node true"),
     ] {
-        let (report, page, _) = drilled(plant, line).await;
+        let (report, page, _) = run_drill(plant, line).await;
         assert_eq!(report["verdict"], "failed");
         assert!(page.contains("of home did not take effect on node 0"), "{page}");
     }
@@ -166,19 +174,21 @@ async fn a_missed_objective_is_the_verdict_only_if_nothing_else_is_wrong() {
         (Plant::ForgetsStranded, "run @/hole.toml", "failed"),
         (Plant::Nothing, "run @/hole.toml --rto-max 1m", "passed"),
     ] {
-        let (report, ..) = drilled(plant, line).await;
+        let (report, ..) = run_drill(plant, line).await;
         assert_eq!(report["verdict"], verdict, "{report}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_table_that_stays_down_misses_the_objective_that_the_drills_table_meets() {
-    let (report, page, _) = drilled(Plant::StuckTable, "run @/hole.toml --rto-max 2s").await;
+    let (report, page, _) = run_drill(Plant::StuckTable, "run @/hole.toml --rto-max 2s").await;
     assert_eq!(report["verdict"], "objective_missed", "{report}");
     let table = |name: &str| {
         report["tables"].as_array().unwrap().iter().find(|one| one["table"] == name).unwrap()
     };
-    let (carts, orders, regional) = (table("carts"), table("orders"), table("regional"));
+    let carts = table("carts");
+    let orders = table("orders");
+    let regional = table("regional");
     assert!(number(orders, "rto_ms") >= 2_500.0 && orders["is_met"] == false, "{orders}");
     assert!(number(carts, "rto_ms") < number(orders, "rto_ms"), "{report}");
     assert!(regional["outcome"] == "unavailable" && regional["is_met"].is_null(), "{regional}");
@@ -186,12 +196,23 @@ async fn a_table_that_stays_down_misses_the_objective_that_the_drills_table_meet
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_application_that_is_denied_fails_the_drill_although_probes_succeed() {
+    let (report, page, _) = run_drill(Plant::DeniesApplication, BLACK_HOLE).await;
+    assert_eq!(report["verdict"], "failed", "{report}");
+    let carts = &report["tables"][0];
+    assert_eq!(carts["outcome"], "not_recovered", "{carts}");
+    assert_eq!(carts["traffic"]["failed"]["value"], 20, "{carts}");
+    assert!(page.contains("kept failing with AccessDeniedException"), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_presets_fall_back_to_faults_without_a_deadline() {
-    let (report, page, passed) = drilled(Plant::OldVersion, BLACK_HOLE).await;
+    let (report, page, passed) = run_drill(Plant::OldVersion, BLACK_HOLE).await;
     assert!(passed && number(&report["trials"][0], "rpo_writes") >= 3.0, "{report}");
     assert!(page.contains("the blackhole fault has no deadline"), "{page}");
     assert!(page.contains("unavailable while home is down: orders"), "{page}");
     assert_eq!(report["tables"][0]["outcome"], "not_measured", "{report}");
+    assert!(report["unmeasured"].to_string().contains("a release before 0.6.0"), "{report}");
     for (line, refusal) in [
         ("run @/hole.toml --unattended", "--unattended needs feature level 4"),
         ("run @/hole.toml", "set allow_faults = true"),
@@ -199,8 +220,95 @@ async fn only_presets_fall_back_to_faults_without_a_deadline() {
         ("region-loss --fault blackhole --lose away", "which no step disrupts"),
         ("evacuate", "until these tables have a replica in another region: orders"),
     ] {
-        let (_, page, passed) = drilled(Plant::OldVersion, line).await;
+        let (_, page, passed) = run_drill(Plant::OldVersion, line).await;
         assert!(!passed && page.contains(refusal), "{page}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dry_run_checks_the_plan_and_leaves_no_trace() {
+    let site = Site::new(Plant::OldVersion).await;
+    for (line, refusal) in [
+        (BLACK_HOLE, None),
+        ("restore", None),
+        ("growth", None),
+        ("evacuate --keep-regional", None),
+        ("evacuate", Some("--keep-regional")),
+        ("run region-crash", Some("[node_settings]")),
+    ] {
+        let ended = site.run(&format!("{line} --dry-run --yes --report @/report")).await;
+        match refusal {
+            None => assert_eq!(ended.unwrap(), ExitCode::SUCCESS, "{line}"),
+            Some(hint) => assert!(ended.unwrap_err().to_string().contains(hint), "{line}"),
+        }
+        assert_eq!(World::state(&site.world), INITIAL_STATE, "{line}");
+        assert!(["report", "state"].iter().all(|name| !site.folder.path().join(name).exists()));
+    }
+}
+
+const KEY_HINT: &str = "meridian key create owner --tables '*' --manage-tables";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dry_run_finds_that_the_key_cannot_use_the_drills_table() {
+    for operation in ["DescribeTable", "DeleteTable"] {
+        let site = Site::new(Plant::Denies(operation)).await;
+        for line in [BLACK_HOLE, "restore", "growth"] {
+            let ended = site.run(&format!("{line} --dry-run --report @/report")).await;
+            let error = ended.unwrap_err().to_string();
+            assert!(error.contains(KEY_HINT), "{operation}, {line}: {error}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drill_whose_key_is_refused_is_no_evidence_and_leaves_nothing_to_undo() {
+    for operation in ["DescribeTable", "DeleteTable", "CreateTable"] {
+        let site = Site::new(Plant::Denies(operation)).await;
+        let (report, _) = site.drill(BLACK_HOLE).await;
+        assert_eq!(report["verdict"], "failed", "{report}");
+        assert_eq!(report["effect"]["changed_nothing"], true, "{report}");
+        let error = report["error"].as_str().unwrap();
+        assert!(error.contains(KEY_HINT) && !error.contains("__type"), "{error}");
+        assert!(!report["warnings"].to_string().contains("cannot delete"), "{report}");
+        assert!(Journal::open_abandoned(&site.folder.path().join("state")).is_empty());
+        assert_eq!(World::state(&site.world), INITIAL_STATE);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn allow_faults_false_forbids_every_method() {
+    for line in
+        [BLACK_HOLE, "region-loss --stop-node true --start-node true", "node-loss --fault stop"]
+    {
+        let (report, page, passed) = run_drill(Plant::ForbidsFaults, line).await;
+        assert!(!passed && page.contains("forbids every fault"), "{report}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_allow_faults_the_blackhole_of_a_preset_has_a_deadline() {
+    let (report, page, passed) = run_drill(Plant::NoFaultSetting, BLACK_HOLE).await;
+    assert!(passed && !page.contains("has no deadline"), "{report}");
+    let (_, page, passed) = run_drill(Plant::NoFaultSetting, "run @/hole.toml").await;
+    assert!(!passed && page.contains("set allow_faults = true"), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_report_names_its_cluster_and_only_a_region_that_has_left() {
+    for (plant, line, region, is_planned) in [
+        (Plant::Nothing, BLACK_HOLE, Some("home"), false),
+        (Plant::Nothing, "evacuate", Some("home"), true),
+        (Plant::IgnoresFaults, "run @/hole.toml", None, false),
+        (Plant::Nothing, "region-loss --stop-node false --start-node true", None, false),
+        (Plant::ForbidsFaults, BLACK_HOLE, None, false),
+    ] {
+        let (report, page, _) = run_drill(plant, line).await;
+        let effect = &report["effect"];
+        assert_eq!(effect["region"].as_str(), region, "{line}: {report}");
+        assert_eq!(effect["is_planned"], is_planned, "{line}");
+        assert_eq!(effect["changed_nothing"], plant == Plant::ForbidsFaults, "{line}");
+        assert_eq!(report["cluster"]["is_temporary"], false);
+        assert!(page.contains("cluster.json, router http://127.0.0.1:"), "{page}");
     }
 }
 
@@ -212,14 +320,14 @@ async fn a_region_that_was_never_hit_is_not_failed_back() {
         report["error"].as_str().unwrap().contains("cannot inject the kill of home"),
         "{report}"
     );
-    assert_eq!((World::state(&site.world), World::epoch(&site.world)), (AS_IT_WAS, 1));
+    assert_eq!((World::state(&site.world), World::epoch(&site.world)), (INITIAL_STATE, 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failing_stop_condition_ends_the_fault_and_the_drill() {
     let site = Site::new(Plant::Nothing).await;
-    let (condition, alarm) =
-        (site.folder.path().join("condition"), site.folder.path().join("alarm"));
+    let condition = site.folder.path().join("condition");
+    let alarm = site.folder.path().join("alarm");
     std::fs::write(&condition, format!("test ! -e {}", alarm.display())).unwrap();
     let raise = async {
         assert!(
@@ -234,13 +342,13 @@ async fn a_failing_stop_condition_ends_the_fault_and_the_drill() {
     assert!(page.contains("aborted by its stop condition"), "{page}");
     let failback = std::fs::read_to_string(site.folder.path().join("report/failback-home-4.json"));
     assert!(failback.unwrap().contains("orders"), "the application's stranded writes are kept");
-    assert_eq!(World::state(&site.world), AS_IT_WAS);
+    assert_eq!(World::state(&site.world), INITIAL_STATE);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cleanup_undoes_a_killed_drill_but_leaves_the_changes_of_others() {
     for (plant, expected) in
-        [(Plant::Nothing, AS_IT_WAS), (Plant::Intervention, ("Lost", false, false))]
+        [(Plant::Nothing, INITIAL_STATE), (Plant::Intervention, ("Lost", false, false))]
     {
         let site = Site::new(plant).await;
         let lost = async {
@@ -265,13 +373,13 @@ async fn cleanup_undoes_a_killed_drill_but_leaves_the_changes_of_others() {
                 && World::state(&site.world) == expected
         };
         assert!(eventually(Duration::from_secs(60), cleaned).await);
-        assert!(Journal::abandoned(&site.folder.path().join("state")).is_empty());
+        assert!(Journal::open_abandoned(&site.folder.path().join("state")).is_empty());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stranded_writes_that_never_come_back_are_lost() {
-    let (report, _, passed) = drilled(Plant::ForgetsStranded, BLACK_HOLE).await;
+    let (report, _, passed) = run_drill(Plant::ForgetsStranded, BLACK_HOLE).await;
     let trial = &report["trials"][0];
     assert!(!passed);
     assert!(number(trial, "lost") >= 3.0, "{trial}");
@@ -281,7 +389,7 @@ async fn stranded_writes_that_never_come_back_are_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stranded_writes_that_are_not_listed_are_found() {
-    let (report, page, passed) = drilled(Plant::ListsNothing, BLACK_HOLE).await;
+    let (report, page, passed) = run_drill(Plant::ListsNothing, BLACK_HOLE).await;
     assert!(!passed);
     assert_eq!(number(&report["trials"][0], "lost"), 0.0);
     assert!(page.contains("neither the restore nor the conflict log lists"), "{page}");
@@ -289,7 +397,7 @@ async fn stranded_writes_that_are_not_listed_are_found() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_that_differs_is_found() {
-    let (report, page, passed) = drilled(Plant::Corrupts, BLACK_HOLE).await;
+    let (report, page, passed) = run_drill(Plant::Corrupts, BLACK_HOLE).await;
     assert!(!passed);
     assert_eq!(report["trials"][0]["regions_equal"], false);
     assert!(page.contains("the same version"), "{page}");
@@ -297,7 +405,7 @@ async fn a_region_that_differs_is_found() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_evacuation_costs_nothing() {
-    let (report, page, passed) = drilled(Plant::Nothing, "evacuate").await;
+    let (report, page, passed) = run_drill(Plant::Nothing, "evacuate").await;
     let trial = &report["trials"][0];
     assert!(passed, "{report} {page}");
     for field in ["rpo_writes", "rpo_ms", "lost", "failed", "unknown"] {
@@ -309,7 +417,7 @@ async fn an_evacuation_costs_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failback_that_loses_updates_fails_the_drill() {
     for (line, is_failover) in [("evacuate", false), (BLACK_HOLE, true)] {
-        let (report, page, passed) = drilled(Plant::NoHandover, line).await;
+        let (report, page, passed) = run_drill(Plant::NoHandover, line).await;
         let lost = |name| number(&report["trials"][0]["measures"], name) > 0.0;
         assert!(!passed && page.contains("a planned move must lose none"), "{report}");
         assert!(lost("lost_updates_failback") && !lost("lost_updates_evacuation"), "{report}");
@@ -328,26 +436,28 @@ async fn the_workload_is_an_objective_and_each_report_is_kept() {
         assert_eq!(report["verdict"], verdict, "{report}");
         assert_eq!(report["objectives"]["workload_exit_status"]["worst"], f64::from(status));
     }
-    let kept = crate::report::history::kept(&site.folder.path().join("report"));
+    let kept = crate::report::history::list_history(&site.folder.path().join("report"));
     assert_eq!(kept.len(), 2);
     let log = std::fs::read_to_string(kept[0].join("workload-1.log")).unwrap();
     assert!(log.starts_with("home,away http://127.0.0.1:"), "{log}");
     std::fs::write(&script, "exec sleep 600").unwrap();
     let (report, page) = site.drill("evacuate --workload sh<@/workload").await;
     assert_eq!(report["objectives"]["workload_exit_status"]["met"], Value::Null, "{report}");
+    assert_eq!(report["verdict"], "passed", "{report}");
+    assert!(report["unmeasured"].to_string().contains("the workload"), "{report}");
     assert!(page.contains("gave no result"), "{page}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_may_stop_without_harm() {
-    let (report, page, passed) = drilled(Plant::Redundant, "node-loss --fault stop").await;
+    let (report, page, passed) = run_drill(Plant::Redundant, "node-loss --fault stop").await;
     assert!(passed, "{report} {page}");
     assert_eq!(report["fault"], "stop");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_reads_are_found() {
-    let (report, page, passed) = drilled(Plant::StaleReads, "node-loss --fault stop").await;
+    let (report, page, passed) = run_drill(Plant::StaleReads, "node-loss --fault stop").await;
     assert!(!passed);
     assert_eq!(number(&report["trials"][0], "lost"), 0.0);
     assert!(page.contains("is not linearizable"), "{page}");
@@ -356,7 +466,7 @@ async fn stale_reads_are_found() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn asynchronous_replication_does_not_pass_for_strong() {
     let line = "evacuate --consistency strong --witness third";
-    let (report, page, passed) = drilled(Plant::Nothing, line).await;
+    let (report, page, passed) = run_drill(Plant::Nothing, line).await;
     assert!(!passed && page.contains("is not linearizable"), "{report}");
     assert_eq!(report["summary"]["leaders_in_region_percent"]["p50"], 100.0);
 }

@@ -1,11 +1,15 @@
-//! What replaces the operator's judgement in an unattended drill: whether to begin, and when to abort.
+//! The checks that decide whether an unattended drill may begin, and when it must abort.
 //!
 //! # Invariants
 //!
 //! - A table whose outlook is unknown counts as one that the drill would take down.
-//! - Every fault of an unattended drill leaves the admin listeners running, so a silent node is not the drill's doing.
+//! - A drill that can destroy the updates of an application table begins only with permission for that table.
+//! - Every fault of an unattended drill leaves the admin listeners running, so the drill never causes an unreachable
+//!   node.
 //!
 //! Tested below, and by `tests/operations/drills/test_unattended.py`.
+
+mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,47 +17,55 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures_util::future::join_all;
 use meridian_admin::drill_claims::explains;
-use meridian_admin::types::{Outlook, Readiness, RegionState};
+use meridian_admin::fault::FaultKind;
+use meridian_admin::types::{Consistency, Outlook, Readiness, RegionState, Table, TableRoute};
 use meridian_control::drills::lease::belongs_to;
 use meridian_control::table_selector::TableSelector;
 
+use crate::cli::progress::Progress;
+use crate::cli::schedule::ScheduleArgs;
 use crate::cluster::admin::{self, Admin};
 use crate::faults::inject::Injection;
 use crate::faults::plan::evacuation_obstacle;
+use crate::measure::probes::application_tables;
 use crate::report::Ending;
-use crate::safety::operator::Operator;
-use crate::safety::session::{Halt, Session};
-use crate::scenario::{Action, Operation};
-use crate::trials::stage::Stage;
+use crate::safety::session::{EarlyEnding, Session};
+use crate::scenario::{Action, Disruption, Operation};
+use crate::trials::context::TrialContext;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
-/// Consecutive checks that must find the same failure. A node is silent for a moment when a crash begins or ends.
+/// The number of consecutive checks that must find the same failure. A node is briefly unreachable when a crash begins
+/// or ends.
 const CHECKS_TO_ABORT: u32 = 3;
-/// Tables that the reason for a skipped run names.
-const NAMED_MAX: usize = 10;
+/// The maximum number of tables listed in the reason for a skipped run.
+const LISTED_MAX: usize = 10;
 
 /// The regions that a scenario affects.
 #[derive(Debug, Default)]
 pub struct Impact {
-    /// Those that must be ready for their loss.
-    hit: BTreeSet<String>,
-    /// A fault or a failover can take them down.
+    /// The regions for whose loss the cluster must be ready.
+    affected: BTreeSet<String>,
+    /// The regions that a fault or a failover can take down.
     down: BTreeSet<String>,
-    /// A fault certainly does.
-    lost: BTreeSet<String>,
     evacuated: BTreeSet<String>,
+    /// The application tables whose replication is paused, by region.
+    paused: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Impact {
-    pub fn of(stage: &Stage) -> anyhow::Result<Impact> {
-        let (mut impact, has_others) = (Impact::default(), stage.cluster()?.regions.len() > 1);
-        for steps in &stage.scenario.variants {
+    pub fn of(context: &TrialContext) -> anyhow::Result<Impact> {
+        let mut impact = Impact::default();
+        let has_others = context.cluster()?.regions.len() > 1;
+        for steps in &context.scenario.variants {
             let mut faulted = BTreeSet::new();
             for step in steps {
-                let mut region = stage.region_of(step)?;
-                if let Action::Fault { .. } = step.action {
-                    let injection = Injection::plan(stage, step, 0)?;
+                let mut region = context.region_of(step)?;
+                if let Action::Fault { disruption, .. } = &step.action {
+                    let injection = Injection::plan(context, step, 0)?;
                     region.clone_from(&injection.region);
+                    if let Disruption::Admin(FaultKind::PauseReplication { tables }) = disruption {
+                        impact.paused.entry(region.clone()).or_default().extend(tables.clone());
+                    }
                     // Two faults on parts of a region can add up to its majority.
                     let is_repeated = !faulted.insert(region.clone());
                     if injection.can_take_region_down || is_repeated {
@@ -61,50 +73,88 @@ impl Impact {
                     }
                     // Either end of a link can be marked Lost, and tables that need both ends can stop.
                     impact.down.extend(injection.peer_region().map(str::to_owned));
-                    impact.lost.extend(injection.is_outage.then(|| region.clone()));
                 } else if step.action == Action::Operate(Operation::Fail) {
                     impact.down.insert(region.clone());
                 } else if step.action == Action::Operate(Operation::Evacuate) {
                     impact.evacuated.insert(region.clone());
                 }
-                // The only region is never ready for its loss, and its nodes can be drilled all the same.
-                impact.hit.extend(has_others.then_some(region));
+                // A cluster with one region is never ready for its loss, but its nodes can still be drilled.
+                impact.affected.extend(has_others.then_some(region));
             }
         }
         Ok(impact)
     }
 
-    /// Journals the region that the run is about, if there is exactly one.
-    pub fn record(&self, operator: &Operator) -> anyhow::Result<()> {
-        let mut regions = &self.lost | &self.evacuated;
-        let subject = regions.pop_first().filter(|_| regions.is_empty());
-        let is_planned = subject.is_some() && self.lost.is_empty();
-        operator.journal.record(|changes| {
-            (changes.claims.subject, changes.claims.is_planned) = (subject, is_planned);
-        })
-    }
-
     /// Skips the drill unless the cluster is ready for it, and every table that it would take down is allowed.
-    pub async fn admit(&self, stage: &Stage) -> anyhow::Result<()> {
+    pub async fn admit(&self, context: &TrialContext) -> anyhow::Result<()> {
         for region in &self.evacuated {
-            // The readiness reports a region that does not respond.
-            if let Ok(Some(obstacle)) = evacuation_obstacle(stage, region).await {
-                return Err(Halt(Ending::Skipped(obstacle)).into());
+            // An error is ignored here, because the readiness check below reports a region that does not respond.
+            if let Ok(Some(obstacle)) = evacuation_obstacle(context, region).await {
+                return Err(EarlyEnding(Ending::Skipped(obstacle)).into());
             }
         }
-        let objection = match meridian_admin::readiness::gather(&stage.cluster()?).await {
-            Ok(readiness) => self.objection(&readiness, &stage.common.schedule.allow_unavailable),
+        let obstacle = match meridian_admin::readiness::gather(&context.cluster()?).await {
+            Ok(readiness) => self.obstacle(&readiness, &context.args.schedule.allow_unavailable),
             Err(error) => Some(format!("the readiness of the cluster is unknown: {error:#}")),
         };
-        objection.map_or(Ok(()), |why| Err(Halt(Ending::Skipped(why)).into()))
+        let obstacle = match obstacle {
+            Some(obstacle) => Some(obstacle),
+            None => self.lost_updates_obstacle(context).await.unwrap_or_else(|error| {
+                Some(format!("it is unknown which tables could lose updates: {error:#}"))
+            }),
+        };
+        obstacle.map_or(Ok(()), |reason| Err(EarlyEnding(Ending::Skipped(reason)).into()))
     }
 
-    fn objection(&self, readiness: &Readiness, allowed: &[String]) -> Option<String> {
+    async fn lost_updates_obstacle(
+        &self,
+        context: &TrialContext,
+    ) -> anyhow::Result<Option<String>> {
+        let cluster = context.cluster()?;
+        let routes = admin::regions(&cluster).await?.table_routes;
+        let mut names = BTreeSet::new();
+        for region in self.down.iter().chain(self.paused.keys()) {
+            for table in application_tables(&cluster, region).await? {
+                if self.can_destroy_updates(region, &table, &routes) {
+                    names.insert(table.name);
+                }
+            }
+        }
+        let allowed = &context.args.schedule.allow_lost_updates;
+        Ok(list_unless_allowed(names.iter().map(String::as_str).collect(), allowed).map(|listed| {
+            format!(
+                "the scenario could destroy acknowledged updates of tables that --allow-lost-updates does not name: \
+                 {listed}; name them there, or use a planned move such as `drill evacuate`"
+            )
+        }))
+    }
+
+    /// Whether `region` can acknowledge updates of a table that a later write in another region replaces.
+    fn can_destroy_updates(&self, region: &str, table: &Table, routes: &[TableRoute]) -> bool {
+        let has_other_replica = table.replicas.iter().any(|replica| replica.region != region);
+        if !has_other_replica || table.consistency == Consistency::Strong {
+            return false;
+        }
+        let route = routes.iter().find(|route| route.table == table.name);
+        let is_down = self.down.contains(region);
+        match route.and_then(|route| route.write_region.as_deref()) {
+            // After an evacuation, any other region can be the write region.
+            Some(write_region) => {
+                is_down && (write_region == region || self.evacuated.contains(write_region))
+            }
+            None => {
+                is_down || self.paused.get(region).is_some_and(|names| names.contains(&table.name))
+            }
+        }
+    }
+
+    fn obstacle(&self, readiness: &Readiness, allowed: &[String]) -> Option<String> {
         // Readiness predicts the loss of one region at a time.
         let is_predictable = (&self.down | &self.evacuated).len() <= 1;
         let mut tables = BTreeSet::new();
-        for name in self.hit.union(&self.down) {
-            let Some(region) = readiness.regions.iter().find(|it| it.region == *name) else {
+        for name in self.affected.union(&self.down) {
+            let Some(region) = readiness.regions.iter().find(|region| region.region == *name)
+            else {
                 return Some(format!("the readiness of {name} is unknown"));
             };
             if !region.problems.is_empty() {
@@ -125,24 +175,47 @@ impl Impact {
             });
             tables.extend(unserved.map(|table| table.table.as_str()));
         }
-        let allowed = TableSelector { tables: allowed, tags: &BTreeMap::new(), exclude: &[] };
-        tables.retain(|table| !allowed.selects(table, false));
-        let named = Vec::from_iter(tables.iter().copied().take(NAMED_MAX)).join(", ");
-        let more = match tables.len().saturating_sub(NAMED_MAX) {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
-        (!tables.is_empty()).then(|| {
+        list_unless_allowed(tables, allowed).map(|listed| {
             format!(
-                "the scenario could take down tables that --allow-unavailable does not name: {named}{more}; see \
+                "the scenario could take down tables that --allow-unavailable does not name: {listed}; see \
                  `meridian admin readiness`"
             )
         })
     }
 }
 
+/// Lists the tables that no pattern of `allowed` selects, if there are any.
+fn list_unless_allowed(mut tables: BTreeSet<&str>, allowed: &[String]) -> Option<String> {
+    tables.retain(|table| !is_allowed(table, allowed));
+    let named = Vec::from_iter(tables.iter().copied().take(LISTED_MAX)).join(", ");
+    match tables.len() {
+        0 => None,
+        1..=LISTED_MAX => Some(named),
+        count => Some(format!("{named} and {} more", count - LISTED_MAX)),
+    }
+}
+
+fn is_allowed(table: &str, patterns: &[String]) -> bool {
+    TableSelector { tables: patterns, tags: &BTreeMap::new(), exclude: &[] }.selects(table, false)
+}
+
+/// Returns when the drill must abort. `rto_max` is the drill's own objective.
+pub async fn watch(
+    session: &Session,
+    schedule: &ScheduleArgs,
+    rto_max: Option<Duration>,
+    progress: &Progress,
+) -> EarlyEnding {
+    tokio::select! {
+        ending = await_foreign_failure(session) => ending,
+        harm = traffic::await_harm(&session.operator, &schedule.allow_unavailable, rto_max, progress) => {
+            EarlyEnding(Ending::Aborted(harm))
+        }
+    }
+}
+
 /// Returns when a failure that the drill did not cause has lasted for several checks.
-pub async fn watch(session: &Session) -> Halt {
+async fn await_foreign_failure(session: &Session) -> EarlyEnding {
     let mut counts = BTreeMap::<String, u32>::new();
     loop {
         tokio::time::sleep(WATCH_INTERVAL).await;
@@ -153,42 +226,49 @@ pub async fn watch(session: &Session) -> Halt {
         };
         counts = found.into_iter().map(counted).collect();
         if let Some((failure, _)) = counts.iter().find(|(_, count)| **count >= CHECKS_TO_ABORT) {
-            return Halt(Ending::Aborted(format!("{failure}, which the drill did not cause")));
+            return EarlyEnding(Ending::Aborted(format!(
+                "{failure}, which the drill did not cause"
+            )));
         }
     }
 }
 
-/// The same failure has the same text in each check.
+/// Lists the failures that the drill did not cause. A lasting failure has the same text in each check.
 async fn failures(session: &Session) -> anyhow::Result<Vec<String>> {
     let cluster = session.operator.access.cluster()?;
     let view = admin::regions(&cluster).await.context("no node responds")?;
     let claims = session.operator.journal.changes().claims;
-    let (disrupted, mut found) = (claims.disrupted(), Vec::new());
-    let is_spared = |region: &str| disrupted.iter().all(|name| name != region);
+    let disrupted = claims.disrupted_regions();
+    let mut found = Vec::new();
+    let is_undisrupted = |region: &str| disrupted.iter().all(|name| name != region);
     for region in view.regions.iter().filter(|region| region.state != RegionState::Active) {
         let claim = claims.regions.get(&region.name);
         if !claim.is_some_and(|claim| explains(claim, region, view.auto_fail)) {
             found.push(format!("region {} is {}", region.name, region.state));
         }
     }
-    for (node, listed) in admin::faults(&cluster)?.list().await {
+    for (node, listed) in admin::fault_client(&cluster)?.list().await {
         let Ok(listed) = listed else {
             found.push(format!("node {node} does not respond"));
             continue;
         };
-        let foreign = listed.faults.iter().filter(|it| !belongs_to(&it.fault.id, &session.table));
-        found.extend(foreign.map(|it| format!("node {node} has the fault {}", it.fault.id)));
+        let foreign =
+            listed.faults.iter().filter(|active| !belongs_to(&active.fault.id, &session.table));
+        found
+            .extend(foreign.map(|active| format!("node {node} has the fault {}", active.fault.id)));
     }
     let is_unready = async |node: u64| {
-        let is_ready = Admin::of_node(&cluster, node).ok()?.answers("/health/ready").await;
+        let is_ready = Admin::of_node(&cluster, node).ok()?.get_succeeds("/health/ready").await;
         (!is_ready).then(|| format!("node {node} is not ready"))
     };
-    let spared = cluster.nodes().filter(|(region, _)| is_spared(region));
-    found.extend(join_all(spared.map(|(_, node)| is_unready(node.id))).await.into_iter().flatten());
-    if let Some(router) = admin::router(&cluster)? {
+    let undisrupted = cluster.nodes().filter(|(region, _)| is_undisrupted(region));
+    found.extend(
+        join_all(undisrupted.map(|(_, node)| is_unready(node.id))).await.into_iter().flatten(),
+    );
+    if let Some(router) = admin::router_admin(&cluster)? {
         match router.router_status().await {
             Ok(status) => {
-                let left = status.abandoned.into_iter().filter(|region| is_spared(region));
+                let left = status.abandoned.into_iter().filter(|region| is_undisrupted(region));
                 found.extend(left.map(|region| format!("the router has left {region}")));
             }
             Err(_) => found.push("the router does not respond".to_owned()),
@@ -200,7 +280,7 @@ async fn failures(session: &Session) -> anyhow::Result<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meridian_admin::types::{RegionReadiness, TableOutlook};
+    use meridian_admin::types::{RegionReadiness, TableOutlook, TableReplica};
 
     fn readiness() -> Readiness {
         let outlooks = [
@@ -227,9 +307,34 @@ mod tests {
     }
 
     #[test]
+    fn updates_are_at_risk_where_they_are_acknowledged_before_they_are_replicated() {
+        let replica =
+            |region: &str| TableReplica { region: region.to_owned(), ..Default::default() };
+        let replicas = vec![replica("a"), replica("b")];
+        let global = Table { name: "t".to_owned(), replicas, ..Default::default() };
+        let written_in = |region: &str| {
+            let write_region = Some(region.to_owned());
+            [TableRoute { table: "t".to_owned(), write_region, ..Default::default() }]
+        };
+        let mut impact = Impact { down: ["a".to_owned()].into(), ..Impact::default() };
+        assert!(impact.can_destroy_updates("a", &global, &[]));
+        assert!(impact.can_destroy_updates("a", &global, &written_in("a")));
+        assert!(!impact.can_destroy_updates("a", &global, &written_in("b")));
+        let strong = Table { consistency: Consistency::Strong, ..global.clone() };
+        assert!(!impact.can_destroy_updates("a", &strong, &[]));
+        let regional = Table { replicas: Vec::new(), ..global.clone() };
+        assert!(!impact.can_destroy_updates("a", &regional, &[]));
+        impact.evacuated.insert("b".to_owned());
+        assert!(impact.can_destroy_updates("a", &global, &written_in("b")));
+        assert!(!impact.can_destroy_updates("b", &global, &[]));
+        impact.paused.insert("b".to_owned(), ["t".to_owned()].into());
+        assert!(impact.can_destroy_updates("b", &global, &[]));
+    }
+
+    #[test]
     fn a_drill_begins_only_if_every_table_that_it_takes_down_is_allowed() {
         let set = |names: &str| BTreeSet::from_iter(names.chars().map(String::from));
-        for (hit, down, evacuated, allowed, expected) in [
+        for (affected, down, evacuated, allowed, expected) in [
             ("a", "", "", "", None),
             ("a", "a", "", "", Some("name: local, pinned, unknown;")),
             ("a", "", "a", "", Some("name: local, unknown;")),
@@ -238,13 +343,15 @@ mod tests {
             ("c", "", "", "*", Some("not ready for the loss of c: no CPU")),
             ("d", "", "", "*", Some("the readiness of d is unknown")),
         ] {
-            let (hit, down, evacuated) = (set(hit), set(down), set(evacuated));
-            let impact = Impact { hit, down, evacuated, ..Impact::default() };
+            let affected = set(affected);
+            let down = set(down);
+            let evacuated = set(evacuated);
+            let impact = Impact { affected, down, evacuated, ..Impact::default() };
             let allowed = Vec::from_iter(allowed.split(',').map(str::to_owned));
-            match (impact.objection(&readiness(), &allowed), expected) {
+            match (impact.obstacle(&readiness(), &allowed), expected) {
                 (None, None) => {}
-                (Some(objection), Some(expected)) if objection.contains(expected) => {}
-                (objection, _) => panic!("{impact:?} with {allowed:?}: {objection:?}"),
+                (Some(obstacle), Some(expected)) if obstacle.contains(expected) => {}
+                (obstacle, _) => panic!("{impact:?} with {allowed:?}: {obstacle:?}"),
             }
         }
     }

@@ -3,7 +3,6 @@
 //! # Invariants
 //!
 //! - A new playground shares only the vault and its key with the lost one.
-//! - One playground runs at a time, and every end of the drill stops it.
 //! - Only a difference from the lost cluster fails the drill, never a slow machine.
 //!
 //! Tested by `tests/operations/backup/test_vault_recovery.py`.
@@ -25,28 +24,27 @@ use meridian_client::cluster_file::Cluster;
 use meridian_client::dynamo::Operation;
 use serde_json::json;
 
-use crate::cli::args::Shell;
-use crate::cli::durations::span;
-use crate::cli::interrupts::Interrupts;
+use crate::cli::args::ModeArgs;
+use crate::cli::durations::parse_duration;
 use crate::cli::progress::Progress;
 use crate::cluster::admin::{self, Admin};
-use crate::cluster::playground::{Ground, Shape, VAULT};
+use crate::cluster::playground::{PlaygroundConfig, VAULT};
 use crate::cluster::process;
-use crate::report::{Ending, Environment, Objectives, Report, Trial, TrialReport, ms};
-use crate::restore::bulk::{Action, Bulk};
+use crate::driver::trials::{Trials, run_trials};
+use crate::driver::{Driver, Playgrounds};
+use crate::report::{Environment, Objectives, Report, Trial, TrialReport, count_of, ms};
+use crate::restore::bulk::{Action, BatchWriter};
 use crate::restore::scan;
-use crate::safety::session::supervise;
 use crate::workload::load::{Writers, retry};
 use crate::workload::record::{Clock, Key};
 use crate::workload::table;
 
+pub const SCENARIO: &str = "vault-recovery";
 const TABLE: &str = "vault-recovery";
 const RPO_LIMIT_MS: u64 = 60_000;
 const FILLING_BATCHES: usize = 8;
 /// Longest wait for a change of the cluster that moves no data.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-const STEPS_BEFORE: u64 = 3;
-const STEPS_PER_TRIAL: u64 = 3;
 
 /// Arguments of `meridian drill vault-recovery`.
 #[derive(Debug, Clone, Args)]
@@ -72,94 +70,111 @@ pub struct VaultRecoveryArgs {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=10))]
     pub nodes_per_region: u16,
     /// Round trip between the regions.
-    #[arg(long, default_value = "60ms", value_parser = span)]
+    #[arg(long, default_value = "60ms", value_parser = parse_duration)]
     pub latency: Duration,
     /// Timeout for the backup, its copy and each recovery.
-    #[arg(long, default_value = "10m", value_parser = span)]
+    #[arg(long, default_value = "10m", value_parser = parse_duration)]
     pub recovery_timeout: Duration,
     /// Exit with status 3 if the RTO of a trial is longer.
-    #[arg(long, value_name = "DURATION", value_parser = span)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub rto_max: Option<Duration>,
     /// Where `report.html`, `report.json` and `junit.xml` are written.
     #[arg(long, value_name = "DIR", default_value = "drill-report")]
     pub report: PathBuf,
+    #[command(flatten)]
+    pub mode: ModeArgs,
 }
 
-struct Drill {
+struct RecoveryTrials<'a> {
     args: VaultRecoveryArgs,
-    shape: Shape,
     progress: Progress,
-    /// The playground that is running.
-    ground: Option<Ground>,
+    playgrounds: &'a mut Playgrounds,
+    /// The items of the lost cluster.
+    expected: scan::Table,
 }
 
-pub async fn run(args: VaultRecoveryArgs, shell: &Shell) -> anyhow::Result<Report> {
+pub async fn run(args: VaultRecoveryArgs, driver: &mut Driver<'_>) -> anyhow::Result<()> {
     ensure!(
-        shell.cluster.is_none(),
+        driver.cluster_file.is_none(),
         "this drill deletes its cluster, so it takes no --cluster; to rehearse with a real vault, run \
          `meridian admin archive recover` on a new cluster"
     );
     let folder = tempfile::Builder::new().prefix("meridian-vault-").tempdir()?;
-    let shape = Shape {
+    let playground = PlaygroundConfig {
         regions: args.regions.clone(),
         nodes_per_region: args.nodes_per_region,
         latency_ms: u64::try_from(args.latency.as_millis())?,
         vault_dir: Some(folder.path().join("vault")),
-        ..Shape::default()
+        ..PlaygroundConfig::default()
     };
     let items = format!("{}, {} bytes of padding each", args.items, args.item_bytes);
-    let mut report = Report {
-        scenario: "vault-recovery".to_owned(),
+    driver.report = Report {
+        scenario: SCENARIO.to_owned(),
         fault: "lost-cluster".to_owned(),
         settings: vec![("trials".to_owned(), args.trials.to_string()), ("items".to_owned(), items)],
         objectives: Objectives { rto_max: args.rto_max, ..Objectives::default() },
         ..Report::default()
     };
-    let progress = Progress::new(u64::from(args.trials) * STEPS_PER_TRIAL + STEPS_BEFORE);
-    let mut drill = Drill { args, shape, progress, ground: None };
-    let mut interrupts = Interrupts::install()?;
-    let ending = supervise(Box::pin(drill.perform(&mut report)), None, &mut interrupts).await;
-    if let (Ending::Error(_), Some(words)) =
-        (&ending, drill.ground.as_ref().and_then(Ground::last_words))
-    {
-        drill.progress.say(&words);
-    }
-    drill.stop().await;
-    drill.progress.end();
-    Ok(Report { ending, ..report })
+    let count = args.trials;
+    let plan = vec![
+        format!(
+            "Start a playground, write {}, and copy a backup to a vault.",
+            count_of(u64::from(args.items), "item")
+        ),
+        format!(
+            "Run {}: delete the playground, and recover a new one from the vault.",
+            count_of(u64::from(count), "trial")
+        ),
+        "Check the items, the routes and the backup plan in every region.".to_owned(),
+    ];
+    let progress = driver.start_progress(RecoveryTrials::steps(count));
+    let drill = async |playgrounds: &mut Playgrounds, report: &mut Report| {
+        let mut trials = RecoveryTrials {
+            args,
+            progress: progress.clone(),
+            playgrounds,
+            expected: scan::Table::default(),
+        };
+        trials.fill_vault(report).await?;
+        run_trials(&mut trials, count, report).await
+    };
+    driver.with_playgrounds(playground, plan, &progress, drill).await
 }
 
-impl Drill {
-    async fn perform(&mut self, report: &mut Report) -> anyhow::Result<()> {
-        self.progress.step("starting the playground that will be lost");
-        let (cluster, _) = self.start().await?;
-        self.progress.step("writing the items");
-        let items = self.fill(&cluster).await?;
-        report.environment = Environment::survey(&cluster).await;
-        self.progress.step("copying a backup to the vault");
-        self.protect(&cluster).await?;
-        for number in 1..=self.args.trials {
-            self.stop().await;
-            self.progress.part(format!("trial {number}/{}", self.args.trials));
-            let trial = self.trial(&items).await.with_context(|| format!("trial {number}"))?;
-            let rto_ms = trial.trial.rto_ms.unwrap_or(f64::INFINITY);
-            self.progress.say(&format!("trial {number}: every region served after {rto_ms:.0} ms"));
-            report.trials.push(trial);
-        }
+impl Trials for RecoveryTrials<'_> {
+    const STEPS_BEFORE: u64 = 3;
+    const STEPS_PER_TRIAL: u64 = 3;
+
+    fn progress(&mut self) -> &mut Progress {
+        &mut self.progress
+    }
+
+    /// Stops the previous playground now, so that its shutdown does not count towards the RTO.
+    async fn before_trial(&mut self, _: u32) -> anyhow::Result<()> {
+        self.playgrounds.stop().await;
         Ok(())
     }
 
-    /// Returns the new playground and its cluster file.
-    async fn start(&mut self) -> anyhow::Result<(Cluster, PathBuf)> {
-        let file = self.ground.insert(Ground::open(None, &self.shape).await?).file.clone();
-        Ok((Cluster::read_whole(&file, None)?, file))
+    async fn run_trial(&mut self, _: u32, _: &mut Report) -> anyhow::Result<TrialReport> {
+        self.trial().await
     }
 
-    /// Also deletes the playground's data and archive.
-    async fn stop(&mut self) {
-        if let Some(ground) = self.ground.take() {
-            ground.stop().await;
-        }
+    fn summary(trial: &TrialReport, _: &Report) -> String {
+        let rto_ms = trial.trial.rto_ms.unwrap_or(f64::INFINITY);
+        format!("every region served after {rto_ms:.0} ms")
+    }
+}
+
+impl RecoveryTrials<'_> {
+    /// Starts the playground that will be lost, fills its table, and copies a backup to the vault.
+    async fn fill_vault(&mut self, report: &mut Report) -> anyhow::Result<()> {
+        self.progress.step("starting the playground that will be lost");
+        let cluster = Cluster::read_validated(&self.playgrounds.start().await?, None)?;
+        self.progress.step("writing the items");
+        self.expected = self.fill(&cluster).await?;
+        report.environment = Environment::survey(&cluster).await;
+        self.progress.step("copying a backup to the vault");
+        self.back_up_to_vault(&cluster).await
     }
 
     /// The write region of a table with several replicas.
@@ -171,9 +186,10 @@ impl Drill {
     async fn fill(&self, cluster: &Cluster) -> anyhow::Result<scan::Table> {
         let home = cluster.regions.first().context("the playground has no region")?;
         table::prepare(cluster, &home.name, TABLE, 0, &Default::default()).await?;
-        let (writers, bytes) = (Arc::new(Writers::new(1, 0)), self.args.item_bytes);
+        let writers = Arc::new(Writers::new(1, 0));
+        let bytes = self.args.item_bytes;
         let bulk =
-            Bulk::new(&home.endpoints, TABLE.to_owned(), bytes, writers, (0, Clock::start()))?;
+            BatchWriter::new(&home.endpoints, TABLE.to_owned(), bytes, writers, 0, Clock::start())?;
         let puts = (0..self.args.items).map(|number| (Key::Pool(number), Action::Put));
         bulk.parallel(FILLING_BATCHES).perform(puts.collect()).await?;
         let items = scan::read(&home.endpoints, TABLE, bytes).await?;
@@ -193,7 +209,7 @@ impl Drill {
     }
 
     /// Applies a plan, copies a backup without waiting for the plan's schedule, and waits for the descriptions.
-    async fn protect(&self, cluster: &Cluster) -> anyhow::Result<()> {
+    async fn back_up_to_vault(&self, cluster: &Cluster) -> anyhow::Result<()> {
         let admin = first_admin(cluster)?;
         let plan = BackupPlan {
             name: "drill".to_owned(),
@@ -207,12 +223,14 @@ impl Drill {
         retry(CHANGE_TIMEOUT, async || admin.send(&apply).await).await?;
         let client = table::client_of(cluster, &self.args.regions[0])?;
         let create = json!({"TableName": TABLE, "BackupName": "drill"});
-        retry(CHANGE_TIMEOUT, async || client.must(Operation::CreateBackup, &create).await).await?;
+        retry(CHANGE_TIMEOUT, async || client.call_checked(Operation::CreateBackup, &create).await)
+            .await?;
         let copied = async || {
             let backup = admin.send(&calls::backups()).await?.backups.pop();
             let backup = backup.context("the region lists no backup")?;
             if backup.vaults.is_empty() && backup.copying_to.is_empty() {
-                let (backup, vault) = (backup.number, VAULT.to_owned());
+                let backup = backup.number;
+                let vault = VAULT.to_owned();
                 admin
                     .send(&calls::copy_backup(&CopyBackupRequest {
                         backup,
@@ -227,11 +245,12 @@ impl Drill {
         retry(self.args.recovery_timeout, copied).await?;
 
         let id = admin.status().await?.cluster_id.context("the cluster has no id")?;
-        let query = DescriptionsQuery { vault: VAULT.to_owned(), cluster: id };
+        let query = DescriptionsQuery { vault: Some(VAULT.to_owned()), cluster: id };
         let described = async || {
             let all = admin.send(&calls::vault_descriptions(&query)).await?.descriptions;
             // The plan was the last change.
-            let is_current = |it: &&RegionDescription| !it.cluster.plans.is_empty();
+            let is_current =
+                |description: &&RegionDescription| !description.cluster.plans.is_empty();
             let current = all.iter().filter(is_current).count();
             ensure!(current == cluster.regions.len(), "a region has not described the cluster");
             Ok(())
@@ -239,10 +258,11 @@ impl Drill {
         retry(CHANGE_TIMEOUT, described).await
     }
 
-    async fn trial(&mut self, expected: &scan::Table) -> anyhow::Result<TrialReport> {
+    async fn trial(&mut self) -> anyhow::Result<TrialReport> {
         self.progress.step("starting an empty playground");
         let clock = Clock::start();
-        let (cluster, file) = self.start().await?;
+        let file = self.playgrounds.start().await?;
+        let cluster = Cluster::read_validated(&file, None)?;
         let started = clock.now();
         self.progress.step("recovering from the vault");
         let timeout = self.args.recovery_timeout;
@@ -253,7 +273,7 @@ impl Drill {
         for region in &cluster.regions {
             let client = table::client_of(&cluster, &region.name)?;
             let read = async || {
-                let response = client.must(Operation::GetItem, &get).await?;
+                let response = client.call_checked(Operation::GetItem, &get).await?;
                 ensure!(response.get("Item").is_some(), "{} lacks the first item", region.name);
                 Ok(())
             };
@@ -265,14 +285,15 @@ impl Drill {
         // Only eventually consistent reads stay in a region that is not the write region, and a follower may lag.
         let deadline = tokio::time::Instant::now() + CHANGE_TIMEOUT;
         let (lost, mut findings) = loop {
-            let (lost, findings) = self.compare_items(&cluster, expected).await?;
+            let (lost, findings) = self.compare_items(&cluster).await?;
             if findings.is_empty() || tokio::time::Instant::now() >= deadline {
                 break (lost, findings);
             }
         };
         let regions_equal = findings.is_empty();
         findings.extend(self.compare_settings(&cluster).await?);
-        let (megabytes, recover_ms) = (expected.bytes as f64 / 1e6, ms(recovered - started));
+        let megabytes = self.expected.bytes as f64 / 1e6;
+        let recover_ms = ms(recovered - started);
         let measures = [
             ("cluster_start_ms", ms(started)),
             ("recover_ms", recover_ms),
@@ -294,25 +315,27 @@ impl Drill {
                 ..Trial::default()
             },
             measures: BTreeMap::from(measures.map(|(name, value)| (name.to_owned(), value))),
-            marks: marks.map(|(at, name)| (ms(at) / 1e3, name.to_owned())).into(),
+            marks: marks.map(|(time, name)| (ms(time) / 1e3, name.to_owned())).into(),
             findings,
             ..TrialReport::default()
         })
     }
 
     /// Returns how many items the worst region lacks, and a finding for each region that differs.
-    async fn compare_items(
-        &self,
-        cluster: &Cluster,
-        expected: &scan::Table,
-    ) -> anyhow::Result<(u64, Vec<String>)> {
-        let (mut lost_max, mut findings) = (0, Vec::new());
+    async fn compare_items(&self, cluster: &Cluster) -> anyhow::Result<(u64, Vec<String>)> {
+        let expected = &self.expected;
+        let mut lost_max = 0;
+        let mut findings = Vec::new();
         for region in &cluster.regions {
             let found = scan::read_local(&region.endpoints, TABLE, self.args.item_bytes).await?;
-            let lost =
-                expected.items.iter().filter(|(key, it)| found.items.get(*key) != Some(it)).count();
-            if found.items != expected.items || !found.odd.is_empty() {
-                let (name, items) = (&region.name, found.items.len() + found.odd.len());
+            let lost = expected
+                .items
+                .iter()
+                .filter(|(key, item)| found.items.get(*key) != Some(item))
+                .count();
+            if found.items != expected.items || !found.anomalies.is_empty() {
+                let name = &region.name;
+                let items = found.items.len() + found.anomalies.len();
                 findings.push(format!(
                     "{name} has {items} items, and lacks {lost} of the lost cluster's"
                 ));
@@ -333,13 +356,17 @@ impl Drill {
             let plans = admin.send(&calls::backup_plans()).await?.plans;
             let checks = [
                 (
-                    route.and_then(|it| it.write_region).as_ref() == self.write_region(),
+                    route.and_then(|route| route.write_region).as_ref() == self.write_region(),
                     "the write region differs",
                 ),
-                (table.is_some_and(|it| it.rpo_limit_ms == limit_ms), "the RPO limit differs"),
-                (matches!(&plans[..], [it] if it.paused), "the plan is missing or not paused"),
+                (
+                    table.is_some_and(|table| table.rpo_limit_ms == limit_ms),
+                    "the RPO limit differs",
+                ),
+                (matches!(&plans[..], [plan] if plan.paused), "the plan is missing or not paused"),
             ];
-            findings = checks.iter().filter(|it| !it.0).map(|it| it.1.to_owned()).collect();
+            findings =
+                checks.iter().filter(|check| !check.0).map(|check| check.1.to_owned()).collect();
             ensure!(findings.is_empty());
             Ok(())
         })
@@ -351,7 +378,7 @@ impl Drill {
 /// A node of the first region.
 fn first_admin(cluster: &Cluster) -> anyhow::Result<Admin> {
     let home = cluster.regions.first().context("the playground has no region")?;
-    admin::of_region(cluster, &home.name)?.into_iter().next().context("the region has no node")
+    admin::region_admins(cluster, &home.name)?.into_iter().next().context("the region has no node")
 }
 
 /// Runs the command that an operator would run.

@@ -1,7 +1,7 @@
 //! Compiled expressions as trees: names and values resolved, ready to evaluate.
 //!
-//! The trees can be built without a text: the legacy parameters are translated into them. They
-//! print as expressions in which every name and value is a placeholder (see `source`).
+//! The trees can also be built directly, as for the legacy parameters. They are printed as expressions in which every
+//! name and value is a placeholder (see `source`).
 
 use std::sync::Arc;
 
@@ -83,7 +83,7 @@ pub enum Predicate {
     /// `operand IN (list)`
     In {
         operand: Operand,
-        /// What it may equal; not empty.
+        /// The candidate values; never empty.
         list: Vec<Operand>,
     },
     /// `attribute_exists(path)`
@@ -96,21 +96,21 @@ pub enum Predicate {
     BeginsWith(Operand, Operand),
     /// `contains(operand, part)`
     Contains(Operand, Operand),
-    /// All of them; two or more.
+    /// The conjunction of two or more predicates.
     And(Vec<Predicate>),
-    /// Any of them; two or more.
+    /// The disjunction of two or more predicates.
     Or(Vec<Predicate>),
-    /// Not so.
+    /// The negation of a predicate.
     Not(Box<Predicate>),
 }
 
 impl Predicate {
-    /// Joins predicates by `AND`; one alone stays as it is.
+    /// Joins predicates with `AND`. A single predicate is returned unchanged.
     pub fn all(mut parts: Vec<Predicate>) -> Option<Predicate> {
         if parts.len() < 2 { parts.pop() } else { Some(Predicate::And(parts)) }
     }
 
-    /// Joins predicates by `OR`; one alone stays as it is.
+    /// Joins predicates with `OR`. A single predicate is returned unchanged.
     pub fn any(mut parts: Vec<Predicate>) -> Option<Predicate> {
         if parts.len() < 2 { parts.pop() } else { Some(Predicate::Or(parts)) }
     }
@@ -142,7 +142,7 @@ impl Predicate {
         }
     }
 
-    /// Calls `visit` with every path that the predicate reads, to change it.
+    /// Like [`Predicate::for_each_path`], but lets `visit` modify each path.
     pub fn for_each_path_mut(&mut self, visit: &mut dyn FnMut(&mut Path)) {
         match self {
             Predicate::Compare { left, right, comparator: _ } => {
@@ -210,7 +210,7 @@ impl Operand {
 /// What an assignment writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SetValue {
-    /// An operand as it is.
+    /// A single operand.
     Operand(SetOperand),
     /// A sum of two numbers.
     Plus(SetOperand, SetOperand),

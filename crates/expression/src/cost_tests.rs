@@ -89,7 +89,8 @@ fn a_search_in_a_binary_is_linear_and_work_on_large_values_is_counted() {
 
 #[test]
 fn a_size_is_computed_once_and_an_evaluation_ends_at_its_limit() {
-    let (stored, long) = (item(&[("a", s("x")), ("l", flags(10_000))]), s(&"é".repeat(80_000)));
+    let stored = item(&[("a", s("x")), ("l", flags(10_000))]);
+    let long = s(&"é".repeat(80_000));
     let mut steps = Steps::UNLIMITED;
     let sizes = condition(&repeated(100, " OR ", |_| "size(:v) = a".to_owned()), long);
     assert!(!sizes.matches_counting(&stored, &mut steps) && steps.taken < 11_000, "{steps:?}");

@@ -1,4 +1,4 @@
-//! Every way an expression is refused, with DynamoDB's message.
+//! The errors of expressions, with DynamoDB's messages.
 //!
 //! All of these produce a `ValidationException`. No code branches on the variants; they exist to
 //! keep all messages in one table. The messages are DynamoDB's, as its clients report them, except
@@ -55,7 +55,7 @@ pub enum ExpressionError {
     /// The placeholders are wrong.
     #[error(transparent)]
     Placeholders(#[from] PlaceholderError),
-    /// The key condition does not fit the key schema.
+    /// The key condition does not match the key schema.
     #[error(transparent)]
     KeyCondition(#[from] KeyConditionError),
     /// An expression uses key attributes in a way that keys do not allow.
@@ -64,10 +64,10 @@ pub enum ExpressionError {
     /// A key value is empty or too long.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The update does not fit the item.
+    /// The update cannot be applied to the item.
     #[error(transparent)]
     Update(#[from] UpdateError),
-    /// Arithmetic left the range of numbers.
+    /// The result of arithmetic is not a valid number.
     #[error(transparent)]
     Number(#[from] NumberError),
 }
@@ -81,20 +81,20 @@ pub enum Problem {
     /// The text is longer than 4 KB.
     #[error("Expression size has exceeded the maximum allowed size; expression size: {0}")]
     TooLong(usize),
-    /// A token stands where the grammar has none.
+    /// The grammar does not allow a token at its position.
     #[error("Syntax error; token: \"{token}\", near: \"{near}\"")]
     Syntax {
         token: String,
-        /// The text from the token before to the token after.
+        /// The text from the preceding token through the following token.
         near: String,
     },
-    /// Two pairs of parentheses around the same thing.
+    /// Two pairs of parentheses enclose the same operand or condition.
     #[error("The expression has redundant parentheses;")]
     RedundantParentheses,
-    /// More than 300 operators and functions. The service always says 301.
+    /// The expression has more than 300 operators and functions. DynamoDB always reports 301.
     #[error("The expression contains too many operators; operator count: 301")]
     TooManyOperators,
-    /// Nesting beyond what the parser follows; DynamoDB's own bound is not published.
+    /// The nesting exceeds the parser's limit. DynamoDB's own limit is not published.
     #[error("The expression has too many nesting levels; nesting levels: {0}")]
     TooDeep(usize),
     /// A document path of more than 32 steps.
@@ -108,16 +108,16 @@ pub enum Problem {
     Reserved(String),
     #[error("Invalid function name; function: {0}")]
     UnknownFunction(String),
-    /// A function of updates in a condition.
+    /// A condition uses a function that only updates allow.
     #[error("The function is not allowed in a condition expression; function: {0}")]
     NotInCondition(String),
-    /// A function of conditions in an update.
+    /// An update uses a function that only conditions allow.
     #[error("The function is not allowed in an update expression; function: {0}")]
     NotInUpdate(String),
-    /// A condition where a value is needed, or the other way round.
+    /// A function that returns a condition is used as a value, or vice versa.
     #[error("The function is not allowed to be used this way in an expression; function: {0}")]
     MisusedFunction(String),
-    /// A section of an update stands twice.
+    /// A section of an update appears twice.
     #[error("The \"{0}\" section can only be used once in an update expression;")]
     RepeatedSection(&'static str),
     /// A `#` placeholder is not defined.
@@ -136,13 +136,13 @@ pub enum Problem {
     )]
     OperandCount {
         function: String,
-        /// How many it was given.
+        /// The number of operands that were supplied.
         count: usize,
     },
     /// An operand must be a document path.
     #[error("Operator or function requires a document path; operator or function: {0}")]
     PathRequired(&'static str),
-    /// The first operand stands again among the others.
+    /// The first operand is repeated among the others.
     #[error(
         "The first operand must be distinct from the remaining operands for this operator or function; operator: {operator}, first operand: {operand}"
     )]
@@ -152,7 +152,7 @@ pub enum Problem {
         /// The path, printed as a list of its steps.
         operand: String,
     },
-    /// A value's type does not fit the operator.
+    /// The operator does not accept a value's type.
     #[error(
         "Incorrect operand type for operator or function; operator or function: {operator}, operand type: {operand}"
     )]
@@ -162,14 +162,14 @@ pub enum Problem {
         /// The type, or the set of types where it is not known.
         operand: &'static str,
     },
-    /// The value of `ADD` or `DELETE` has a type that it does not take.
+    /// `ADD` or `DELETE` does not accept the type of its value.
     #[error(
         "Incorrect operand type for operator or function; operator: {operator}, operand type: {operand}, typeSet: ALLOWED_FOR_{operator}_OPERAND"
     )]
     SectionOperandType {
         /// `ADD` or `DELETE`.
         operator: &'static str,
-        /// The type in words.
+        /// The type's long name, such as `STRING_SET`.
         operand: &'static str,
     },
     /// The second operand of `attribute_type` names no type.
@@ -177,12 +177,12 @@ pub enum Problem {
         "Invalid attribute type name found; type: {0}, valid types: {{B,NULL,SS,BOOL,L,BS,N,NS,S,M}}"
     )]
     UnknownType(String),
-    /// The bounds of `BETWEEN` have two types.
+    /// The bounds of `BETWEEN` have different types.
     #[error(
         "The BETWEEN operator requires same data type for lower and upper bounds; lower bound operand: {low}, upper bound operand: {high}"
     )]
     BoundTypes { low: String, high: String },
-    /// The bounds of `BETWEEN` are the wrong way round.
+    /// The lower bound of `BETWEEN` is greater than the upper bound.
     #[error(
         "The BETWEEN operator requires upper bound to be greater than or equal to lower bound; lower bound operand: {low}, upper bound operand: {high}"
     )]
@@ -190,7 +190,7 @@ pub enum Problem {
     /// `IN` has more than 100 operands.
     #[error("The IN operator is provided with too many operands; number of operands: {0}")]
     TooManyInOperands(usize),
-    /// One path is another or lies within it.
+    /// One path equals another or is a prefix of it.
     #[error(
         "Two document paths overlap with each other; must remove or rewrite one of these paths; path one: {one}, path two: {two}"
     )]
@@ -215,10 +215,10 @@ pub enum Problem {
 /// Why ExpressionAttributeNames or ExpressionAttributeValues are refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlaceholderError {
-    /// The map is there but empty.
+    /// The map is present but empty.
     #[error("{0} must not be empty")]
     Empty(&'static str),
-    /// A key is not `#` or `:` and letters, digits or underscores.
+    /// A key does not consist of `#` or `:` followed by letters, digits or underscores.
     #[error("{map} contains invalid key: Syntax error; key: \"{key}\"")]
     BadKey { map: &'static str, key: String },
     /// A key is longer than 255 bytes.
@@ -227,10 +227,10 @@ pub enum PlaceholderError {
     )]
     KeyTooLong {
         map: &'static str,
-        /// The key's length, bytes.
+        /// The key's length in bytes.
         size: usize,
     },
-    /// A name placeholder stands for the empty name.
+    /// A name placeholder maps to the empty string.
     #[error("ExpressionAttributeNames contains invalid value: Empty attribute name for key {0}")]
     EmptyName(String),
     #[error(
@@ -242,10 +242,10 @@ pub enum PlaceholderError {
     Unused { map: &'static str, keys: Vec<String> },
 }
 
-/// Why a key condition is refused, beyond what any condition may be refused for.
+/// The errors that are specific to key conditions.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyConditionError {
-    /// An operator that key conditions do not have.
+    /// Key conditions do not support this operator.
     #[error("Invalid operator used in KeyConditionExpression: {0}")]
     Operator(&'static str),
     /// A function within an operand.
@@ -273,20 +273,20 @@ pub enum KeyConditionError {
     /// More than two conditions.
     #[error("Conditions can be of length 1 or 2 only")]
     TooMany,
-    /// A key attribute has no condition where it must.
+    /// A required key attribute has no condition.
     #[error("Query condition missed key schema element: {0}")]
     Missed(String),
     /// A condition that the key schema does not support.
     #[error("Query key condition not supported")]
     Unsupported,
-    /// A value of another type than the key attribute.
+    /// A value's type differs from that of the key attribute.
     #[error(
         "One or more parameter values were invalid: Condition parameter type does not match schema type"
     )]
     Type,
 }
 
-/// Why an expression may not use a key attribute so.
+/// An invalid use of a key attribute in an expression.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyUseError {
     /// An update writes a key attribute.
@@ -306,13 +306,13 @@ pub enum KeyUseError {
     Filtered(String),
 }
 
-/// Why an update does not fit the item that it meets.
+/// Why an update cannot be applied to an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UpdateError {
     /// The parent of a path is missing or of the wrong type.
     #[error("The document path provided in the update expression is invalid for update")]
     InvalidPath,
-    /// A value is read from an attribute that is not there.
+    /// The update reads an attribute that does not exist.
     #[error("The provided expression refers to an attribute that does not exist in the item")]
     MissingAttribute,
     /// A value read from the item has the wrong type.

@@ -14,16 +14,16 @@ pub enum Step {
     Index(u32),
 }
 
-/// Where a value stands in an item.
+/// The location of a value in an item.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Path {
     pub attribute: Arc<str>,
-    /// The way down from it.
+    /// The steps from the top-level attribute to the value.
     pub steps: Vec<Step>,
 }
 
 impl Path {
-    /// Makes the path of a top-level attribute.
+    /// Creates the path of a top-level attribute.
     pub fn new(attribute: impl Into<Arc<str>>) -> Self {
         Path { attribute: attribute.into(), steps: Vec::new() }
     }

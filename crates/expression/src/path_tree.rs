@@ -4,7 +4,7 @@
 //!
 //! # Invariants
 //!
-//! - No path of the tree is another one or lies within it.
+//! - No path of the tree equals another or is a prefix of another.
 //! - The children of a node are all map entries or all list elements.
 //!
 //! Tested through `projection.rs` and `update/mod.rs`.
@@ -15,14 +15,14 @@ use std::sync::Arc;
 use crate::error::Problem;
 use crate::path::{Path, Step};
 
-/// A node below the root: a path's end, or what lies below a map or a list.
+/// A node below the root: the end of a path, or the paths within a map or a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PathNode<T> {
     /// A path ends here.
     Leaf(T),
-    /// Paths go on by key.
+    /// The paths continue with map keys.
     Map(BTreeMap<Arc<str>, PathNode<T>>),
-    /// Paths go on by index, in order of the index.
+    /// The paths continue with list indexes, in ascending order.
     List(BTreeMap<u32, PathNode<T>>),
 }
 
@@ -51,13 +51,13 @@ pub(crate) fn build_tree(paths: &[&Path]) -> Result<PathTree<usize>, Problem> {
 }
 
 fn insert<T: Copy>(root: &mut PathTree<T>, path: &Path, leaf: T) -> Result<(), Clash<T>> {
-    let Some((last, way)) = path.steps.split_last() else {
+    let Some((last, intermediate_steps)) = path.steps.split_last() else {
         return place(root, Arc::clone(&path.attribute), leaf);
     };
     let first = path.steps.first().unwrap_or(last);
     let mut node =
         root.entry(Arc::clone(&path.attribute)).or_insert_with(|| PathNode::branch(first));
-    for (step, next) in way.iter().zip(&path.steps[1..]) {
+    for (step, next) in intermediate_steps.iter().zip(&path.steps[1..]) {
         node = match (node, step) {
             (PathNode::Map(map), Step::Key(key)) => {
                 map.entry(Arc::clone(key)).or_insert_with(|| PathNode::branch(next))
@@ -95,7 +95,7 @@ impl<T: Copy> PathNode<T> {
         }
     }
 
-    /// Why a path cannot go on below this node.
+    /// The clash that prevents a new path from continuing below this node.
     fn clash(&self) -> Clash<T> {
         match self {
             PathNode::Leaf(leaf) => Clash::Overlap(*leaf),

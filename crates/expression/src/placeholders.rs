@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - Every key has DynamoDB's form; a placeholder is used when an expression names it, whether or
-//!   not evaluation ever gets there.
+//! - Every key has the form that DynamoDB requires. A placeholder counts as used if an expression names it, whether or
+//!   not evaluation reaches it.
 //!
 //! Tested here.
 
@@ -14,7 +14,7 @@ use meridian_model::{AttributeValue, value_bytes};
 
 use crate::error::PlaceholderError;
 
-/// Longest placeholder with its `#` or `:`, bytes (AWS: Constraints, "Expression parameters").
+/// The maximum length of a placeholder, including its `#` or `:` (AWS: Constraints, "Expression parameters").
 pub const PLACEHOLDER_BYTES_MAX: usize = 255;
 /// The largest size of all names and values of a request (the same source).
 const SUBSTITUTIONS_BYTES_MAX: usize = 2 << 20;
@@ -32,7 +32,7 @@ pub struct Placeholders {
 }
 
 impl Placeholders {
-    /// Takes the maps of a request; a map that is present must be well formed and not empty.
+    /// Validates the maps of a request. A map that is present must be well formed and not empty.
     pub fn new(
         names: Option<BTreeMap<String, String>>,
         values: Option<BTreeMap<String, AttributeValue>>,
@@ -46,7 +46,8 @@ impl Placeholders {
         if let Some(values) = &values {
             check_keys(VALUES, ':', values.keys())?;
         }
-        let (names, values) = (names.unwrap_or_default(), values.unwrap_or_default());
+        let names = names.unwrap_or_default();
+        let values = values.unwrap_or_default();
         let sizes = names.values().map(String::len).chain(values.values().map(value_bytes));
         if sizes.sum::<usize>() > SUBSTITUTIONS_BYTES_MAX {
             return Err(PlaceholderError::TooLarge);
@@ -54,7 +55,7 @@ impl Placeholders {
         Ok(Placeholders::trusted(names, values))
     }
 
-    /// Takes maps that a peer printed; their form is not checked.
+    /// Wraps maps that a peer printed, without validating them.
     pub(crate) fn trusted(
         names: BTreeMap<String, String>,
         values: BTreeMap<String, AttributeValue>,
@@ -64,33 +65,32 @@ impl Placeholders {
         Placeholders { names, values, ..Placeholders::default() }
     }
 
-    /// The name behind a `#` placeholder, from now on used.
+    /// Returns the name of a `#` placeholder, and marks the placeholder as used.
     pub(crate) fn name(&mut self, placeholder: &str) -> Option<&Arc<str>> {
         let name = self.names.get(placeholder)?;
         self.used_names.insert(placeholder.to_owned());
         Some(name)
     }
 
-    /// The value behind a `:` placeholder, from now on used.
+    /// Returns the value of a `:` placeholder, and marks the placeholder as used.
     pub(crate) fn value(&mut self, placeholder: &str) -> Option<&Arc<AttributeValue>> {
         let value = self.values.get(placeholder)?;
         self.used_values.insert(placeholder.to_owned());
         Some(value)
     }
 
-    /// Refuses placeholders that no expression used. To be asked after all expressions of the
-    /// request are parsed.
-    pub fn unused(&self) -> Result<(), PlaceholderError> {
-        let left = |map, keys: Vec<&str>, total| {
+    /// Fails if no expression has used a placeholder. Call this after all expressions of the request are parsed.
+    pub fn check_all_used(&self) -> Result<(), PlaceholderError> {
+        let reject_unused = |map, keys: Vec<&str>, total| {
             if keys.is_empty() {
                 return Ok(());
             }
-            Err(PlaceholderError::Unused { map, keys: in_hash_order(keys, total) })
+            Err(PlaceholderError::Unused { map, keys: sort_in_hash_order(keys, total) })
         };
         let names = self.names.keys().filter(|key| !self.used_names.contains(*key));
-        left(NAMES, names.map(String::as_str).collect(), self.names.len())?;
+        reject_unused(NAMES, names.map(String::as_str).collect(), self.names.len())?;
         let values = self.values.keys().filter(|key| !self.used_values.contains(*key));
-        left(VALUES, values.map(String::as_str).collect(), self.values.len())
+        reject_unused(VALUES, values.map(String::as_str).collect(), self.values.len())
     }
 }
 
@@ -114,8 +114,8 @@ fn check_keys<'a>(
     Ok(())
 }
 
-/// Orders keys as the service lists them: by the slot of a Java hash set made of all `total` keys.
-fn in_hash_order(keys: Vec<&str>, total: usize) -> Vec<String> {
+/// Orders keys as DynamoDB lists them: by their slot in a Java hash set that holds all `total` keys.
+fn sort_in_hash_order(keys: Vec<&str>, total: usize) -> Vec<String> {
     let slots = (total * 4 / 3 + 1).max(16).next_power_of_two();
     let mask = u32::try_from(slots - 1).unwrap_or(u32::MAX);
     let slot = |key: &str| {
@@ -174,16 +174,16 @@ mod tests {
             Placeholders::new(names(&["#a", "#b", "#c"]), values).expect("well formed");
         assert_eq!(placeholders.name("#b"), Some(&"x".into()));
         assert_eq!(
-            placeholders.unused().expect_err("two are unused").to_string(),
+            placeholders.check_all_used().expect_err("two are unused").to_string(),
             "Value provided in ExpressionAttributeNames unused in expressions: keys: {#c, #a}"
         );
         placeholders.name("#a");
         placeholders.name("#c");
         assert_eq!(
-            placeholders.unused().expect_err("one is unused").to_string(),
+            placeholders.check_all_used().expect_err("one is unused").to_string(),
             "Value provided in ExpressionAttributeValues unused in expressions: keys: {:v}"
         );
         placeholders.value(":v");
-        assert_eq!(placeholders.unused(), Ok(()));
+        assert_eq!(placeholders.check_all_used(), Ok(()));
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - The result holds only what the paths reach; maps and lists on the way hold only what is
-//!   reached within them, list elements moved together in their order.
+//! - The result contains only the values that the paths select. An enclosing map or list contains only its selected
+//!   parts, and the selected elements of a list are compacted in their original order.
 //!
 //! Tested here.
 
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use meridian_model::{AttributeValue, Item, KeyNames};
 
-use crate::compile::{compile_projection, invalid};
+use crate::compile::{compile_projection, invalid_expression_error};
 use crate::error::{ExpressionError, ExpressionKind, KeyUseError};
 use crate::grammar::parser::{Origin, parse_projection};
 use crate::path::Path;
@@ -32,10 +32,10 @@ impl Projection {
         Projection::read(text, placeholders, Origin::Client)
     }
 
-    /// Takes paths that were built without a text; refuses overlaps.
+    /// Creates a projection from paths that were built directly instead of parsed. Fails if they overlap.
     pub fn new(paths: Vec<Path>) -> Result<Self, ExpressionError> {
         let tree = build_tree(&paths.iter().collect::<Vec<_>>())
-            .map_err(invalid(ExpressionKind::Projection))?;
+            .map_err(invalid_expression_error(ExpressionKind::Projection))?;
         Ok(Projection { paths, tree })
     }
 
@@ -51,7 +51,7 @@ impl Projection {
     ) -> Result<Self, ExpressionError> {
         let paths = parse_projection(text, origin)
             .and_then(|written| compile_projection(&written, placeholders))
-            .map_err(invalid(ExpressionKind::Projection))?;
+            .map_err(invalid_expression_error(ExpressionKind::Projection))?;
         Projection::new(paths)
     }
 
@@ -67,7 +67,7 @@ impl Projection {
         &self.paths
     }
 
-    /// Takes the projected parts out of `item`.
+    /// Returns the projected parts of `item`.
     pub fn project(&self, item: &Item) -> Item {
         project_item(&self.tree, item)
     }
@@ -88,7 +88,7 @@ impl std::fmt::Display for Projection {
     }
 }
 
-/// Takes the parts that `tree` reaches out of `item`.
+/// Returns the parts of `item` that `tree` selects.
 pub(crate) fn project_item<T>(tree: &PathTree<T>, item: &Item) -> Item {
     project_map(tree, item).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Values, items and placeholders in short, for the tests of this crate.
+//! Shorthand constructors of values, items and placeholders, for the tests of this crate.
 
 use meridian_model::{AttributeValue, Item, Number};
 
@@ -36,7 +36,7 @@ pub(crate) fn item(attributes: &[(&str, AttributeValue)]) -> Item {
     attributes.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect()
 }
 
-/// Placeholders of which none may be missing from the maps.
+/// Builds valid placeholders. An empty list becomes an absent map.
 pub(crate) fn placeholders(
     names: &[(&str, &str)],
     values: &[(&str, AttributeValue)],

@@ -2,52 +2,54 @@
 //!
 //! # Invariants
 //!
-//! - Encoded forms start with their version and decode to equal values; other bytes give an error.
+//! - An encoding starts with its format version and decodes to an equal value. Other bytes cause an error.
 //!
 //! Tested by `batch/tests.rs` and the sample.
 
 #[cfg(test)]
 mod tests;
 
-use meridian_base::change::{put_image, read_image, read_region};
-use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
-use meridian_base::{Change, Hlc, Incarnation, PartitionId, Position, Received, RegionId, TableId};
+use meridian_base::change::{put_optional_bytes, read_optional_bytes, read_region};
+use meridian_base::codec::{DecodeError, Reader, put_bytes, put_varint};
+use meridian_base::{
+    Announcement, Change, Hlc, Incarnation, PartitionId, Position, RegionId, TableId,
+};
 
 const BATCH_FORMAT: u8 = 1;
 const ACK_FORMAT: u8 = 1;
 
-/// Some consecutive changes of one origin partition.
+/// Consecutive changes of one origin partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicationBatch {
     pub table: TableId,
     pub region: RegionId,
     pub partition: PartitionId,
-    /// The pipeline incarnation of the leader that sends.
+    /// The pipeline incarnation of the sending leader.
     pub incarnation: Incarnation,
     /// First encoded key of the origin partition's range.
     pub start: Vec<u8>,
-    /// First encoded key after it; `None` is the end of the table.
+    /// First encoded key after that range; `None` is the end of the table.
     pub end: Option<Vec<u8>>,
-    /// The position of the change log that it follows.
+    /// The change log position that precedes the batch.
     pub after: Position,
-    /// The last position that it covers; equal to `after` when it only announces.
+    /// The last position that the batch covers; equal to `after` if the batch is only an announcement.
     pub upto: Position,
-    /// The origin's own changes in between, in order for each item.
+    /// The changes in these positions that originated in the sending region, in order for each item.
     pub changes: Vec<Change>,
-    /// The closed version (W) that holds once everything up to `upto` is received.
+    /// The closed timestamp that holds once all changes up to `upto` are received.
     pub closed: Option<Hlc>,
-    /// Everything of the origin partition at or below it is in every replica region.
+    /// The stable timestamp: every replica region has the origin partition's writes at or below it.
     pub stable: Hlc,
-    /// True for what a lost region sends on its return: the receiver records what becomes of it.
+    /// True if a lost region sends the batch during its failback. The receiver records the outcome of each write.
     pub late: bool,
-    /// When it was sent, ms since the epoch by the sender's clock.
+    /// When the batch was sent, ms since the Unix epoch by the sender's clock.
     pub sent_ms: u64,
 }
 
 impl ReplicationBatch {
-    /// The announcement that the batch makes; none when it closes nothing.
-    pub fn received(&self) -> Option<Received> {
-        Some(Received {
+    /// The batch's announcement; `None` if the batch has no closed timestamp.
+    pub fn announcement(&self) -> Option<Announcement> {
+        Some(Announcement {
             region: self.region,
             partition: self.partition,
             start: self.start.clone(),
@@ -59,51 +61,50 @@ impl ReplicationBatch {
 
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![BATCH_FORMAT];
-        put_var(&mut out, self.table.0);
-        put_var(&mut out, u64::from(self.region.to_u32()));
-        put_var(&mut out, self.partition.0);
-        put_var(&mut out, self.incarnation.0);
+        put_varint(&mut out, self.table.0);
+        put_varint(&mut out, u64::from(self.region.to_u32()));
+        put_varint(&mut out, self.partition.0);
+        put_varint(&mut out, self.incarnation.0);
         put_bytes(&mut out, &self.start);
-        put_image(&mut out, self.end.as_deref());
-        put_var(&mut out, self.after.0);
-        put_var(&mut out, self.upto.0);
-        // 0 is "closes nothing": versions are moved up by one.
-        put_var(&mut out, self.closed.map_or(0, |closed| closed.0.saturating_add(1)));
-        put_var(&mut out, self.stable.0);
+        put_optional_bytes(&mut out, self.end.as_deref());
+        put_varint(&mut out, self.after.0);
+        put_varint(&mut out, self.upto.0);
+        // 0 encodes `None`, so timestamps are incremented by one.
+        put_varint(&mut out, self.closed.map_or(0, |closed| closed.0.saturating_add(1)));
+        put_varint(&mut out, self.stable.0);
         out.push(u8::from(self.late));
-        put_var(&mut out, self.sent_ms);
-        put_var(&mut out, self.changes.len() as u64);
+        put_varint(&mut out, self.sent_ms);
+        put_varint(&mut out, self.changes.len() as u64);
         self.changes.iter().for_each(|change| change.encode(&mut out));
         out
     }
 
-    /// Reads the sent form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         if reader.u8()? != BATCH_FORMAT {
             return Err(DecodeError::Unknown("replication format"));
         }
         let mut batch = ReplicationBatch {
-            table: TableId(reader.var()?),
+            table: TableId(reader.varint()?),
             region: read_region(&mut reader)?,
-            partition: PartitionId(reader.var()?),
-            incarnation: Incarnation(reader.var()?),
+            partition: PartitionId(reader.varint()?),
+            incarnation: Incarnation(reader.varint()?),
             start: reader.bytes()?.to_vec(),
-            end: read_image(&mut reader)?.map(Vec::from),
-            after: Position(reader.var()?),
-            upto: Position(reader.var()?),
-            closed: reader.var()?.checked_sub(1).map(Hlc),
-            stable: Hlc(reader.var()?),
+            end: read_optional_bytes(&mut reader)?.map(Vec::from),
+            after: Position(reader.varint()?),
+            upto: Position(reader.varint()?),
+            closed: reader.varint()?.checked_sub(1).map(Hlc),
+            stable: Hlc(reader.varint()?),
             late: match reader.u8()? {
                 0 => false,
                 1 => true,
                 _ => return Err(DecodeError::Unknown("flag")),
             },
-            sent_ms: reader.var()?,
+            sent_ms: reader.varint()?,
             changes: Vec::new(),
         };
-        // Grown while reading: a false count reserves nothing.
-        for _ in 0..reader.len()? {
+        // The vector grows while decoding, so that a corrupt count cannot cause a large allocation.
+        for _ in 0..reader.length_prefix()? {
             batch.changes.push(Change::decode(&mut reader)?);
         }
         reader.end()?;
@@ -118,7 +119,7 @@ pub struct Ack {
     pub partition: PartitionId,
     /// Everything up to this position is committed by a quorum of every target partition.
     pub upto: Position,
-    /// The closed version that is stored there.
+    /// The closed timestamp that the target partitions have stored.
     pub closed: Hlc,
 }
 
@@ -126,22 +127,21 @@ impl Ack {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![ACK_FORMAT];
         for part in [self.table.0, self.partition.0, self.upto.0, self.closed.0] {
-            put_var(&mut out, part);
+            put_varint(&mut out, part);
         }
         out
     }
 
-    /// Reads the sent form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         if reader.u8()? != ACK_FORMAT {
             return Err(DecodeError::Unknown("acknowledgement format"));
         }
         let ack = Ack {
-            table: TableId(reader.var()?),
-            partition: PartitionId(reader.var()?),
-            upto: Position(reader.var()?),
-            closed: Hlc(reader.var()?),
+            table: TableId(reader.varint()?),
+            partition: PartitionId(reader.varint()?),
+            upto: Position(reader.varint()?),
+            closed: Hlc(reader.varint()?),
         };
         reader.end()?;
         Ok(ack)

@@ -5,7 +5,7 @@
 //! - A model region assigns versions and stores items as `partition` does, and merges using only
 //!   the merge rule.
 
-use meridian_base::merge::{Side, joined_base, merge};
+use meridian_base::merge::{MergeInput, merge, merged_causal_context};
 use meridian_base::{Hlc, RegionId, Version, VersionVector};
 use proptest::prelude::*;
 
@@ -18,8 +18,8 @@ struct State {
 }
 
 impl State {
-    fn side(&self) -> Side<'_> {
-        Side { version: self.version, base: &self.base, image: self.image.as_deref() }
+    fn merge_input(&self) -> MergeInput<'_> {
+        MergeInput { version: self.version, base: &self.base, image: self.image.as_deref() }
     }
 }
 
@@ -49,9 +49,9 @@ impl Region {
     }
 
     fn receive(&mut self, change: &State) {
-        let stored = self.item.as_ref().map(State::side);
-        let verdict = merge(stored, change.side());
-        let base = joined_base(stored, change.side());
+        let stored = self.item.as_ref().map(State::merge_input);
+        let verdict = merge(stored, change.merge_input());
+        let base = merged_causal_context(stored, change.merge_input());
         self.conflicts += usize::from(verdict.conflict);
         let winner = if verdict.outcome.applies() { change } else { self.item.as_ref().unwrap() };
         self.item = Some(State { base, ..winner.clone() });
@@ -62,20 +62,20 @@ impl Region {
 #[derive(Debug, Clone)]
 enum Step {
     Write { region: usize, clock: u64, image: Option<Vec<u8>> },
-    Deliver { from: usize, to: usize, which: prop::sample::Index },
+    Deliver { from: usize, to: usize, change_index: prop::sample::Index },
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let image = prop::option::of(prop::collection::vec(0u8..4, 1..2));
     prop_oneof![
-        // Clocks are off by as much as they like.
+        // The clocks of the regions may differ arbitrarily.
         (0usize..3, 0u64..5, image).prop_map(|(region, clock, image)| Step::Write {
             region,
             clock,
             image
         }),
         (0usize..3, 0usize..3, any::<prop::sample::Index>())
-            .prop_map(|(from, to, which)| Step::Deliver { from, to, which }),
+            .prop_map(|(from, to, change_index)| Step::Deliver { from, to, change_index }),
     ]
 }
 
@@ -87,8 +87,10 @@ fn run(steps: &[Step]) -> Vec<Region> {
                 let number = u16::try_from(*region).unwrap() + 1;
                 regions[*region].write(number, *clock, image.clone());
             }
-            Step::Deliver { from, to, which } if from != to && !regions[*from].log.is_empty() => {
-                let change = which.get(&regions[*from].log).clone();
+            Step::Deliver { from, to, change_index }
+                if from != to && !regions[*from].log.is_empty() =>
+            {
+                let change = change_index.get(&regions[*from].log).clone();
                 regions[*to].receive(&change);
             }
             Step::Deliver { .. } => {}
@@ -99,8 +101,8 @@ fn run(steps: &[Step]) -> Vec<Region> {
 
 fn deliver_all(regions: &mut [Region], order: &[usize]) {
     let changes: Vec<_> = regions.iter().flat_map(|r| r.log.clone()).collect();
-    for at in order {
-        let Some(change) = changes.get(*at) else { continue };
+    for index in order {
+        let Some(change) = changes.get(*index) else { continue };
         for (number, region) in regions.iter_mut().enumerate() {
             if change.version.region.number != u16::try_from(number).unwrap() + 1 {
                 region.receive(change);
@@ -135,7 +137,7 @@ proptest! {
     fn what_was_seen_is_no_conflict(
         writes in prop::collection::vec((0usize..3, 0u64..5), 1..20),
     ) {
-        // Every write is delivered everywhere before the next one: each has seen all before.
+        // Every write is delivered everywhere before the next one, so each writer has seen all earlier writes.
         let mut regions = vec![Region::default(); 3];
         for (region, clock) in writes {
             regions[region].write(u16::try_from(region).unwrap() + 1, clock, Some(vec![1]));
@@ -150,10 +152,10 @@ proptest! {
     }
 
     #[test]
-    fn a_concurrent_pair_is_found_in_both_regions(clocks: (u8, u8)) {
+    fn a_concurrent_pair_is_found_in_both_regions(first_clock: u8, second_clock: u8) {
         let mut regions = vec![Region::default(); 3];
-        regions[0].write(1, clocks.0.into(), Some(vec![1]));
-        regions[1].write(2, clocks.1.into(), Some(vec![2]));
+        regions[0].write(1, first_clock.into(), Some(vec![1]));
+        regions[1].write(2, second_clock.into(), Some(vec![2]));
         deliver_all(&mut regions, &[0, 1, 0, 1]);
         prop_assert_eq!(regions[0].conflicts, 1);
         prop_assert_eq!(regions[1].conflicts, 1);

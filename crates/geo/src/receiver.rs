@@ -1,5 +1,5 @@
-//! The receiver's order: a batch is acknowledged when every target partition has committed its
-//! part of it, and every batch before it is.
+//! Orders the receiver's acknowledgements. A batch is acknowledged once every target partition has committed its
+//! part, and all earlier batches are acknowledged.
 
 use meridian_base::{Hlc, PartitionId, Position};
 use std::collections::{BTreeSet, VecDeque};
@@ -7,50 +7,56 @@ use std::collections::{BTreeSet, VecDeque};
 /// The batches of one origin partition that are being committed here.
 #[derive(Debug, Clone, Default)]
 pub struct Receiver {
-    waiting: VecDeque<Arrived>,
+    pending: VecDeque<PendingBatch>,
 }
 
 #[derive(Debug, Clone)]
-struct Arrived {
+struct PendingBatch {
     upto: Position,
     closed: Option<Hlc>,
-    open: BTreeSet<PartitionId>,
+    uncommitted_targets: BTreeSet<PartitionId>,
 }
 
-/// What may be told to the origin, and stored as received.
+/// The progress that may be acknowledged to the origin, and stored as received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Receipt {
-    /// Everything up to here is committed.
+    /// All changes up to this position are committed.
     pub upto: Position,
-    /// The closed version that holds now, if a batch announced one.
+    /// The closed timestamp that now holds, if a batch announced one.
     pub closed: Option<Hlc>,
 }
 
 impl Receiver {
-    /// Notes a batch and the target partitions that its changes went to.
-    pub fn arrived(
+    /// Records a batch and the target partitions to which its changes were sent.
+    pub fn record_arrival(
         &mut self,
         upto: Position,
         closed: Option<Hlc>,
         targets: impl IntoIterator<Item = PartitionId>,
     ) {
-        self.waiting.push_back(Arrived { upto, closed, open: targets.into_iter().collect() });
+        self.pending.push_back(PendingBatch {
+            upto,
+            closed,
+            uncommitted_targets: targets.into_iter().collect(),
+        });
     }
 
-    /// Notes that a target partition committed its part of the batch up to `upto`.
-    pub fn committed(&mut self, upto: Position, target: PartitionId) {
-        if let Some(batch) =
-            self.waiting.iter_mut().find(|b| b.upto == upto && b.open.contains(&target))
+    /// Records that a target partition has committed its part of the batch that ends at `upto`.
+    pub fn record_commit(&mut self, upto: Position, target: PartitionId) {
+        if let Some(batch) = self
+            .pending
+            .iter_mut()
+            .find(|b| b.upto == upto && b.uncommitted_targets.contains(&target))
         {
-            batch.open.remove(&target);
+            batch.uncommitted_targets.remove(&target);
         }
     }
 
-    /// Takes the batches at the front that are committed everywhere; none when there are none.
-    pub fn receipt(&mut self) -> Option<Receipt> {
+    /// Dequeues the leading batches that all their targets have committed; `None` if there are none.
+    pub fn take_receipt(&mut self) -> Option<Receipt> {
         let mut receipt: Option<Receipt> = None;
-        while self.waiting.front().is_some_and(|batch| batch.open.is_empty())
-            && let Some(batch) = self.waiting.pop_front()
+        while self.pending.front().is_some_and(|batch| batch.uncommitted_targets.is_empty())
+            && let Some(batch) = self.pending.pop_front()
         {
             let before = receipt.and_then(|r| r.closed);
             receipt = Some(Receipt { upto: batch.upto, closed: batch.closed.max(before) });
@@ -58,14 +64,13 @@ impl Receiver {
         receipt
     }
 
-    /// Batches not taken yet.
+    /// The number of batches in the queue.
     pub fn len(&self) -> usize {
-        self.waiting.len()
+        self.pending.len()
     }
 
-    /// True when nothing waits.
     pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.pending.is_empty()
     }
 }
 
@@ -75,16 +80,20 @@ mod tests {
 
     #[test]
     fn receipts_come_in_order_and_whole() {
-        let (left, right) = (PartitionId(16), PartitionId(17));
+        let left = PartitionId(16);
+        let right = PartitionId(17);
         let mut receiver = Receiver::default();
-        receiver.arrived(Position(5), Some(Hlc(50)), [left, right]);
-        receiver.arrived(Position(9), None, [left]);
-        receiver.arrived(Position(9), Some(Hlc(90)), []);
-        receiver.committed(Position(9), left);
-        receiver.committed(Position(5), left);
-        assert_eq!(receiver.receipt(), None);
-        receiver.committed(Position(5), right);
-        assert_eq!(receiver.receipt(), Some(Receipt { upto: Position(9), closed: Some(Hlc(90)) }));
+        receiver.record_arrival(Position(5), Some(Hlc(50)), [left, right]);
+        receiver.record_arrival(Position(9), None, [left]);
+        receiver.record_arrival(Position(9), Some(Hlc(90)), []);
+        receiver.record_commit(Position(9), left);
+        receiver.record_commit(Position(5), left);
+        assert_eq!(receiver.take_receipt(), None);
+        receiver.record_commit(Position(5), right);
+        assert_eq!(
+            receiver.take_receipt(),
+            Some(Receipt { upto: Position(9), closed: Some(Hlc(90)) })
+        );
         assert!(receiver.is_empty());
     }
 }

@@ -1,11 +1,11 @@
 //! Counts the outcomes of the writes that were stranded in a lost region.
 
-/// How many stranded writes ended how. A write that every survivor had already is not stranded.
+/// The number of stranded writes with each outcome. A write that every survivor already had is not stranded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StrandedSummary {
-    /// They are the newest writes of their items.
+    /// Writes that are the newest of their items.
     pub merged: u64,
-    /// Newer concurrent writes of other regions stand in their place.
+    /// Writes that lost against a newer concurrent write of another region.
     pub overwritten: u64,
 }
 

@@ -13,48 +13,50 @@
 use crate::received::ReceivedTimestamps;
 use meridian_base::{Hlc, Version};
 
-/// What tells a partition which of its tombstones may go.
+/// Decides which tombstones a partition may drop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TombstoneRule {
-    own: u16,
+    own_region: u16,
     own_stable: Hlc,
-    /// The lowest closed or stable timestamp of the other regions; none while one is unknown.
-    passed: Option<Hlc>,
+    /// The lowest closed or stable timestamp of the other regions; `None` while any of them is unknown.
+    others_min: Option<Hlc>,
 }
 
 impl TombstoneRule {
-    /// Evaluates the partition's range. `own_stable` is [`crate::sender::stable`] of its own
+    /// Evaluates the keys from `start` to before `end`. `own_stable` is [`crate::sender::stable_timestamp`] of its own
     /// senders; `others` are the other replica regions, without those lost for too long.
     pub fn new(
-        own: u16,
+        own_region: u16,
         own_stable: Hlc,
         others: &[u16],
         received: &ReceivedTimestamps<'_>,
-        range: (&[u8], Option<&[u8]>),
+        start: &[u8],
+        end: Option<&[u8]>,
     ) -> Self {
         // The closed timestamp alone is not enough: a new leader resends from its stored cursor.
-        let passed = others.iter().map(|region| {
-            let closed = received.closed(*region, range.0, range.1);
-            closed.min(received.stable(*region, range.0, range.1))
+        let others_min = others.iter().map(|region| {
+            let closed = received.closed_timestamp(*region, start, end);
+            closed.min(received.stable_timestamp(*region, start, end))
         });
-        let passed = passed.min().unwrap_or(Some(Hlc(u64::MAX)));
-        TombstoneRule { own, own_stable, passed }
+        let others_min = others_min.min().unwrap_or(Some(Hlc(u64::MAX)));
+        TombstoneRule { own_region, own_stable, others_min }
     }
 
-    /// True when a tombstone may go.
-    pub fn may_go(&self, version: Version) -> bool {
-        let everywhere = version.region.number != self.own || version.hlc <= self.own_stable;
-        everywhere && self.passed.is_some_and(|passed| version.hlc <= passed)
+    /// Whether the tombstone with this version may be dropped.
+    pub fn may_drop(&self, version: Version) -> bool {
+        let is_replicated =
+            version.region.number != self.own_region || version.hlc <= self.own_stable;
+        is_replicated && self.others_min.is_some_and(|others_min| version.hlc <= others_min)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meridian_base::{PartitionId, Received, RegionId};
+    use meridian_base::{Announcement, PartitionId, RegionId};
 
-    fn heard(region: u16, closed: u64) -> Received {
-        Received {
+    fn heard(region: u16, closed: u64) -> Announcement {
+        Announcement {
             region: RegionId::new(region),
             partition: PartitionId(16),
             start: Vec::new(),
@@ -72,22 +74,22 @@ mod tests {
     fn both_conditions_hold_back() {
         let all = [heard(2, 10), heard(3, 6)];
         let received = ReceivedTimestamps::new(&all);
-        let rule = TombstoneRule::new(1, Hlc(8), &[2, 3], &received, (b"", None));
-        assert!(rule.may_go(version(6, 1)));
-        assert!(!rule.may_go(version(7, 1)));
-        assert!(rule.may_go(version(5, 2)));
-        let slow = TombstoneRule::new(1, Hlc(4), &[2, 3], &received, (b"", None));
-        assert!(!slow.may_go(version(5, 1)));
+        let rule = TombstoneRule::new(1, Hlc(8), &[2, 3], &received, b"", None);
+        assert!(rule.may_drop(version(6, 1)));
+        assert!(!rule.may_drop(version(7, 1)));
+        assert!(rule.may_drop(version(5, 2)));
+        let slow = TombstoneRule::new(1, Hlc(4), &[2, 3], &received, b"", None);
+        assert!(!slow.may_drop(version(5, 1)));
     }
 
     #[test]
     fn a_region_that_may_resend_an_older_write_holds_back_the_tombstones_of_every_region() {
-        let all = [Received { stable: Hlc(4), ..heard(2, 10) }, heard(3, 10)];
+        let all = [Announcement { stable: Hlc(4), ..heard(2, 10) }, heard(3, 10)];
         let received = ReceivedTimestamps::new(&all);
-        let rule = TombstoneRule::new(1, Hlc(10), &[2, 3], &received, (b"", None));
+        let rule = TombstoneRule::new(1, Hlc(10), &[2, 3], &received, b"", None);
         for origin in 1..=3 {
-            assert!(rule.may_go(version(4, origin)));
-            assert!(!rule.may_go(version(5, origin)), "a tombstone of region {origin}");
+            assert!(rule.may_drop(version(4, origin)));
+            assert!(!rule.may_drop(version(5, origin)), "a tombstone of region {origin}");
         }
     }
 
@@ -95,10 +97,10 @@ mod tests {
     fn a_silent_region_holds_back_until_it_is_given_up() {
         let all = [heard(2, 10)];
         let received = ReceivedTimestamps::new(&all);
-        let waiting = TombstoneRule::new(1, Hlc(9), &[2, 3], &received, (b"", None));
-        assert!(!waiting.may_go(version(1, 1)));
-        let given_up = TombstoneRule::new(1, Hlc(9), &[2], &received, (b"", None));
-        assert!(given_up.may_go(version(9, 1)));
-        assert!(given_up.may_go(version(9, 3)));
+        let waiting = TombstoneRule::new(1, Hlc(9), &[2, 3], &received, b"", None);
+        assert!(!waiting.may_drop(version(1, 1)));
+        let given_up = TombstoneRule::new(1, Hlc(9), &[2], &received, b"", None);
+        assert!(given_up.may_drop(version(9, 1)));
+        assert!(given_up.may_drop(version(9, 3)));
     }
 }

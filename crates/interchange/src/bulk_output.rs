@@ -37,19 +37,19 @@ impl BulkLayout {
     }
 
     /// The empty object that proves that the bucket is writable.
-    pub fn started(&self) -> String {
+    pub fn started_marker_key(&self) -> String {
         format!("{}/_started", self.folder)
     }
 
-    pub fn manifest(&self) -> String {
+    pub fn manifest_key(&self) -> String {
         format!("{}/manifest-files.json", self.folder)
     }
 
-    pub fn errors(&self, file: u64) -> String {
+    pub fn errors_key(&self, file: u64) -> String {
         self.report("errors", file)
     }
 
-    pub fn condition_failures(&self, file: u64) -> String {
+    pub fn condition_failures_key(&self, file: u64) -> String {
         self.report("condition-check-failures", file)
     }
 
@@ -68,7 +68,7 @@ pub struct RejectedRow<'a> {
 }
 
 impl RejectedRow<'_> {
-    /// Begins a file if there is none.
+    /// Appends this row to a report, and creates the report's file if there is none yet.
     pub fn add_to(&self, file: &mut Option<DataFile>) {
         let mut line = Vec::new();
         let mut object = Object::open(&mut line);
@@ -88,9 +88,9 @@ impl RejectedRow<'_> {
     }
 }
 
-/// How many rows of an input object were processed, from the first one.
+/// How many rows of an input object were processed, counted from its first row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Processed {
+pub enum ProcessedRows {
     Fully(u64),
     Partially(u64),
     /// The object was deleted after it had been listed.
@@ -98,15 +98,20 @@ pub enum Processed {
 }
 
 /// Appends the line about one input object to a manifest.
-pub fn add_manifest_line(out: &mut Vec<u8>, source_arn: &str, etag: &str, processed: Processed) {
+pub fn add_manifest_line(
+    out: &mut Vec<u8>,
+    source_arn: &str,
+    etag: &str,
+    processed: ProcessedRows,
+) {
     let mut line = Object::open(out);
     line.text("inputSourceArn", source_arn).text("etag", etag.trim_matches('"'));
     let mut ranges = Array::open(line.key("processedRanges"));
     let (status, rows) = match processed {
-        Processed::Fully(rows) => ("FULLY_PROCESSED", rows),
-        Processed::Partially(0) => ("NOT_PROCESSED", 0),
-        Processed::Partially(rows) => ("PARTIALLY_PROCESSED", rows),
-        Processed::Unavailable => ("NOT_AVAILABLE", 0),
+        ProcessedRows::Fully(rows) => ("FULLY_PROCESSED", rows),
+        ProcessedRows::Partially(0) => ("NOT_PROCESSED", 0),
+        ProcessedRows::Partially(rows) => ("PARTIALLY_PROCESSED", rows),
+        ProcessedRows::Unavailable => ("NOT_AVAILABLE", 0),
     };
     if let Some(last) = rows.checked_sub(1) {
         let mut range = Array::open(ranges.element());

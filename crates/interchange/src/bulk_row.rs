@@ -25,7 +25,7 @@ impl<F: Field> BulkRow<F> {
         BulkRow([None, None, None, None])
     }
 
-    /// An unknown field ends the object, because it may be a misspelled condition.
+    /// Sets a field. An unknown field stops the reading of the object, because it may be a misspelled condition.
     pub fn set(&mut self, name: &str, value: F) -> Result<(), RowError> {
         let Some((_, slot)) = FIELDS.iter().zip(&mut self.0).find(|(known, _)| **known == name)
         else {

@@ -1,9 +1,9 @@
 //! The data files of an export: lines of DynamoDB JSON or Ion text, compressed with gzip.
 //!
-//! A full export has `{"Item":{…}}` for each item. An incremental one has, for each key that was
-//! written in its time, `{"Metadata":{"WriteTimestampMicros":{"N":"…"}},"Keys":{…},"OldImage":{…},
-//! "NewImage":{…}}`; an image is left out where there was no item, and the old one where the export
-//! shows new ones only. In Ion, these members are inside a struct `Record`.
+//! A full export has `{"Item":{…}}` for each item. An incremental export has, for each key that was written in its
+//! period, `{"Metadata":{"WriteTimestampMicros":{"N":"…"}},"Keys":{…},"OldImage":{…},"NewImage":{…}}`. An image is
+//! omitted if the item did not exist, and the old image is omitted if the export has only new images. In Ion, these
+//! members are inside a struct `Record`.
 //!
 //! # Invariants
 //!
@@ -19,9 +19,9 @@ use meridian_model::Item;
 use meridian_wire::write_item;
 use std::io::Write as _;
 
-/// At so many bytes of lines a file is complete, and the next one is begun.
+/// The uncompressed size at which a file is finished and the next one begins.
 pub const FINISHED_PLAIN_BYTES: u64 = 64 * 1024 * 1024;
-/// It is also complete at so many compressed bytes, since it is held in memory until it is uploaded.
+/// The compressed size at which a file is also finished, because it is held in memory until it is uploaded.
 const FINISHED_COMPRESSED_BYTES: usize = 15 * 1024 * 1024;
 
 /// `ExportFormat`.
@@ -41,15 +41,15 @@ impl OutputFormat {
     }
 }
 
-/// What was written to a key in the time of an incremental export.
+/// The change of one key during the period of an incremental export.
 #[derive(Debug, Clone, Copy)]
 pub struct Change<'a> {
-    /// When it was last written, μs since the epoch.
+    /// When it was last written, in μs since the epoch.
     pub written_micros: u64,
     pub keys: &'a Item,
-    /// The item before; none where there was none, or old images are not shown.
+    /// The previous item; `None` if it did not exist, or if the export omits old images.
     pub old: Option<&'a Item>,
-    /// The item after; none where it was deleted.
+    /// The new item; `None` if it was deleted.
     pub new: Option<&'a Item>,
 }
 
@@ -62,7 +62,7 @@ pub struct DataFile {
     items: u64,
 }
 
-/// A data file that is written.
+/// A complete data file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finished {
     pub bytes: Vec<u8>,
@@ -120,27 +120,28 @@ impl DataFile {
             OutputFormat::DynamoDbJson => ("\"", write_item),
             OutputFormat::Ion => ("", ion::write::item),
         };
-        write!(self.line, "{before}{quote}{name}{quote}:").expect("a Vec takes any bytes");
+        write!(self.line, "{before}{quote}{name}{quote}:").expect("writing to a Vec cannot fail");
         write(&mut self.line, item);
     }
 
     fn end_line(&mut self, end: &str) {
         self.line.extend(end.bytes());
-        self.gzip.write_all(&self.line).expect("a Vec takes any bytes");
+        self.gzip.write_all(&self.line).expect("writing to a Vec cannot fail");
         self.plain_bytes += self.line.len() as u64;
         self.items += 1;
         self.line.clear();
     }
 
-    /// True when it is large enough.
+    /// Whether the file has reached a size at which it should be finished.
     pub fn is_full(&self) -> bool {
         self.plain_bytes >= FINISHED_PLAIN_BYTES
             || self.gzip.get_ref().len() >= FINISHED_COMPRESSED_BYTES
     }
 
     pub fn finish(self) -> Finished {
-        let bytes = self.gzip.finish().expect("a Vec takes any bytes");
-        let (md5, etag) = (checksum(&bytes), etag(&bytes));
+        let bytes = self.gzip.finish().expect("writing to a Vec cannot fail");
+        let md5 = checksum(&bytes);
+        let etag = etag(&bytes);
         Finished { bytes, items: self.items, md5, etag }
     }
 }
@@ -175,21 +176,25 @@ mod tests {
 
     #[test]
     fn an_incremental_export_leaves_out_what_was_not_there() {
-        let (key, old, new) = (item("pk", "k"), item("v", "1"), item("v", "2"));
+        let key = item("pk", "k");
+        let old = item("v", "1");
+        let new = item("v", "2");
         let change = |old, new| Change { written_micros: 7, keys: &key, old, new };
         let mut file = DataFile::new(OutputFormat::DynamoDbJson);
         file.add_change(change(None, Some(&new)));
         file.add_change(change(Some(&old), Some(&new)));
         file.add_change(change(Some(&old), None));
         let start = r#"{"Metadata":{"WriteTimestampMicros":{"N":"7"}},"Keys":{"pk":{"S":"k"}}"#;
-        let (old, new) = (r#""OldImage":{"v":{"S":"1"}}"#, r#""NewImage":{"v":{"S":"2"}}"#);
+        let old = r#""OldImage":{"v":{"S":"1"}}"#;
+        let new = r#""NewImage":{"v":{"S":"2"}}"#;
         let expected = format!("{start},{new}}}\n{start},{old},{new}}}\n{start},{old}}}\n");
         assert_eq!(lines(file), (3, expected));
     }
 
     #[test]
     fn every_ion_line_is_a_stream_of_its_own() {
-        let (keys, old) = (item("pk", "a\nb"), item("v", "1"));
+        let keys = item("pk", "a\nb");
+        let old = item("v", "1");
         let mut file = DataFile::new(OutputFormat::Ion);
         file.add_item(&keys);
         file.add_change(Change { written_micros: 70, keys: &keys, old: Some(&old), new: None });

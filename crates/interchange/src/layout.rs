@@ -17,13 +17,13 @@
 //!
 //! Tested below.
 
-use crate::checksum::digits;
+use crate::checksum::md5_hex;
 use crate::data::OutputFormat;
 
 /// The names of one export's objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExportLayout {
-    /// Up to and with `AWSDynamoDB/`.
+    /// The prefix up to and including `AWSDynamoDB/`.
     root: String,
     id: String,
     incremental: bool,
@@ -45,14 +45,14 @@ impl ExportLayout {
         self.format
     }
 
-    /// What the names of all exports under the prefix of a request begin with.
+    /// The common prefix of the objects of all exports with this `S3Prefix`.
     pub fn root(prefix: Option<&str>) -> String {
         let prefix = prefix.unwrap_or_default().trim_start_matches('/');
         let slash = if prefix.is_empty() || prefix.ends_with('/') { "" } else { "/" };
         format!("{prefix}{slash}AWSDynamoDB/")
     }
 
-    fn own(&self, name: &str) -> String {
+    fn in_folder(&self, name: &str) -> String {
         format!("{}{}/{name}", self.root, self.id)
     }
 
@@ -66,39 +66,39 @@ impl ExportLayout {
         self.incremental.then(|| format!("{}data", self.root))
     }
 
-    /// The empty object that says that the bucket can be written to.
-    pub fn started(&self) -> String {
-        self.own("_started")
+    /// The empty object that proves that the bucket is writable.
+    pub fn started_marker_key(&self) -> String {
+        self.in_folder("_started")
     }
 
-    /// What was exported: `ExportManifest`.
-    pub fn summary(&self) -> String {
-        self.own("manifest-summary.json")
+    /// The summary manifest, which the API calls `ExportManifest`.
+    pub fn summary_key(&self) -> String {
+        self.in_folder("manifest-summary.json")
     }
 
-    /// The objects with the checksum of [`ExportLayout::summary`].
+    /// The objects with the checksum of [`ExportLayout::summary_key`].
     pub fn summary_checksums(&self) -> [String; 2] {
         self.checksums("manifest-summary")
     }
 
     /// The list of the data files.
-    pub fn files(&self) -> String {
-        self.own("manifest-files.json")
+    pub fn files_key(&self) -> String {
+        self.in_folder("manifest-files.json")
     }
 
-    /// The objects with the checksum of [`ExportLayout::files`].
+    /// The objects with the checksum of [`ExportLayout::files_key`].
     pub fn files_checksums(&self) -> [String; 2] {
         self.checksums("manifest-files")
     }
 
     /// DynamoDB writes `.md5` and AWS's tools read it, whereas its documentation names `.checksum`.
     fn checksums(&self, manifest: &str) -> [String; 2] {
-        ["md5", "checksum"].map(|extension| self.own(&format!("{manifest}.{extension}")))
+        ["md5", "checksum"].map(|extension| self.in_folder(&format!("{manifest}.{extension}")))
     }
 
     /// A data file of a partition, numbered from 0.
-    pub fn data(&self, partition: u64, number: u32) -> String {
-        let name = digits(format!("{}/{partition}/{number}", self.id).as_bytes());
+    pub fn data_key(&self, partition: u64, number: u32) -> String {
+        let name = md5_hex(format!("{}/{partition}/{number}", self.id).as_bytes());
         let extension = match self.format {
             OutputFormat::DynamoDbJson => "json",
             OutputFormat::Ion => "ion",
@@ -106,7 +106,7 @@ impl ExportLayout {
         if self.incremental {
             format!("{}data/{name}.{extension}.gz", self.root)
         } else {
-            self.own(&format!("data/{name}.{extension}.gz"))
+            self.in_folder(&format!("data/{name}.{extension}.gz"))
         }
     }
 }
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn prefixes_are_joined_by_one_slash() {
-        let summary = |prefix| ExportLayout::new(prefix, ID, false).summary();
+        let summary = |prefix| ExportLayout::new(prefix, ID, false).summary_key();
         let expected = "AWSDynamoDB/01700000000123-0000beef/manifest-summary.json";
         assert_eq!(summary(None), expected);
         assert_eq!(summary(Some("")), expected);
@@ -133,12 +133,12 @@ mod tests {
     fn data_of_a_full_export_is_its_own_and_of_an_incremental_one_beside_it() {
         let full = ExportLayout::new(Some("p"), ID, false);
         let incremental = ExportLayout::new(Some("p"), ID, true);
-        assert!(full.data(16, 0).starts_with(&format!("p/AWSDynamoDB/{ID}/data/")));
-        assert!(incremental.data(16, 0).starts_with("p/AWSDynamoDB/data/"));
-        let names = [full.data(16, 0), full.data(16, 1), full.data(17, 0)];
+        assert!(full.data_key(16, 0).starts_with(&format!("p/AWSDynamoDB/{ID}/data/")));
+        assert!(incremental.data_key(16, 0).starts_with("p/AWSDynamoDB/data/"));
+        let names = [full.data_key(16, 0), full.data_key(16, 1), full.data_key(17, 0)];
         assert!(names[0] != names[1] && names[0] != names[2] && names[1] != names[2]);
-        assert_eq!(full.data(16, 0), names[0], "the same again");
+        assert_eq!(full.data_key(16, 0), names[0], "the same again");
         let other = ExportLayout::new(Some("p"), "01700000000123-0000bee0", true);
-        assert_ne!(other.data(16, 0), incremental.data(16, 0));
+        assert_ne!(other.data_key(16, 0), incremental.data_key(16, 0));
     }
 }

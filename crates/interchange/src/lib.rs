@@ -25,7 +25,7 @@ mod report;
 mod rows;
 mod source;
 
-pub use bulk_output::{BulkLayout, Processed, RejectedRow, add_manifest_line};
+pub use bulk_output::{BulkLayout, ProcessedRows, RejectedRow, add_manifest_line};
 pub use checksum::{checksum, etag};
 pub use data::{Change, DataFile, FINISHED_PLAIN_BYTES, Finished, OutputFormat};
 pub use layout::ExportLayout;

@@ -5,20 +5,20 @@
 use crate::data::{Finished, OutputFormat};
 use meridian_wire::json::Object;
 
-/// `version` of the summary of a full export, and of an incremental one.
+/// The `version` in the summary of a full export; the next constant is that of an incremental export.
 const FULL_VERSION: &str = "2020-06-30";
 const INCREMENTAL_VERSION: &str = "2023-08-01";
 
-/// What an export holds; times in ISO 8601.
+/// The contents of an export. Times are in ISO 8601.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exported<'a> {
-    /// All items as they were at a time.
+    /// All items at one point in time.
     Full { at: &'a str },
-    /// What was written between two times.
+    /// The writes of a period.
     Incremental {
-        /// From this time on.
+        /// The inclusive start of the period.
         from: &'a str,
-        /// Up to this time, which is not in it.
+        /// The exclusive end of the period.
         to: &'a str,
         /// `NEW_IMAGE` or `NEW_AND_OLD_IMAGES`.
         view: &'a str,
@@ -29,9 +29,9 @@ pub enum Exported<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Summary<'a> {
     pub export_arn: &'a str,
-    /// When it was requested.
+    /// When the export was requested.
     pub started: &'a str,
-    /// When it was complete.
+    /// When the export was completed.
     pub ended: &'a str,
     pub table_arn: &'a str,
     /// The table's id, as DescribeTable shows it.
@@ -49,7 +49,7 @@ pub struct Summary<'a> {
     pub files_key: &'a str,
     /// `BilledSizeBytes`.
     pub billed_bytes: u64,
-    /// Lines of all data files.
+    /// The total number of lines in the data files.
     pub items: u64,
 }
 
@@ -99,7 +99,7 @@ impl Summary<'_> {
     }
 }
 
-/// A data file as the list names it.
+/// The entry of a data file in `manifest-files.json`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileEntry {
     pub key: String,
@@ -111,13 +111,13 @@ pub struct FileEntry {
 }
 
 impl FileEntry {
-    /// The entry of a file that is stored under a name.
+    /// The entry of a file that is stored under `key`.
     pub fn of(key: String, file: &Finished) -> Self {
         FileEntry { key, items: file.items, md5: file.md5.clone(), etag: file.etag.clone() }
     }
 }
 
-/// The content of `manifest-files.json`: a line a file.
+/// The contents of `manifest-files.json`, with one line for each file.
 pub fn files_manifest(files: &[FileEntry]) -> Vec<u8> {
     let mut out = Vec::new();
     for file in files {

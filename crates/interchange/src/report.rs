@@ -4,13 +4,13 @@
 //! # Invariants
 //!
 //! - It lists the first [`REPORTED_MAX`] errors. Further errors are only counted by the import.
-//! - Imports skip objects with such a name.
+//! - Imports skip the objects in [`IMPORT_ERRORS_FOLDER`].
 //!
 //! Tested below.
 
 use meridian_wire::json::{Array, Object, string};
 
-/// Errors that a report holds at most.
+/// The maximum number of errors in a report.
 pub const REPORTED_MAX: usize = 10_000;
 
 /// The folder of all reports in a bucket.

@@ -3,33 +3,33 @@
 use meridian_model::{Item, item_bytes};
 use std::collections::BTreeMap;
 
-/// Longest row, bytes. An item of 400 KB can have 27.5 MB: sets of numbers that count two bytes each and
-/// have 132 characters, since numbers are written without an exponent.
+/// The maximum length of a row. An item of 400 KB can take 27.5 MB: a number in a set can count as two bytes and yet
+/// have 132 characters, because numbers are written without an exponent.
 pub const ROW_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 pub type RowResult = Result<(Item, RowCondition), RowError>;
 
-pub fn unconditional(item: Item) -> (Item, RowCondition) {
+pub fn without_condition(item: Item) -> (Item, RowCondition) {
     (item, RowCondition::default())
 }
 
-pub fn too_long() -> String {
+pub fn row_too_long_message() -> String {
     format!("The row is longer than {ROW_BYTES_MAX} bytes")
 }
 
 /// What is wrong with a row.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RowError {
-    /// The object cannot be read from here on.
+    /// The rest of the object cannot be read.
     #[error("{0}")]
     Malformed(String),
-    /// This row is no item; the next one may be.
+    /// This row is not a valid item, but the following rows can still be read.
     #[error("{0}")]
     Invalid(String),
 }
 
 impl RowError {
-    /// True when nothing of the object is read after it.
+    /// Whether this error stops the reading of the object.
     pub fn ends_object(&self) -> bool {
         match self {
             RowError::Malformed(_) => true,
@@ -41,7 +41,7 @@ impl RowError {
 /// One row of an object.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Row {
-    /// Its place among the object's rows, from 0.
+    /// The row's index in the object, from 0.
     pub index: u64,
     pub item: Result<Item, RowError>,
     pub condition: RowCondition,

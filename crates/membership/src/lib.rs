@@ -1,5 +1,5 @@
-//! Which nodes and regions belong to the cluster: bootstrap, discovery, additions and removals, the feature level, and
-//! the return of a node that has lost data.
+//! Manages which nodes and regions belong to the cluster: bootstrap, discovery, additions and removals, the feature
+//! level, and the rejoin of a node that has lost data.
 //!
 //! See `docs/internals/node.md` and `docs/internals/fencing.md`.
 //!

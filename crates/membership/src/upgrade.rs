@@ -22,14 +22,16 @@ use meridian_base::NodeId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, GlobalState};
 use meridian_replica::context::NodeContext;
-use meridian_replica::errors::refused;
+use meridian_replica::control::control_client::ControlClient;
+use meridian_replica::errors::admin_result;
+use meridian_replica::identity::IdentityFile;
 use meridian_replica::messages::control::{
-    ControlAnswer, ControlRequest, NodeVersion, decode, encode,
+    ControlRequest, ControlResponse, NodeVersion, decode, encode,
 };
+use meridian_replica::network::is_alive;
 use meridian_runtime as rt;
-use meridian_transport::{FEATURE_LEVELS, Kind};
+use meridian_transport::{FEATURE_LEVELS, Kind, Peers};
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,7 +54,7 @@ pub fn raise_command(state: &GlobalState, level: FeatureLevel) -> Command {
     Command::RaiseFeatureLevel { level, confirmed: state.members().collect() }
 }
 
-/// Why the cluster cannot have a level, for each node that prevents it.
+/// For each node that prevents the cluster from having `level`, the reason.
 fn obstacles(versions: &BTreeMap<NodeId, Option<NodeVersion>>, level: FeatureLevel) -> Vec<String> {
     let obstacle = |(node, version): (&NodeId, &Option<NodeVersion>)| match version {
         Some(known) if known.feature_level_max >= level => None,
@@ -66,15 +68,11 @@ fn obstacles(versions: &BTreeMap<NodeId, Option<NodeVersion>>, level: FeatureLev
 
 /// Finalizes upgrades.
 pub struct Upgrade {
-    pub groups: Arc<ControlGroups>,
-}
-
-impl Deref for Upgrade {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.groups
-    }
+    id: NodeId,
+    control: ControlClient,
+    peers: Peers,
+    identity_file: Arc<IdentityFile>,
+    groups: Arc<ControlGroups>,
 }
 
 /// Completes interrupted finalizations. Runs until the node stops.
@@ -86,22 +84,35 @@ pub async fn resume(upgrade: Arc<Upgrade>) {
 }
 
 impl Upgrade {
+    pub fn new(groups: Arc<ControlGroups>) -> Self {
+        let node = &groups.node;
+        Upgrade {
+            id: node.id(),
+            control: node.control.clone(),
+            peers: node.peers.clone(),
+            identity_file: Arc::clone(&node.identity_file),
+            groups,
+        }
+    }
+
     /// `admin upgrade finalize`.
     pub async fn finalize_upgrade(&self) -> Result<UpgradeFinalized, AdminError> {
         self.finalize_at(FeatureLevel::LATEST).await
     }
 
-    /// Raises the cluster's level to the one that this node has stored. It is lower after an interrupted finalization,
-    /// and in a global group that replaced a finalized one.
+    /// Raises the cluster's level to the one that this node has stored. The cluster's level is lower after an
+    /// interrupted finalization, and in a global group that replaced a finalized one.
     async fn resume_finalization(&self) {
         let stored = self.identity_file.feature_level();
         // An outdated list of members could omit a node that runs an older version.
-        if self.feature_level() >= stored || !self.groups.replication.confirm_global().await {
+        if self.control.global_state().feature_level() >= stored
+            || !self.groups.replication.confirm_global().await
+        {
             return;
         }
         let state = self.control.global_state();
         if !state.is_predecessor()
-            && state.members().any(|member| member == self.id())
+            && state.members().any(|member| member == self.id)
             && let Err(error) = self.finalize_at(stored).await
         {
             tracing::debug!(%error, level = %stored, "the finalization will be retried");
@@ -123,7 +134,8 @@ impl Upgrade {
             let obstacles = obstacles.join("; ");
             return Err(AdminError::Refused(format!("nothing was changed: {obstacles}")));
         }
-        // Without a quorum the last step would fail, when a rollback is no longer possible.
+        // Without a quorum, the last step would fail after the nodes have stored the level and can no longer be
+        // downgraded.
         if self.groups.await_confirmed_global().await.is_err() {
             let text =
                 "nothing was changed: the global group has no quorum; see `meridian admin status`";
@@ -133,11 +145,11 @@ impl Upgrade {
             let stored = state.members().map(|node| self.store_feature_level_at(node, level));
             join_all(stored).await.into_iter().collect::<Result<(), String>>()?;
             let done = self.control.global(&raise_command(&state, level)).await;
-            refused(done).map_err(|error| error.to_string())
+            admin_result(done).map_err(|error| error.to_string())
         };
-        raised.await.map_err(|why| {
+        raised.await.map_err(|reason| {
             AdminError::Unavailable(format!(
-                "{why}; some nodes can no longer be rolled back, and complete the finalization once all nodes respond; \
+                "{reason}; some nodes can no longer be rolled back, and complete the finalization once all nodes respond; \
                  run `meridian admin upgrade finalize` again to confirm it"
             ))
         })?;
@@ -145,7 +157,7 @@ impl Upgrade {
         Ok(result)
     }
 
-    /// The version of every member; none for one that does not respond.
+    /// The version of every member, or `None` for a member that does not respond.
     pub async fn versions(&self, state: &GlobalState) -> BTreeMap<NodeId, Option<NodeVersion>> {
         let members: Vec<NodeId> = state.members().collect();
         let versions = join_all(members.iter().map(|node| self.version_of(*node))).await;
@@ -153,17 +165,17 @@ impl Upgrade {
     }
 
     async fn version_of(&self, node: NodeId) -> Option<NodeVersion> {
-        if node == self.id() {
+        if node == self.id {
             return Some(own_version());
         }
-        if self.peers.protocol(node).filter(|_| self.answers(node))? < FEATURE_LEVELS {
+        if self.peers.protocol(node).filter(|_| is_alive(&self.peers, node))? < FEATURE_LEVELS {
             let version = BASELINE_VERSION.to_owned();
             return Some(NodeVersion { version, feature_level_max: FeatureLevel::BASELINE });
         }
         let request = Bytes::from(encode(&ControlRequest::Version));
         let response = self.peers.call(node, Kind::Control, request, VERSION_TIMEOUT).await.ok()?;
         match decode(&response) {
-            Ok(ControlAnswer::Version(version)) => Some(version),
+            Ok(ControlResponse::Version(version)) => Some(version),
             Ok(_) | Err(_) => None,
         }
     }
@@ -173,23 +185,24 @@ impl Upgrade {
         node: NodeId,
         level: FeatureLevel,
     ) -> Result<(), String> {
-        let stored = if node == self.id() {
-            store_feature_level(self, level)
+        let stored = if node == self.id {
+            store_feature_level(&self.groups.node, level)
         } else {
             let request = Bytes::from(encode(&ControlRequest::StoreFeatureLevel(level)));
             let response = self.peers.call(node, Kind::Control, request, STORE_TIMEOUT).await;
             response.map(drop).map_err(|error| error.to_string())
         };
-        stored.map_err(|why| format!("node {node} did not store feature level {level}: {why}"))
+        stored
+            .map_err(|reason| format!("node {node} did not store feature level {level}: {reason}"))
     }
 }
 
-/// From now on, and after restarts, only versions that support `level` run or connect to this node.
+/// Stores `level`, so that only versions which support it can run as this node or connect to it, also after a restart.
 pub fn store_feature_level(node: &NodeContext, level: FeatureLevel) -> Result<(), String> {
     if level > FeatureLevel::LATEST {
         return Err(format!("version {} does not support it", own_version().version));
     }
-    node.identity_file.raise_feature_level(level)?;
+    node.identity_file.raise_feature_level(level).map_err(|error| error.to_string())?;
     refuse_older_peers(node.peers.identity(), &node.identity_file);
     Ok(())
 }

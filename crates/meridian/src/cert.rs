@@ -7,7 +7,7 @@ use anyhow::ensure;
 use clap::{Args, Subcommand, ValueEnum};
 use meridian_client::tls::directory::{AUTHORITY, Directory};
 use meridian_client::tls::{Authority, ClusterName, Part, Role};
-use meridian_drill::Shell;
+use meridian_drill::GlobalOptions;
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -32,7 +32,7 @@ pub enum CertCommand {
     /// and ca.key, which must be kept outside the cluster.
     Ca {
         /// Name of the cluster: lower-case letters, digits and dashes.
-        // Another name than that of the global flag `--cluster`.
+        // The field is not called `cluster`, which would collide with the global flag `--cluster`.
         #[arg(value_name = "CLUSTER")]
         name: ClusterName,
         /// Validity in days.
@@ -45,14 +45,14 @@ pub enum CertCommand {
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         node: u64,
         #[command(flatten)]
-        of: Leaf,
+        leaf: Leaf,
     },
     /// Issue the certificate of a router or an operator: ROLE.crt and ROLE.key.
     Client {
         /// The role of its holder.
         role: RoleName,
         #[command(flatten)]
-        of: Leaf,
+        leaf: Leaf,
     },
 }
 
@@ -80,8 +80,8 @@ pub enum RoleName {
     Admin,
 }
 
-/// Makes what is asked for.
-pub fn run(args: &CertArgs, shell: &Shell) -> anyhow::Result<()> {
+/// Creates the authority or certificate, and prints the paths of its files.
+pub fn run(args: &CertArgs, globals: &GlobalOptions) -> anyhow::Result<()> {
     let folder = Directory { path: args.dir.clone(), may_replace: args.force };
     let (name, next) = match &args.command {
         CertCommand::Ca { name, days } => {
@@ -92,27 +92,27 @@ pub fn run(args: &CertArgs, shell: &Shell) -> anyhow::Result<()> {
                         keep it outside the cluster.";
             (AUTHORITY.to_owned(), next)
         }
-        CertCommand::Node { node, of } => {
+        CertCommand::Node { node, leaf } => {
             ensure!(
-                !of.host.is_empty(),
+                !leaf.host.is_empty(),
                 "--host is required: give the DNS names and IP addresses of node {node}"
             );
             let name = format!("node-{node}");
-            folder.issue(&name, Part::Node(*node), &of.host, of.days)?;
+            folder.issue(&name, Part::Node(*node), &leaf.host, leaf.days)?;
             (name, "Copy both files and ca.crt to the node.")
         }
-        CertCommand::Client { role, of } => {
+        CertCommand::Client { role, leaf } => {
             let role = match role {
                 RoleName::Router => Role::Router,
                 RoleName::Admin => Role::Admin,
             };
-            folder.issue(role.name(), Part::Role(role), &of.host, of.days)?;
+            folder.issue(role.name(), Part::Role(role), &leaf.host, leaf.days)?;
             (role.name().to_owned(), "Copy both files and ca.crt to the holder of that role.")
         }
     };
     let [certificate, key] = folder.files(&name).map(|file| file.display().to_string());
     let value = json!({ "certificate": certificate, "key": key });
-    output::result(shell.output, &value, |_| format!("{certificate}\n{key}\n{next}"));
+    output::print_result(globals.output, &value, |_| format!("{certificate}\n{key}\n{next}"));
     Ok(())
 }
 
@@ -130,7 +130,7 @@ mod tests {
         let words = ["meridian", "cert", "--dir", folder.to_str().unwrap()];
         let cli = Cli::try_parse_from(words.into_iter().chain(line.split_whitespace()))?;
         let Command::Cert(args) = cli.command else { panic!("not cert") };
-        run(&args, &Shell { cluster: None, output: Output::Json })
+        run(&args, &GlobalOptions { cluster: None, output: Output::Json })
     }
 
     #[test]
@@ -149,7 +149,8 @@ mod tests {
             ("admin", "the role admin of cluster prod"),
         ] {
             let file = |end: &str| folder.path().join(format!("{name}.{end}"));
-            let (certificate, key) = (file("crt"), file("key"));
+            let certificate = file("crt");
+            let key = file("key");
             let mode = std::fs::metadata(&key).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600);
             let authority = Some(folder.path().join("ca.crt"));

@@ -16,8 +16,8 @@ pub struct ClusterExtras {
 }
 
 impl ClusterExtras {
-    /// A pipe has none, because it can be read only once. Neither has a file that is unreadable or not JSON, which
-    /// the reader of the cluster reports.
+    /// Returns the defaults for a pipe, which can be read only once. Also returns them for a file that is unreadable
+    /// or not JSON, because the code that reads the other fields reports that error.
     pub fn read(file: &Path) -> anyhow::Result<ClusterExtras> {
         let text =
             file.is_file().then(|| meridian_client::operator_file::read(file).ok()).flatten();

@@ -6,10 +6,12 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use meridian_client::stderr;
 use meridian_client::tls::{Tls, TlsFiles};
+use meridian_config::LogFormat;
+use meridian_config::logging;
 use meridian_console::{Console, Options, Owner, Source};
-use meridian_drill::Shell;
-use meridian_server::config::LogFormat;
-use meridian_server::{logging, process};
+use meridian_drill::GlobalOptions;
+use meridian_drill::workload::sample::Sample;
+use meridian_server::process;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use tokio::net::TcpListener;
@@ -47,14 +49,14 @@ pub struct ConsoleArgs {
 #[derive(Debug, Clone, Default, Args)]
 pub struct EmbeddedArgs {
     /// Loopback address of the web console [default: a free port].
-    #[arg(long, value_name = "ADDRESS", value_parser = loopback)]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_loopback_address)]
     listen_console: Option<SocketAddr>,
     /// Do not start the web console.
     #[arg(long, conflicts_with = "listen_console")]
     no_console: bool,
 }
 
-fn loopback(text: &str) -> Result<SocketAddr, String> {
+fn parse_loopback_address(text: &str) -> Result<SocketAddr, String> {
     let address = text.parse::<SocketAddr>().map_err(|error| error.to_string())?;
     let advice = "it must be a loopback address; for others, use `meridian console` with TLS and access keys";
     if address.ip().is_loopback() { Ok(address) } else { Err(advice.to_owned()) }
@@ -75,11 +77,11 @@ fn host_name(text: &str) -> Result<String, String> {
 
 pub async fn run(
     args: ConsoleArgs,
-    shell: &Shell,
+    globals: &GlobalOptions,
     certificate: Option<(PathBuf, PathBuf)>,
 ) -> anyhow::Result<()> {
     logging::start(LogFormat::Text, "warn");
-    let file = shell
+    let file = globals
         .cluster
         .clone()
         .context("no cluster is specified; give --cluster FILE, or set MERIDIAN_CLUSTER")?;
@@ -103,21 +105,22 @@ pub async fn run(
         },
         is_protected: None,
         is_playground: false,
+        sample: None,
         reports: args.reports,
         scenarios: args.scenarios,
         hosts: args.host,
         tls: args.tls_cert.zip(args.tls_key).map(read_tls).transpose()?,
     };
-    let console = start(process::bind(args.listen).await?, options).await?;
-    process::asked_to_stop().await?;
-    console.stop(async { drop(process::asked_to_stop().await) }).await;
+    let console = print_url(Console::start(process::bind(args.listen).await?, options).await?);
+    process::termination_signal().await?;
+    console.stop(async { drop(process::termination_signal().await) }).await;
     Ok(())
 }
 
-async fn start(listener: TcpListener, options: Options) -> anyhow::Result<Console> {
-    let console = Console::start(listener, options).await?;
+/// Prints the console's URL on stderr.
+pub fn print_url(console: Console) -> Console {
     stderr::line(format_args!("console {}", console.url()));
-    Ok(console)
+    console
 }
 
 /// A console whose port is bound, and whose cluster is still starting.
@@ -142,27 +145,32 @@ impl Embedded {
         Ok(Some(Embedded { listener, is_protected, reports: data_dir.join("reports") }))
     }
 
-    /// A cluster file is that of a playground.
-    pub async fn start(self, mut source: Source) -> anyhow::Result<Console> {
+    /// Starts the console. A `Source::File` means that the cluster is a playground.
+    pub async fn start(
+        self,
+        mut source: Source,
+        sample: Option<Sample>,
+    ) -> anyhow::Result<Console> {
         if let Source::File(file) = &mut source {
-            *file = shortened(file);
+            *file = relative_to_working_directory(file);
         }
         let options = Options {
             is_playground: matches!(source, Source::File(_)),
             source,
+            sample,
             owner: Owner::default(),
             is_protected: Some(self.is_protected),
-            reports: shortened(&self.reports),
+            reports: relative_to_working_directory(&self.reports),
             scenarios: None,
             hosts: Vec::new(),
             tls: None,
         };
-        start(self.listener, options).await
+        Console::start(self.listener, options).await
     }
 }
 
-/// A path below the working directory as a relative one, for the displayed commands.
-fn shortened(path: &Path) -> PathBuf {
+/// Makes a path below the working directory relative, to shorten the commands that the console displays.
+fn relative_to_working_directory(path: &Path) -> PathBuf {
     let relative = std::env::current_dir().ok().and_then(|base| path.strip_prefix(base).ok());
     relative.filter(|rest| !rest.to_string_lossy().starts_with('-')).unwrap_or(path).to_owned()
 }

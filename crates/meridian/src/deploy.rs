@@ -3,7 +3,8 @@
 use crate::output;
 use clap::{Args, Subcommand};
 use meridian_deploy::Summary;
-use meridian_drill::Shell;
+use meridian_drill::GlobalOptions;
+use meridian_drill::errln;
 use meridian_stores::Stores;
 use std::path::PathBuf;
 
@@ -30,13 +31,13 @@ enum DeployCommand {
     },
 }
 
-pub fn run(args: &DeployArgs, shell: &Shell) -> anyhow::Result<()> {
+pub fn run(args: &DeployArgs, globals: &GlobalOptions) -> anyhow::Result<()> {
     let DeployCommand::Render { file, out, renew_certificates } = &args.command;
     let summary = meridian_deploy::render(file, out, *renew_certificates, &Stores)?;
     for warning in &summary.warnings {
-        eprintln!("warning: {warning}");
+        errln!("warning: {warning}");
     }
-    output::result(shell.output, &serde_json::to_value(&summary)?, |_| describe(&summary));
+    output::print_result(globals.output, &serde_json::to_value(&summary)?, |_| describe(&summary));
     Ok(())
 }
 

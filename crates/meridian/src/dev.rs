@@ -7,17 +7,20 @@ use crate::node::{archive, buckets, dev_triggers};
 use anyhow::Context;
 use clap::Args;
 use meridian_base::limits::{SPLIT_BYTES, SPLIT_BYTES_DEFAULT};
-use meridian_client::tls::directory::for_this_machine;
+use meridian_client::tls::directory::issue_for_loopback;
 use meridian_client::tls::{Part, Tls, TlsMode};
-use meridian_server::config::{
+use meridian_config::Credentials;
+use meridian_config::logging;
+use meridian_config::{
     EngineChoice, FailurePolicy, LogFormat, NodeConfig, STALE_WAIT_DEFAULT, StaleRegionPolicy,
     TlsConfig,
 };
-use meridian_server::credentials::Credentials;
-use meridian_server::logging;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+/// Logs warnings, except the one about open files, whose limit matters only to a server with thousands of clients.
+pub const QUIET_LOG: &str = "warn,meridian_server::listener::open_files=off";
 
 /// Arguments of `dev`.
 #[derive(Debug, Args)]
@@ -25,6 +28,9 @@ pub struct DevArgs {
     /// Listen address for clients; port 0 selects a free port.
     #[arg(long, default_value = "127.0.0.1:8000")]
     pub listen: SocketAddr,
+    /// The same as --listen 127.0.0.1:PORT.
+    #[arg(long, conflicts_with = "listen")]
+    pub port: Option<u16>,
     /// Listen address for /health, /metrics and /admin [default: a free port].
     #[arg(long)]
     pub listen_admin: Option<SocketAddr>,
@@ -73,8 +79,8 @@ pub struct DevArgs {
 }
 
 pub fn region_name(text: &str) -> Result<String, String> {
-    let good = text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-    if good && !text.is_empty() && text.len() <= 64 {
+    let has_valid_characters = text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    if has_valid_characters && !text.is_empty() && text.len() <= 64 {
         return Ok(text.to_owned());
     }
     Err("a region name consists of letters, digits and dashes".to_owned())
@@ -87,39 +93,50 @@ pub async fn run(args: &DevArgs) -> anyhow::Result<()> {
         "--log-level {} is not a valid level or filter",
         args.log_level
     );
-    logging::start(LogFormat::Text, &args.log_level);
-    // Not a log line, which the default level of `dev` would hide.
+    logging::start(
+        LogFormat::Text,
+        if args.log_level == "warn" { QUIET_LOG } else { &args.log_level },
+    );
+    // The notice is printed instead of logged, because the default log level of `dev` would hide it.
     meridian_drill::cli::quick_build::print_quick_build_notice();
     let mut config = config(args)?;
-    // Dropped when the node has stopped.
+    // The temporary directory is deleted when the node has stopped.
     let temporary = args.in_memory.then(tempfile::tempdir).transpose()?;
     let folder = temporary.as_ref().map_or(&*config.data_dir, |folder| folder.path()).to_owned();
     if args.tls {
         config.tls = tls(&folder.join("tls"))?;
     }
     let console = Embedded::bind(&args.console, config.require_access_keys, &folder).await?;
-    run::node(config, Kind::Dev, None, console).await
+    run::node(config, Kind::Dev, None, console, Some(&folder)).await.map_err(|error| {
+        match error.downcast_ref::<std::io::Error>().map(std::io::Error::kind) {
+            Some(std::io::ErrorKind::AddrInUse) => anyhow::anyhow!(
+                "{error:#}; stop the `dev`, playground or other program that uses it, or give another port"
+            ),
+            _ => error,
+        }
+    })
 }
 
-/// HTTPS beside HTTP, with a certificate for this machine.
+/// A configuration that accepts both HTTPS and HTTP, with a certificate for this machine.
 pub fn tls(folder: &Path) -> anyhow::Result<TlsConfig> {
-    let files = for_this_machine(folder, "node-1", Part::Node(1))?;
+    let files = issue_for_loopback(folder, "node-1", Part::Node(1))?;
     let tls = Tls::read(files).map_err(|problem| anyhow::anyhow!(problem.text))?;
     let everywhere = TlsConfig::everywhere(TlsMode::Optional, tls);
-    // It has no peers.
+    // The node of `dev` has no peers.
     Ok(TlsConfig { nodes: TlsMode::Off, ..everywhere })
 }
 
 /// Reads a file of access keys.
 pub fn credentials(path: &Path) -> anyhow::Result<Credentials> {
     let read = Credentials::read(path);
-    read.map_err(|why| anyhow::anyhow!("--credentials {} {why}", path.display()))
+    read.map_err(|error| anyhow::anyhow!("--credentials {} {error}", path.display()))
 }
 
-/// What `dev` runs with.
+/// The configuration of the node of `dev`.
 pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
-    let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let admin = args.listen_admin.unwrap_or(free);
+    let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let listen = args.port.map_or(args.listen, |port| (Ipv4Addr::LOCALHOST, port).into());
+    let admin = args.listen_admin.unwrap_or(any_port);
     let data_dir = if args.in_memory {
         PathBuf::new()
     } else {
@@ -129,12 +146,12 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         node_id: 1,
         region: args.region.clone(),
         zone: "a".to_owned(),
-        listen_client: args.listen,
+        listen_client: listen,
         listen_admin: admin,
-        listen_peer: free,
-        advertise_client: args.listen.into(),
+        listen_peer: any_port,
+        advertise_client: listen.into(),
         advertise_admin: admin.into(),
-        advertise_peer: free.into(),
+        advertise_peer: any_port.into(),
         seeds: Vec::new(),
         data_dir: data_dir.clone(),
         engine: if args.in_memory { EngineChoice::Memory } else { args.engine },
@@ -155,22 +172,22 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         require_s3_permissions: false,
         require_admin_nonces: Some(false),
         require_named_keys: Some(false),
-        allow_faults: false,
+        allow_faults: None,
         auto_join: false,
         read_leases: false,
         latency: Duration::ZERO,
-        disk_free_bytes_min: meridian_server::config::DISK_FREE_BYTES_MIN_DEFAULT,
-        busy_disk_bytes_per_s: meridian_server::config::BUSY_DISK_BYTES_PER_S_DEFAULT,
+        disk_free_bytes_min: meridian_config::DISK_FREE_BYTES_MIN_DEFAULT,
+        busy_disk_bytes_per_s: meridian_config::BUSY_DISK_BYTES_PER_S_DEFAULT,
         region_failure_policy: FailurePolicy::Manual,
         stale_region_policy: StaleRegionPolicy::Serve,
         stale_wait: STALE_WAIT_DEFAULT,
-        silence: Duration::from_millis(meridian_server::config::SILENCE_MS_DEFAULT),
+        silence: Duration::from_millis(meridian_config::SILENCE_MS_DEFAULT),
         comparison: Default::default(),
-        slow_request_ms: meridian_server::config::SLOW_REQUEST_MS_DEFAULT,
+        slow_request_ms: meridian_config::SLOW_REQUEST_MS_DEFAULT,
         traces: None,
-        repair_delay_ms: meridian_server::config::REPAIR_DELAY_MS_DEFAULT,
-        operation_deadline_s: meridian_server::config::OPERATION_DEADLINE_S_DEFAULT,
-        snapshot_bytes_per_s_max: meridian_server::config::SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
+        repair_delay_ms: meridian_config::REPAIR_DELAY_MS_DEFAULT,
+        operation_deadline_s: meridian_config::OPERATION_DEADLINE_S_DEFAULT,
+        snapshot_bytes_per_s_max: meridian_config::SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
         // Application tests often read an index immediately after a write.
         index_read_wait: Duration::from_millis(100),
         archive: (!args.in_memory).then(|| archive::config_in(&data_dir)),

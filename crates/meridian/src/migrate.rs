@@ -7,8 +7,9 @@ use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use futures_util::future::try_join_all;
 use indicatif::HumanBytes;
+use meridian_client::readable::count_of;
 use meridian_client::stderr;
-use meridian_drill::cli::durations::span;
+use meridian_drill::cli::durations::parse_duration;
 use meridian_migrate::{
     Comparison, DifferenceKind, FinishOptions, Finished, Migration, Options, Outcome, Phase,
     Progress, Proof, ServiceOptions, Sides, TableNames,
@@ -55,7 +56,7 @@ struct FinishArgs {
     #[arg(long)]
     without_recovery: bool,
     /// How long to wait until the stream shows no more writes.
-    #[arg(long, default_value = "1m", value_parser = span)]
+    #[arg(long, default_value = "1m", value_parser = parse_duration)]
     timeout: Duration,
 }
 
@@ -99,7 +100,7 @@ struct CommonArgs {
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1024))]
     segments: u16,
     /// How long a write that timed out, or whose process was killed, may still reach the target.
-    #[arg(long, default_value = "30s", value_parser = span, value_name = "DURATION")]
+    #[arg(long, default_value = "30s", value_parser = parse_duration, value_name = "DURATION")]
     settle_time: Duration,
     /// The directory from which an interrupted migration resumes.
     #[arg(long, default_value = "meridian-migration", value_name = "DIR")]
@@ -150,7 +151,7 @@ pub async fn run(args: &MigrateArgs, output: Output) -> anyhow::Result<()> {
 }
 
 /// Calls `report` periodically while `work` runs.
-async fn reporting<T>(work: impl Future<Output = T>, report: impl Fn()) -> T {
+async fn with_progress_reports<T>(work: impl Future<Output = T>, report: impl Fn()) -> T {
     let mut work = std::pin::pin!(work);
     loop {
         match tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
@@ -163,7 +164,7 @@ async fn reporting<T>(work: impl Future<Output = T>, report: impl Fn()) -> T {
 fn report_compared(compared: &AtomicU64) {
     let items = compared.load(Ordering::Relaxed);
     if items > 0 {
-        stderr::line(format_args!("compared {items} items"));
+        stderr::line(format_args!("compared {}", count_of(items, "item")));
     }
 }
 
@@ -177,20 +178,22 @@ async fn migrate(args: &CommonArgs, may_enable_stream: bool, output: Output) -> 
     }
     let report = || {
         for progress in migrations.iter().map(Migration::progress) {
-            output::result(output, &json!(progress), |_| progress_line(&progress));
+            output::print_result(output, &json!(progress), |_| progress_line(&progress));
         }
     };
     let runs = migrations.iter().map(async |migration| {
         migration.run(may_enable_stream).await.with_context(|| migration.names().source.clone())
     });
-    let result = reporting(try_join_all(runs), report).await;
-    output::another();
+    let result = with_progress_reports(try_join_all(runs), report).await;
+    output::begin_next_run();
     result.map(|_| report())
 }
 
 fn progress_line(progress: &Progress) -> String {
     let Progress { table, copied_items, applied_changes, .. } = progress;
-    let copied = format!("{copied_items} items, {}", HumanBytes(progress.copied_bytes));
+    let copied =
+        format!("{}, {}", count_of(*copied_items, "item"), HumanBytes(progress.copied_bytes));
+    let changes = count_of(*applied_changes, "change");
     let lag = |ms: Option<u64>| ms.map_or("unknown".to_owned(), |ms| format!("{} s", ms / 1000));
     let mut line = match progress.phase {
         Phase::Preparing => format!("{table}: preparing"),
@@ -203,10 +206,10 @@ fn progress_line(progress: &Progress) -> String {
         }
         Phase::Following => {
             let lag = lag(progress.lag_ms);
-            format!("{table}: following the stream: {applied_changes} changes applied, lag {lag}")
+            format!("{table}: following the stream: {changes} applied, lag {lag}")
         }
         Phase::Finished => {
-            return format!("{table}: finished: {copied}, {applied_changes} changes");
+            return format!("{table}: finished: {copied}, {changes}");
         }
     };
     if !progress.throttled_by.is_empty() {
@@ -222,12 +225,13 @@ fn progress_line(progress: &Progress) -> String {
 }
 
 async fn verify(args: &CommonArgs, output: Output) -> anyhow::Result<()> {
-    let (sides, compared) = (args.sides()?, AtomicU64::new(0));
+    let sides = args.sides()?;
+    let compared = AtomicU64::new(0);
     let mut differing = Vec::new();
     for names in &args.tables {
-        output::another();
+        output::begin_next_run();
         let comparing = meridian_migrate::verify(&sides, names, &compared);
-        let comparison = reporting(comparing, || report_compared(&compared)).await;
+        let comparison = with_progress_reports(comparing, || report_compared(&compared)).await;
         let comparison = comparison.with_context(|| names.source.clone())?;
         print_comparison(output, &names.source, &comparison);
         differing.extend((comparison.different_items > 0).then_some(names.source.as_str()));
@@ -242,7 +246,7 @@ fn print_comparison(output: Output, table: &str, comparison: &Comparison) {
     let value = json!({
         "table": table, "items": items, "different_items": different_items, "differences": shown,
     });
-    output::result(output, &value, |_| {
+    output::print_result(output, &value, |_| {
         let lines = shown.iter().map(|difference| {
             let kind = match difference.kind {
                 DifferenceKind::OnlyInSource => "only in the source",
@@ -251,18 +255,21 @@ fn print_comparison(output: Output, table: &str, comparison: &Comparison) {
             };
             format!("\n  {kind}: {}", difference.key)
         });
-        format!("{table}: {items} items, {different_items} differences{}", String::from_iter(lines))
+        let items = count_of(*items, "item");
+        let differences = count_of(*different_items, "difference");
+        format!("{table}: {items}, {differences}{}", String::from_iter(lines))
     });
 }
 
 async fn finish(args: &FinishArgs, output: Output) -> anyhow::Result<()> {
-    let (migrations, compared) = (args.common.migrations()?, AtomicU64::new(0));
+    let migrations = args.common.migrations()?;
+    let compared = AtomicU64::new(0);
     let proof = if args.disable_stream { Proof::EndOfStream } else { Proof::Comparison };
     let options =
         FinishOptions { proof, timeout: args.timeout, copies_recovery: !args.without_recovery };
     let finishing = meridian_migrate::finish(&migrations, options, &compared);
     let tables = args.common.tables.iter().map(|names| names.source.as_str());
-    match reporting(finishing, || report_compared(&compared)).await? {
+    match with_progress_reports(finishing, || report_compared(&compared)).await? {
         Outcome::Finished(all) => {
             tables.zip(all).for_each(|(table, it)| print_finished(output, table, &it));
             Ok(())
@@ -287,9 +294,12 @@ fn print_finished(output: Output, table: &str, finished: &Finished) {
         "settings": finished.settings,
         "missing_indexes": finished.missing_indexes,
     });
-    output::result(output, &value, |_| {
+    output::print_result(output, &value, |_| {
         let mut text = format!("{table}: finished");
-        text.extend(compared_items.map(|items| format!("; all {items} items are equal")));
+        text.extend(compared_items.map(|items| match items {
+            1 => "; its only item is equal".to_owned(),
+            _ => format!("; all {items} items are equal"),
+        }));
         if !finished.settings.is_empty() {
             text += &format!("; enabled {}", finished.settings.join(", "));
         }
@@ -302,4 +312,15 @@ fn print_finished(output: Output, table: &str, finished: &Finished) {
         }
         text
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_item_is_counted_in_the_singular() {
+        assert_eq!(count_of(1, "item"), "1 item");
+        assert_eq!(count_of(2500, "item"), "2500 items");
+    }
 }

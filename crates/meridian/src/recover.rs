@@ -7,9 +7,9 @@ use crate::serve;
 use anyhow::{Error, ensure};
 use clap::Args;
 use meridian_base::NodeId;
+use meridian_config::logging;
+use meridian_config::{NODE_FIELDS, NodeConfig};
 use meridian_node::{StoppedNode, Takeover};
-use meridian_server::config::{NODE_FIELDS, NodeConfig};
-use meridian_server::logging;
 use meridian_stores::Stores;
 use meridian_transport::Switch;
 use serde_json::json;
@@ -47,7 +47,7 @@ pub struct RecoverArgs {
     pub discard_peer_writes: bool,
 }
 
-/// A peer that runs may already be the only voter of the same groups.
+/// Fails if the peer accepts connections, because a running peer may already be the only voter of the same groups.
 async fn ensure_stopped(node: &StoppedNode, peer: u64) -> anyhow::Result<()> {
     let Some(address) = node.address_of(NodeId(peer)) else { return Ok(()) };
     let connection = tokio::time::timeout(PEER_TIMEOUT, TcpStream::connect(&address)).await;
@@ -65,7 +65,8 @@ pub async fn run(args: &RecoverArgs, output: Output) -> anyhow::Result<()> {
     let config = NodeConfig::load(&args.config, &overrides, &Stores)?;
     logging::start(config.log_format, "warn");
     let options = launch::options(&config, Kind::Cluster, Switch::new()).await?;
-    let (node, id) = (StoppedNode::open(options).map_err(Error::msg)?, config.node_id);
+    let node = StoppedNode::open(options).map_err(Error::msg)?;
+    let id = config.node_id;
     if let Some(peer) = args.lost_peer {
         if !args.peer_is_stopped {
             ensure_stopped(&node, peer).await?;
@@ -78,7 +79,7 @@ pub async fn run(args: &RecoverArgs, output: Output) -> anyhow::Result<()> {
         let Takeover { recovered, blocked, is_reinstated } = takeover.map_err(Error::msg)?;
         let result =
             json!({ "node": id, "recovered_groups": recovered, "blocked_groups": blocked });
-        output::result(output, &result, |_| match recovered {
+        output::print_result(output, &result, |_| match recovered {
             _ if is_reinstated => format!(
                 "Node {id} may run again, without the writes that only node {peer} has. Start node {id}, run \
                  `meridian verify`, and then replace node {peer}."
@@ -96,14 +97,14 @@ pub async fn run(args: &RecoverArgs, output: Output) -> anyhow::Result<()> {
         );
     } else if args.lost_log {
         node.declare_lost_log().map_err(Error::msg)?;
-        output::result(output, &json!({ "node": id, "lost_log": true }), |_| {
+        output::print_result(output, &json!({ "node": id, "lost_log": true }), |_| {
             format!(
                 "The log of node {id} is recorded as lost. Start the node: it rejoins and copies its data."
             )
         });
     } else {
         let evidence = node.accept_rollback().map_err(Error::msg)?;
-        output::result(output, &json!({ "node": id, "accepted_rollback": evidence }), |_| {
+        output::print_result(output, &json!({ "node": id, "accepted_rollback": evidence }), |_| {
             format!(
                 "Node {id} may vote again, although {evidence}. Acknowledged writes may be lost. Start the node, \
                  and then run `meridian verify`."

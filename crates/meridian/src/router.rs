@@ -2,8 +2,10 @@
 
 use crate::output;
 use crate::serve::{ConfigArgs, overrides};
-use meridian_server::config::{ROUTER_FIELDS, RouterConfig, at_hangups};
-use meridian_server::{logging, process, router::Router};
+use meridian_config::logging;
+use meridian_config::{ROUTER_FIELDS, RouterConfig, reload_on_sighup};
+use meridian_router::Router;
+use meridian_server::process;
 use std::time::Duration;
 
 /// How long the router waits for requests in flight at shutdown.
@@ -16,23 +18,23 @@ pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
     let read = || RouterConfig::load(&args.config, &overrides);
     let config = read()?;
     if args.print_config {
-        output::line(config.printed().trim_end());
+        output::print_line(config.to_display_text().trim_end());
     }
     if args.check_config || args.print_config {
         return Ok(());
     }
     logging::start(config.log_format, &config.log_level);
-    config.warn();
+    config.warn_about_insecure_settings();
     let running = config.clone();
-    let router = match process::handed_over()? {
-        Some(clients) => Router::start_handed_over(clients, config).await?,
+    let router = match process::inherited_listener()? {
+        Some(clients) => Router::start_inherited(clients, config).await?,
         None => Router::start(config).await?,
     };
     let regional = router.local_regional().map(tracing::field::display);
     tracing::info!(clients = %router.local(), regional, admin = %router.local_admin(), "router serves");
     let signal = tokio::select! {
-        signal = process::asked_to_stop() => signal?,
-        never = at_hangups(hangups, read, |new| running.renew(new)) => match never {},
+        signal = process::termination_signal() => signal?,
+        never = reload_on_sighup(hangups, read, |new| running.renew(new)) => match never {},
     };
     tracing::info!(signal, "stopping the router");
     router.stop(STOP_TIMEOUT).await;

@@ -5,9 +5,10 @@ use crate::node::run;
 use crate::output;
 use anyhow::ensure;
 use clap::Args;
-use meridian_server::config::{FieldDoc, KeyFiles, NODE_FIELDS, NodeConfig, Overrides, at_hangups};
+use meridian_config::logging;
+use meridian_config::{FieldDoc, KeyFiles, NODE_FIELDS, NodeConfig, Overrides, reload_on_sighup};
 use meridian_server::faults::ConfigCheck;
-use meridian_server::{logging, process};
+use meridian_server::process;
 use meridian_stores::Stores;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,18 +37,20 @@ pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
     let read = || NodeConfig::load(&args.config, &overrides, &Stores);
     let config = read()?;
     if args.print_config {
-        output::line(config.printed().trim_end());
+        output::print_line(config.to_display_text().trim_end());
     }
     if args.check_config || args.print_config {
         return Ok(());
     }
     logging::start(config.log_format, &config.log_level);
     log_quick_build_notice();
-    config.warn();
-    let (running, keys) = (config.clone(), KeyFiles::of(&config));
+    config.warn_about_insecure_settings();
+    let running = config.clone();
+    let keys = KeyFiles::of(&config);
     let renew = |new: &NodeConfig| [running.renew(new), keys.changed(new)].concat();
     let check: ConfigCheck = {
-        let (file, overrides) = (args.config.clone(), overrides.clone());
+        let file = args.config.clone();
+        let overrides = overrides.clone();
         Arc::new(move || {
             NodeConfig::load(&file, &overrides, &Stores)
                 .map(drop)
@@ -55,12 +58,12 @@ pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
         })
     };
     tokio::select! {
-        ended = run::node(config, Kind::Cluster, Some(check), None) => ended,
-        never = at_hangups(hangups, read, renew) => match never {},
+        ended = run::node(config, Kind::Cluster, Some(check), None, None) => ended,
+        never = reload_on_sighup(hangups, read, renew) => match never {},
     }
 }
 
-/// What flags and environment say over a file.
+/// The settings that the environment and `--set` override in the configuration file.
 pub fn overrides(assignments: &[String], known: &[FieldDoc]) -> anyhow::Result<Overrides> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -71,7 +74,7 @@ pub fn overrides(assignments: &[String], known: &[FieldDoc]) -> anyhow::Result<O
     Ok(overrides)
 }
 
-pub fn log_quick_build_notice() {
+fn log_quick_build_notice() {
     if let Some(notice) = meridian_drill::cli::quick_build::QUICK_BUILD_NOTICE {
         tracing::info!("{notice}");
     }

@@ -65,7 +65,10 @@ impl Region {
         let addresses = listeners.map(|listener| listener.local_addr().unwrap());
         let seeds: Vec<String> = addresses.chunks(3).map(|own| own[2].to_string()).collect();
         let node = |(own, id): (&[SocketAddr], u64)| {
-            let (dir, client, admin, peer) = (folder.path().display(), own[0], own[1], own[2]);
+            let dir = folder.path().display();
+            let client = own[0];
+            let admin = own[1];
+            let peer = own[2];
             let text = format!(
                 "node_id = {id}\nregion = 'eu-west-1'\nzone = 'z{id}'\nlisten_client = '{client}'\n\
                  listen_admin = '{admin}'\nlisten_peer = '{peer}'\nseeds = {seeds:?}\ndata_dir = '{dir}/{id}'\n\
@@ -136,10 +139,12 @@ impl Region {
 #[test]
 fn a_crashed_node_serves_only_its_faults_and_returns_by_itself() {
     let mut region = Region::start();
-    let (viewer, operator) = (region.key("look"), region.key("operate"));
+    let viewer = region.key("look");
+    let operator = region.key("operate");
     let crash = "fault start crash --node 1 --for 10m";
     assert!(region.admin_as(&viewer, crash).unwrap_err().contains("`operate`"));
-    let (config, moved) = (&region.nodes[0].config, region.folder.path().join("moved"));
+    let config = &region.nodes[0].config;
+    let moved = region.folder.path().join("moved");
     std::fs::rename(config, &moved).unwrap();
     assert!(region.admin(crash).unwrap_err().contains("could not restart"));
     std::fs::rename(&moved, config).unwrap();
@@ -203,7 +208,8 @@ fn stop_repeats_a_broken_request_and_ends_the_black_hole_of_an_old_node() {
     std::thread::spawn(move || {
         // The first connection is dropped, as by a process that re-executes itself.
         for mut stream in listener.incoming().flatten().skip(1) {
-            let (mut request, mut byte) = (String::new(), [0]);
+            let mut request = String::new();
+            let mut byte = [0];
             while !request.ends_with(if request.starts_with("GET") { "\r\n\r\n" } else { "}" }) {
                 stream.read_exact(&mut byte).unwrap();
                 request.push(byte[0].into());

@@ -1,10 +1,10 @@
-//! What the readers of the shards have seen, and the lag that follows from it. None of it is a proof.
+//! The activity that the shard readers have observed, and the lag derived from it. Both are estimates, not proofs.
 //!
 //! # Invariants
 //!
 //! - The lag is the time since a shard was last known to be up to date, so it grows while a reader is blocked.
-//! - Empty pages can precede records. One shows that a shard is up to date only if the shard is open, and either was up
-//!   to date moments ago or has returned very many of them.
+//! - Empty pages can precede records. An empty page shows that a shard is up to date only if the shard is open, and
+//!   either was up to date moments ago or has returned very many empty pages.
 //!
 //! Tested below.
 
@@ -32,16 +32,16 @@ pub struct Activity {
     /// The newest creation time among those records, by the source's clock.
     pub newest_write_ms: u64,
     /// True if every shard with unread changes is in `shards`, or descends from one that is.
-    is_covered: bool,
+    tracks_all_unread_shards: bool,
     /// True if no shard waits for its parent or its children.
-    is_complete: bool,
+    all_shards_have_readers: bool,
 }
 
 #[derive(Default)]
 struct ShardActivity {
     idle_pages: u32,
     empty_pages: u32,
-    /// Every earlier change has been applied.
+    /// Every change before this time has been applied.
     applied_ms: Option<u64>,
     is_at_end: bool,
 }
@@ -54,7 +54,7 @@ pub struct Page {
     pub records: usize,
     /// The creation time of the last record.
     created_ms: Option<u64>,
-    /// The same for the last write of a client; zero if the source does not report it.
+    /// The creation time of the last write of a client; zero if the source does not report it.
     written_ms: Option<u64>,
 }
 
@@ -72,27 +72,28 @@ impl Page {
 
 impl Activity {
     pub fn is_idle(&self) -> bool {
-        self.is_complete && self.shards.values().all(|shard| shard.idle_pages >= IDLE_PAGES)
+        self.all_shards_have_readers
+            && self.shards.values().all(|shard| shard.idle_pages >= IDLE_PAGES)
     }
 
-    /// None while the position of any reader is unknown.
+    /// The lag of the slowest shard; `None` while the progress of any reader is unknown.
     pub fn lag_ms(&self, now_ms: u64) -> Option<u64> {
         let lag_ms = |shard: &ShardActivity| {
             let age_ms = now_ms.saturating_sub(shard.applied_ms?);
             Some(if shard.is_at_end && age_ms <= POLL_MS_MAX { 0 } else { age_ms.max(1) })
         };
         let lags: Option<Vec<u64>> = self.shards.values().map(lag_ms).collect();
-        lags.filter(|_| self.is_covered)?.into_iter().max()
+        lags.filter(|_| self.tracks_all_unread_shards)?.into_iter().max()
     }
 
-    pub fn note_listing(&mut self, listed: &[ListedShard]) {
+    pub fn record_listing(&mut self, listed: &[ListedShard]) {
         let closed = listed.iter().filter(|shard| shard.is_closed).map(|shard| &shard.id);
         let parents = listed.iter().filter_map(|shard| shard.parent.as_ref());
         self.closed = closed.chain(parents).cloned().collect();
     }
 
     /// Returns the shards that need a new reader. `childless` are the ended shards whose children are expected.
-    pub fn review(&mut self, shards: &Shards, childless: &BTreeSet<&String>) -> Vec<String> {
+    pub fn update_shards(&mut self, shards: &Shards, childless: &BTreeSet<&String>) -> Vec<String> {
         let new =
             Vec::from_iter(shards.ready().filter(|id| !self.shards.contains_key(*id)).cloned());
         for id in &new {
@@ -103,16 +104,16 @@ impl Activity {
         let is_unfinished = |id: &String| shards.by_id.get(id).is_some_and(|it| !it.has_ended());
         self.shards.retain(|id, _| is_unfinished(id) || childless.contains(id));
         let mut parents = shards.unfinished().filter_map(|(_, shard)| shard.parent.as_ref());
-        self.is_covered = parents.all(|id| shards.by_id.contains_key(id))
+        self.tracks_all_unread_shards = parents.all(|id| shards.by_id.contains_key(id))
             && childless.iter().all(|id| self.shards.contains_key(*id));
         let unfinished = shards.unfinished().count();
-        self.is_complete =
+        self.all_shards_have_readers =
             childless.is_empty() && unfinished > 0 && unfinished == self.shards.len();
         new
     }
 
     /// Records that a page has been read, before it is applied.
-    pub fn note_read(&mut self, id: &str, page: Page) {
+    pub fn record_read(&mut self, id: &str, page: Page) {
         if let Some(shard) = self.shards.get_mut(id).filter(|_| page.records > 0) {
             shard.is_at_end = false;
             shard.idle_pages = if page.written_ms.is_some() { 0 } else { shard.idle_pages };
@@ -120,7 +121,7 @@ impl Activity {
     }
 
     /// Returns true if the reader is assumed to be at the end of an open shard.
-    pub fn note_applied(&mut self, id: &str, page: Page, has_ended: bool) -> bool {
+    pub fn record_applied(&mut self, id: &str, page: Page, has_ended: bool) -> bool {
         if let Some(written_ms) = page.written_ms {
             self.last_write = Some(Instant::now());
             self.newest_write_ms = self.newest_write_ms.max(written_ms);
@@ -140,9 +141,9 @@ impl Activity {
         shard.is_at_end
     }
 
-    pub fn note_stopped(&mut self) {
+    pub fn record_stopped(&mut self) {
         self.shards.clear();
-        self.is_complete = false;
+        self.all_shards_have_readers = false;
     }
 }
 
@@ -155,17 +156,18 @@ mod tests {
     const NOW_MS: u64 = 1_000_000;
 
     fn reading(text: &str) -> (Activity, Shards) {
-        let (mut activity, mut shards) = (Activity::default(), Shards::default());
+        let mut activity = Activity::default();
+        let mut shards = Shards::default();
         shards.add(&listing(text), 0);
-        activity.note_listing(&listing(text));
-        activity.review(&shards, &BTreeSet::new());
+        activity.record_listing(&listing(text));
+        activity.update_shards(&shards, &BTreeSet::new());
         (activity, shards)
     }
 
     /// Reads the shard `a`, and returns the lag.
     fn after_empty_pages(activity: &mut Activity, count: u32) -> Option<u64> {
         for _ in 0..count {
-            activity.note_applied("a", Page { read_ms: NOW_MS, ..Page::default() }, false);
+            activity.record_applied("a", Page { read_ms: NOW_MS, ..Page::default() }, false);
         }
         activity.lag_ms(NOW_MS)
     }
@@ -185,12 +187,12 @@ mod tests {
     fn an_open_shard_needs_many_empty_pages_or_a_recent_record() {
         let (mut activity, _) = reading("a");
         assert_eq!(after_empty_pages(&mut activity, EMPTY_PAGES_AT_END - 1), None);
-        activity.note_applied("a", record(60_000), false);
+        activity.record_applied("a", record(60_000), false);
         assert_eq!(after_empty_pages(&mut activity, EMPTY_PAGES_AT_END - 1), Some(60_000));
         assert_eq!(after_empty_pages(&mut activity, 1), Some(0));
 
         let (mut activity, _) = reading("a");
-        activity.note_applied("a", record(1000), false);
+        activity.record_applied("a", record(1000), false);
         assert_eq!(after_empty_pages(&mut activity, 1), Some(0));
     }
 
@@ -199,22 +201,22 @@ mod tests {
         let (mut activity, _) = reading("a");
         after_empty_pages(&mut activity, EMPTY_PAGES_AT_END);
         assert_eq!(activity.lag_ms(NOW_MS + 60_000), Some(60_000));
-        activity.note_read("a", record(0));
+        activity.record_read("a", record(0));
         assert_eq!(activity.lag_ms(NOW_MS + 500), Some(500));
     }
 
     #[test]
     fn an_ended_shard_counts_until_its_child_is_read() {
         let (mut activity, mut shards) = reading("a");
-        activity.note_applied("a", record(5000), true);
+        activity.record_applied("a", record(5000), true);
         shards.advance("a", Position::Ended { at_ms: NOW_MS });
-        activity.review(&shards, &shards.childless(0));
+        activity.update_shards(&shards, &shards.childless_ended_since(0));
         assert_eq!(activity.lag_ms(NOW_MS), Some(5000));
         shards.add(&listing("a. a>b"), 0);
-        assert_eq!(activity.review(&shards, &shards.childless(0)), ["b"]);
+        assert_eq!(activity.update_shards(&shards, &shards.childless_ended_since(0)), ["b"]);
         assert_eq!(activity.lag_ms(NOW_MS), Some(5000));
         shards.add(&listing("unknown>c"), 0);
-        activity.review(&shards, &shards.childless(0));
+        activity.update_shards(&shards, &shards.childless_ended_since(0));
         assert_eq!(activity.lag_ms(NOW_MS), None);
     }
 }

@@ -7,10 +7,10 @@
 //!
 //! Tested below, and by `tests/operations/migration/`.
 
-use crate::decode::{at_path, elements, item, members};
+use crate::decode::{item, read_at_path, read_elements, visit_members};
 use crate::items::{BATCHES_AT_ONCE, Key, Table};
 use crate::ordering::WriteOrder;
-use crate::service::{Backoff, Setback, code_of};
+use crate::service::{AttemptFailure, Backoff, error_code_of};
 use anyhow::{Context, anyhow, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_client::dynamo::Operation;
@@ -20,8 +20,8 @@ use meridian_wire::write_item;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 const BATCH_ITEMS_MAX: usize = 25;
-/// A request may have 16 MB of JSON, in which an item can be nine times its size. A smaller one is less likely to time
-/// out.
+/// A request may have 16 MB of JSON, and an item's JSON can be nine times the item's size. A smaller request is less
+/// likely to time out.
 const BATCH_JSON_BYTES_MAX: usize = 4 << 20;
 /// The errors that a single item can cause. The last is a proxy's response.
 const ITEM_ERRORS: [&str; 4] = [
@@ -33,7 +33,7 @@ const ITEM_ERRORS: [&str; 4] = [
 
 pub struct Write {
     pub key: Key,
-    /// The element of a request.
+    /// The write's element in a BatchWriteItem request.
     json: Vec<u8>,
 }
 
@@ -105,12 +105,13 @@ async fn write_all(
     order: &WriteOrder,
     batch: &[Write],
 ) -> anyhow::Result<Option<anyhow::Error>> {
-    let (mut rest, mut backoff) = (Vec::from_iter(batch), Backoff::default());
+    let mut rest = Vec::from_iter(batch);
+    let mut backoff = Backoff::default();
     loop {
         let unprocessed = match send(table, order, &rest).await {
             Ok(unprocessed) if unprocessed.is_empty() => return Ok(None),
             Ok(unprocessed) => unprocessed,
-            Err(error) if code_of(&error).is_some_and(|code| ITEM_ERRORS.contains(&code)) => {
+            Err(error) if error_code_of(&error).is_some_and(|code| ITEM_ERRORS.contains(&code)) => {
                 return Ok(Some(error));
             }
             Err(error) => return Err(error),
@@ -121,9 +122,9 @@ async fn write_all(
         rest.retain(|write| unprocessed.contains(&write.key));
         ensure!(
             rest.len() == unprocessed.len(),
-            table.service.malformed(Operation::BatchWriteItem)
+            table.service.malformed_response_message(Operation::BatchWriteItem)
         );
-        table.note_throttled();
+        table.record_throttling();
         backoff.wait(anyhow!("the {} is throttling writes", table.service.side)).await?;
     }
 }
@@ -139,7 +140,7 @@ struct InFlight<'a> {
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         if !self.has_returned || *self.had_unknown_outcome.get_mut() {
-            self.order.note_unknown(self.writes.iter().map(|write| &write.key));
+            self.order.record_unknown_outcome(self.writes.iter().map(|write| &write.key));
         }
     }
 }
@@ -153,25 +154,29 @@ async fn send(table: &Table, order: &WriteOrder, writes: &[&Write]) -> anyhow::R
     });
     let mut in_flight =
         InFlight { order, writes, has_returned: false, had_unknown_outcome: false.into() };
-    let observe = |setback| match setback {
-        Setback::Throttled => table.note_throttled(),
-        Setback::UnknownOutcome => in_flight.had_unknown_outcome.store(true, Ordering::Relaxed),
+    let observe = |failure| match failure {
+        AttemptFailure::Throttled => table.record_throttling(),
+        AttemptFailure::UnknownOutcome => {
+            in_flight.had_unknown_outcome.store(true, Ordering::Relaxed)
+        }
     };
     let response = table.service.call_observed(Operation::BatchWriteItem, body, &observe).await;
     in_flight.has_returned = true;
-    let (response, path) = (response?, ["UnprocessedItems", &table.name]);
-    let rest = at_path(&mut Reader::new(&response)?, &path, &|it| elements(it, read_write))
-        .with_context(|| table.service.malformed(Operation::BatchWriteItem))?;
+    let response = response?;
+    let path = ["UnprocessedItems", &table.name];
+    let rest =
+        read_at_path(&mut Reader::new(&response)?, &path, &|it| read_elements(it, read_write))
+            .with_context(|| table.service.malformed_response_message(Operation::BatchWriteItem))?;
     Ok(rest.iter().flatten().map(|item| table.key_of(item)).collect())
 }
 
 /// Returns the item of a put, or the key of a delete.
 fn read_write(reader: &mut Reader<'_>) -> anyhow::Result<Item> {
     let mut found = None;
-    members(reader, |name, reader| {
+    visit_members(reader, |name, reader| {
         found = match name {
-            "PutRequest" => at_path(reader, &["Item"], &item)?,
-            "DeleteRequest" => at_path(reader, &["Key"], &item)?,
+            "PutRequest" => read_at_path(reader, &["Item"], &item)?,
+            "DeleteRequest" => read_at_path(reader, &["Key"], &item)?,
             _ => return Ok(false),
         };
         Ok(true)

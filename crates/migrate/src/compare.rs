@@ -6,12 +6,13 @@
 //! # Invariants
 //!
 //! - Items are compared as values: the notation of a number and the order of a set do not matter.
-//! - An expired item that only one side has is no difference, because either side may delete it at any time.
+//! - An expired item that only one side has does not count as a difference, because either side may delete it at any
+//!   time.
 //!
 //! Tested by `tests/operations/migration/test_migrate.py`.
 
-use crate::items::{Key, Segment, Table, UNSIZED_ITEMS_AT_ONCE};
-use crate::pair::{Pair, Sides, TableNames};
+use crate::items::{Key, MAX_SIZE_ITEMS_PER_READ, Segment, Table};
+use crate::pair::{Sides, TableNames, TablePair};
 use crate::tables::{describe, expiry_attribute};
 use futures_util::future::try_join_all;
 use meridian_client::now_ms;
@@ -51,7 +52,7 @@ pub struct Comparison {
     /// The items of the source.
     pub items: u64,
     pub different_items: u64,
-    /// All differences, or the first ones of very many.
+    /// The differences, up to [`KEPT_DIFFERENCES_MAX`].
     pub differences: Vec<Difference>,
 }
 
@@ -72,7 +73,7 @@ pub async fn verify(
 ) -> anyhow::Result<Comparison> {
     let source = describe(&sides.source, &names.source).await?;
     let target = describe(&sides.target, &names.target).await?;
-    let pair = Pair::new(sides, names, (&source, &target))?;
+    let pair = TablePair::new(sides, names, &source, &target)?;
     let comparer = Comparer::new(&pair).await?;
     let mut comparison = comparer.compare(progress).await?;
     for _ in 0..RECHECKS {
@@ -87,12 +88,12 @@ pub async fn verify(
 }
 
 pub struct Comparer<'a> {
-    pair: &'a Pair,
+    pair: &'a TablePair,
     expiry_attribute: Option<String>,
 }
 
 impl<'a> Comparer<'a> {
-    pub async fn new(pair: &'a Pair) -> anyhow::Result<Self> {
+    pub async fn new(pair: &'a TablePair) -> anyhow::Result<Self> {
         let expiry_attribute = expiry_attribute(&pair.source.service, &pair.source.name).await?;
         Ok(Comparer { pair, expiry_attribute })
     }
@@ -114,10 +115,10 @@ impl<'a> Comparer<'a> {
     }
 
     pub async fn compare(&self, progress: &AtomicU64) -> anyhow::Result<Comparison> {
-        let Pair { source, target, .. } = self.pair;
+        let TablePair { source, target, .. } = self.pair;
         let comparison = Mutex::new(Comparison::default());
-        let note = |key: &Key, kind: Option<DifferenceKind>| {
-            kind.map(|kind| comparison.lock().expect("no holder panics").add(key, kind))
+        let record_difference = |key: &Key, kind: Option<DifferenceKind>| {
+            kind.map(|kind| comparison.lock().expect("the lock is not poisoned").add(key, kind))
         };
         let sums = Vec::from_iter((0..BUCKETS).map(|_| AtomicU64::new(0)));
         let hasher = RandomState::new();
@@ -129,7 +130,7 @@ impl<'a> Comparer<'a> {
             let keys = Vec::from_iter(page.iter().map(|item| source.key_of(item)));
             let found = target.get(&keys).await?;
             for (key, item) in keys.iter().zip(&page) {
-                note(key, self.difference(Some(item), found.get(key)));
+                record_difference(key, self.difference(Some(item), found.get(key)));
             }
             for (sum, hash) in found.keys().map(bucket) {
                 sum.fetch_add(hash, Ordering::Relaxed);
@@ -147,19 +148,19 @@ impl<'a> Comparer<'a> {
         .await?;
         if sums.iter().any(|sum| sum.load(Ordering::Relaxed) != 0) {
             self.for_each_page(target, async |page| {
-                let lasting = page.iter().filter(|item| !self.is_expired(item));
-                let keys = lasting.map(|item| target.key_of(item));
+                let unexpired = page.iter().filter(|item| !self.is_expired(item));
+                let keys = unexpired.map(|item| target.key_of(item));
                 let keys =
                     Vec::from_iter(keys.filter(|key| bucket(key).0.load(Ordering::Relaxed) != 0));
                 let found = source.get(&keys).await?;
                 for key in keys.iter().filter(|key| !found.contains_key(*key)) {
-                    note(key, Some(DifferenceKind::OnlyInTarget));
+                    record_difference(key, Some(DifferenceKind::OnlyInTarget));
                 }
                 Ok(())
             })
             .await?;
         }
-        Ok(Comparison { items, ..comparison.into_inner().expect("no holder panics") })
+        Ok(Comparison { items, ..comparison.into_inner().expect("the lock is not poisoned") })
     }
 
     /// Compares only the items that differed.
@@ -168,9 +169,9 @@ impl<'a> Comparer<'a> {
         let mut keys = Vec::from_iter(earlier.differences.iter().map(|it| it.key.clone()));
         keys.sort_unstable();
         keys.dedup();
-        for keys in keys.chunks(UNSIZED_ITEMS_AT_ONCE) {
-            let (source, target) =
-                (self.pair.source.get(keys).await?, self.pair.target.get(keys).await?);
+        for keys in keys.chunks(MAX_SIZE_ITEMS_PER_READ) {
+            let source = self.pair.source.get(keys).await?;
+            let target = self.pair.target.get(keys).await?;
             for key in keys {
                 if let Some(kind) = self.difference(source.get(key), target.get(key)) {
                     comparison.add(key, kind);
@@ -186,9 +187,11 @@ impl<'a> Comparer<'a> {
         table: &Table,
         visit: impl AsyncFn(Vec<Item>) -> anyhow::Result<()>,
     ) -> anyhow::Result<u64> {
-        let (total, visit) = (self.pair.sides.options.segments, &visit);
+        let total = self.pair.sides.options.segments;
+        let visit = &visit;
         let scan = |number: usize| async move {
-            let (mut segment, mut items) = (Segment::new(number, total, None), 0);
+            let mut segment = Segment::new(number, total, None);
+            let mut items = 0;
             loop {
                 let _permit = self.pair.scan_permit().await;
                 let page = table.scan(&mut segment).await?;

@@ -10,7 +10,7 @@
 //! Tested by `tests/operations/migration/test_migrate.py`.
 
 use crate::items::Segment;
-use crate::pair::Pair;
+use crate::pair::TablePair;
 use crate::service::Backoff;
 use crate::shards::{Position, Shards};
 use crate::streams::{ShardReader, list_shards};
@@ -25,7 +25,7 @@ const NEW_RECORD_WAIT: Duration = Duration::from_millis(500);
 const RECENT_MS: u64 = 60_000;
 const EMPTY_PAGES_MAX: u32 = 3;
 
-pub async fn first_checkpoints(pair: &Pair, stream: &str) -> anyhow::Result<Shards> {
+pub async fn first_checkpoints(pair: &TablePair, stream: &str) -> anyhow::Result<Shards> {
     let began_ms = now_ms();
     let listing = list_shards(&pair.source.service, stream).await?;
     let mut shards = Shards::before_copy(&listing.shards, began_ms);
@@ -33,7 +33,7 @@ pub async fn first_checkpoints(pair: &Pair, stream: &str) -> anyhow::Result<Shar
     let is_parent =
         |id: &String| ready.iter().any(|it| shards.by_id[it].parent.as_ref() == Some(id));
     let parents = listing.shards.iter().filter(|shard| is_parent(&shard.id));
-    try_join_all(parents.map(|shard| await_end(pair, stream, &shard.id))).await?;
+    try_join_all(parents.map(|shard| await_shard_end(pair, stream, &shard.id))).await?;
     let found = try_join_all(ready.iter().map(|id| recent_record(pair, stream, id))).await?;
     for (id, sequence_number) in ready.iter().zip(found) {
         if let Some(sequence_number) = sequence_number {
@@ -44,7 +44,7 @@ pub async fn first_checkpoints(pair: &Pair, stream: &str) -> anyhow::Result<Shar
 }
 
 /// A shard can be listed as closed while its last write is in flight, and the copy must begin after that write.
-async fn await_end(pair: &Pair, stream: &str, shard: &str) -> anyhow::Result<()> {
+async fn await_shard_end(pair: &TablePair, stream: &str, shard: &str) -> anyhow::Result<()> {
     let _permit = pair.stream_permit().await;
     let mut reader = ShardReader::new(&pair.source.service, stream, shard, None);
     let mut backoff = Backoff::default();
@@ -60,7 +60,11 @@ async fn await_end(pair: &Pair, stream: &str, shard: &str) -> anyhow::Result<()>
     }
 }
 
-async fn recent_record(pair: &Pair, stream: &str, shard: &str) -> anyhow::Result<Option<String>> {
+async fn recent_record(
+    pair: &TablePair,
+    stream: &str,
+    shard: &str,
+) -> anyhow::Result<Option<String>> {
     let mut reader = ShardReader::new(&pair.source.service, stream, shard, None);
     let permit = pair.stream_permit().await;
     reader.seek_latest().await?;

@@ -9,7 +9,7 @@ use meridian_wire::value::read_item;
 use serde_json::{Value, json};
 
 /// Visits the members of an object that are not null. `visit` returns false for one that it has not consumed.
-pub fn members<'a>(
+pub fn visit_members<'a>(
     reader: &mut Reader<'a>,
     mut visit: impl FnMut(&str, &mut Reader<'a>) -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
@@ -24,28 +24,29 @@ pub fn members<'a>(
 }
 
 /// Reads the member at a path of names, if it exists, and consumes the whole object.
-pub fn at_path<'a, T>(
+pub fn read_at_path<'a, T>(
     reader: &mut Reader<'a>,
     path: &[&str],
     read: &impl Fn(&mut Reader<'a>) -> anyhow::Result<T>,
 ) -> anyhow::Result<Option<T>> {
     let Some((wanted, rest)) = path.split_first() else { return read(reader).map(Some) };
     let mut found = None;
-    members(reader, |name, reader| {
+    visit_members(reader, |name, reader| {
         if name == *wanted {
-            found = at_path(reader, rest, read)?;
+            found = read_at_path(reader, rest, read)?;
         }
         Ok(name == *wanted)
     })?;
     Ok(found)
 }
 
-pub fn elements<'a, T>(
+pub fn read_elements<'a, T>(
     reader: &mut Reader<'a>,
     read: impl Fn(&mut Reader<'a>) -> anyhow::Result<T>,
 ) -> anyhow::Result<Vec<T>> {
     reader.enter_array()?;
-    let (mut all, mut first) = (Vec::new(), true);
+    let mut all = Vec::new();
+    let mut first = true;
     while reader.next_element(&mut first)? {
         all.push(read(reader)?);
     }
@@ -59,19 +60,20 @@ pub fn item(reader: &mut Reader<'_>) -> anyhow::Result<Item> {
 
 /// Reads a list of items. An error names the item's key.
 pub fn items(reader: &mut Reader<'_>, key_names: &[String]) -> anyhow::Result<Vec<Item>> {
-    elements(reader, |reader| {
+    read_elements(reader, |reader| {
         let start = reader.clone();
-        item(reader)
-            .with_context(|| invalid_item(start, |name| key_names.iter().any(|it| it == name)))
+        item(reader).with_context(|| {
+            invalid_item_message(start, |name| key_names.iter().any(|it| it == name))
+        })
     })
 }
 
 /// Describes an item that cannot be decoded by as much of its key as can be read.
-pub fn invalid_item(mut reader: Reader<'_>, is_key: impl Fn(&str) -> bool) -> String {
+pub fn invalid_item_message(mut reader: Reader<'_>, is_key: impl Fn(&str) -> bool) -> String {
     let mut key = Value::Null;
-    let _ = members(&mut reader, |name, reader| {
+    let _ = visit_members(&mut reader, |name, reader| {
         if is_key(name) {
-            members(reader, |kind, reader| {
+            visit_members(reader, |kind, reader| {
                 key[name] = json!({ kind: reader.string()? });
                 Ok(true)
             })?;

@@ -2,10 +2,12 @@
 //!
 //! # Invariants
 //!
-//! - No table is finished before all are proven and have their settings. Until then every attempt proves them again.
+//! - No table is finished before all tables are proven complete and have their settings. Until then, every attempt
+//!   repeats the proofs.
 //! - Nothing is written to a target during or after the comparison that ends the migration.
 //! - No proof counts while an earlier write may still take effect.
-//! - A quiet stream only suggests that the writers have stopped. Either proof requires one, but it is no proof.
+//! - A quiet stream only suggests that the writers have stopped. Both kinds of proof require a quiet stream, but it
+//!   proves nothing by itself.
 //!
 //! Tested by `tests/operations/migration/`.
 
@@ -13,7 +15,7 @@ use crate::activity::Activity;
 use crate::compare::{Comparer, Comparison};
 use crate::follow::Follower;
 use crate::migration::{LOCK_POLL_INTERVAL, Migration};
-use crate::pair::Pair;
+use crate::pair::TablePair;
 use crate::state::{Lock, Phase};
 use crate::writer::Writer;
 use crate::{indexes, settings, tables};
@@ -32,9 +34,10 @@ const QUIET_PERIOD: Duration = Duration::from_secs(1);
 const DELAYED_RECORD_WAIT: Duration = Duration::from_secs(5);
 const COMPARISONS_MAX: u32 = 3;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
-const STILL_WRITTEN: &str = "the source is still being written, or the migration has not caught up; \
+const STILL_WRITTEN_MESSAGE: &str = "the source is still being written, or the migration has not caught up; \
                              stop the writers and run the command again";
 
+/// How `finish` proves that a target has every change of its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Proof {
     Comparison,
@@ -57,12 +60,13 @@ pub enum Outcome {
     Different(Vec<(String, Comparison)>),
 }
 
+/// The result of finishing one table's migration.
 #[derive(Debug, Default)]
 pub struct Finished {
     /// None unless this run compared the table.
     pub compared_items: Option<u64>,
     pub comparison_time: Duration,
-    /// The settings that this run gave the target.
+    /// The settings that this run applied to the target.
     pub settings: Vec<&'static str>,
     /// The source's indexes that the target lacks or defines differently.
     pub missing_indexes: Vec<String>,
@@ -70,9 +74,9 @@ pub struct Finished {
     pub has_left_stream: bool,
 }
 
-/// A write to the table with this target that was found during a comparison.
+/// The error for a write to the source during a comparison. It holds the name of the target table.
 #[derive(Debug, thiserror::Error)]
-#[error("{STILL_WRITTEN}")]
+#[error("{STILL_WRITTEN_MESSAGE}")]
 struct UnappliedWrite(String);
 
 /// Ends migrations whose writers have stopped. `progress` counts the compared items.
@@ -85,59 +89,61 @@ pub async fn finish(
         Takeover::take(migration, options).await.with_context(|| migration.names.source.clone())
     });
     let all = try_join_all(taken).await?;
-    let open =
+    let unfinished =
         Vec::from_iter(all.iter().filter(|it| it.migration.state().phase == Phase::Following));
     let began_ms = now_ms();
     // Until a killed process's writes have settled, a backlog blocks the readers, and would exhaust the timeout.
-    for_all(&open, async |table| table.writer.settle().await).await?;
-    for_all(&open, async |table| table.drain(false).await).await?;
+    for_all(&unfinished, async |table| table.writer.settle().await).await?;
+    for_all(&unfinished, async |table| table.drain(Drain::UntilQuiet).await).await?;
     let drained = Instant::now();
-    for_all(&open, async |table| table.complete_target().await).await?;
+    for_all(&unfinished, async |table| table.complete_target().await).await?;
     if drained.elapsed() > QUIET_PERIOD {
-        for_all(&open, async |table| table.drain(false).await).await?;
+        for_all(&unfinished, async |table| table.drain(Drain::UntilQuiet).await).await?;
     }
-    let mut evidence = Evidence { progress, comparisons: BTreeMap::new(), time: Duration::ZERO };
+    let mut compared =
+        ComparisonResults { progress, comparisons: BTreeMap::new(), time: Duration::ZERO };
     match options.proof {
-        Proof::Comparison => evidence.compare(&open).await?,
+        Proof::Comparison => compared.compare(&unfinished).await?,
         Proof::EndOfStream => {
-            for_all(&open, async |table| table.check_stream().await).await?;
-            evidence.compare_where_needed(&open).await?;
-            if evidence.differences(&open).is_empty() {
-                for_all(&open, async |table| table.read_to_end(began_ms).await).await?;
-                evidence.compare_where_needed(&open).await?;
+            for_all(&unfinished, async |table| table.check_stream().await).await?;
+            compared.compare_where_needed(&unfinished).await?;
+            if compared.differences(&unfinished).is_empty() {
+                for_all(&unfinished, async |table| table.read_to_end(began_ms).await).await?;
+                compared.compare_where_needed(&unfinished).await?;
             }
         }
     }
-    let differences = evidence.differences(&open);
+    let differences = compared.differences(&unfinished);
     if !differences.is_empty() {
         return Ok(Outcome::Different(differences));
     }
-    let mut applied = for_all(&open, async |table| table.apply_settings().await).await?.into_iter();
+    let mut applied =
+        for_all(&unfinished, async |table| table.apply_settings().await).await?.into_iter();
     let mut finished = Vec::new();
     for Takeover { migration, pair, .. } in &all {
         let state = migration.state().clone();
         let has_left_stream = state.enabled_stream && !state.disabled_stream;
-        let comparison_time = evidence.time;
-        let mut one = Finished { has_left_stream, comparison_time, ..Finished::default() };
+        let comparison_time = compared.time;
+        let mut result = Finished { has_left_stream, comparison_time, ..Finished::default() };
         if state.phase == Phase::Following {
-            one.compared_items = evidence.comparisons.get(&pair.target.name).map(|it| it.items);
-            (one.settings, one.missing_indexes) = applied.next().unwrap_or_default();
+            result.compared_items = compared.comparisons.get(&pair.target.name).map(|it| it.items);
+            (result.settings, result.missing_indexes) = applied.next().unwrap_or_default();
             migration.store.update(|state| state.phase = Phase::Finished)?;
         }
-        finished.push(one);
+        finished.push(result);
     }
     Ok(Outcome::Finished(finished))
 }
 
 /// The comparisons of one attempt to finish.
-struct Evidence<'a> {
+struct ComparisonResults<'a> {
     progress: &'a AtomicU64,
     /// By the name of the target.
     comparisons: BTreeMap<String, Comparison>,
     time: Duration,
 }
 
-impl Evidence<'_> {
+impl ComparisonResults<'_> {
     async fn compare(&mut self, tables: &[&Takeover<'_>]) -> anyhow::Result<()> {
         let began_ms = now_ms();
         let comparisons = compare(tables, self.progress, &mut self.time).await?;
@@ -145,7 +151,7 @@ impl Evidence<'_> {
             if comparison.different_items == 0 {
                 table.migration.store.update(|state| {
                     state.needs_comparison = false;
-                    state.shards.note_complete(began_ms);
+                    state.shards.record_complete(began_ms);
                 })?;
             }
             self.comparisons.insert(table.pair.target.name.clone(), comparison);
@@ -169,7 +175,7 @@ impl Evidence<'_> {
     }
 }
 
-/// Runs a step for all tables at once. A failure interrupts no other table's writes.
+/// Runs a step for all tables concurrently. A failure interrupts no other table's writes.
 async fn for_all<T>(
     tables: &[&Takeover<'_>],
     step: impl AsyncFn(&Takeover<'_>) -> anyhow::Result<T>,
@@ -186,7 +192,8 @@ async fn compare(
 ) -> anyhow::Result<Vec<Comparison>> {
     for _ in 0..COMPARISONS_MAX {
         for_all(tables, async |table| table.writer.settle().await).await?;
-        let (began, watch_until) = (Instant::now(), OnceLock::new());
+        let began = Instant::now();
+        let watch_until = OnceLock::new();
         let comparing = async {
             let compare = async |table: &Takeover<'_>| {
                 Comparer::new(&table.pair).await?.compare(progress).await
@@ -203,15 +210,29 @@ async fn compare(
             Ok((comparisons, _)) => return Ok(comparisons),
             Err(error) => error.downcast()?,
         };
-        for_all(tables, async |table| table.drain(table.pair.target.name == written).await).await?;
+        for_all(tables, async |table| {
+            let is_written = table.pair.target.name == written;
+            table
+                .drain(if is_written { Drain::UntilQuietAfterWrite } else { Drain::UntilQuiet })
+                .await
+        })
+        .await?;
     }
-    bail!(STILL_WRITTEN)
+    bail!(STILL_WRITTEN_MESSAGE)
+}
+
+/// When draining a stream ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Drain {
+    UntilQuiet,
+    /// The stream is known to contain a write, which must be read before the stream counts as quiet.
+    UntilQuietAfterWrite,
 }
 
 /// A migration that this process has taken over from `meridian migrate`.
 struct Takeover<'a> {
     migration: &'a Migration,
-    pair: Arc<Pair>,
+    pair: Arc<TablePair>,
     writer: Arc<Writer>,
     options: FinishOptions,
     _locks: [Lock; 2],
@@ -230,26 +251,29 @@ impl<'a> Takeover<'a> {
             !matches!(saved.phase, Phase::Preparing | Phase::Copying),
             "the copy is not complete; let `meridian migrate` run until it follows the stream"
         );
-        let announced = wait_for(|| dir.try_announce_finish(), "another `migrate finish`").await?;
-        let owner = wait_for(|| dir.try_own(), "the running migration").await?;
+        let announced = wait_for(|| dir.try_lock_finish(), "another `migrate finish`").await?;
+        let owner = wait_for(|| dir.try_lock_owner(), "the running migration").await?;
         *migration.state() = dir.load()?.unwrap_or(saved);
         let writer = migration.resume().await?;
         let pair = Arc::clone(&writer.pair);
         Ok(Takeover { migration, pair, writer, options, _locks: [owner, announced] })
     }
 
-    /// Follows the stream until it is quiet, and has shown a write if `expects_write`.
-    async fn drain(&self, expects_write: bool) -> anyhow::Result<()> {
-        let (began, mut has_timed_out) = (Instant::now(), false);
+    /// Applies the stream's changes until it is quiet.
+    async fn drain(&self, until: Drain) -> anyhow::Result<()> {
+        let began = Instant::now();
+        let mut has_timed_out = false;
         let should_stop = |activity: &Activity| {
             has_timed_out = began.elapsed() >= self.options.timeout + QUIET_PERIOD;
             let last_write = activity.last_write.filter(|last| *last > began);
-            let since = last_write.or((!expects_write).then_some(began));
+            let since = last_write.or((until == Drain::UntilQuiet).then_some(began));
             let is_quiet = since.is_some_and(|since| since.elapsed() >= QUIET_PERIOD);
             Ok(has_timed_out || (activity.is_idle() && is_quiet))
         };
-        self.writer.writing(self.migration.follower(&self.writer).run(should_stop)).await?;
-        ensure!(!has_timed_out, STILL_WRITTEN);
+        self.writer
+            .with_write_tracking(self.migration.follower(&self.writer).run(should_stop))
+            .await?;
+        ensure!(!has_timed_out, STILL_WRITTEN_MESSAGE);
         Ok(())
     }
 
@@ -267,7 +291,7 @@ impl<'a> Takeover<'a> {
         let should_stop = |activity: &Activity| {
             let overtime =
                 until.get().and_then(|until| Instant::now().checked_duration_since(*until));
-            ensure!(overtime.is_none_or(|it| it < self.options.timeout), STILL_WRITTEN);
+            ensure!(overtime.is_none_or(|it| it < self.options.timeout), STILL_WRITTEN_MESSAGE);
             Ok(activity.last_write.is_some() || (activity.is_idle() && overtime.is_some()))
         };
         reader.run(should_stop).await?;
@@ -289,8 +313,10 @@ impl<'a> Takeover<'a> {
 
     /// Disables the stream and applies all of it. The writers must have stopped by `stopped_ms`.
     async fn read_to_end(&self, stopped_ms: u64) -> anyhow::Result<()> {
-        let (migration, source) = (self.migration, &self.pair.source);
-        let (follower, quiet) = (migration.follower(&self.writer), Instant::now());
+        let migration = self.migration;
+        let source = &self.pair.source;
+        let follower = migration.follower(&self.writer);
+        let quiet = Instant::now();
         migration.store.update(|state| state.disabled_stream = true)?;
         if let Err(error) = tables::set_stream(&source.service, &source.name, None).await {
             migration.store.update(|state| state.disabled_stream = false)?;
@@ -298,7 +324,7 @@ impl<'a> Takeover<'a> {
                 "cannot disable the stream; run the command again without --disable-stream",
             ));
         }
-        self.writer.writing(follower.run(|_| Ok(false))).await?;
+        self.writer.with_write_tracking(follower.run(|_| Ok(false))).await?;
         let (last_write, created_ms) = {
             let activity = follower.activity();
             (activity.last_write, activity.newest_write_ms)
@@ -318,10 +344,10 @@ impl<'a> Takeover<'a> {
         self.writer.indexes.build_all().await?;
         let state = self.migration.state().clone();
         let settings = settings::apply(&self.pair, &state, self.options.copies_recovery).await?;
-        let Pair { source, target, .. } = &*self.pair;
+        let TablePair { source, target, .. } = &*self.pair;
         let source = tables::describe(&source.service, &source.name).await?;
         let target = tables::describe(&target.service, &target.name).await?;
-        Ok((settings, indexes::missing(&source, &target)))
+        Ok((settings, indexes::missing_indexes(&source, &target)))
     }
 }
 

@@ -8,7 +8,7 @@
 //! Tested by `tests/operations/migration/`.
 
 use crate::activity::{Activity, Page};
-use crate::pair::Pair;
+use crate::pair::TablePair;
 use crate::shards::Position;
 use crate::state::State;
 use crate::streams::{ShardReader, list_shards, may_trim_early};
@@ -21,16 +21,17 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 const TICK: Duration = Duration::from_millis(50);
-/// The interval between listings, and the same while the children of a shard are expected.
+/// The interval between listings of the shards. The short one applies while the children of a shard are expected.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
 const LIST_INTERVAL_SHORT: Duration = Duration::from_millis(250);
 const CHILDREN_EXPECTED_MS: u64 = 30_000;
-/// The pause after a page with fewer records, which respects DynamoDB's request rate for a shard.
+/// The pause after a page with fewer than [`BUSY_PAGE_RECORDS`] records, which respects DynamoDB's request rate for a
+/// shard.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const BUSY_PAGE_RECORDS: usize = 50;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
+pub enum FollowEnd {
     /// The caller's condition holds.
     Stopped,
     /// The stream is disabled, and every shard has been read to its end.
@@ -39,27 +40,27 @@ pub enum End {
 
 #[derive(Clone)]
 pub struct Follower {
-    pub pair: Arc<Pair>,
+    pub pair: Arc<TablePair>,
     pub state: Arc<Mutex<State>>,
     pub activity: Arc<Mutex<Activity>>,
-    /// None to read the records without applying them.
+    /// The writer of the target; `None` to read the records without applying them.
     pub writer: Option<Arc<Writer>>,
 }
 
 impl Follower {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     pub fn activity(&self) -> MutexGuard<'_, Activity> {
-        self.activity.lock().expect("no holder panics")
+        self.activity.lock().expect("the lock is not poisoned")
     }
 
     /// Follows the stream until it ends or `should_stop` returns true.
     pub async fn run(
         &self,
         should_stop: impl FnMut(&Activity) -> anyhow::Result<bool>,
-    ) -> anyhow::Result<End> {
+    ) -> anyhow::Result<FollowEnd> {
         let (stop, stopping) = watch::channel(false);
         let mut readers = JoinSet::new();
         let mut result = self.supervise(&mut readers, stopping, should_stop).await;
@@ -67,7 +68,7 @@ impl Follower {
         while let Some(ended) = readers.join_next().await {
             result = result.and_then(|end| ended?.map(|()| end));
         }
-        self.activity().note_stopped();
+        self.activity().record_stopped();
         result
     }
 
@@ -76,9 +77,11 @@ impl Follower {
         readers: &mut JoinSet<anyhow::Result<()>>,
         stopping: watch::Receiver<bool>,
         mut should_stop: impl FnMut(&Activity) -> anyhow::Result<bool>,
-    ) -> anyhow::Result<End> {
+    ) -> anyhow::Result<FollowEnd> {
         let stream = self.state().stream.clone();
-        let (mut listed, mut is_disabled, mut awaits_children) = (None::<Instant>, false, false);
+        let mut listed = None::<Instant>;
+        let mut is_disabled = false;
+        let mut awaits_children = false;
         loop {
             while let Some(ended) = readers.try_join_next() {
                 ended??;
@@ -91,26 +94,31 @@ impl Follower {
                 let mut state = self.state();
                 state.shards.add(&listing.shards, began_ms);
                 state.shards.check_parents()?;
-                self.activity().note_listing(&listing.shards);
+                self.activity().record_listing(&listing.shards);
                 // A single listing may omit a child.
                 if is_disabled && state.shards.unfinished().next().is_none() {
-                    return Ok(End::StreamEnded);
+                    return Ok(FollowEnd::StreamEnded);
                 }
-                (listed, is_disabled) = (Some(Instant::now()), listing.is_disabled);
+                listed = Some(Instant::now());
+                is_disabled = listing.is_disabled;
             }
             {
-                let (state, mut activity) = (self.state(), self.activity());
+                let state = self.state();
+                let mut activity = self.activity();
                 let since_ms = now_ms().saturating_sub(CHILDREN_EXPECTED_MS);
-                let childless =
-                    state.shards.childless(if is_disabled { u64::MAX } else { since_ms });
+                let childless = state.shards.childless_ended_since(if is_disabled {
+                    u64::MAX
+                } else {
+                    since_ms
+                });
                 awaits_children = !childless.is_empty();
-                for id in activity.review(&state.shards, &childless) {
+                for id in activity.update_shards(&state.shards, &childless) {
                     let after = state.shards.by_id[&id].checkpoint(&id, now_ms())?;
                     readers.spawn(self.clone().replay(id, after, stopping.clone()));
                 }
             }
             if should_stop(&self.activity())? {
-                return Ok(End::Stopped);
+                return Ok(FollowEnd::Stopped);
             }
             sleep(TICK).await;
         }
@@ -136,7 +144,7 @@ impl Follower {
                 self.check_oldest_record(&id)?;
             }
             let page = Page::new(read_ms, &records);
-            self.activity().note_read(&id, page);
+            self.activity().record_read(&id, page);
             if let Some(writer) = &self.writer {
                 let admitted = tokio::select! {
                     biased;
@@ -146,7 +154,7 @@ impl Follower {
                 writer.apply(admitted).await?;
             }
             drop(permit);
-            self.note_applied(&id, &reader, page);
+            self.record_applied(&id, &reader, page);
             if page.records < BUSY_PAGE_RECORDS && !reader.has_ended {
                 let _ = timeout(POLL_INTERVAL, stopping.changed()).await;
             }
@@ -159,8 +167,9 @@ impl Follower {
         let mut state = self.state();
         let Some(shard) = state.shards.by_id.get(id) else { return Ok(()) };
         shard.checkpoint(id, now_ms())?;
-        let is_exposed = shard.may_be_trimmed_early(now_ms()) && may_trim_early(&state.stream);
-        if is_exposed && !state.needs_comparison && self.writer.is_some() {
+        let may_have_lost_records =
+            shard.may_be_trimmed_early(now_ms()) && may_trim_early(&state.stream);
+        if may_have_lost_records && !state.needs_comparison && self.writer.is_some() {
             state.needs_comparison = true;
             stderr::line(format_args!(
                 "warning: {}: shard {id} was not read for a long time, and the source may have trimmed \
@@ -171,10 +180,10 @@ impl Follower {
         Ok(())
     }
 
-    fn note_applied(&self, id: &str, reader: &ShardReader<'_>, page: Page) {
+    fn record_applied(&self, id: &str, reader: &ShardReader<'_>, page: Page) {
         let mut state = self.state();
         state.applied_changes += page.records as u64;
-        let is_at_end = self.activity().note_applied(id, page, reader.has_ended);
+        let is_at_end = self.activity().record_applied(id, page, reader.has_ended);
         let position = match &reader.after {
             _ if reader.has_ended => Position::Ended { at_ms: now_ms() },
             Some(after) => Position::After { sequence_number: after.clone() },

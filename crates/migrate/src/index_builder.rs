@@ -2,15 +2,15 @@
 //!
 //! # Invariants
 //!
-//! - The plan changes only under `turn`, and from descriptions that were read under it.
+//! - The plan changes only while `plan_lock` is held, and only from descriptions that were read under that lock.
 //! - Only a target that the migration created follows the changes of the source's indexes.
 //!
 //! Tested by `tests/operations/migration/test_definition.py`.
 
 use crate::indexes::Step;
 use crate::items::Key;
-use crate::pair::Pair;
-use crate::service::code_of;
+use crate::pair::TablePair;
+use crate::service::error_code_of;
 use crate::state::Store;
 use crate::tables::{Description, describe};
 use meridian_client::dynamo::Operation;
@@ -29,15 +29,15 @@ const NOTICE_INTERVAL: Duration = Duration::from_secs(30);
 const REBUILDS_MAX: u32 = 2;
 
 pub struct IndexBuilder {
-    pair: Arc<Pair>,
+    pair: Arc<TablePair>,
     store: Arc<Store>,
-    /// Contains how often this process has deleted each index.
-    turn: Mutex<BTreeMap<String, u32>>,
+    /// Serializes changes of the plan, and counts how often this process has deleted each index.
+    plan_lock: Mutex<BTreeMap<String, u32>>,
 }
 
 /// Which indexes a step may create.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Creates {
+enum CreationPolicy {
     Nothing,
     /// Those that are unlikely to be deleted again.
     Stable,
@@ -45,8 +45,8 @@ enum Creates {
 }
 
 impl IndexBuilder {
-    pub fn new(pair: Arc<Pair>, store: Arc<Store>) -> Self {
-        IndexBuilder { pair, store, turn: Mutex::default() }
+    pub fn new(pair: Arc<TablePair>, store: Arc<Store>) -> Self {
+        IndexBuilder { pair, store, plan_lock: Mutex::default() }
     }
 
     async fn describe_source(&self) -> anyhow::Result<Description> {
@@ -67,14 +67,15 @@ impl IndexBuilder {
         let message = error.to_string();
         let Some(name) = violated_index(&message) else { return Ok(false) };
         {
-            let _turn = self.turn.lock().await;
-            let (source, target) = (self.describe_source().await?, self.describe_target().await?);
+            let _guard = self.plan_lock.lock().await;
+            let source = self.describe_source().await?;
+            let target = self.describe_target().await?;
             let mut state = self.store.lock();
-            let before = state.indexes.pending();
+            let before = state.indexes.pending_creations();
             if !state.indexes.defer(name, &source, &target) {
                 return Ok(false);
             }
-            if state.indexes.pending() != before {
+            if state.indexes.pending_creations() != before {
                 stderr::line(format_args!(
                     "warning: {}: the item with the key {key} is not valid for index {name}; the index \
                      will be created after the copy and, as at the source, will omit such items",
@@ -82,12 +83,12 @@ impl IndexBuilder {
                 ));
             }
         }
-        self.complete(Creates::Nothing).await.map(|()| true)
+        self.complete(CreationPolicy::Nothing).await.map(|()| true)
     }
 
     /// Returns when the target has all planned indexes, and they are active.
     pub async fn build_all(&self) -> anyhow::Result<()> {
-        self.complete(Creates::All).await
+        self.complete(CreationPolicy::All).await
     }
 
     /// Changes the indexes in the background, so that `finish` rarely has to wait for a backfill.
@@ -96,7 +97,7 @@ impl IndexBuilder {
         loop {
             sleep(CHECK_INTERVAL).await;
             if has_caught_up()
-                && let Err(error) = self.step(Creates::Stable).await
+                && let Err(error) = self.step(CreationPolicy::Stable).await
                 && reported != format!("{error:#}")
             {
                 reported = format!("{error:#}");
@@ -108,13 +109,13 @@ impl IndexBuilder {
         }
     }
 
-    async fn complete(&self, creates: Creates) -> anyhow::Result<()> {
-        let mut noticed = Instant::now();
-        while !self.step(creates).await? {
-            if noticed.elapsed() >= NOTICE_INTERVAL {
+    async fn complete(&self, policy: CreationPolicy) -> anyhow::Result<()> {
+        let mut last_notice = Instant::now();
+        while !self.step(policy).await? {
+            if last_notice.elapsed() >= NOTICE_INTERVAL {
                 let table = &self.pair.source.name;
                 stderr::line(format_args!("{table}: waiting for a change of the target's indexes"));
-                noticed = Instant::now();
+                last_notice = Instant::now();
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -122,18 +123,20 @@ impl IndexBuilder {
     }
 
     /// Starts the next change. Returns true if none remains.
-    async fn step(&self, creates: Creates) -> anyhow::Result<bool> {
-        let mut deletions = self.turn.lock().await;
+    async fn step(&self, policy: CreationPolicy) -> anyhow::Result<bool> {
+        let mut deletions = self.plan_lock.lock().await;
         if self.store.lock().created_target {
             self.describe_source().await?;
         }
         if self.store.lock().indexes.is_empty() {
             return Ok(true);
         }
-        let may_create = |name: &str| match creates {
-            Creates::Nothing => false,
-            Creates::Stable => deletions.get(name).is_none_or(|count| *count <= REBUILDS_MAX),
-            Creates::All => true,
+        let may_create = |name: &str| match policy {
+            CreationPolicy::Nothing => false,
+            CreationPolicy::Stable => {
+                deletions.get(name).is_none_or(|count| *count <= REBUILDS_MAX)
+            }
+            CreationPolicy::All => true,
         };
         let next = |target: Description| self.store.lock().indexes.next(&target, may_create);
         let step = next(self.describe_target().await?);
@@ -145,7 +148,7 @@ impl IndexBuilder {
         self.store.update(|_| ())?;
         request["TableName"] = self.pair.target.name.as_str().into();
         if let Err(error) = self.pair.target.service.call(Operation::UpdateTable, request).await {
-            if code_of(&error) == Some("ResourceInUseException") {
+            if error_code_of(&error) == Some("ResourceInUseException") {
                 return Ok(false);
             }
             // A repeated request fails if the first one succeeded.

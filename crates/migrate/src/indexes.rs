@@ -10,7 +10,7 @@
 //!
 //! Tested below.
 
-use crate::tables::{Description, INDEX_SETTINGS, list, select};
+use crate::tables::{Description, INDEX_SETTINGS, array_elements, select_members};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,11 +28,13 @@ pub struct Index {
 
 impl Index {
     fn new(table: &Description, index: &Value, is_vector: bool) -> Index {
-        let mut definition = Value::Object(select(index, &INDEX_SETTINGS));
+        let mut definition = Value::Object(select_members(index, &INDEX_SETTINGS));
         if let Some(Value::Array(names)) = definition.pointer_mut("/Projection/NonKeyAttributes") {
             names.sort_by_key(Value::to_string);
         }
-        let keys = list(&index["KeySchema"]).iter().chain(list(&index["SearchSchema"]));
+        let keys = array_elements(&index["KeySchema"])
+            .iter()
+            .chain(array_elements(&index["SearchSchema"]));
         let attributes = keys.filter_map(|key| {
             let name = key["AttributeName"].as_str()?;
             Some((name.to_owned(), table.attribute_type(name)?.clone()))
@@ -67,24 +69,24 @@ fn update_request(is_vector: bool, action: Value) -> Value {
 }
 
 /// The name and the description of each global or vector index, and whether it is a vector index.
-fn described(table: &Description) -> impl Iterator<Item = (&str, &Value, bool)> {
+fn index_descriptions(table: &Description) -> impl Iterator<Item = (&str, &Value, bool)> {
     let kinds = [("GlobalSecondaryIndexes", false), ("VectorIndexes", true)];
     kinds.into_iter().flat_map(move |(kind, is_vector)| {
-        let indexes = list(&table.0[kind]).iter();
+        let indexes = array_elements(&table.0[kind]).iter();
         indexes.filter_map(move |it| Some((it["IndexName"].as_str()?, it, is_vector)))
     })
 }
 
 /// The global and vector indexes that are not being deleted.
 fn indexes_of(table: &Description) -> BTreeMap<String, Index> {
-    let kept = described(table).filter(|(_, it, _)| it["IndexStatus"] != "DELETING");
+    let kept = index_descriptions(table).filter(|(_, it, _)| it["IndexStatus"] != "DELETING");
     kept.map(|(name, it, is_vector)| (name.to_owned(), Index::new(table, it, is_vector))).collect()
 }
 
 /// The indexes of the source that the target lacks or defines differently.
-pub fn missing(source: &Description, target: &Description) -> Vec<String> {
+pub fn missing_indexes(source: &Description, target: &Description) -> Vec<String> {
     let with_local = |table: &Description| {
-        let local = list(&table.0["LocalSecondaryIndexes"]).iter().filter_map(|it| {
+        let local = array_elements(&table.0["LocalSecondaryIndexes"]).iter().filter_map(|it| {
             Some((it["IndexName"].as_str()?.to_owned(), Index::new(table, it, false)))
         });
         BTreeMap::from_iter(local.chain(indexes_of(table)))
@@ -113,7 +115,7 @@ pub struct IndexPlan {
 }
 
 impl IndexPlan {
-    /// For a target that is created with the source's indexes.
+    /// Creates the plan for a target that is created with the source's indexes.
     pub fn new(source: &Description) -> IndexPlan {
         IndexPlan { source: indexes_of(source), ..IndexPlan::default() }
     }
@@ -122,7 +124,7 @@ impl IndexPlan {
         self.to_delete.is_empty() && self.to_create.is_empty()
     }
 
-    pub fn pending(&self) -> Vec<String> {
+    pub fn pending_creations(&self) -> Vec<String> {
         self.to_create.keys().cloned().collect()
     }
 
@@ -143,8 +145,9 @@ impl IndexPlan {
     /// Plans to delete an index that rejects an item, and to create it again. Returns false if the index is specific
     /// to the target, so that the item does not predate it.
     pub fn defer(&mut self, name: &str, source: &Description, target: &Description) -> bool {
-        let Some((_, description, is_vector)) = described(target).find(|it| it.0 == name) else {
-            return list(&target.0["LocalSecondaryIndexes"])
+        let Some((_, description, is_vector)) = index_descriptions(target).find(|it| it.0 == name)
+        else {
+            return array_elements(&target.0["LocalSecondaryIndexes"])
                 .iter()
                 .all(|it| it["IndexName"] != name);
         };
@@ -163,7 +166,7 @@ impl IndexPlan {
 
     /// Forgets what the target has completed, and returns the next step. Only one index can change at a time.
     pub fn next(&mut self, target: &Description, may_create: impl Fn(&str) -> bool) -> Step {
-        let find = |name: &str| described(target).find(|it| it.0 == name);
+        let find = |name: &str| index_descriptions(target).find(|it| it.0 == name);
         let is_active = |index: &Value| index["IndexStatus"] == "ACTIVE";
         self.to_delete.retain(|name| find(name).is_some());
         self.to_create.retain(|name, _| {
@@ -173,7 +176,7 @@ impl IndexPlan {
             let blocks = |(other, index, _): (&str, &Value, bool)| {
                 index["IndexStatus"] == "DELETING" || (other != name && !is_active(index))
             };
-            !target.is_active() || described(target).any(blocks)
+            !target.is_active() || index_descriptions(target).any(blocks)
         };
         if !self.to_delete.is_empty() {
             let next = self.to_delete.iter().find(|name| !is_blocked(name)).and_then(|it| find(it));
@@ -218,7 +221,8 @@ mod tests {
 
     #[test]
     fn a_violated_index_is_deleted_and_returns_with_its_capacity() {
-        let (mut plan, with) = (IndexPlan::default(), table(&[("a", "x", "ACTIVE")]));
+        let mut plan = IndexPlan::default();
+        let with = table(&[("a", "x", "ACTIVE")]);
         assert!(plan.defer("a", &with, &with));
         assert!(matches!(plan.next(&with, |_| true), Step::Delete(..)));
         assert_eq!(plan.next(&table(&[("a", "x", "DELETING")]), |_| true), Step::Wait);
@@ -231,20 +235,22 @@ mod tests {
 
     #[test]
     fn an_index_of_the_target_alone_is_never_deleted() {
-        let (mut plan, target) = (IndexPlan::default(), table(&[("a", "x", "ACTIVE")]));
+        let mut plan = IndexPlan::default();
+        let target = table(&[("a", "x", "ACTIVE")]);
         assert!(!plan.defer("a", &table(&[]), &target) && !plan.defer("local", &target, &target));
         assert!(!plan.defer("a", &table(&[("a", "y", "ACTIVE")]), &target) && plan.is_empty());
     }
 
     #[test]
     fn a_missing_local_index_is_reported() {
-        assert_eq!(missing(&table(&[]), &Description(json!({}))), ["local"]);
+        assert_eq!(missing_indexes(&table(&[]), &Description(json!({}))), ["local"]);
     }
 
     #[test]
     fn an_index_that_the_source_has_redefined_is_replaced() {
-        let (old, new) = (table(&[("a", "x", "ACTIVE")]), table(&[("a", "y", "CREATING")]));
-        assert_eq!(missing(&new, &old), ["a"]);
+        let old = table(&[("a", "x", "ACTIVE")]);
+        let new = table(&[("a", "y", "CREATING")]);
+        assert_eq!(missing_indexes(&new, &old), ["a"]);
         let mut plan = IndexPlan::new(&old);
         plan.follow(&new);
         assert!(matches!(plan.next(&old, |_| true), Step::Delete(..)));

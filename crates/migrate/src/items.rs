@@ -7,9 +7,9 @@
 //!
 //! Tested by `tests/operations/migration/test_migrate.py`.
 
-use crate::decode::{at_path, item, items, members};
-use crate::read_limit::{ReadLimit, UNIT_BYTES, units};
-use crate::service::{Backoff, Service, Setback};
+use crate::decode::{item, items, read_at_path, visit_members};
+use crate::read_limit::{ReadLimit, UNIT_BYTES, read_units};
+use crate::service::{AttemptFailure, Backoff, Service};
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -32,7 +32,7 @@ const PAGE_ITEMS_MAX: usize = 2000;
 const THROTTLED_PERIOD: Duration = Duration::from_secs(5);
 
 /// How many items to read at a time if each may have the maximum size. Their JSON fits into the client's 64 MiB.
-pub const UNSIZED_ITEMS_AT_ONCE: usize = 16;
+pub const MAX_SIZE_ITEMS_PER_READ: usize = 16;
 
 /// The primary key of an item, as canonical DynamoDB JSON.
 pub type Key = String;
@@ -41,9 +41,9 @@ pub type Key = String;
 pub struct Segment {
     pub number: usize,
     pub total: usize,
-    /// None at the start, and again at the end.
+    /// The key after which the scan continues; `None` before the first page and after the last.
     pub after: Option<Key>,
-    /// The items to request next under a read limit.
+    /// The number of items to request in the next page if there is a read limit.
     page_items: usize,
 }
 
@@ -63,8 +63,14 @@ pub struct Table {
 
 impl Table {
     /// Prints a warning the first time.
-    pub fn note_throttled(&self) {
-        if self.last_throttled.lock().expect("no holder panics").replace(Instant::now()).is_none() {
+    pub fn record_throttling(&self) {
+        if self
+            .last_throttled
+            .lock()
+            .expect("the lock is not poisoned")
+            .replace(Instant::now())
+            .is_none()
+        {
             stderr::line(format_args!(
                 "warning: the {} is throttling requests for table {}; they will be retried, and more \
                  capacity would make the migration faster",
@@ -74,14 +80,14 @@ impl Table {
     }
 
     pub fn is_throttled(&self) -> bool {
-        let last = *self.last_throttled.lock().expect("no holder panics");
+        let last = *self.last_throttled.lock().expect("the lock is not poisoned");
         last.is_some_and(|last| last.elapsed() < THROTTLED_PERIOD)
     }
 
     async fn read(&self, operation: Operation, body: Vec<u8>) -> anyhow::Result<Bytes> {
-        let observe = |setback| {
-            if matches!(setback, Setback::Throttled) {
-                self.note_throttled();
+        let observe = |failure| {
+            if matches!(failure, AttemptFailure::Throttled) {
+                self.record_throttling();
             }
         };
         self.service.call_observed(operation, body, &observe).await
@@ -107,9 +113,10 @@ impl Table {
             request.key("ExclusiveStartKey").extend_from_slice(after.as_bytes());
         }
         request.close();
-        let (mut page, mut last) = (None, None);
+        let mut page = None;
+        let mut last = None;
         let response = self.read(Operation::Scan, body).await?;
-        members(&mut Reader::new(&response)?, |name, reader| {
+        visit_members(&mut Reader::new(&response)?, |name, reader| {
             match name {
                 "Items" => page = Some(items(reader, &self.key_names)?),
                 "LastEvaluatedKey" => last = Some(item(reader)?),
@@ -117,9 +124,10 @@ impl Table {
             }
             Ok(true)
         })
-        .with_context(|| self.service.malformed(Operation::Scan))?;
+        .with_context(|| self.service.malformed_response_message(Operation::Scan))?;
         drop(response);
-        let page = page.with_context(|| self.service.malformed(Operation::Scan))?;
+        let page =
+            page.with_context(|| self.service.malformed_response_message(Operation::Scan))?;
         segment.after = last.filter(|key| !key.is_empty()).map(|key| self.key_of(&key));
         let bytes: usize = page.iter().map(item_bytes).sum();
         if let Some((units_per_s, mean_bytes)) = units_per_s.zip(bytes.checked_div(page.len())) {
@@ -127,7 +135,7 @@ impl Table {
             let page_bytes = (units_per_s / segment.total).max(1) * UNIT_BYTES;
             segment.page_items = (page_bytes / mean_bytes.max(1)).clamp(1, PAGE_ITEMS_MAX);
         }
-        self.read_limit.charge_scan(units(bytes)).await;
+        self.read_limit.charge_scan(read_units(bytes)).await;
         Ok(page)
     }
 
@@ -141,7 +149,8 @@ impl Table {
     }
 
     async fn get_batch(&self, mut keys: Vec<Key>) -> anyhow::Result<Vec<Item>> {
-        let (mut found, mut backoff) = (Vec::new(), Backoff::default());
+        let mut found = Vec::new();
+        let mut backoff = Backoff::default();
         loop {
             let body = self.batch_request(|out| {
                 let text = format!(r#"{{"ConsistentRead":true,"Keys":[{}]}}"#, keys.join(","));
@@ -149,23 +158,25 @@ impl Table {
             });
             let response = self.read(Operation::BatchGetItem, body).await?;
             let read = |path: &[&str]| {
-                let found =
-                    at_path(&mut Reader::new(&response)?, path, &|it| items(it, &self.key_names));
-                let found =
-                    found.with_context(|| self.service.malformed(Operation::BatchGetItem))?;
+                let found = read_at_path(&mut Reader::new(&response)?, path, &|it| {
+                    items(it, &self.key_names)
+                });
+                let found = found.with_context(|| {
+                    self.service.malformed_response_message(Operation::BatchGetItem)
+                })?;
                 anyhow::Ok(found.unwrap_or_default())
             };
             let page = read(&["Responses", &self.name])?;
             let rest = read(&["UnprocessedKeys", &self.name, "Keys"])?;
             let absent = keys.len().saturating_sub(page.len() + rest.len());
-            let cost: usize = page.iter().map(|item| units(item_bytes(item))).sum();
+            let cost: usize = page.iter().map(|item| read_units(item_bytes(item))).sum();
             self.read_limit.charge_get(cost + absent).await;
             found.extend(page);
             if rest.is_empty() {
                 return Ok(found);
             }
             keys = rest.iter().map(|key| self.key_of(key)).collect();
-            self.note_throttled();
+            self.record_throttling();
             backoff.wait(anyhow!("the {} is throttling reads", self.service.side)).await?;
         }
     }

@@ -1,4 +1,5 @@
-//! Migrates live tables between two DynamoDB endpoints, using only the public API.
+//! Migrates live tables between two DynamoDB endpoints, using only the public API. The module [`recovery`] instead
+//! brings tables back from a vault or an archive.
 //!
 //! A migration takes a checkpoint in each shard of the source's stream. It then copies the table with a consistent
 //! scan, and concurrently replays the stream from those checkpoints; `ordering` ensures that the newest write of an
@@ -27,6 +28,7 @@ mod migration;
 mod ordering;
 mod pair;
 mod read_limit;
+pub mod recovery;
 mod service;
 mod settings;
 mod shards;

@@ -9,11 +9,11 @@
 
 use crate::activity::Activity;
 use crate::copy::{copy, first_checkpoints};
-use crate::follow::{End, Follower};
+use crate::follow::{FollowEnd, Follower};
 use crate::indexes::IndexPlan;
-use crate::pair::{Pair, Sides, TableNames};
+use crate::pair::{Sides, TableNames, TablePair};
 use crate::read_limit::UNIT_BYTES;
-use crate::service::{Backoff, code_of};
+use crate::service::{Backoff, error_code_of};
 use crate::state::{Lock, Phase, SegmentState, State, StateDir, Store};
 use crate::tables::{self, Description, describe};
 use crate::writer::Writer;
@@ -46,7 +46,7 @@ pub struct Progress {
     /// The age of the oldest change that the target may be missing, by this machine's clock. None if it is unknown, and
     /// during the copy.
     pub lag_ms: Option<u64>,
-    /// The same for the stream alone, also during the copy.
+    /// The lag of the stream alone, which is also reported during the copy.
     pub stream_lag_ms: Option<u64>,
     /// The sides that have recently throttled a request: `source` and `target`.
     pub throttled_by: Vec<&'static str>,
@@ -60,7 +60,7 @@ pub struct Migration {
     pub(crate) sides: Arc<Sides>,
     pub(crate) names: TableNames,
     pub(crate) store: Arc<Store>,
-    pair: Mutex<Option<Arc<Pair>>>,
+    pair: Mutex<Option<Arc<TablePair>>>,
     activity: Arc<Mutex<Activity>>,
     estimated_bytes: AtomicU64,
 }
@@ -86,12 +86,13 @@ impl Migration {
     }
 
     pub fn progress(&self) -> Progress {
-        let pair = self.pair.lock().expect("no holder panics").clone();
+        let pair = self.pair.lock().expect("the lock is not poisoned").clone();
         let tables = pair.iter().flat_map(|pair| [&pair.source, &pair.target]);
         let throttled_by =
             tables.filter(|it| it.is_throttled()).map(|it| it.service.side).collect();
-        let (state, now_ms) = (self.state(), now_ms());
-        let stream_lag_ms = self.activity.lock().expect("no holder panics").lag_ms(now_ms);
+        let state = self.state();
+        let now_ms = now_ms();
+        let stream_lag_ms = self.activity.lock().expect("the lock is not poisoned").lag_ms(now_ms);
         let suspect_ms = state.suspects.values().min().map(|ms| now_ms.saturating_sub(*ms).max(1));
         let lag_ms = stream_lag_ms.map(|lag_ms| lag_ms.max(suspect_ms.unwrap_or(0)));
         Progress {
@@ -104,7 +105,7 @@ impl Migration {
             lag_ms: lag_ms.filter(|_| state.phase == Phase::Following),
             stream_lag_ms,
             throttled_by,
-            pending_indexes: state.indexes.pending(),
+            pending_indexes: state.indexes.pending_creations(),
             needs_comparison: state.needs_comparison,
         }
     }
@@ -123,7 +124,8 @@ impl Migration {
         if self.store.dir.load()?.is_some_and(|state| state.phase != Phase::Preparing) {
             return Ok(());
         }
-        let (sides, names) = (&self.sides, &self.names);
+        let sides = &self.sides;
+        let names = &self.names;
         let source = describe(&sides.source, &names.source).await?;
         ensure!(
             source.stream().is_some() || may_enable_stream,
@@ -139,16 +141,19 @@ impl Migration {
             ));
         }
         if tables::find(&sides.target, &names.target).await?.is_some() {
-            self.empty_target(&source).await?;
+            self.require_empty_target(&source).await?;
         }
         Ok(())
     }
 
-    async fn empty_target(&self, source: &Description) -> anyhow::Result<(Pair, Description)> {
-        let (service, TableNames { source: source_name, target: name }) =
-            (&self.sides.target, &self.names);
+    async fn require_empty_target(
+        &self,
+        source: &Description,
+    ) -> anyhow::Result<(TablePair, Description)> {
+        let service = &self.sides.target;
+        let TableNames { source: source_name, target: name } = &self.names;
         let target = tables::wait_until(service, name, |_| true).await?;
-        let pair = Pair::new(&self.sides, &self.names, (source, &target))?;
+        let pair = TablePair::new(&self.sides, &self.names, source, &target)?;
         ensure!(
             pair.target.is_empty().await?,
             "table {name} of the target contains items, but {} contains no migration for it; \
@@ -172,7 +177,7 @@ impl Migration {
     pub async fn run(&self, may_enable_stream: bool) -> anyhow::Result<()> {
         let mut is_first = true;
         loop {
-            let _owner = self.own(std::mem::take(&mut is_first)).await?;
+            let _owner = self.acquire_state_dir(std::mem::take(&mut is_first)).await?;
             *self.state() = self.store.dir.load()?.unwrap_or_default();
             if self.state().phase == Phase::Preparing {
                 self.prepare(may_enable_stream).await?;
@@ -181,7 +186,9 @@ impl Migration {
             if self.state().phase == Phase::Finished {
                 return Ok(());
             }
-            if writer.writing(self.copy_and_follow(&writer)).await? == End::StreamEnded {
+            if writer.with_write_tracking(self.copy_and_follow(&writer)).await?
+                == FollowEnd::StreamEnded
+            {
                 bail!(
                     "the source's stream was disabled, so later changes cannot be followed; if the source \
                      has not been written since, run `migrate finish`; otherwise delete the target table \
@@ -193,7 +200,7 @@ impl Migration {
     }
 
     /// Returns when the copy is complete, and either the stream has ended or `finish` is waiting.
-    async fn copy_and_follow(&self, writer: &Arc<Writer>) -> anyhow::Result<End> {
+    async fn copy_and_follow(&self, writer: &Arc<Writer>) -> anyhow::Result<FollowEnd> {
         let is_copied = AtomicBool::new(false);
         let copying = async {
             copy(writer).await?;
@@ -202,7 +209,7 @@ impl Migration {
             anyhow::Ok(())
         };
         let is_finishing = |_: &Activity| {
-            Ok(is_copied.load(Ordering::Relaxed) && self.store.dir.try_announce_finish()?.is_none())
+            Ok(is_copied.load(Ordering::Relaxed) && self.store.dir.try_lock_finish()?.is_none())
         };
         let has_caught_up = || self.progress().lag_ms.is_some_and(|ms| ms < INDEX_LAG_MS_MAX);
         let follower = self.follower(writer);
@@ -215,10 +222,10 @@ impl Migration {
     }
 
     /// Waits until no `finish` is running, and takes the state directory.
-    async fn own(&self, is_first: bool) -> anyhow::Result<Lock> {
+    async fn acquire_state_dir(&self, is_first: bool) -> anyhow::Result<Lock> {
         loop {
-            if let Some(_no_finish) = self.store.dir.try_announce_finish()? {
-                return self.store.dir.try_own()?.with_context(|| {
+            if let Some(_no_finish) = self.store.dir.try_lock_finish()? {
+                return self.store.dir.try_lock_owner()?.with_context(|| {
                     let verb = if is_first { "is using" } else { "has taken over" };
                     format!("another `meridian migrate` {verb} {}", self.store.dir.path())
                 });
@@ -228,13 +235,14 @@ impl Migration {
     }
 
     async fn prepare(&self, may_enable_stream: bool) -> anyhow::Result<()> {
-        let (sides, names) = (&self.sides, &self.names);
+        let sides = &self.sides;
+        let names = &self.names;
         let mut source = describe(&sides.source, &names.source).await?;
         if tables::find(&sides.target, &names.target).await?.is_none() {
             self.create_target(&source).await?;
         }
-        let (pair, target) = self.empty_target(&source).await?;
-        for feature in source.not_copied() {
+        let (pair, target) = self.require_empty_target(&source).await?;
+        for feature in source.omitted_features() {
             stderr::line(format_args!("warning: {}: not copied: {feature}", names.source));
         }
         if source.stream().is_none() && may_enable_stream {
@@ -243,8 +251,8 @@ impl Migration {
         }
         let (stream, view_type) = source.stream().context("the source's stream was disabled")?;
         // A stream that is still being enabled may miss a write that the scan also misses.
-        let (request, mut backoff) =
-            (json!({ "StreamArn": stream, "Limit": 1 }), Backoff::default());
+        let request = json!({ "StreamArn": stream, "Limit": 1 });
+        let mut backoff = Backoff::default();
         while sides.source.call(Operation::DescribeStream, request.clone()).await?["StreamDescription"]
             ["StreamStatus"]
             != "ENABLED"
@@ -267,13 +275,15 @@ impl Migration {
     }
 
     async fn create_target(&self, source: &Description) -> anyhow::Result<()> {
-        let (sides, name) = (&self.sides, &self.names.target);
+        let sides = &self.sides;
+        let name = &self.names.target;
         self.store.update(|state| {
-            (state.created_target, state.indexes) = (true, IndexPlan::new(source));
+            state.created_target = true;
+            state.indexes = IndexPlan::new(source);
         })?;
-        let created = tables::create_like((&sides.source, source), &sides.target, name).await;
+        let created = tables::create_like(&sides.source, source, &sides.target, name).await;
         // After a refusal, the user may create the table instead.
-        if created.as_ref().is_err_and(|error| code_of(error).is_some()) {
+        if created.as_ref().is_err_and(|error| error_code_of(error).is_some()) {
             self.store.update(|state| state.created_target = false)?;
         }
         created
@@ -281,7 +291,8 @@ impl Migration {
 
     /// Checks that both tables are those of the saved state.
     pub(crate) async fn resume(&self) -> anyhow::Result<Arc<Writer>> {
-        let (sides, names) = (&self.sides, &self.names);
+        let sides = &self.sides;
+        let names = &self.names;
         let source = describe(&sides.source, &names.source).await?;
         let target = tables::find(&sides.target, &names.target).await?;
         let state = self.state().clone();
@@ -296,8 +307,8 @@ impl Migration {
         let target =
             target.filter(|it| it.identity() == state.target).with_context(|| stale("target"))?;
         self.estimated_bytes.store(source.bytes(), Ordering::Relaxed);
-        let pair = Arc::new(Pair::new(sides, names, (&source, &target))?);
-        *self.pair.lock().expect("no holder panics") = Some(Arc::clone(&pair));
+        let pair = Arc::new(TablePair::new(sides, names, &source, &target)?);
+        *self.pair.lock().expect("the lock is not poisoned") = Some(Arc::clone(&pair));
         Ok(Arc::new(Writer::new(pair, Arc::clone(&self.store))))
     }
 }

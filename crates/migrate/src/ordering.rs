@@ -59,19 +59,20 @@ enum Stage {
 impl WriteOrder {
     /// The caller must own the state directory.
     pub fn new(state: Arc<Mutex<State>>, settle_time: Duration, suspects_max: usize) -> Self {
-        let inherited = state.lock().expect("no holder panics").is_writing.then(Instant::now);
+        let inherited =
+            state.lock().expect("the lock is not poisoned").is_writing.then(Instant::now);
         let inner = Mutex::new(Inner { inherited, ..Inner::default() });
         WriteOrder { state, settle_time, suspects_max, hasher: RandomState::new(), inner }
     }
 
-    /// Must be locked after `inner`.
+    /// Locks the state. A caller that also needs `inner` must lock `inner` first.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
-    /// Forgets the writes that have settled.
+    /// Locks `inner`, and removes the writes whose settle time has passed.
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        let mut inner = self.inner.lock().expect("no holder panics");
+        let mut inner = self.inner.lock().expect("the lock is not poisoned");
         inner.inherited.take_if(|at| at.elapsed() >= self.settle_time);
         while let Some(&(at, hash)) = inner.unsettled.front()
             && at.elapsed() >= self.settle_time
@@ -98,7 +99,7 @@ impl WriteOrder {
         }
     }
 
-    /// Must be called before the source is read.
+    /// Registers a snapshot. It must be opened before the source is read.
     pub async fn open_snapshot(&self) -> Snapshot<'_> {
         let open = |inner: &mut Inner| {
             (inner.unsettled.len() < UNSETTLED_WRITES_MAX).then(|| {
@@ -114,8 +115,8 @@ impl WriteOrder {
     /// Returns when the changes of these items, each with its time, may be written. If the caller does not write them,
     /// it must not advance its checkpoint.
     pub async fn admit(&self, changes: &BTreeMap<Key, u64>) {
-        let conflicts = self.poll(|inner| inner.announce(changes)).await;
-        let note_suspects = |inner: &mut Inner| {
+        let conflicts = self.poll(|inner| inner.register_changes(changes)).await;
+        let record_suspects = |inner: &mut Inner| {
             if conflicts.iter().any(|id| inner.snapshots.contains_key(id)) {
                 return None;
             }
@@ -132,12 +133,13 @@ impl WriteOrder {
             }
             Some(())
         };
-        self.poll(note_suspects).await;
+        self.poll(record_suspects).await;
     }
 
     /// Records writes that may still take effect.
-    pub fn note_unknown<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
-        let (mut inner, now) = (self.inner(), Instant::now());
+    pub fn record_unknown_outcome<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
+        let mut inner = self.inner();
+        let now = Instant::now();
         for hash in keys.map(|key| self.hasher.hash_one(key)) {
             inner.unsettled.push_back((now, hash));
             *inner.unsettled_counts.entry(hash).or_default() += 1;
@@ -145,7 +147,7 @@ impl WriteOrder {
     }
 
     /// How long a write that has ended may still take effect.
-    pub fn unsettled_for(&self) -> Option<Duration> {
+    pub fn remaining_settle_time(&self) -> Option<Duration> {
         let inner = self.inner();
         let last = inner.unsettled.back().map(|(at, _)| *at).or(inner.inherited);
         last.map(|at| self.settle_time.saturating_sub(at.elapsed()))
@@ -173,7 +175,7 @@ impl WriteOrder {
 
 impl Inner {
     /// Removes the items from the snapshots that are being read, and returns the snapshots that are writing any.
-    fn announce(&mut self, changes: &BTreeMap<Key, u64>) -> Option<Vec<u64>> {
+    fn register_changes(&mut self, changes: &BTreeMap<Key, u64>) -> Option<Vec<u64>> {
         let is_full = |it: &Stage| matches!(it, Stage::Reading { bytes, .. } if *bytes >= CHANGED_KEY_BYTES_MAX);
         if self.unsettled.len() >= UNSETTLED_WRITES_MAX || self.snapshots.values().any(is_full) {
             return None;
@@ -263,7 +265,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_change_waits_for_a_snapshot_that_is_writing_its_item_but_not_for_later_ones() {
-        let (order, waiting) = (order(false), changes("a"));
+        let order = order(false);
+        let waiting = changes("a");
         let first = order.open_snapshot().await;
         written(&first, "a");
         assert!(admits(&order, "b"));
@@ -287,17 +290,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_item_that_changes_after_an_unknown_write_is_repaired_after_the_last_one() {
         let order = order(false);
-        order.note_unknown(keys("a b").iter());
+        order.record_unknown_outcome(keys("a b").iter());
         assert!(admits(&order, "a c"));
         advance(SETTLE_TIME / 2).await;
-        order.note_unknown(keys("a").iter());
+        order.record_unknown_outcome(keys("a").iter());
         advance(SETTLE_TIME / 2).await;
-        assert_eq!(order.unsettled_for(), Some(SETTLE_TIME / 2));
+        assert_eq!(order.remaining_settle_time(), Some(SETTLE_TIME / 2));
         assert!(order.begin_repair(9).is_empty());
         advance(SETTLE_TIME / 2).await;
         assert_eq!(order.begin_repair(9), ["a"]);
         order.end_repair();
-        assert!(order.state().suspects.is_empty() && order.unsettled_for().is_none());
+        assert!(order.state().suspects.is_empty() && order.remaining_settle_time().is_none());
     }
 
     #[tokio::test(start_paused = true)]
@@ -307,7 +310,7 @@ mod tests {
         advance(SETTLE_TIME).await;
         assert!(admits(&order, "c"));
         assert_eq!(order.begin_repair(9), ["a", "b"]);
-        order.note_unknown(keys("b").iter());
+        order.record_unknown_outcome(keys("b").iter());
         assert!(admits(&order, "b"));
         order.end_repair();
         assert_eq!(Vec::from_iter(order.state().suspects.keys()), ["b"]);

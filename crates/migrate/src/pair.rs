@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// The pages of scans that are in memory, for all tables together. Streams have as many of their own.
+/// The maximum number of scan pages in memory, for all tables together. Stream pages have a separate limit of the same
+/// size.
 const PAGES_AT_ONCE: usize = 8;
 const ON_DEMAND_READ_UNITS_PER_S: u32 = 4000;
 
@@ -51,6 +52,7 @@ impl FromStr for TableNames {
     }
 }
 
+/// The source and target endpoints, and the limits that the migrations of all tables share.
 pub struct Sides {
     pub(crate) source: Arc<Service>,
     pub(crate) target: Arc<Service>,
@@ -60,7 +62,7 @@ pub struct Sides {
 }
 
 impl Sides {
-    /// Opens no connection.
+    /// Creates the clients of both endpoints, without opening a connection.
     pub fn new(options: Options) -> anyhow::Result<Arc<Sides>> {
         let source = Arc::new(Service::new("source", &options.source)?);
         let target = Arc::new(Service::new("target", &options.target)?);
@@ -75,32 +77,34 @@ impl Sides {
     }
 }
 
-pub struct Pair {
+/// A source table and the table to which it is migrated.
+pub struct TablePair {
     pub sides: Arc<Sides>,
     pub source: Table,
     pub target: Table,
 }
 
-impl Pair {
+impl TablePair {
     /// Fails unless the tables are distinct and have the same key.
     pub fn new(
         sides: &Arc<Sides>,
         names: &TableNames,
-        (source, target): (&Description, &Description),
-    ) -> anyhow::Result<Pair> {
+        source: &Description,
+        target: &Description,
+    ) -> anyhow::Result<TablePair> {
         ensure!(
             source.identity() != target.identity(),
             "the source and the target are the same table; check --from and --to"
         );
         let key = source.key();
-        let shown = |key: &[(String, String)]| {
+        let format_key = |key: &[(String, String)]| {
             Vec::from_iter(key.iter().map(|(name, kind)| format!("{name} ({kind})"))).join(" and ")
         };
         ensure!(
             key == target.key(),
             "the target has the key {}, but the source has {}; choose another name with {}=NAME",
-            shown(&target.key()),
-            shown(&key),
+            format_key(&target.key()),
+            format_key(&key),
             names.source
         );
         let table = |service: &Arc<Service>, name: &String, read_capacity: u32| Table {
@@ -110,7 +114,7 @@ impl Pair {
             read_limit: ReadLimit::new(read_capacity),
             last_throttled: Mutex::default(),
         };
-        Ok(Pair {
+        Ok(TablePair {
             source: table(&sides.source, &names.source, sides.read_capacity(source)),
             target: table(&sides.target, &names.target, 0),
             sides: Arc::clone(sides),

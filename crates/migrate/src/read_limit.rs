@@ -10,7 +10,7 @@ pub const UNIT_BYTES: usize = 4096;
 pub struct ReadLimit {
     /// Zero for no limit.
     units_per_s: u32,
-    /// When all reads fit within the limit, and when the reads by key alone do.
+    /// The time until which all reads so far use up the limit. `by_key` is that time for the reads by key alone.
     all: Mutex<Instant>,
     by_key: Mutex<Instant>,
 }
@@ -41,7 +41,7 @@ impl ReadLimit {
 
     fn add(&self, until: &Mutex<Instant>, units: usize) -> Option<Instant> {
         let cost = Duration::from_secs_f64(units as f64 / self.units_per_s()? as f64);
-        let mut until = until.lock().expect("no holder panics");
+        let mut until = until.lock().expect("the lock is not poisoned");
         // Unused capacity is kept for one second.
         let oldest = Instant::now().checked_sub(Duration::from_secs(1));
         *until = oldest.map_or(*until, |oldest| oldest.max(*until)) + cost;
@@ -49,7 +49,7 @@ impl ReadLimit {
     }
 }
 
-pub fn units(bytes: usize) -> usize {
+pub fn read_units(bytes: usize) -> usize {
     bytes.div_ceil(UNIT_BYTES).max(1)
 }
 
@@ -60,7 +60,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reads_by_key_take_precedence_over_scans() {
-        let (limit, began) = (ReadLimit::new(10), Instant::now());
+        let limit = ReadLimit::new(10);
+        let began = Instant::now();
         assert!(limit.charge_scan(100).now_or_never().is_none());
         limit.charge_get(10).await;
         assert_eq!(began.elapsed().as_secs(), 1);

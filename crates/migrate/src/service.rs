@@ -13,9 +13,9 @@ use http_body_util::Full;
 use meridian_client::aws_credentials::{Credentials, REJECTED_KEY};
 use meridian_client::aws_endpoint::{self, AwsService};
 use meridian_client::dynamo::{self, Operation, Signer};
-use meridian_client::http::{Endpoint, NoAnswer, authority};
+use meridian_client::http::{Endpoint, NoResponse, authority};
 use meridian_client::tls::Trust;
-use meridian_client::{AccessKey, region_of_environment, stderr};
+use meridian_client::{AccessKey, region_from_environment, stderr};
 use meridian_derive::ThreadSafe;
 use serde_json::Value;
 use std::path::PathBuf;
@@ -41,7 +41,7 @@ const CONFLICTS: [&str; 2] = ["ReplicatedWriteConflictException", "TransactionCo
 
 /// Why an attempt failed, if that matters even when a later one succeeds.
 #[derive(Debug, Clone, Copy)]
-pub enum Setback {
+pub enum AttemptFailure {
     Throttled,
     /// The request may have taken effect, or may still do so.
     UnknownOutcome,
@@ -70,7 +70,7 @@ pub struct Refusal {
 }
 
 /// The name of the error, if it is a [`Refusal`].
-pub fn code_of(error: &anyhow::Error) -> Option<&str> {
+pub fn error_code_of(error: &anyhow::Error) -> Option<&str> {
     error.downcast_ref::<Refusal>().map(|refusal| refusal.code.as_str())
 }
 
@@ -129,7 +129,7 @@ impl Service {
             let url = aws_endpoint::resolve(url, service, options.profile.as_deref())?;
             let endpoint =
                 Endpoint::new(authority(&url).with_context(|| format!("the {side}"))?).external();
-            anyhow::Ok(trust.iter().cloned().fold(endpoint, Endpoint::trusting))
+            anyhow::Ok(trust.iter().cloned().fold(endpoint, Endpoint::with_trust))
         };
         let tables = endpoint(&options.url, AwsService::DynamoDb)?;
         let streams =
@@ -138,7 +138,7 @@ impl Service {
             Credentials::find(options.profile.as_deref(), &side.to_ascii_uppercase())?
                 .for_url(&options.url, trust);
         let region = options.region.clone().or_else(|| aws_endpoint::region_of(&options.url));
-        let region = region.or_else(|| credentials.region.clone()).or_else(region_of_environment);
+        let region = region.or_else(|| credentials.region.clone()).or_else(region_from_environment);
         let region = region.unwrap_or_else(|| "us-east-1".to_owned());
         Ok(Service { side, tables, streams, region, credentials, has_responded: false.into() })
     }
@@ -146,10 +146,10 @@ impl Service {
     /// Calls an operation whose request and response contain no items.
     pub async fn call(&self, operation: Operation, request: Value) -> anyhow::Result<Value> {
         let body = self.call_bytes(operation, request.to_string().into_bytes()).await?;
-        serde_json::from_slice(&body).with_context(|| self.malformed(operation))
+        serde_json::from_slice(&body).with_context(|| self.malformed_response_message(operation))
     }
 
-    pub fn malformed(&self, operation: Operation) -> String {
+    pub fn malformed_response_message(&self, operation: Operation) -> String {
         format!(
             "{} at the {}: the response is not valid DynamoDB JSON",
             operation.name(),
@@ -165,10 +165,12 @@ impl Service {
         &self,
         operation: Operation,
         body: Vec<u8>,
-        observe: &(dyn Fn(Setback) + Sync),
+        observe: &(dyn Fn(AttemptFailure) + Sync),
     ) -> anyhow::Result<Bytes> {
-        let (body, side) = (Bytes::from(body), self.side);
-        let (mut backoff, mut renewals) = (Backoff::default(), 0);
+        let body = Bytes::from(body);
+        let side = self.side;
+        let mut backoff = Backoff::default();
+        let mut renewals = 0;
         if !self.has_responded.load(Ordering::Relaxed) {
             backoff.timeout = RETRY_TIMEOUT_FIRST;
         }
@@ -184,11 +186,11 @@ impl Service {
             let response = match endpoint.call(request, CALL_TIMEOUT).await {
                 Ok(response) => response,
                 Err(error) => {
-                    if !matches!(error, NoAnswer::NotSent(_)) {
-                        observe(Setback::UnknownOutcome);
+                    if !matches!(error, NoResponse::NotSent(_)) {
+                        observe(AttemptFailure::UnknownOutcome);
                     }
-                    let what = format!("{} at the {side} {}", operation.name(), endpoint.url());
-                    backoff.wait(anyhow::Error::new(error).context(what)).await?;
+                    let context = format!("{} at the {side} {}", operation.name(), endpoint.url());
+                    backoff.wait(anyhow::Error::new(error).context(context)).await?;
                     continue;
                 }
             };
@@ -205,10 +207,10 @@ impl Service {
             let is_throttled =
                 status == http::StatusCode::TOO_MANY_REQUESTS || THROTTLED.contains(&code.as_str());
             if is_throttled {
-                observe(Setback::Throttled);
+                observe(AttemptFailure::Throttled);
             }
             if status.is_server_error() {
-                observe(Setback::UnknownOutcome);
+                observe(AttemptFailure::UnknownOutcome);
             }
             let is_transient =
                 is_throttled || status.is_server_error() || CONFLICTS.contains(&code.as_str());

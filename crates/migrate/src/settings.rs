@@ -7,27 +7,31 @@
 //!
 //! Tested below, and by `tests/operations/migration/`.
 
-use crate::pair::Pair;
+use crate::pair::TablePair;
 use crate::service::Service;
 use crate::state::State;
 use crate::tables::{
-    Description, describe, expiry_attribute, list, select, set_stream, tags, wait_until,
+    Description, array_elements, describe, expiry_attribute, select_members, set_stream, tags,
+    wait_until,
 };
 use anyhow::Context;
 use meridian_client::dynamo::Operation;
 use serde_json::{Value, json};
 
-/// Gives the target the source's point-in-time recovery, capacity, stream, time to live and deletion protection.
-/// Returns the names of those that the source has.
+/// Copies the source's point-in-time recovery, capacity, stream, time to live and deletion protection to the target.
+/// Returns the names of the settings that the source has.
 pub async fn apply(
-    pair: &Pair,
+    pair: &TablePair,
     state: &State,
     copies_recovery: bool,
 ) -> anyhow::Result<Vec<&'static str>> {
-    let (source, source_name) = (&*pair.source.service, pair.source.name.as_str());
-    let (target, name) = (&*pair.target.service, pair.target.name.as_str());
-    let (view_type, mut applied) = (state.view_type.as_deref(), Vec::new());
-    if copies_recovery && copy_recovery((source, source_name), (target, name)).await? {
+    let source = &*pair.source.service;
+    let source_name = pair.source.name.as_str();
+    let target = &*pair.target.service;
+    let name = pair.target.name.as_str();
+    let view_type = state.view_type.as_deref();
+    let mut applied = Vec::new();
+    if copies_recovery && copy_recovery(source, source_name, target, name).await? {
         applied.push("point-in-time recovery");
     }
     let failed = "cannot give the target the source's capacity, class and tags";
@@ -59,8 +63,10 @@ pub async fn apply(
 }
 
 async fn copy_recovery(
-    (source, source_name): (&Service, &str),
-    (target, name): (&Service, &str),
+    source: &Service,
+    source_name: &str,
+    target: &Service,
+    name: &str,
 ) -> anyhow::Result<bool> {
     let copied = async {
         let response = source
@@ -70,7 +76,7 @@ async fn copy_recovery(
         if recovery["PointInTimeRecoveryStatus"] != "ENABLED" {
             return Ok(false);
         }
-        let mut specification = select(recovery, &["RecoveryPeriodInDays"]);
+        let mut specification = select_members(recovery, &["RecoveryPeriodInDays"]);
         specification.insert("PointInTimeRecoveryEnabled".to_owned(), true.into());
         let request =
             json!({ "TableName": name, "PointInTimeRecoverySpecification": specification });
@@ -84,14 +90,15 @@ async fn copy_recovery(
     })
 }
 
-/// Gives a target that the migration created the source's capacity, and its current class and tags. Returns true if
-/// the source's capacity is limited.
-async fn copy_capacity_class_and_tags(pair: &Pair) -> anyhow::Result<bool> {
-    let (service, name) = (&*pair.target.service, &pair.target.name);
+/// Copies the source's capacity, current class and tags to a target that the migration created. Returns true if the
+/// source's capacity is limited.
+async fn copy_capacity_class_and_tags(pair: &TablePair) -> anyhow::Result<bool> {
+    let service = &*pair.target.service;
+    let name = &pair.target.name;
     let source = describe(&pair.source.service, &pair.source.name).await?;
     let mut target = wait_until(service, name, |_| true).await?;
-    for update in updates(&source, &target) {
-        let is_done = |target: &Description| !updates(&source, target).contains(&update);
+    for update in update_requests(&source, &target) {
+        let is_done = |target: &Description| !update_requests(&source, target).contains(&update);
         let mut request = update.clone();
         request["TableName"] = name.as_str().into();
         // A repeated request fails if the first one succeeded.
@@ -113,11 +120,11 @@ async fn copy_capacity_class_and_tags(pair: &Pair) -> anyhow::Result<bool> {
 }
 
 /// The UpdateTable requests, without the table's name. A capacity that the user has given the target is kept.
-fn updates(source: &Description, target: &Description) -> Vec<Value> {
+fn update_requests(source: &Description, target: &Description) -> Vec<Value> {
     let is_provisioned = source.provisioned_reads().is_some();
     let table = source.capacity(&source.0);
     let index_update = |index: &Value| {
-        let originals = list(&source.0["GlobalSecondaryIndexes"]);
+        let originals = array_elements(&source.0["GlobalSecondaryIndexes"]);
         let original = originals.iter().find(|it| it["IndexName"] == index["IndexName"]);
         let own = original.and_then(|it| source.capacity(it));
         let mut update = if is_provisioned {
@@ -128,8 +135,9 @@ fn updates(source: &Description, target: &Description) -> Vec<Value> {
         update["IndexName"] = index["IndexName"].clone();
         Some(json!({ "Update": update }))
     };
-    let indexes =
-        Vec::from_iter(list(&target.0["GlobalSecondaryIndexes"]).iter().filter_map(index_update));
+    let indexes = Vec::from_iter(
+        array_elements(&target.0["GlobalSecondaryIndexes"]).iter().filter_map(index_update),
+    );
     let mut updates = Vec::new();
     match table {
         _ if target.provisioned_reads().is_some() => {}
@@ -179,8 +187,8 @@ mod tests {
             "ProvisionedThroughput": units(9),
             "GlobalSecondaryIndexUpdates": [update("a", 3), update("own", 9)],
         });
-        assert_eq!(updates(&source, &target()), [expected]);
-        assert!(updates(&source, &source).is_empty());
+        assert_eq!(update_requests(&source, &target()), [expected]);
+        assert!(update_requests(&source, &source).is_empty());
     }
 
     #[test]
@@ -197,7 +205,7 @@ mod tests {
             json!({ "GlobalSecondaryIndexUpdates": [index] }),
             json!({ "TableClass": "STANDARD_INFREQUENT_ACCESS" }),
         ];
-        assert_eq!(updates(&source, &target()), expected);
-        assert!(updates(&source, &source).is_empty());
+        assert_eq!(update_requests(&source, &target()), expected);
+        assert!(update_requests(&source, &source).is_empty());
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
-/// A stream keeps records for 24 hours. Reading from the oldest record is trusted for an hour less.
+/// A stream keeps records for 24 hours. This limit on reading from the oldest record leaves a margin of one hour.
 const RETENTION_MS: u64 = 23 * HOUR_MS;
 /// Meridian never trims a record that is younger than ten minutes.
 const EARLY_TRIM_MS: u64 = 9 * 60 * 1000;
@@ -74,7 +74,8 @@ pub struct Shards {
 }
 
 impl Shards {
-    /// The shards before the copy begins. Whatever has ended by then, with all its ancestors, is in the copy.
+    /// The state of the shards before the copy begins. A shard that has ended by then, with all its ancestors, is
+    /// covered by the copy.
     pub fn before_copy(listed: &[ListedShard], now_ms: u64) -> Shards {
         let mut shards = Shards { by_id: BTreeMap::new(), listed_ms: now_ms };
         shards.add(listed, now_ms);
@@ -119,7 +120,7 @@ impl Shards {
     }
 
     /// Records that the target is known to contain every change before the given time.
-    pub fn note_complete(&mut self, complete_ms: u64) {
+    pub fn record_complete(&mut self, complete_ms: u64) {
         for shard in self.by_id.values_mut() {
             if let Position::Start { since_ms } = &mut shard.position {
                 *since_ms = complete_ms.max(*since_ms);
@@ -131,6 +132,7 @@ impl Shards {
         self.by_id.iter().filter(|(_, shard)| !shard.has_ended())
     }
 
+    /// The unfinished shards that have no parent, or whose parent has ended.
     pub fn ready(&self) -> impl Iterator<Item = &String> {
         let has_ended = |id: &String| self.by_id.get(id).is_some_and(Shard::has_ended);
         let ready =
@@ -151,7 +153,7 @@ impl Shards {
     }
 
     /// The shards that have ended since the given time, and of which no child is known.
-    pub fn childless(&self, since_ms: u64) -> BTreeSet<&String> {
+    pub fn childless_ended_since(&self, since_ms: u64) -> BTreeSet<&String> {
         let parents: BTreeSet<&String> =
             self.by_id.values().filter_map(|shard| shard.parent.as_ref()).collect();
         let ended = self.by_id.iter().filter(
@@ -201,7 +203,7 @@ pub mod tests {
     #[test]
     fn an_unknown_parent_is_awaited_and_then_a_gap() {
         let mut shards = Shards::before_copy(&listing("a."), 0);
-        assert_eq!(shards.childless(0).len(), 1);
+        assert_eq!(shards.childless_ended_since(0).len(), 1);
         shards.add(&listing("b>c"), 10);
         assert!(ready(&shards).is_empty() && shards.check_parents().is_ok());
         shards.add(&listing("b>c"), 11 + UNKNOWN_PARENT_MS_MAX);

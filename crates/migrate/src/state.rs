@@ -80,7 +80,8 @@ struct Stored<'a> {
 
 impl State {
     fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(&Stored { format: FORMAT, state: self }).expect("its keys are strings")
+        serde_json::to_vec(&Stored { format: FORMAT, state: self })
+            .expect("all map keys of the state are strings")
     }
 
     fn decode(bytes: &[u8]) -> anyhow::Result<State> {
@@ -118,13 +119,13 @@ impl Store {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     /// Changes the state and saves it.
     pub fn update(&self, change: impl FnOnce(&mut State)) -> anyhow::Result<()> {
         tokio::task::block_in_place(|| {
-            let _saving = self.saving.lock().expect("no holder panics");
+            let _saving = self.saving.lock().expect("the lock is not poisoned");
             let state = {
                 let mut state = self.lock();
                 change(&mut state);
@@ -135,7 +136,7 @@ impl Store {
     }
 }
 
-/// Released when dropped, or when the process ends.
+/// A lock on a file of the state directory. It is released when it is dropped, or when the process ends.
 pub struct Lock(#[expect(dead_code, reason = "closing the file releases the lock")] File);
 
 pub struct StateDir(PathBuf);
@@ -149,11 +150,11 @@ impl StateDir {
         self.0.display()
     }
 
-    pub fn try_own(&self) -> anyhow::Result<Option<Lock>> {
+    pub fn try_lock_owner(&self) -> anyhow::Result<Option<Lock>> {
         self.try_lock("owner.lock")
     }
 
-    pub fn try_announce_finish(&self) -> anyhow::Result<Option<Lock>> {
+    pub fn try_lock_finish(&self) -> anyhow::Result<Option<Lock>> {
         self.try_lock("finish.lock")
     }
 
@@ -207,7 +208,7 @@ mod tests {
     fn the_sample_of_format_2_is_read_and_written() {
         let sample = include_str!("../samples/migration-state-2.json").trim_end();
         let state = State::decode(sample.as_bytes()).unwrap();
-        assert_eq!((state.suspects.len(), state.indexes.pending().len()), (1, 1));
+        assert_eq!((state.suspects.len(), state.indexes.pending_creations().len()), (1, 1));
         assert_eq!(state.encode(), sample.as_bytes());
         assert!(State::decode(sample.replacen(":2,", ":3,", 1).as_bytes()).is_err());
     }

@@ -7,8 +7,8 @@
 //!
 //! Tested by `tests/operations/migration/test_migrate.py`.
 
-use crate::decode::{at_path, elements, invalid_item, item, members};
-use crate::service::{Backoff, Service, code_of};
+use crate::decode::{invalid_item_message, item, read_at_path, read_elements, visit_members};
+use crate::service::{Backoff, Service, error_code_of};
 use anyhow::Context;
 use meridian_client::dynamo::Operation;
 use meridian_model::Item;
@@ -43,11 +43,14 @@ pub struct Listing {
 }
 
 pub async fn list_shards(service: &Service, stream: &str) -> anyhow::Result<Listing> {
-    let (mut shards, mut is_disabled) = (Vec::new(), true);
+    let mut shards = Vec::new();
+    let mut is_disabled = true;
     let mut request = json!({ "StreamArn": stream });
     loop {
-        let response =
-            service.call(Operation::DescribeStream, request.clone()).await.map_err(as_gap)?;
+        let response = service
+            .call(Operation::DescribeStream, request.clone())
+            .await
+            .map_err(map_gap_error)?;
         let description = &response["StreamDescription"];
         is_disabled &= description["StreamStatus"] == "DISABLED";
         for shard in description["Shards"].as_array().into_iter().flatten() {
@@ -66,8 +69,8 @@ pub async fn list_shards(service: &Service, stream: &str) -> anyhow::Result<List
     }
 }
 
-fn as_gap(error: anyhow::Error) -> anyhow::Error {
-    match code_of(&error) {
+fn map_gap_error(error: anyhow::Error) -> anyhow::Error {
+    match error_code_of(&error) {
         Some("TrimmedDataAccessException" | "ResourceNotFoundException") => {
             Gap(error.to_string()).into()
         }
@@ -127,9 +130,10 @@ impl<'a> ShardReader<'a> {
         request["StreamArn"] = self.stream.into();
         request["ShardId"] = self.shard.into();
         let response =
-            self.service.call(Operation::GetShardIterator, request).await.map_err(as_gap)?;
+            self.service.call(Operation::GetShardIterator, request).await.map_err(map_gap_error)?;
         let iterator = response["ShardIterator"].as_str().map(str::to_owned);
-        iterator.with_context(|| self.service.malformed(Operation::GetShardIterator))
+        iterator
+            .with_context(|| self.service.malformed_response_message(Operation::GetShardIterator))
     }
 
     pub async fn next_page(&mut self) -> anyhow::Result<Vec<Record>> {
@@ -150,23 +154,24 @@ impl<'a> ShardReader<'a> {
             let request = json!({ "ShardIterator": iterator }).to_string();
             match self.service.call_bytes(Operation::GetRecords, request.into_bytes()).await {
                 Ok(response) => break response,
-                Err(error) if code_of(&error) == Some("ExpiredIteratorException") => {
+                Err(error) if error_code_of(&error) == Some("ExpiredIteratorException") => {
                     backoff.wait(error).await?;
                 }
-                Err(error) => return Err(as_gap(error)),
+                Err(error) => return Err(map_gap_error(error)),
             }
         };
         let mut records = None;
-        members(&mut Reader::new(&response)?, |name, reader| {
+        visit_members(&mut Reader::new(&response)?, |name, reader| {
             match name {
-                "Records" => records = Some(elements(reader, read_record)?),
+                "Records" => records = Some(read_elements(reader, read_record)?),
                 "NextShardIterator" => self.iterator = Some(reader.string()?.into_owned()),
                 _ => return Ok(false),
             }
             Ok(true)
         })
-        .with_context(|| self.service.malformed(Operation::GetRecords))?;
-        let records = records.with_context(|| self.service.malformed(Operation::GetRecords))?;
+        .with_context(|| self.service.malformed_response_message(Operation::GetRecords))?;
+        let records = records
+            .with_context(|| self.service.malformed_response_message(Operation::GetRecords))?;
         self.has_ended = self.iterator.is_none();
         if let Some(last) = records.last() {
             self.after = Some(last.sequence_number.clone());
@@ -177,7 +182,7 @@ impl<'a> ShardReader<'a> {
 
 fn read_record(reader: &mut Reader<'_>) -> anyhow::Result<Record> {
     let mut record = Record::default();
-    members(reader, |name, reader| {
+    visit_members(reader, |name, reader| {
         match name {
             "eventName" => record.is_removal = reader.string()? == "REMOVE",
             "userIdentity" => {
@@ -186,7 +191,7 @@ fn read_record(reader: &mut Reader<'_>) -> anyhow::Result<Record> {
             }
             "dynamodb" => {
                 let start = reader.clone();
-                read_change(reader, &mut record).with_context(|| invalid_change(start))?;
+                read_change(reader, &mut record).with_context(|| invalid_change_message(start))?;
             }
             _ => return Ok(false),
         }
@@ -200,13 +205,13 @@ fn read_record(reader: &mut Reader<'_>) -> anyhow::Result<Record> {
 }
 
 fn read_change(reader: &mut Reader<'_>, record: &mut Record) -> anyhow::Result<()> {
-    members(reader, |name, reader| {
+    visit_members(reader, |name, reader| {
         match name {
             "Keys" => record.key = item(reader)?,
             "NewImage" => record.new_image = Some(item(reader)?),
             "SequenceNumber" => record.sequence_number = reader.string()?.into_owned(),
             "ApproximateCreationDateTime" => {
-                // It serves only for estimates, and emulators disagree about its type.
+                // The time is used only for estimates, and emulators disagree about its type.
                 let seconds = reader.clone().number().ok().and_then(|it| it.parse().ok());
                 record.created_ms = seconds.map(|it: f64| (it * 1000.0) as u64);
                 return Ok(false);
@@ -217,9 +222,9 @@ fn read_change(reader: &mut Reader<'_>, record: &mut Record) -> anyhow::Result<(
     })
 }
 
-fn invalid_change(mut reader: Reader<'_>) -> String {
-    let described = at_path(&mut reader, &["Keys"], &|keys| {
-        let text = invalid_item(keys.clone(), |_| true);
+fn invalid_change_message(mut reader: Reader<'_>) -> String {
+    let described = read_at_path(&mut reader, &["Keys"], &|keys| {
+        let text = invalid_item_message(keys.clone(), |_| true);
         keys.skip()?;
         Ok(text)
     });

@@ -5,7 +5,7 @@
 //!
 //! Tested below, and by `tests/operations/migration/test_migrate.py`.
 
-use crate::service::{Backoff, Service, code_of};
+use crate::service::{Backoff, Service, error_code_of};
 use anyhow::anyhow;
 use meridian_client::dynamo::Operation;
 use serde_json::{Map, Value, json};
@@ -37,7 +37,8 @@ impl Description {
     /// The name and the type of the partition key, and of the sort key if there is one.
     pub fn key(&self) -> Vec<(String, String)> {
         let of_type = |kind: &str| {
-            let key = list(&self.0["KeySchema"]).iter().find(|it| it["KeyType"] == kind)?;
+            let key =
+                array_elements(&self.0["KeySchema"]).iter().find(|it| it["KeyType"] == kind)?;
             let name = key["AttributeName"].as_str()?;
             Some((name.to_owned(), self.attribute_type(name)?.as_str()?.to_owned()))
         };
@@ -45,7 +46,7 @@ impl Description {
     }
 
     pub fn attribute_type(&self, name: &str) -> Option<&Value> {
-        let definitions = list(&self.0["AttributeDefinitions"]);
+        let definitions = array_elements(&self.0["AttributeDefinitions"]);
         definitions.iter().find(|it| it["AttributeName"] == name).map(|it| &it["AttributeType"])
     }
 
@@ -57,7 +58,7 @@ impl Description {
         arn.zip(view_type).filter(|_| specification["StreamEnabled"] == true)
     }
 
-    /// None for an on-demand table.
+    /// The provisioned read capacity units; `None` for an on-demand table.
     pub fn provisioned_reads(&self) -> Option<u64> {
         let is_on_demand = self.0["BillingModeSummary"]["BillingMode"] == "PAY_PER_REQUEST";
         let units = self.0["ProvisionedThroughput"]["ReadCapacityUnits"].as_u64();
@@ -69,7 +70,8 @@ impl Description {
         self.provisioned_reads().map_or("OnDemandThroughput", |_| "ProvisionedThroughput")
     }
 
-    /// An object with only that member, for this table or one of its indexes. None if there is no limit.
+    /// The capacity of this table or one of its indexes, as an object whose only member is [`Self::capacity_setting`].
+    /// None if there is no limit.
     pub fn capacity(&self, part: &Value) -> Option<Value> {
         let names = [
             "ReadCapacityUnits",
@@ -77,7 +79,7 @@ impl Description {
             "MaxReadRequestUnits",
             "MaxWriteRequestUnits",
         ];
-        let mut units = select(&part[self.capacity_setting()], &names);
+        let mut units = select_members(&part[self.capacity_setting()], &names);
         units.retain(|_, units| units.as_i64().is_some_and(|units| units > 0));
         (!units.is_empty()).then(|| json!({ self.capacity_setting(): units }))
     }
@@ -86,7 +88,7 @@ impl Description {
         self.0["TableClassSummary"]["TableClass"].as_str()
     }
 
-    /// The service's estimate, which may be hours old.
+    /// The service's estimate of the table's size, which may be hours old.
     pub fn bytes(&self) -> u64 {
         self.0["TableSizeBytes"].as_u64().unwrap_or(0)
     }
@@ -100,12 +102,16 @@ impl Description {
         let mut request = json!({
             "TableName": name, "KeySchema": self.0["KeySchema"], "BillingMode": "PAY_PER_REQUEST",
         });
-        let mut keys = list(&self.0["KeySchema"]).to_vec();
+        let mut keys = array_elements(&self.0["KeySchema"]).to_vec();
         for kind in ["GlobalSecondaryIndexes", "LocalSecondaryIndexes", "VectorIndexes"] {
-            let kept = list(&self.0[kind]).iter().filter(|it| it["IndexStatus"] != "DELETING");
-            let indexes: Vec<Value> = kept.map(|it| select(it, &INDEX_SETTINGS).into()).collect();
+            let kept =
+                array_elements(&self.0[kind]).iter().filter(|it| it["IndexStatus"] != "DELETING");
+            let indexes: Vec<Value> =
+                kept.map(|it| select_members(it, &INDEX_SETTINGS).into()).collect();
             for schema in ["KeySchema", "SearchSchema"] {
-                keys.extend(indexes.iter().flat_map(|index| list(&index[schema])).cloned());
+                keys.extend(
+                    indexes.iter().flat_map(|index| array_elements(&index[schema])).cloned(),
+                );
             }
             if !indexes.is_empty() {
                 request[kind] = indexes.into();
@@ -114,8 +120,11 @@ impl Description {
         // CreateTable rejects the definition of an attribute that no key uses.
         let is_key =
             |it: &&Value| keys.iter().any(|key| key["AttributeName"] == it["AttributeName"]);
-        request["AttributeDefinitions"] =
-            list(&self.0["AttributeDefinitions"]).iter().filter(is_key).cloned().collect();
+        request["AttributeDefinitions"] = array_elements(&self.0["AttributeDefinitions"])
+            .iter()
+            .filter(is_key)
+            .cloned()
+            .collect();
         if let Some(class) = self.class() {
             request["TableClass"] = class.into();
         }
@@ -123,27 +132,27 @@ impl Description {
     }
 
     /// The features of this table that refer to other resources, and that a migration therefore omits.
-    pub fn not_copied(&self) -> Vec<String> {
+    pub fn omitted_features(&self) -> Vec<String> {
         let features = [
-            (!list(&self.0["Replicas"]).is_empty(), "replicas in other regions"),
+            (!array_elements(&self.0["Replicas"]).is_empty(), "replicas in other regions"),
             (self.0["SSEDescription"]["KMSMasterKeyArn"].is_string(), "the encryption key"),
         ];
         features.into_iter().filter(|(has, _)| *has).map(|(_, name)| name.to_owned()).collect()
     }
 }
 
-pub fn list(value: &Value) -> &[Value] {
+pub fn array_elements(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-pub fn select(from: &Value, names: &[&str]) -> Map<String, Value> {
+pub fn select_members(from: &Value, names: &[&str]) -> Map<String, Value> {
     names.iter().filter_map(|name| Some(((*name).to_owned(), from.get(name)?.clone()))).collect()
 }
 
 pub async fn find(service: &Service, name: &str) -> anyhow::Result<Option<Description>> {
     match service.call(Operation::DescribeTable, json!({ "TableName": name })).await {
         Ok(mut response) => Ok(response.get_mut("Table").map(|it| Description(it.take()))),
-        Err(error) if code_of(&error) == Some("ResourceNotFoundException") => Ok(None),
+        Err(error) if error_code_of(&error) == Some("ResourceNotFoundException") => Ok(None),
         Err(error) => Err(error),
     }
 }
@@ -173,11 +182,12 @@ pub async fn wait_until(
 
 /// The tags of a table, except those that AWS manages.
 pub async fn tags(service: &Service, table: &Description) -> anyhow::Result<Vec<Value>> {
-    let (mut tags, mut page) = (Vec::new(), json!({ "ResourceArn": table.0["TableArn"] }));
+    let mut tags = Vec::new();
+    let mut page = json!({ "ResourceArn": table.0["TableArn"] });
     loop {
         let response = service.call(Operation::ListTagsOfResource, page.clone()).await?;
         let is_own = |tag: &&Value| tag["Key"].as_str().is_some_and(|key| !key.starts_with("aws:"));
-        tags.extend(list(&response["Tags"]).iter().filter(is_own).cloned());
+        tags.extend(array_elements(&response["Tags"]).iter().filter(is_own).cloned());
         match response["NextToken"].as_str() {
             Some(token) => page["NextToken"] = token.into(),
             None => return Ok(tags),
@@ -186,17 +196,19 @@ pub async fn tags(service: &Service, table: &Description) -> anyhow::Result<Vec<
 }
 
 pub async fn create_like(
-    (source, table): (&Service, &Description),
+    source: &Service,
+    table: &Description,
     target: &Service,
     name: &str,
 ) -> anyhow::Result<()> {
-    let (mut request, tags) = (table.definition(name), tags(source, table).await?);
+    let mut request = table.definition(name);
+    let tags = tags(source, table).await?;
     if !tags.is_empty() {
         request["Tags"] = tags.into();
     }
     match target.call(Operation::CreateTable, request).await {
-        // An earlier attempt succeeded without a response.
-        Err(error) if code_of(&error) != Some("ResourceInUseException") => Err(error),
+        // `ResourceInUseException` means that an earlier attempt succeeded without a response.
+        Err(error) if error_code_of(&error) != Some("ResourceInUseException") => Err(error),
         _ => Ok(()),
     }
 }

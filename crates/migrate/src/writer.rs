@@ -2,16 +2,16 @@
 //!
 //! # Invariants
 //!
-//! - Every write follows the rules of [`WriteOrder`], and is made within [`Writer::writing`].
+//! - Every write follows the rules of [`WriteOrder`], and is made within [`Writer::with_write_tracking`].
 //! - A rejected item is replaced by the source's current one, so correcting it at the source unblocks the migration.
 //!
 //! Tested by `tests/operations/migration/`.
 
 use crate::batches::{self, Rejection, Write};
 use crate::index_builder::IndexBuilder;
-use crate::items::{Key, Segment, UNSIZED_ITEMS_AT_ONCE};
+use crate::items::{Key, MAX_SIZE_ITEMS_PER_READ, Segment};
 use crate::ordering::WriteOrder;
-use crate::pair::Pair;
+use crate::pair::TablePair;
 use crate::service::Backoff;
 use crate::state::Store;
 use crate::streams::Record;
@@ -34,14 +34,14 @@ const REPAIR_S_MAX: usize = 10;
 const READS_AT_ONCE: usize = 2;
 
 pub struct Writer {
-    pub pair: Arc<Pair>,
+    pub pair: Arc<TablePair>,
     pub store: Arc<Store>,
     pub indexes: IndexBuilder,
     order: WriteOrder,
 }
 
 impl Writer {
-    pub fn new(pair: Arc<Pair>, store: Arc<Store>) -> Writer {
+    pub fn new(pair: Arc<TablePair>, store: Arc<Store>) -> Writer {
         let units_per_s = pair.source.read_limit.units_per_s().unwrap_or(SUSPECTS_MAX);
         let suspects_max = units_per_s.saturating_mul(REPAIR_S_MAX).min(SUSPECTS_MAX);
         let settle_time = pair.sides.options.settle_time;
@@ -51,7 +51,7 @@ impl Writer {
     }
 
     /// Runs `work`, which must leave no task behind if it succeeds. Saves the state before, periodically, and after.
-    pub async fn writing<T>(
+    pub async fn with_write_tracking<T>(
         &self,
         work: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<T> {
@@ -64,7 +64,7 @@ impl Writer {
             }
         };
         drop(work);
-        let is_writing = result.is_err() || self.order.unsettled_for().is_some();
+        let is_writing = result.is_err() || self.order.remaining_settle_time().is_some();
         let saved = self.store.update(|state| state.is_writing = is_writing);
         result.and_then(|value| saved.map(|()| value))
     }
@@ -83,8 +83,9 @@ impl Writer {
     }
 
     /// Waits until the records may be applied. The future may be dropped.
-    pub async fn admit(&self, records: Vec<Record>) -> Admitted {
-        let (mut times, mut last) = (BTreeMap::new(), BTreeMap::new());
+    pub async fn admit(&self, records: Vec<Record>) -> AdmittedRecords {
+        let mut times = BTreeMap::new();
+        let mut last = BTreeMap::new();
         for record in records {
             let key = self.pair.source.key_of(&record.key);
             times.entry(key.clone()).or_insert(record.created_ms.unwrap_or_else(now_ms));
@@ -93,12 +94,13 @@ impl Writer {
         if !times.is_empty() {
             self.order.admit(&times).await;
         }
-        Admitted(last)
+        AdmittedRecords(last)
     }
 
     /// For a record without a new image, the source's current item is written.
-    pub async fn apply(&self, Admitted(records): Admitted) -> anyhow::Result<()> {
-        let (mut writes, mut without_image) = (Vec::new(), Vec::new());
+    pub async fn apply(&self, AdmittedRecords(records): AdmittedRecords) -> anyhow::Result<()> {
+        let mut writes = Vec::new();
+        let mut without_image = Vec::new();
         for (key, record) in records {
             match record.new_image {
                 _ if record.is_removal => writes.push(Write::new(key, None)),
@@ -107,8 +109,8 @@ impl Writer {
             }
         }
         self.write(&writes).await?;
-        for keys in without_image.chunks(READS_AT_ONCE * UNSIZED_ITEMS_AT_ONCE) {
-            let copies = keys.chunks(UNSIZED_ITEMS_AT_ONCE).map(|keys| self.write_current(keys));
+        for keys in without_image.chunks(READS_AT_ONCE * MAX_SIZE_ITEMS_PER_READ) {
+            let copies = keys.chunks(MAX_SIZE_ITEMS_PER_READ).map(|keys| self.write_current(keys));
             try_join_all(Vec::from_iter(copies)).await?;
         }
         Ok(())
@@ -150,7 +152,7 @@ impl Writer {
 
     /// Copies some suspects again. Returns false if none is due.
     async fn repair(&self) -> anyhow::Result<bool> {
-        let keys = self.order.begin_repair(UNSIZED_ITEMS_AT_ONCE);
+        let keys = self.order.begin_repair(MAX_SIZE_ITEMS_PER_READ);
         if keys.is_empty() {
             return Ok(false);
         }
@@ -174,7 +176,7 @@ impl Writer {
     pub async fn settle(&self) -> anyhow::Result<()> {
         let settling = async {
             loop {
-                if let Some(time) = self.order.unsettled_for() {
+                if let Some(time) = self.order.remaining_settle_time() {
                     stderr::line(format_args!(
                         "{}: waiting {:.0} s for writes whose outcome is unknown (--settle-time)",
                         self.pair.source.name,
@@ -187,9 +189,9 @@ impl Writer {
                 while self.repair().await? {}
             }
         };
-        self.writing(settling).await
+        self.with_write_tracking(settling).await
     }
 }
 
 /// The last record of each item in a page.
-pub struct Admitted(BTreeMap<Key, Record>);
+pub struct AdmittedRecords(BTreeMap<Key, Record>);

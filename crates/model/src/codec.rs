@@ -1,12 +1,12 @@
 //! Values and items as compact bytes.
 //!
-//! A value is a tag byte and its content: texts and bytes with their length, numbers in their
-//! ordered form, collections with their count. Maps and sets are written in order, so equal items
-//! have equal bytes. Whoever stores or sends these bytes writes a format version before them.
+//! A value is a tag byte and its content: strings and binaries with their length, numbers in their ordered form,
+//! collections with their count. Maps and sets are written in order, so equal items have equal bytes. A caller that
+//! stores or sends these bytes writes a format version before them.
 //!
 //! # Invariants
 //!
-//! - Any bytes are read without panic; nesting below [`DEPTH_MAX`] is refused.
+//! - No input causes a panic. Nesting deeper than [`DEPTH_MAX`] is refused.
 //! - Maps and sets that are not in strict order are refused.
 //!
 //! Tested by `codec/tests.rs`.
@@ -16,12 +16,12 @@ pub(crate) mod tests;
 
 use std::collections::BTreeSet;
 
-use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
+use meridian_base::codec::{DecodeError, Reader, put_bytes, put_varint};
 
 use crate::number::Number;
 use crate::value::{AttributeValue, Item};
 
-/// Deepest nesting that is read, levels: far above DynamoDB's 32, far below what a stack holds.
+/// The deepest nesting that is decoded. It is far above DynamoDB's 32 levels, and too low to overflow the stack.
 pub const DEPTH_MAX: usize = 128;
 
 const S: u8 = 1;
@@ -93,7 +93,7 @@ pub fn decode_item(reader: &mut Reader<'_>) -> Result<Item, DecodeError> {
 }
 
 /// Decodes bytes that are one item and nothing else.
-pub fn item_of(image: &[u8]) -> Result<Item, DecodeError> {
+pub fn decode_image(image: &[u8]) -> Result<Item, DecodeError> {
     let mut reader = Reader::new(image);
     let item = decode_item(&mut reader)?;
     reader.end()?;
@@ -101,24 +101,24 @@ pub fn item_of(image: &[u8]) -> Result<Item, DecodeError> {
 }
 
 /// The value of an attribute of an encoded item.
-pub enum Visited<'a> {
+pub enum VisitedValue<'a> {
     /// A string, which is not copied.
     Text(&'a str),
     Other(AttributeValue),
 }
 
-/// Visits the attributes of what [`item_of`] would decode, in order, without making a map of them.
+/// Visits the attributes of an encoded item in order, without building a map.
 pub fn visit_item(
     image: &[u8],
-    mut visit: impl FnMut(&str, Visited<'_>),
+    mut visit: impl FnMut(&str, VisitedValue<'_>),
 ) -> Result<(), DecodeError> {
     let mut reader = Reader::new(image);
     read_names(&mut reader, |name, reader| {
         let value = if reader.rest().first() == Some(&S) {
             reader.u8()?;
-            Visited::Text(reader.str()?)
+            VisitedValue::Text(reader.str()?)
         } else {
-            Visited::Other(decode_value(reader)?)
+            VisitedValue::Other(decode_value(reader)?)
         };
         visit(name, value);
         Ok(())
@@ -127,9 +127,9 @@ pub fn visit_item(
 }
 
 /// The name and the value of the first attribute of an encoded item, which must be binary.
-pub(crate) fn first_binary(image: &[u8]) -> Result<(&str, &[u8]), DecodeError> {
+pub(crate) fn first_binary_attribute(image: &[u8]) -> Result<(&str, &[u8]), DecodeError> {
     let mut reader = Reader::new(image);
-    match (reader.var()?, reader.str()?, reader.u8()?) {
+    match (reader.varint()?, reader.str()?, reader.u8()?) {
         (1.., name, B) => Ok((name, reader.bytes()?)),
         _ => Err(DecodeError::Unknown("value tag")),
     }
@@ -140,7 +140,7 @@ pub fn decode_value(reader: &mut Reader<'_>) -> Result<AttributeValue, DecodeErr
 }
 
 fn put_count(out: &mut Vec<u8>, count: usize) {
-    put_var(out, u64::try_from(count).expect("a count fits 64 bits"));
+    put_varint(out, u64::try_from(count).expect("a count fits 64 bits"));
 }
 
 fn read_value(reader: &mut Reader<'_>, levels: usize) -> Result<AttributeValue, DecodeError> {
@@ -162,8 +162,8 @@ fn read_value(reader: &mut Reader<'_>, levels: usize) -> Result<AttributeValue, 
 }
 
 fn read_list(reader: &mut Reader<'_>, levels: usize) -> Result<Vec<AttributeValue>, DecodeError> {
-    let count = reader.len()?;
-    // Grown as elements are read: a false count must not reserve memory.
+    let count = reader.length_prefix()?;
+    // The list is not preallocated, because the count may be corrupt.
     let mut list = Vec::new();
     for _ in 0..count {
         list.push(read_value(reader, levels)?);
@@ -180,13 +180,13 @@ fn read_map(reader: &mut Reader<'_>, levels: usize) -> Result<Item, DecodeError>
     Ok(map)
 }
 
-/// Reads the names of a map; `value` reads what follows each.
+/// Reads the keys of a map, and calls `value` to read the value after each.
 fn read_names(
     reader: &mut Reader<'_>,
     mut value: impl FnMut(&str, &mut Reader<'_>) -> Result<(), DecodeError>,
 ) -> Result<(), DecodeError> {
     let mut last = None;
-    for _ in 0..reader.len()? {
+    for _ in 0..reader.length_prefix()? {
         let name = reader.str()?;
         if last.replace(name) >= Some(name) {
             return Err(DecodeError::Unknown("order of names"));
@@ -200,7 +200,7 @@ fn read_set<T: Ord>(
     reader: &mut Reader<'_>,
     read: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
 ) -> Result<BTreeSet<T>, DecodeError> {
-    let count = reader.len()?;
+    let count = reader.length_prefix()?;
     // A set is built from sorted members in linear time.
     let mut members = Vec::new();
     for _ in 0..count {

@@ -1,13 +1,13 @@
-//! Global secondary indexes: what they are, and the keys of their entries.
+//! The definitions of global secondary indexes, and the keys of their entries.
 //!
-//! An entry's key is `hash | partition values, each escaped and ended | sort values, each escaped and
-//! ended | key of the item`: an index is partitioned by its own key, as a table is.
+//! An entry's key is `hash | partition values | sort values | key of the item`, with each value escaped and terminated.
+//! An index is therefore partitioned by its own key, as a table is.
 //! A vector index has no sort attribute. If it has no partition attribute either, an entry has the key of its item.
 //!
 //! # Invariants
 //!
 //! - The key of an entry holds the key of its item, so that entries of different items differ.
-//! - Entries stand in the order of the index's sort values, one after the other.
+//! - Entries with equal partition values are ordered by their sort values, the most significant first.
 //!
 //! Tested below.
 
@@ -17,21 +17,21 @@ use meridian_base::codec::DecodeError;
 use meridian_base::limits::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 
 use crate::key::{HASH_BYTES, escape, partition_prefix, read_value, unescape, value_bytes};
-use crate::local_index::{IndexProjection, SecondaryIndex, names_shown};
+use crate::local_index::{IndexProjection, SecondaryIndex, projected_names};
 use crate::schema::{
     KeyAttribute, KeyError, KeyKind, KeyNames, KeySchema, check_index_value, check_length,
-    not_empty,
+    check_not_empty,
 };
 use crate::value::{AttributeValue, Item};
 use crate::vector_index::VectorSpec;
 
-/// The key attributes of what is queried: a table has one partition attribute and at most one sort
-/// attribute, a global index up to four of each.
+/// The key attributes of a table or an index. A table has one partition attribute and at most one sort attribute, and a
+/// global index has up to four of each.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyAttributes {
-    /// Those whose values together name a partition key; at least one, except in a vector index.
+    /// The attributes whose values form the partition key; at least one, except in a vector index.
     pub partition: Vec<KeyAttribute>,
-    /// Those by which items are sorted, the most significant first.
+    /// The attributes by which items are sorted, the most significant first.
     pub sort: Vec<KeyAttribute>,
 }
 
@@ -43,7 +43,7 @@ impl From<&KeySchema> for KeyAttributes {
 }
 
 impl KeyAttributes {
-    /// All of them, partition attributes first.
+    /// All key attributes, partition attributes first.
     pub fn all(&self) -> impl Iterator<Item = &KeyAttribute> {
         self.partition.iter().chain(&self.sort)
     }
@@ -53,7 +53,7 @@ impl KeyAttributes {
         attribute: &KeyAttribute,
         value: &AttributeValue,
     ) -> Result<(), KeyError> {
-        not_empty(attribute, value)?;
+        check_not_empty(attribute, value)?;
         check_length(value, PARTITION_KEY_BYTES_MAX, KeyError::PartitionTooLong)
     }
 }
@@ -69,7 +69,6 @@ impl KeyNames for KeyAttributes {
 pub struct GlobalIndex {
     pub name: String,
     pub keys: KeyAttributes,
-    /// Which attributes it shows.
     pub projection: IndexProjection,
     pub vector: Option<Box<VectorSpec>>,
 }
@@ -91,7 +90,8 @@ impl SecondaryIndex for GlobalIndex {
         let values = |keys: &[KeyAttribute]| -> Option<Vec<AttributeValue>> {
             keys.iter().map(|key| item.get(&key.name).cloned()).collect()
         };
-        let (partition, sort) = (values(&self.keys.partition)?, values(&self.keys.sort)?);
+        let partition = values(&self.keys.partition)?;
+        let sort = values(&self.keys.sort)?;
         self.check(item).ok()?;
         if self.vector.as_ref().is_some_and(|vector| !item.contains_key(&vector.attribute)) {
             return None;
@@ -102,8 +102,8 @@ impl SecondaryIndex for GlobalIndex {
         Some(entry)
     }
 
-    fn shown(&self, table: &KeySchema) -> Option<Vec<String>> {
-        names_shown(&self.projection, table.attributes().chain(self.attributes()))
+    fn projected_attributes(&self, table: &KeySchema) -> Option<Vec<String>> {
+        projected_names(&self.projection, table.attributes().chain(self.attributes()))
     }
 
     fn vector(&self) -> Option<&VectorSpec> {
@@ -127,7 +127,7 @@ impl GlobalIndex {
         self.keys.all().chain(self.inline_filters())
     }
 
-    /// The key attributes of an entry, of table and index: a `LastEvaluatedKey`.
+    /// Decodes the table's and the index's key attributes from an entry, as needed for a `LastEvaluatedKey`.
     pub fn key_of_entry(&self, table: &KeySchema, entry: &[u8]) -> Result<Item, DecodeError> {
         let mut rest = entry.get(HASH_BYTES..).ok_or(DecodeError::Short)?;
         let mut item = Item::new();
@@ -140,15 +140,15 @@ impl GlobalIndex {
         Ok(item)
     }
 
-    /// True when the attributes are those of a key to start after, each of the correct type.
-    pub fn is_start(&self, table: &KeySchema, start: &Item) -> bool {
+    /// Whether an `ExclusiveStartKey` has all key attributes of the table and the index, with the correct types.
+    pub fn is_start_key(&self, table: &KeySchema, start: &Item) -> bool {
         let fits =
             |key: &KeyAttribute| start.get(&key.name).and_then(KeyKind::of) == Some(key.kind);
         table.attributes().chain(self.keys.all()).all(fits)
     }
 }
 
-/// What all entries start with that have these partition values.
+/// The common prefix of all entries with these partition values.
 pub fn entry_prefix(partition: &[AttributeValue]) -> Vec<u8> {
     if let [one] = partition {
         return partition_prefix(one);
@@ -162,7 +162,8 @@ pub fn entry_prefix(partition: &[AttributeValue]) -> Vec<u8> {
 
 /// The partition key with which an encoded key, an index entry or a bound of a Query begins, and its encoded length.
 pub fn partition_key_of(attributes: &[KeyAttribute], encoded: &[u8]) -> Option<(Item, usize)> {
-    let (mut rest, mut item) = (encoded.get(HASH_BYTES..)?, Item::new());
+    let mut rest = encoded.get(HASH_BYTES..)?;
+    let mut item = Item::new();
     for attribute in attributes {
         let (value, after) = unescape(rest).ok()?;
         item.insert(attribute.name.clone(), read_value(attribute.kind, &value).ok()?);
@@ -209,8 +210,8 @@ mod tests {
         AttributeValue::S(value.to_owned())
     }
 
-    fn item(key: (&str, &[u8]), a: &str, b: i32, c: &str, d: i32) -> (Vec<u8>, Item) {
-        let key = Key { partition: text(key.0), sort: Some(AttributeValue::B(key.1.to_vec())) };
+    fn item(partition: &str, sort: &[u8], a: &str, b: i32, c: &str, d: i32) -> (Vec<u8>, Item) {
+        let key = Key { partition: text(partition), sort: Some(AttributeValue::B(sort.to_vec())) };
         let mut item = key.to_item(&table());
         for (name, value) in [("a", text(a)), ("b", number(b)), ("c", text(c)), ("d", number(d))] {
             item.insert(name.to_owned(), value);
@@ -220,7 +221,7 @@ mod tests {
 
     #[test]
     fn an_item_without_one_of_the_attributes_has_no_entry() {
-        let (key, whole) = item(("p", b"s"), "a", 1, "c", 2);
+        let (key, whole) = item("p", b"s", "a", 1, "c", 2);
         assert!(index().entry(&key, &whole).is_some());
         for name in ["a", "b", "c", "d"] {
             let mut part = whole.clone();
@@ -238,7 +239,7 @@ mod tests {
 
     #[test]
     fn the_keys_of_table_and_index_are_shown() {
-        assert_eq!(index().shown(&table()).unwrap(), ["a", "b", "c", "d", "p", "s"]);
+        assert_eq!(index().projected_attributes(&table()).unwrap(), ["a", "b", "c", "d", "p", "s"]);
     }
 
     proptest! {
@@ -248,14 +249,15 @@ mod tests {
             two in ("[\\x00-\\x02]{1,2}", "[\\x00-\\x02]{1,3}", -2..2i32, "[\\x00-\\x02]{0,2}"),
         ) {
             let entry_of = |(a, c, d, s): &(String, String, i32, String)| {
-                let (key, item) = item(("p", s.as_bytes()), a, 7, c, *d);
+                let (key, item) = item("p", s.as_bytes(), a, 7, c, *d);
                 let entry = index().entry(&key, &item).unwrap();
                 prop_assert_eq!(&index().key_of_entry(&table(), &entry).unwrap(), &item);
-                prop_assert!(index().is_start(&table(), &item));
+                prop_assert!(index().is_start_key(&table(), &item));
                 prop_assert!(entry.starts_with(&entry_prefix(&[text(a), number(7)])));
                 Ok(entry)
             };
-            let (first, second) = (entry_of(&one)?, entry_of(&two)?);
+            let first = entry_of(&one)?;
+            let second = entry_of(&two)?;
             if one.0 == two.0 {
                 let order = (&one.1, one.2, &one.3).cmp(&(&two.1, two.2, &two.3));
                 prop_assert_eq!(first.cmp(&second), order);

@@ -1,14 +1,14 @@
-//! The key of an item and its bytes.
+//! The key of an item and its order-preserving encoding.
 //!
-//! `xxh64(partition value) big-endian | partition value, escaped, ended | sort value`. A value is
-//! its UTF-8 bytes, its bytes, or [`Number::encode`]. Escaping writes `00` as `00 ff` and ends with
-//! `00 00`, so no partition value is the prefix of another. The sort value stands at the end and
-//! needs no escape.
+//! An encoded key is `xxh64(partition value) big-endian | partition value, escaped and terminated | sort value`. A
+//! value is its UTF-8 bytes, its binary content, or [`Number::encode`]. Escaping writes `00` as `00 ff`, and the
+//! terminator is `00 00`, so no partition value is a prefix of another. The sort value comes last and needs no
+//! escaping.
 //!
 //! # Invariants
 //!
-//! - All keys of one partition key value share [`partition_prefix`], and only they.
-//! - Within it, bytes order as DynamoDB orders sort key values.
+//! - A key starts with the [`partition_prefix`] of a value exactly if that is its partition key value.
+//! - Keys with the same prefix sort bytewise as DynamoDB sorts their sort key values.
 //!
 //! Tested by `key/tests.rs`.
 
@@ -41,12 +41,10 @@ pub struct Key {
 pub struct EncodedKey(pub Vec<u8>);
 
 impl EncodedKey {
-    /// The bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// The bytes, owned.
     pub fn into_bytes(self) -> Vec<u8> {
         self.0
     }
@@ -59,7 +57,7 @@ impl AsRef<[u8]> for EncodedKey {
 }
 
 impl Key {
-    /// Names the values, as in a `Key` or `LastEvaluatedKey`.
+    /// Returns the key as named attributes, as in a `Key` or `LastEvaluatedKey`.
     pub fn to_item(&self, schema: &KeySchema) -> Item {
         let mut item = Item::new();
         item.insert(schema.partition.name.clone(), self.partition.clone());
@@ -72,7 +70,7 @@ impl Key {
     /// The ordered bytes of this key.
     pub fn encode(&self) -> EncodedKey {
         let sort = self.sort.as_ref().map(value_bytes).unwrap_or_default();
-        EncodedKey(prefixed(&self.partition, &sort))
+        EncodedKey(encode_with_prefix(&self.partition, &sort))
     }
 }
 
@@ -101,10 +99,10 @@ pub fn partition_hash(partition: &AttributeValue) -> u64 {
 
 /// The bytes with which all keys of one partition key value start.
 pub fn partition_prefix(partition: &AttributeValue) -> Vec<u8> {
-    prefixed(partition, &[])
+    encode_with_prefix(partition, &[])
 }
 
-fn prefixed(partition: &AttributeValue, rest: &[u8]) -> Vec<u8> {
+fn encode_with_prefix(partition: &AttributeValue, rest: &[u8]) -> Vec<u8> {
     let value = value_bytes(partition);
     let mut out = Vec::with_capacity(HASH_BYTES + value.len() + 2 + rest.len());
     out.extend_from_slice(&xxh64(&value, 0).to_be_bytes());
@@ -114,7 +112,7 @@ fn prefixed(partition: &AttributeValue, rest: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Writes a value so that none is the prefix of another once each is ended by `00 00`.
+/// Escapes a value so that, once terminated by `00 00`, it is not a prefix of another.
 pub(crate) fn escape(value: &[u8], out: &mut Vec<u8>) {
     for byte in value {
         out.push(*byte);
@@ -124,21 +122,21 @@ pub(crate) fn escape(value: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Splits an encoded key behind its [`partition_prefix`]; none when it has no such form.
+/// Splits an encoded key after its [`partition_prefix`]. Returns `None` if the key is malformed.
 pub(crate) fn split_prefix(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
     let (_, rest) = unescape(encoded.get(HASH_BYTES..)?).ok()?;
     encoded.split_at_checked(encoded.len() - rest.len())
 }
 
-/// `prefix` followed by a sort key value: the key itself, a bound of a Query, or, for S and B, what
-/// all keys start with whose sort key `begins_with` the value.
+/// Appends a sort key value to `prefix`. The result is a key, a bound of a Query or, for S and B, the common prefix of
+/// all keys whose sort key `begins_with` the value.
 pub fn sort_bound(prefix: &[u8], sort: &AttributeValue) -> Vec<u8> {
     let mut out = prefix.to_vec();
     out.extend_from_slice(&value_bytes(sort));
     out
 }
 
-/// The smallest bytes above everything that starts with `prefix`; none when there are none.
+/// The smallest byte string above all that start with `prefix`, or `None` if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();
@@ -146,8 +144,8 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(end)
 }
 
-/// Order-preserving bytes of a key value. Key values are checked to be S, N or B before they get
-/// here; any other gives no bytes.
+/// The order-preserving bytes of a key value. Callers have checked that it is S, N or B; any other type yields no
+/// bytes.
 pub(crate) fn value_bytes(value: &AttributeValue) -> Cow<'_, [u8]> {
     match value {
         AttributeValue::S(text) => text.as_bytes().into(),

@@ -1,9 +1,9 @@
-//! Ranges of encoded keys: what a partition holds.
+//! Ranges of encoded keys, such as the range of a partition.
 
 use crate::key::HASH_BYTES;
 use std::ops::{Bound, RangeInclusive};
 
-/// Encoded keys from `start` up to, without, `end`; no `end` means to the last key.
+/// The encoded keys in `[start, end)`. Without an `end`, the range is unbounded above.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyRange {
     /// The first key, inclusive.
@@ -33,12 +33,11 @@ impl KeyRange {
         KeyRange { start, end }
     }
 
-    /// Tells whether `key` lies within.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.start.as_slice() <= key && self.end.as_deref().is_none_or(|end| key < end)
     }
 
-    /// Tells whether a key can lie within both; neither is empty.
+    /// Whether the ranges have a key in common. Neither may be empty.
     pub fn overlaps(&self, other: &KeyRange) -> bool {
         let begins_before = |one: &KeyRange, other: &KeyRange| {
             other.end.as_ref().is_none_or(|end| one.start < *end)
@@ -52,7 +51,6 @@ impl KeyRange {
         KeyRange { start: (&self.start).max(&other.start).clone(), end }
     }
 
-    /// Tells whether no key can lie within.
     pub fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| *end <= self.start)
     }
@@ -64,22 +62,24 @@ impl KeyRange {
         (!left.is_empty() && !right.is_empty()).then_some([left, right])
     }
 
-    /// How many hash values the range spans, of 2^64.
+    /// The number of 64-bit hash values that the range spans.
     pub fn hash_width(&self) -> u128 {
         self.end.as_deref().map_or(1u128 << 64, hash_of).saturating_sub(hash_of(&self.start))
     }
 
-    /// The hash values that the range spans. One that a bound divides belongs to the range that begins there.
+    /// The hash values that the range spans. If a bound lies between two keys with the same hash, that
+    /// hash belongs to the range that begins at the bound.
     pub fn hashes(&self) -> Option<RangeInclusive<u64>> {
         let first = hash_of(&self.start);
         let last = first + self.hash_width().checked_sub(1)?;
         Some(u64::try_from(first).ok()?..=u64::try_from(last).ok()?)
     }
 
-    /// Divides into at most `parts` adjacent ranges of about equal hash width, in order. Fewer come
-    /// back when the range spans fewer hash values; at least one always does.
+    /// Divides the range into at most `parts` adjacent ranges of about equal hash width, in order. Returns fewer if the
+    /// range spans fewer hash values, but always at least one.
     pub fn split_evenly(&self, parts: u32) -> Vec<KeyRange> {
-        let (low, width) = (hash_of(&self.start), self.hash_width());
+        let low = hash_of(&self.start);
+        let width = self.hash_width();
         let mut ranges = Vec::new();
         let mut start = self.start.clone();
         for part in 1..parts {

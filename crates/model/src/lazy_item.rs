@@ -4,13 +4,13 @@
 
 use meridian_base::codec::DecodeError;
 
-use crate::codec::{encode_item, item_of};
+use crate::codec::{decode_image, encode_item};
 use crate::value::Item;
 
-/// An item that was read. Two are equal when their items are, whatever their forms.
+/// An item that may still be encoded. Equality does not depend on the form.
 #[derive(Debug, Clone, Eq)]
 pub enum LazyItem {
-    /// As [`encode_item`] wrote it.
+    /// The output of [`encode_item`].
     Encoded(Vec<u8>),
     Decoded(Item),
 }
@@ -18,12 +18,12 @@ pub enum LazyItem {
 impl LazyItem {
     pub fn into_item(self) -> Result<Item, DecodeError> {
         match self {
-            LazyItem::Encoded(image) => item_of(&image),
+            LazyItem::Encoded(image) => decode_image(&image),
             LazyItem::Decoded(item) => Ok(item),
         }
     }
 
-    /// Appends what [`encode_item`] does.
+    /// Appends the same bytes as [`encode_item`].
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             LazyItem::Encoded(image) => out.extend_from_slice(image),
@@ -34,7 +34,8 @@ impl LazyItem {
 
 impl PartialEq for LazyItem {
     fn eq(&self, other: &Self) -> bool {
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
         self.encode(&mut ours);
         other.encode(&mut theirs);
         ours == theirs

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - A [`Number`] is always canonical: equal numbers are equal values, bytes and texts.
+//! - A [`Number`] is always canonical, so equal numbers have equal fields, encodings and text.
 //! - Encoded keys compare with `memcmp` as DynamoDB orders the items of a partition key.
 //! - Reading bytes never panics, never recurses deeper than [`codec::DEPTH_MAX`] and never
 //!   allocates more than the input warrants.
@@ -21,7 +21,7 @@ pub mod size;
 pub mod value;
 pub mod vector_index;
 
-pub use codec::{decode_item, decode_value, encode_item, encode_value, item_of};
+pub use codec::{decode_image, decode_item, decode_value, encode_item, encode_value};
 pub use global_index::{GlobalIndex, KeyAttributes};
 pub use key::{EncodedKey, Key, partition_hash, partition_prefix, prefix_end, sort_bound};
 pub use key_range::KeyRange;

@@ -1,11 +1,11 @@
-//! Local secondary indexes: what they are, and the keys of their entries.
+//! The definitions of local secondary indexes, and the keys of their entries.
 //!
-//! An entry's key is `partition prefix | index sort value, escaped, ended | table sort value`: all
-//! entries of one partition key value stand together, in the order of the index.
+//! An entry's key is `partition prefix | index sort value, escaped and terminated | table sort value`. All entries of
+//! one partition key value are therefore adjacent, in the order of the index.
 //!
 //! # Invariants
 //!
-//! - The key of an entry holds the key of its item: [`item_of_entry`] gives it back.
+//! - The key of an entry contains the key of its item, which [`item_of_entry`] extracts.
 //!
 //! Tested below.
 
@@ -19,7 +19,7 @@ use crate::schema::{KeyAttribute, KeyError, KeyKind, KeySchema, check_index_valu
 use crate::value::{AttributeValue, Item};
 use crate::vector_index::{PACKED_VECTOR, VectorSpec};
 
-/// Which attributes an index shows.
+/// The attributes that an index projects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IndexProjection {
     All,
@@ -28,33 +28,38 @@ pub enum IndexProjection {
     Include(Vec<String>),
 }
 
-/// What evaluating and applying a write ask of an index, local or global.
+/// The operations on a local or global index that evaluating and applying a write need.
 pub trait SecondaryIndex {
-    /// Refuses an item whose attribute cannot be a key of the index; one that lacks it is in order.
+    /// Refuses an item with an invalid value in a key attribute of the index. A missing attribute is allowed.
     fn check(&self, item: &Item) -> Result<(), KeyError>;
 
-    /// The key of an item's entry, by the item's encoded key; none when the item is not in the index.
+    /// Returns the key of an item's entry, given the item's encoded key, or `None` if the item is not in the index.
     fn entry(&self, encoded: &[u8], item: &Item) -> Option<Vec<u8>>;
 
-    /// What the index shows of an item, keys included; none when it shows all.
-    fn shown(&self, table: &KeySchema) -> Option<Vec<String>>;
+    /// The names of the projected attributes, including the keys, or `None` if the index projects all.
+    fn projected_attributes(&self, table: &KeySchema) -> Option<Vec<String>>;
 
     fn vector(&self) -> Option<&VectorSpec> {
         None
     }
 
     /// The attributes that the entry of an item holds.
-    fn content<'i>(&self, table: &KeySchema, item: &'i Item) -> Cow<'i, Item> {
-        let (shown, vector) = (self.shown(table), self.vector());
-        if shown.is_none() && vector.is_none() {
+    fn projected_item<'i>(&self, table: &KeySchema, item: &'i Item) -> Cow<'i, Item> {
+        let projected_attributes = self.projected_attributes(table);
+        let vector = self.vector();
+        if projected_attributes.is_none() && vector.is_none() {
             return Cow::Borrowed(item);
         }
         let kept = item.iter().filter(|(name, _)| {
-            shown.as_ref().is_none_or(|shown| shown.contains(name))
+            projected_attributes
+                .as_ref()
+                .is_none_or(|projected_attributes| projected_attributes.contains(name))
                 && vector.is_none_or(|vector| vector.attribute != **name)
         });
         let mut content: Item = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
-        content.extend(vector.and_then(|it| Some((PACKED_VECTOR.to_owned(), it.packed(item)?))));
+        content.extend(
+            vector.and_then(|it| Some((PACKED_VECTOR.to_owned(), it.packed_vector(item)?))),
+        );
         Cow::Owned(content)
     }
 }
@@ -65,7 +70,6 @@ pub struct LocalIndex {
     pub name: String,
     /// Its sort key; the partition key is the table's.
     pub sort: KeyAttribute,
-    /// Which attributes it shows.
     pub projection: IndexProjection,
 }
 
@@ -75,7 +79,7 @@ impl LocalIndex {
         KeySchema::composite(table.partition.clone(), self.sort.clone())
     }
 
-    /// The key attributes of an entry, of table and index: a `LastEvaluatedKey`.
+    /// Decodes the table's and the index's key attributes from an entry, as needed for a `LastEvaluatedKey`.
     pub fn key_of_entry(&self, table: &KeySchema, entry: &[u8]) -> Result<Item, DecodeError> {
         let mut item = table.decode_key(&item_of_entry(entry)?)?.to_item(table);
         let (_, rest) = split_prefix(entry).ok_or(DecodeError::Short)?;
@@ -97,18 +101,18 @@ impl SecondaryIndex for LocalIndex {
             return None;
         }
         let (prefix, rest) = split_prefix(encoded)?;
-        let mut entry = index_end(prefix, value);
+        let mut entry = terminated_sort_value_prefix(prefix, value);
         entry.extend_from_slice(rest);
         Some(entry)
     }
 
-    fn shown(&self, table: &KeySchema) -> Option<Vec<String>> {
-        names_shown(&self.projection, table.attributes().chain([&self.sort]))
+    fn projected_attributes(&self, table: &KeySchema) -> Option<Vec<String>> {
+        projected_names(&self.projection, table.attributes().chain([&self.sort]))
     }
 }
 
-/// The attributes that a projection shows beside these keys, in order; none when it shows all.
-pub(crate) fn names_shown<'k>(
+/// The sorted names of the projected attributes and these keys, or `None` if the projection is `All`.
+pub(crate) fn projected_names<'k>(
     projection: &IndexProjection,
     keys: impl Iterator<Item = &'k KeyAttribute>,
 ) -> Option<Vec<String>> {
@@ -123,23 +127,23 @@ pub(crate) fn names_shown<'k>(
     Some(names)
 }
 
-/// The encoded key of the item that an entry stands for.
+/// The encoded key of an entry's item.
 pub fn item_of_entry(entry: &[u8]) -> Result<Vec<u8>, DecodeError> {
     let (prefix, rest) = split_prefix(entry).ok_or(DecodeError::Short)?;
     let (_, sort) = unescape(rest)?;
     Ok([prefix, sort].concat())
 }
 
-/// What all entries start with whose index sort value starts with `value`.
-pub fn index_start(prefix: &[u8], value: &AttributeValue) -> Vec<u8> {
+/// The common prefix of all entries whose index sort value starts with `value`.
+pub fn sort_value_prefix(prefix: &[u8], value: &AttributeValue) -> Vec<u8> {
     let mut out = prefix.to_vec();
     escape(&value_bytes(value), &mut out);
     out
 }
 
-/// What all entries start with whose index sort value is `value`.
-pub fn index_end(prefix: &[u8], value: &AttributeValue) -> Vec<u8> {
-    let mut out = index_start(prefix, value);
+/// The common prefix of all entries whose index sort value equals `value`.
+pub fn terminated_sort_value_prefix(prefix: &[u8], value: &AttributeValue) -> Vec<u8> {
+    let mut out = sort_value_prefix(prefix, value);
     out.extend_from_slice(&[0, 0]);
     out
 }
@@ -200,11 +204,11 @@ mod tests {
     #[test]
     fn keys_and_included_attributes_are_shown_once() {
         let mut index = index(KeyKind::N);
-        assert_eq!(index.shown(&schema()).unwrap(), ["at", "p", "s"]);
+        assert_eq!(index.projected_attributes(&schema()).unwrap(), ["at", "p", "s"]);
         index.projection = IndexProjection::Include(vec!["x".into(), "p".into()]);
-        assert_eq!(index.shown(&schema()).unwrap(), ["at", "p", "s", "x"]);
+        assert_eq!(index.projected_attributes(&schema()).unwrap(), ["at", "p", "s", "x"]);
         index.projection = IndexProjection::All;
-        assert_eq!(index.shown(&schema()), None);
+        assert_eq!(index.projected_attributes(&schema()), None);
     }
 
     proptest! {
@@ -221,7 +225,8 @@ mod tests {
                 prop_assert_eq!(index.key_of_entry(&schema(), &entry).unwrap(), item);
                 Ok(entry)
             };
-            let (one, two) = (entry_of(&a)?, entry_of(&b)?);
+            let one = entry_of(&a)?;
+            let two = entry_of(&b)?;
             if a.0 == b.0 {
                 prop_assert_eq!(one.cmp(&two), (a.2, &a.1).cmp(&(b.2, &b.1)));
             }
@@ -239,7 +244,7 @@ mod tests {
             };
             prop_assert_eq!(entry_of(&a).cmp(&entry_of(&b)), a.cmp(&b));
             let prefix = partition_prefix(&AttributeValue::S("p".to_owned()));
-            let start = index_start(&prefix, &AttributeValue::S(a.clone()));
+            let start = sort_value_prefix(&prefix, &AttributeValue::S(a.clone()));
             prop_assert_eq!(entry_of(&b).starts_with(&start), b.starts_with(&a));
         }
 

@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! - `coefficient` has no trailing zero and at most 38 digits; zero is [`Number::ZERO`].
-//! - The first digit stands at a power of ten within -130..=125.
-//! - So derived equality is numeric equality.
+//! - The power of ten of the first digit is within -130..=125.
+//! - Derived equality is therefore numeric equality.
 //!
 //! Tested by `number/tests.rs`: round trips and order against a naive model.
 
@@ -16,14 +16,14 @@ mod text;
 use std::cmp::Ordering;
 use std::sync::LazyLock;
 
-/// Most significant digits (AWS: Constraints, "Numbers").
+/// The maximum number of significant digits (AWS: Constraints, "Numbers").
 pub const DIGITS_MAX: u32 = 38;
 /// Largest power of ten of the first digit (AWS: Constraints, 9.99E+125).
 pub const MAGNITUDE_MAX: i64 = 125;
 /// Smallest power of ten of the first digit (AWS: Constraints, 1E-130).
 pub const MAGNITUDE_MIN: i64 = -130;
 
-/// Why a text or a sum is not a number; each prints DynamoDB's message.
+/// The reason why a string or a sum is not a valid number. It displays DynamoDB's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NumberError {
     /// The text is empty.
@@ -90,7 +90,7 @@ impl Number {
         Ok(Number { negative, coefficient, exponent, digits })
     }
 
-    /// The whole number at or below this one; none when it is negative or above `u64::MAX`.
+    /// Rounds down to an integer. Returns `None` if the number is negative or above `u64::MAX`.
     pub fn floor_u64(&self) -> Option<u64> {
         if self.negative {
             return None;
@@ -105,7 +105,8 @@ impl Number {
         u64::try_from(whole).ok()
     }
 
-    /// Rounds to `f64` and then to `f32`; none beyond that range. The result is the same on every platform.
+    /// Rounds to `f64` and then to `f32`, or returns `None` if the number exceeds the range of `f32`.
+    /// The result is the same on every platform.
     pub fn to_f32(&self) -> Option<f32> {
         let magnitude = match self.exponent {
             -38..=0 => {
@@ -121,12 +122,10 @@ impl Number {
         text::parse(text)
     }
 
-    /// Tells whether this is zero.
     pub fn is_zero(&self) -> bool {
         self.coefficient == 0
     }
 
-    /// Tells whether this is below zero.
     pub fn is_negative(&self) -> bool {
         self.negative
     }
@@ -136,11 +135,11 @@ impl Number {
         u32::from(self.digits)
     }
 
-    /// Counts the significant digits before and behind the decimal point.
+    /// Counts the significant digits before and after the decimal point.
     pub fn digits_around_point(&self) -> (u32, u32) {
         let digits = self.significant_digits();
-        let behind = u32::from(self.exponent.min(0).unsigned_abs()).min(digits);
-        (digits - behind, behind)
+        let after = u32::from(self.exponent.min(0).unsigned_abs()).min(digits);
+        (digits - after, after)
     }
 
     /// The power of ten of the first digit.
@@ -172,18 +171,19 @@ impl Number {
             if self.exponent >= other.exponent { (self, other) } else { (other, self) };
         // `low` ends in a nonzero digit. Where `high` does not fit 128 bits at that scale, or the
         // sum does not, the result keeps that last digit and has 39 digits or more.
-        let gap = u32::try_from(high.exponent - low.exponent).expect("high is the greater one");
+        let exponent_difference =
+            u32::try_from(high.exponent - low.exponent).expect("`high` has the greater exponent");
         let scaled = 10u128
-            .checked_pow(gap)
+            .checked_pow(exponent_difference)
             .and_then(|power| high.coefficient.checked_mul(power))
             .ok_or(NumberError::Overflow)?;
         let exponent = i64::from(low.exponent);
         if high.negative == low.negative {
             let sum = scaled.checked_add(low.coefficient).ok_or(NumberError::Overflow)?;
-            return sum_of(high.negative, sum, exponent);
+            return normalize_sum(high.negative, sum, exponent);
         }
         let negative = if scaled >= low.coefficient { high.negative } else { low.negative };
-        sum_of(negative, scaled.abs_diff(low.coefficient), exponent)
+        normalize_sum(negative, scaled.abs_diff(low.coefficient), exponent)
     }
 
     /// Subtracts exactly; errors as [`Number::add`].
@@ -191,7 +191,7 @@ impl Number {
         self.add(&other.negate())
     }
 
-    /// The coefficient scaled to 38 digits, so that equal magnitudes compare by it.
+    /// The coefficient scaled to 38 digits, which orders numbers of equal magnitude.
     fn scaled(&self) -> u128 {
         self.coefficient * power_of_ten(DIGITS_MAX - self.significant_digits())
     }
@@ -247,7 +247,7 @@ impl std::str::FromStr for Number {
     }
 }
 
-fn sum_of(negative: bool, coefficient: u128, exponent: i64) -> Result<Number, NumberError> {
+fn normalize_sum(negative: bool, coefficient: u128, exponent: i64) -> Result<Number, NumberError> {
     Number::from_parts(negative, coefficient, exponent).map_err(|error| match error {
         NumberError::TooPrecise => NumberError::Overflow,
         other => other,

@@ -5,7 +5,7 @@
 //! - A [`Key`] that these functions return has exactly the attributes and kinds of the schema and
 //!   lengths within the limits.
 //!
-//! Tested here; the texts are DynamoDB's.
+//! Tested below. The error messages are DynamoDB's.
 
 use meridian_base::limits::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 
@@ -57,15 +57,14 @@ pub struct KeyAttribute {
 }
 
 impl KeyAttribute {
-    /// Makes a key attribute.
     pub fn new(name: impl Into<String>, kind: KeyKind) -> Self {
         KeyAttribute { name: name.into(), kind }
     }
 }
 
-/// Tells which attributes are keys.
+/// A set of key attribute names.
 pub trait KeyNames {
-    /// Tells whether `name` is a key attribute.
+    /// Whether `name` is a key attribute.
     fn contains(&self, name: &str) -> bool;
 }
 
@@ -83,7 +82,7 @@ pub struct KeySchema {
     pub sort: Option<KeyAttribute>,
 }
 
-/// Why the key attributes of a request are refused; each prints DynamoDB's message.
+/// The reason why the key attributes of a request are invalid. It displays DynamoDB's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// A put lacks a key attribute.
@@ -95,15 +94,15 @@ pub enum KeyError {
     )]
     Mismatch {
         name: String,
-        /// The type that the schema wants.
+        /// The type in the schema.
         expected: &'static str,
-        /// The type that came.
+        /// The type in the request.
         actual: &'static str,
     },
     /// The `Key` of a request does not hold exactly the key attributes.
     #[error("The provided key element does not match the schema")]
-    NotTheSchema,
-    /// A key attribute is an empty text.
+    SchemaMismatch,
+    /// A key attribute is an empty string.
     #[error(
         "One or more parameter values are not valid. The AttributeValue for a key attribute cannot contain an empty string value. Key: {0}"
     )]
@@ -135,12 +134,12 @@ pub enum KeyError {
         /// The greatest length, bytes.
         max: usize,
     },
-    /// The named attribute is not a vector of the index on it.
+    /// The named attribute is not a valid vector for its vector index.
     #[error("One or more parameter values were invalid: Invalid vector in attribute {0}: {1}.")]
     Vector(String, VectorError),
 }
 
-/// Why a value is not a vector of an index.
+/// The reason why a value is not a valid vector for an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum VectorError {
     #[error("a vector must be a list of numbers, but the value has type {0}")]
@@ -154,12 +153,12 @@ pub enum VectorError {
 }
 
 impl KeySchema {
-    /// Makes a schema of a partition key alone.
+    /// Creates a schema with only a partition key.
     pub fn simple(name: impl Into<String>, kind: KeyKind) -> Self {
         KeySchema { partition: KeyAttribute::new(name, kind), sort: None }
     }
 
-    /// Makes a schema of partition and sort key.
+    /// Creates a schema with a partition key and a sort key.
     pub fn composite(partition: KeyAttribute, sort: KeyAttribute) -> Self {
         KeySchema { partition, sort: Some(sort) }
     }
@@ -169,7 +168,7 @@ impl KeySchema {
         std::iter::once(&self.partition).chain(&self.sort)
     }
 
-    /// Takes the key out of a whole item, as PutItem does.
+    /// Extracts and validates the key of a whole item, as PutItem does.
     pub fn key_of_item(&self, item: &Item) -> Result<Key, KeyError> {
         self.read(|attribute| {
             let value = item
@@ -181,16 +180,16 @@ impl KeySchema {
     }
 
     /// Reads the `Key` of a request, which must hold exactly the key attributes.
-    pub fn key_exact(&self, attributes: &Item) -> Result<Key, KeyError> {
+    pub fn parse_key(&self, attributes: &Item) -> Result<Key, KeyError> {
         if attributes.len() != self.attributes().count() {
-            return Err(KeyError::NotTheSchema);
+            return Err(KeyError::SchemaMismatch);
         }
         self.read(|attribute| {
             attributes
                 .get(&attribute.name)
                 .filter(|value| KeyKind::of(value) == Some(attribute.kind))
                 .cloned()
-                .ok_or(KeyError::NotTheSchema)
+                .ok_or(KeyError::SchemaMismatch)
         })
     }
 
@@ -209,11 +208,11 @@ impl KeySchema {
 
     /// Refuses a partition key value that is empty or too long.
     pub fn check_partition_value(&self, value: &AttributeValue) -> Result<(), KeyError> {
-        not_empty(&self.partition, value)?;
+        check_not_empty(&self.partition, value)?;
         check_length(value, PARTITION_KEY_BYTES_MAX, KeyError::PartitionTooLong)
     }
 
-    /// Refuses a sort key value that is empty or too long; a schema without sort key takes any.
+    /// Refuses a sort key value that is empty or too long. A schema without a sort key accepts any value.
     pub fn check_sort_value(&self, value: &AttributeValue) -> Result<(), KeyError> {
         self.sort.as_ref().map_or(Ok(()), |attribute| check_sort_value(attribute, value))
     }
@@ -233,23 +232,24 @@ pub(crate) fn check_kind(attribute: &KeyAttribute, value: &AttributeValue) -> Re
 
 /// Refuses a value that is empty or too long for a sort key.
 pub fn check_sort_value(attribute: &KeyAttribute, value: &AttributeValue) -> Result<(), KeyError> {
-    not_empty(attribute, value)?;
+    check_not_empty(attribute, value)?;
     check_length(value, SORT_KEY_BYTES_MAX, KeyError::SortTooLong)
 }
 
-/// Refuses a value that cannot be that of an index key attribute of at most `max` bytes.
+/// Refuses a value of an index key attribute that has the wrong type, is empty, or exceeds `max` bytes.
 pub(crate) fn check_index_value(
     attribute: &KeyAttribute,
     value: &AttributeValue,
     max: usize,
 ) -> Result<(), KeyError> {
     check_kind(attribute, value)?;
-    not_empty(attribute, value)?;
-    let (name, bytes) = (attribute.name.clone(), text_bytes(value));
+    check_not_empty(attribute, value)?;
+    let name = attribute.name.clone();
+    let bytes = text_bytes(value);
     check_length(value, max, KeyError::IndexTooLong { name, bytes, max })
 }
 
-/// Refuses a value that is longer.
+/// Returns `error` if the value exceeds `max` bytes.
 pub(crate) fn check_length(
     value: &AttributeValue,
     max: usize,
@@ -258,7 +258,10 @@ pub(crate) fn check_length(
     if text_bytes(value) > max { Err(error) } else { Ok(()) }
 }
 
-pub(crate) fn not_empty(attribute: &KeyAttribute, value: &AttributeValue) -> Result<(), KeyError> {
+pub(crate) fn check_not_empty(
+    attribute: &KeyAttribute,
+    value: &AttributeValue,
+) -> Result<(), KeyError> {
     match value {
         AttributeValue::S(text) if text.is_empty() => {
             Err(KeyError::EmptyString(attribute.name.clone()))
@@ -270,7 +273,7 @@ pub(crate) fn not_empty(attribute: &KeyAttribute, value: &AttributeValue) -> Res
     }
 }
 
-/// Length of a text or byte string; numbers cannot be too long.
+/// The length of a string or binary. It is 0 for a number, which cannot be too long.
 fn text_bytes(value: &AttributeValue) -> usize {
     match value {
         AttributeValue::S(text) => text.len(),
@@ -340,12 +343,12 @@ mod tests {
     fn the_key_of_a_request_has_exactly_the_key_attributes() {
         let one = || AttributeValue::N(Number::from(1u64));
         let mut exact = item(text(1), one());
-        assert_eq!(schema().key_exact(&exact), Err(KeyError::NotTheSchema));
+        assert_eq!(schema().parse_key(&exact), Err(KeyError::SchemaMismatch));
         exact.remove("other");
-        assert!(schema().key_exact(&exact).is_ok());
+        assert!(schema().parse_key(&exact).is_ok());
         exact.insert("s".to_owned(), text(1));
-        assert_eq!(schema().key_exact(&exact), Err(KeyError::NotTheSchema));
+        assert_eq!(schema().parse_key(&exact), Err(KeyError::SchemaMismatch));
         exact.remove("s");
-        assert_eq!(schema().key_exact(&exact), Err(KeyError::NotTheSchema));
+        assert_eq!(schema().parse_key(&exact), Err(KeyError::SchemaMismatch));
     }
 }

@@ -1,8 +1,8 @@
 //! Item sizes by DynamoDB's rules (AWS developer guide, CapacityUnitCalculations), in bytes.
 //!
-//! The guide calls its rule for numbers approximate. That digits pair up from the decimal point, and
-//! that a negative number costs a byte more, is what users of the service measured at the limit of
-//! an item's size.
+//! The guide calls its rule for numbers approximate. Two details come from measurements that users of the service made
+//! at the item size limit: digits are paired starting from the decimal point, and a negative number costs one more
+//! byte.
 
 use crate::number::Number;
 use crate::value::{AttributeValue, Item};
@@ -12,7 +12,7 @@ pub fn item_bytes(item: &Item) -> usize {
     item.iter().map(|(name, value)| name.len() + value_bytes(value)).sum()
 }
 
-/// The size of a value. Lists and maps count 3 and 1 for each element; null and booleans 1.
+/// The size of a value. A list or map adds 3 bytes, and 1 byte per element. A null or boolean has 1 byte.
 pub fn value_bytes(value: &AttributeValue) -> usize {
     match value {
         AttributeValue::S(text) => text.len(),
@@ -29,10 +29,10 @@ pub fn value_bytes(value: &AttributeValue) -> usize {
     }
 }
 
-/// One byte for two significant digits on either side of the point, one more, and one for a sign.
+/// One byte per pair of significant digits on each side of the point, plus one byte, plus one for a minus sign.
 fn number_bytes(number: &Number) -> usize {
-    let (before, behind) = number.digits_around_point();
-    let pairs = usize::try_from(before.div_ceil(2) + behind.div_ceil(2));
+    let (before, after) = number.digits_around_point();
+    let pairs = usize::try_from(before.div_ceil(2) + after.div_ceil(2));
     pairs.expect("at most 20 pairs") + 1 + usize::from(number.is_negative())
 }
 

@@ -1,4 +1,4 @@
-//! What an attribute holds.
+//! Attribute values and items.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ pub enum AttributeValue {
     N(Number),
     /// Bytes.
     B(Vec<u8>),
-    /// A set of texts.
+    /// A set of strings.
     Ss(BTreeSet<String>),
     /// A set of numbers.
     Ns(BTreeSet<Number>),
@@ -44,7 +44,6 @@ impl AttributeValue {
         }
     }
 
-    /// Tells whether this is one of the three set types.
     pub fn is_set(&self) -> bool {
         matches!(self, AttributeValue::Ss(_) | AttributeValue::Ns(_) | AttributeValue::Bs(_))
     }

@@ -1,4 +1,4 @@
-//! Vector indexes: what they add to a global index, and the vectors in their entries.
+//! The definitions of vector indexes, which extend global indexes, and the vectors in their entries.
 //!
 //! An entry holds its vector as little-endian `f32` values in a binary attribute with an empty name. No attribute of an
 //! item has that name, and it sorts first, so a search finds the vector without decoding the entry.
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use meridian_base::codec::DecodeError;
 
-use crate::codec::first_binary;
+use crate::codec::first_binary_attribute;
 use crate::number::Number;
 use crate::schema::{KeyAttribute, KeyError, VectorError, check_kind};
 use crate::size::value_bytes;
@@ -41,7 +41,7 @@ impl DistanceFunction {
     }
 }
 
-/// What makes a global index a vector index.
+/// The settings that a vector index has in addition to those of a global index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VectorSpec {
     pub attribute: String,
@@ -59,9 +59,9 @@ impl VectorSpec {
         if list.len() != self.dimensions {
             return Err(VectorError::Dimensions { expected: self.dimensions, actual: list.len() });
         }
-        let component = |(at, value): (usize, &AttributeValue)| match value {
-            AttributeValue::N(number) => number.to_f32().ok_or(VectorError::OutOfRange(at)),
-            other => Err(VectorError::NotANumber(at, other.type_name())),
+        let component = |(index, value): (usize, &AttributeValue)| match value {
+            AttributeValue::N(number) => number.to_f32().ok_or(VectorError::OutOfRange(index)),
+            other => Err(VectorError::NotANumber(index, other.type_name())),
         };
         list.iter().enumerate().map(component).collect()
     }
@@ -77,7 +77,7 @@ impl VectorSpec {
     }
 
     /// The value of [`PACKED_VECTOR`] in an item's entry.
-    pub(crate) fn packed(&self, item: &Item) -> Option<AttributeValue> {
+    pub(crate) fn packed_vector(&self, item: &Item) -> Option<AttributeValue> {
         let components = self.components(item.get(&self.attribute)?).ok()?;
         Some(AttributeValue::B(pack(&components)))
     }
@@ -106,7 +106,7 @@ impl IndexedVectors {
     }
 
     /// What must be added to the size of an item to obtain the size that capacity counts, bytes.
-    pub fn adjustment(&self, item: &Item) -> isize {
+    pub fn capacity_adjustment(&self, item: &Item) -> isize {
         let of_attribute = |(name, dimensions): (&String, &usize)| {
             let value @ AttributeValue::L(list) = item.get(name)? else { return None };
             let is_vector = list.len() == *dimensions
@@ -118,7 +118,7 @@ impl IndexedVectors {
 
     /// The size that capacity counts for an item of `bytes`.
     pub fn capacity_bytes(&self, item: &Item, bytes: usize) -> usize {
-        bytes.saturating_add_signed(self.adjustment(item))
+        bytes.saturating_add_signed(self.capacity_adjustment(item))
     }
 }
 
@@ -132,7 +132,7 @@ pub fn unpack(bytes: &[u8]) -> impl Iterator<Item = f32> {
 
 /// The vector of an encoded entry.
 pub fn vector_of_entry(image: &[u8], dimensions: usize) -> Result<Vec<f32>, DecodeError> {
-    match first_binary(image)? {
+    match first_binary_attribute(image)? {
         (PACKED_VECTOR, bytes) if bytes.len() == 4 * dimensions => Ok(unpack(bytes).collect()),
         _ => Err(DecodeError::Unknown("vector")),
     }
@@ -183,7 +183,7 @@ mod tests {
         #[test]
         fn a_float_survives_packing(value in POSITIVE | NEGATIVE | NORMAL | SUBNORMAL | ZERO) {
             let item = Item::from([("v".to_owned(), list(&format!("{value:e}")))]);
-            let mut entry = Item::from([(String::new(), spec().packed(&item).unwrap())]);
+            let mut entry = Item::from([(String::new(), spec().packed_vector(&item).unwrap())]);
             spec().restore_attribute(&mut entry);
             prop_assert_eq!(entry, item);
         }

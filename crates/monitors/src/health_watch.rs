@@ -11,9 +11,10 @@ use meridian_control::global::RegionStatus;
 use meridian_control::region::RegionState;
 use meridian_partition::Consumer;
 use meridian_replica::context::NodeContext;
+use meridian_replica::health::disk_space::DiskFault;
 use meridian_replica::health::observe::{self, Scope};
-use meridian_replica::messages::control::{ControlAnswer, Observation};
-use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
+use meridian_replica::messages::control::{ControlResponse, Observation};
+use meridian_replica::messages::regions::{RegionsRequest, RegionsResponse};
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_runtime as rt;
 use std::collections::BTreeSet;
@@ -22,16 +23,17 @@ use std::time::Duration;
 
 /// Polling interval.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The same until the node has caught up after its start.
-const BUSY_INTERVAL: Duration = Duration::from_millis(100);
+/// Polling interval until the node has caught up after its start.
+const STARTUP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs until the node stops.
 pub async fn watch(node: Arc<NodeContext>) {
-    // Separate loops, so that a silent region does not delay this node's readiness.
+    // The loops are separate, so that an unreachable region does not delay this node's readiness.
     join(watch_region(&node), watch_remote_disks(&node)).await;
 }
 
-/// Every replica of a strong partition retains the streams of all regions, so all of them must trim to free a disk.
+/// Polls the remote voters of strong partitions for low disk space. Every replica retains the streams of all regions,
+/// so all replicas must trim to free one disk.
 async fn watch_remote_disks(node: &NodeContext) {
     loop {
         rt::sleep(INTERVAL).await;
@@ -40,19 +42,26 @@ async fn watch_remote_disks(node: &NodeContext) {
             .hosting
             .partitions()
             .into_iter()
-            .filter(|one| one.strong.is_some() && one.cursor(Consumer::Stream).is_some())
-            .flat_map(|one| one.group.status().voters)
+            .filter(|partition| {
+                partition.strong.is_some() && partition.cursor(Consumer::Stream).is_some()
+            })
+            .flat_map(|partition| partition.group.status().voters)
             .filter(|id| !state.nodes().contains_key(id))
             .collect();
         let short = join_all(remote.into_iter().map(|id| async move {
-            is_short_of_disk(&observe::ask(node, id, &Scope::Some(Vec::new())).await?).then_some(id)
+            is_short_of_disk(&observe::request_report(node, id, &Scope::Some(Vec::new())).await?)
+                .then_some(id)
         }));
         node.disk_space.note_short_remote_nodes(short.await.into_iter().flatten().collect());
     }
 }
 
-fn is_short_of_disk(answer: &ControlAnswer) -> bool {
-    matches!(answer, ControlAnswer::Observed { short_of_room: true, wrong_clock: false, .. })
+/// A node whose data directory is lost does not count, because trimming streams early would not help it.
+fn is_short_of_disk(response: &ControlResponse) -> bool {
+    let ControlResponse::Observed { short_of_room, wrong_clock, disk_fault, .. } = response else {
+        return false;
+    };
+    *short_of_room && !*wrong_clock && *disk_fault != Some(DiskFault::Lost)
 }
 
 async fn watch_region(node: &NodeContext) {
@@ -62,36 +71,47 @@ async fn watch_region(node: &NodeContext) {
             check_health(node).await;
             readiness.update(node).await;
         }
-        let interval = if node.replica_health.has_caught_up() { INTERVAL } else { BUSY_INTERVAL };
+        let interval =
+            if node.replica_health.has_caught_up() { INTERVAL } else { STARTUP_INTERVAL };
         rt::sleep(interval).await;
     }
 }
 
-/// What this node holds, and what of it needs somebody.
-fn show(node: &NodeContext, state: &RegionState) {
+/// Updates the gauges of this node's replicas, its region's tables and the lost regions.
+fn update_gauges(node: &NodeContext, state: &RegionState) {
     let hosted = node.hosting.partitions();
-    let count =
-        |is: fn(&HostedPartition) -> bool| hosted.iter().filter(|one| is(one)).count() as f64;
+    let count = |predicate: fn(&HostedPartition) -> bool| {
+        hosted.iter().filter(|partition| predicate(partition)).count() as f64
+    };
     let sleeping = node.hosting.sleeping_partitions();
-    let led_asleep = sleeping.iter().filter(|one| one.status.leading.is_some()).count() as f64;
+    let led_asleep =
+        sleeping.iter().filter(|partition| partition.status.leader_term.is_some()).count() as f64;
     metrics::gauge!("meridian_partitions").set((hosted.len() + sleeping.len()) as f64);
     metrics::gauge!("meridian_partitions_asleep").set(sleeping.len() as f64);
     metrics::gauge!("meridian_partitions_led")
-        .set(led_asleep + count(|one| one.group.leading().is_some()));
-    // A replica names its last leader until there is another.
-    let is_led = |one: &HostedPartition| one.group.leader().is_some_and(|id| node.answers(id));
-    let cannot_wake = sleeping.iter().filter(|one| !node.majority_answers(&one.status.voters));
-    let is_loading = |one: &HostedPartition| {
-        let known =
-            state.table_by_id(one.spec.table).zip(state.partitions().get(&one.spec.partition));
+        .set(led_asleep + count(|partition| partition.group.leader_term().is_some()));
+    // A replica reports its last leader until a new one is elected, so the leader must also be reachable.
+    let has_leader =
+        |partition: &HostedPartition| partition.group.leader().is_some_and(|id| node.is_alive(id));
+    let cannot_wake =
+        sleeping.iter().filter(|partition| !node.is_majority_alive(&partition.status.voters));
+    let is_loading = |partition: &HostedPartition| {
+        let known = state
+            .table_by_id(partition.spec.table)
+            .zip(state.partitions().get(&partition.spec.partition));
         known.is_some_and(|(table, record)| table.is_loading(record))
     };
-    let without_leader = (hosted.iter().filter(|one| !is_led(one) && !is_loading(one)).count()
-        + cannot_wake.count()) as f64;
+    let without_leader =
+        (hosted.iter().filter(|partition| !has_leader(partition) && !is_loading(partition)).count()
+            + cannot_wake.count()) as f64;
     metrics::gauge!("meridian_partitions_without_leader").set(without_leader);
-    metrics::gauge!("meridian_replicas_behind").set(node.replica_health.late() as f64);
-    let open = hosted.iter().filter_map(|one| node.hosting.contents(one.spec.partition));
-    let bytes = open.map(|one| one.bytes()).chain(sleeping.iter().map(|one| one.contents.bytes()));
+    metrics::gauge!("meridian_replicas_behind")
+        .set(node.replica_health.lagging_replica_count() as f64);
+    let open =
+        hosted.iter().filter_map(|partition| node.hosting.contents(partition.spec.partition));
+    let bytes = open
+        .map(|partition| partition.bytes())
+        .chain(sleeping.iter().map(|partition| partition.contents.bytes()));
     metrics::gauge!("meridian_replica_bytes").set(bytes.sum::<u64>() as f64);
     let learners = state.partitions().values().flat_map(|record| &record.replicas.learners);
     let incoming = learners.filter(|learner| learner.node == node.id());
@@ -105,50 +125,60 @@ fn show(node: &NodeContext, state: &RegionState) {
     }
 }
 
-/// Whether a node of another region says that this one was removed: where the whole region was, none of its own does.
-async fn is_removed_elsewhere(node: &NodeContext) -> bool {
+/// Whether a node of another region reports that this node was removed. If the whole region was removed, none of its
+/// own nodes can report that.
+async fn is_removal_reported_remotely(node: &NodeContext) -> bool {
     let global = node.control.global_state();
     let mut others = global.nodes().iter().filter(|(id, known)| {
         known.region != node.options.region && node.peers.link(**id).connected
     });
     let Some((other, _)) = others.next() else { return false };
-    let asked = node.call_regions(*other, &RegionsRequest::WasRemoved { node: node.id().0 }).await;
-    matches!(asked, Ok(RegionsAnswer::Removed(true)))
+    let response =
+        node.call_regions(*other, &RegionsRequest::WasRemoved { node: node.id().0 }).await;
+    matches!(response, Ok(RegionsResponse::Removed(true)))
 }
 
 async fn check_health(node: &NodeContext) {
     let state = node.control.region_state();
-    // A group that sleeps has nothing that a member lacks.
-    let answers = observe::ask_region(node, &Scope::SharedWith(node.id())).await;
-    let short = answers.iter().filter(|(_, answer)| is_short_of_disk(answer));
+    // Sleeping groups need no check, because all of their members are up to date.
+    let responses = observe::request_region_reports(node, &Scope::SharedWith(node.id())).await;
+    let short = responses.iter().filter(|(_, response)| is_short_of_disk(response));
     node.disk_space.note_short_nodes(short.map(|(id, _)| *id).collect());
-    let said = answers.into_iter().filter_map(|(_, answer)| match answer {
-        ControlAnswer::Observed { groups, .. } => Some(groups),
+    let observations = responses.into_iter().filter_map(|(_, response)| match response {
+        ControlResponse::Observed { groups, .. } => Some(groups),
         _ => None,
     });
-    // Trouble between regions must not take a node out of service.
+    // A problem between regions must not make a node unready.
     let is_regional = |it: &Observation| !state.is_strong(PartitionId(it.group));
-    // Neither must a replica that is still loading its items, which serves nothing.
+    // A replica that is still loading its items serves no requests, so it must not make the node unready either.
     let is_loading = |it: &Observation| {
         let id = PartitionId(it.group);
-        let record = state.partitions().get(&id).filter(|_| !node.log.knows(it.group));
+        let record = state.partitions().get(&id).filter(|_| !node.log.has_group(it.group));
         record.is_some_and(|record| {
             state.table_by_id(record.table).is_some_and(|table| table.has_loading_voters(record))
         })
     };
-    let said = Vec::from_iter(said.flatten().filter(|it| is_regional(it) && !is_loading(it)));
-    node.replica_health.note(|group| node.hosting.applied(group), node.id().0, &said, rt::now());
-    show(node, &state);
+    let observations =
+        Vec::from_iter(observations.flatten().filter(|it| is_regional(it) && !is_loading(it)));
+    node.replica_health.record_leader_reports(
+        |group| node.hosting.applied(group),
+        node.id().0,
+        &observations,
+        rt::now(),
+    );
+    update_gauges(node, &state);
     let global = node.control.global_state();
-    let (here, there) = (state.nodes().get(&node.id()), global.nodes().get(&node.id()));
-    let is_left_out = node.replica_health.is_left_out();
-    let is_recorded = here.is_some_and(|known| known.state.is_removed())
-        || there.is_some_and(|known| known.state.is_removed());
-    if is_recorded {
+    let regional_record = state.nodes().get(&node.id());
+    let global_record = global.nodes().get(&node.id());
+    let is_unlisted = node.replica_health.is_unlisted();
+    let is_removal_recorded = regional_record.is_some_and(|known| known.state.is_removed())
+        || global_record.is_some_and(|known| known.state.is_removed());
+    if is_removal_recorded {
         eviction::resign_after_removal(node);
     }
-    let removed =
-        is_recorded || (here.is_some() && is_left_out) || is_removed_elsewhere(node).await;
+    let removed = is_removal_recorded
+        || (regional_record.is_some() && is_unlisted)
+        || is_removal_reported_remotely(node).await;
     if node.replica_health.note_removed(removed) {
         tracing::warn!(removed, "this node's membership of its region changed");
     }

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - The monitor waits for nothing but its timer, so it keeps reporting while disks hang or peers are silent.
+//! - The monitor waits only for its timer, so it keeps reporting while disks hang or peers do not respond.
 //!
 //! Tested by `cluster_tests/faults/slow_disks.rs` and the cluster simulation. See `docs/internals/health.md`.
 
@@ -26,11 +26,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(SAMPLE_INTERVAL_MS);
-/// By how much a period may be shorter, until the samples are on the shared tick.
+/// The most by which one period is shortened to align the samples with the shared tick.
 const ALIGNMENT_STEP: Duration = Duration::from_millis(5);
 /// A log that has not synced for this long is probed at the next sample, which makes about two probes a second.
 const PROBE_AFTER: Duration = Duration::from_millis(300);
-/// A slower sync is followed by a probe at once, so that it does not count for longer than it took.
+/// After a sync that takes longer than this, the disk is probed immediately. One slow sync therefore affects the
+/// verdict for no longer than its own duration.
 const PROBE_AFTER_SYNC: Duration = Duration::from_millis(100);
 /// The last sync of an idle log counts for this long, which exceeds the interval between probes.
 const SYNC_AGE_MAX: Duration = Duration::from_millis(700);
@@ -67,17 +68,19 @@ struct Monitor {
 
 impl Monitor {
     fn sample(&mut self, elapsed: Duration) {
-        let (node, state) = (&*self.node, self.node.control.region_state());
+        let node = &*self.node;
+        let state = self.node.control.region_state();
         if !state.nodes().contains_key(&node.id()) {
             return;
         }
         let others = state.nodes().iter().filter(|(_, known)| !known.state.is_removed());
         let others = others.map(|(id, _)| *id).filter(|id| *id != node.id());
-        let (peers, silent): (Vec<NodeId>, Vec<NodeId>) = others.partition(|id| node.answers(*id));
-        let mut members = members(node, &peers, &silent);
+        let (peers, silent): (Vec<NodeId>, Vec<NodeId>) = others.partition(|id| node.is_alive(*id));
+        let mut members = collect_members(node, &peers, &silent);
 
-        let ((last_sync, pending_sync), io) = (self.probe_disks(), IoCounters::read(node));
-        let spare_bytes = node.disk_space.room_bytes();
+        let (last_sync, pending_sync) = self.probe_disks();
+        let io = IoCounters::read(node);
+        let spare_bytes = node.disk_space.spare_bytes();
         let sample = Sample {
             elapsed_ms: millis(elapsed),
             last_sync_ms: millis(last_sync),
@@ -116,8 +119,8 @@ impl Monitor {
     }
 }
 
-/// The region without this node's own report.
-fn members(node: &NodeContext, peers: &[NodeId], silent: &[NodeId]) -> Members {
+/// Collects the reports of the reachable peers, and the time for which each of the others has been unreachable.
+fn collect_members(node: &NodeContext, peers: &[NodeId], silent: &[NodeId]) -> Members {
     let mut reports = node.performance.peers();
     reports.retain(|id, _| peers.contains(id));
     let known_ms = if silent.is_empty() { Default::default() } else { silent_ms(node) };
@@ -125,13 +128,15 @@ fn members(node: &NodeContext, peers: &[NodeId], silent: &[NodeId]) -> Members {
     Members { count: 1 + peers.len() + silent.len(), reports, silent_ms }
 }
 
-/// Where the log is not probed, one slow sync would otherwise count until the next write.
+/// The duration of the last sync, or zero if it is stale. If the log is not probed, one slow sync would otherwise count
+/// until the next write.
 fn recent_sync(syncs: SyncTimes) -> Duration {
     let is_stale = syncs.pending.is_none() && syncs.age.is_some_and(|age| age > SYNC_AGE_MAX);
     if is_stale { Duration::ZERO } else { syncs.last }
 }
 
-/// A node that is alone in its cluster has nowhere to send its work, and a probe must not use up the disk's reserve.
+/// Whether a probe is due. A node that is alone in its cluster needs none, because it cannot hand off its work, and a
+/// probe must not use up the disk's reserve.
 fn needs_probe(node: &NodeContext, syncs: SyncTimes) -> bool {
     syncs.pending.is_none()
         && (syncs.age.is_none_or(|age| age >= PROBE_AFTER) || syncs.last > PROBE_AFTER_SYNC)

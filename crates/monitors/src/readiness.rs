@@ -1,4 +1,4 @@
-//! What a node knows about the loss of a region without asking others, and the gauges that it derives from that.
+//! The local evidence from which a node predicts the effect of a region's loss, and the gauges derived from it.
 //!
 //! # Invariants
 //!
@@ -31,14 +31,15 @@ const CPU_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The unit of the times in `/proc`, which Linux keeps constant.
 const TICKS_PER_S: f64 = 100.0;
 
-/// The evidence of this node, without its readiness, its load and its view.
+/// The evidence of this node, with default values for its readiness, its load and its view of the region.
 pub fn node_evidence(node: &NodeContext) -> NodeEvidence {
     let global = node.control.global_state();
     NodeEvidence {
         node: node.id().0,
         region: node.options.region.clone(),
         has_auto_policy: node.options.auto_fail_ms.is_some(),
-        live_nodes: global.members().filter(|id| node.answers(*id)).map(|id| id.0).collect(),
+        reactivates_standbys: global.has_conditional_commands(),
+        live_nodes: global.members().filter(|id| node.is_alive(*id)).map(|id| id.0).collect(),
         strong_voters: strong_voters(node),
         is_short_of_disk: node.disk_space.is_short(),
         ..NodeEvidence::default()
@@ -48,7 +49,8 @@ pub fn node_evidence(node: &NodeContext) -> NodeEvidence {
 fn strong_voters(node: &NodeContext) -> BTreeMap<String, Vec<Vec<u64>>> {
     let mut tables: BTreeMap<String, BTreeSet<Vec<u64>>> = BTreeMap::new();
     for hosted in node.hosting.partitions().iter().filter(|it| it.strong.is_some()) {
-        let (status, name) = (hosted.group.status(), node.table_name(hosted.spec.table));
+        let status = hosted.group.status();
+        let name = node.table_name(hosted.spec.table);
         if status.voters.contains(&node.id()) {
             let name = name.strip_suffix(WITNESS_SUFFIX).unwrap_or(&name);
             let configs = status.configs.iter().map(|it| Vec::from_iter(it.iter().map(|id| id.0)));
@@ -63,9 +65,10 @@ fn global_voters(node: &NodeContext) -> Vec<u64> {
     voters.into_iter().map(|id| id.0).collect()
 }
 
-/// The part of a view that decides where the tables are served.
+/// The part of this node's view of its region that determines where the tables are served.
 pub fn view(node: &NodeContext) -> RegionEvidence {
-    let (global, catalog) = (node.control.global_state(), node.catalog());
+    let global = node.control.global_state();
+    let catalog = node.catalog();
     let mut records = Vec::from_iter(global.regions());
     records.sort_by_key(|(_, record)| record.id.number);
     let regions = records.into_iter().map(|(name, record)| RegionFacts {
@@ -76,7 +79,7 @@ pub fn view(node: &NodeContext) -> RegionEvidence {
         nodes: global.nodes_of(name).map(|(id, _)| id.0).collect(),
     });
     let live: BTreeSet<NodeId> =
-        catalog.nodes().keys().copied().filter(|id| node.answers(*id)).collect();
+        catalog.nodes().keys().copied().filter(|id| node.is_alive(*id)).collect();
     let lacks_quorum = |voters: &[NodeId]| {
         voters.iter().filter(|id| live.contains(*id)).count() * 2 <= voters.len()
     };
@@ -84,6 +87,7 @@ pub fn view(node: &NodeContext) -> RegionEvidence {
     let tables = served.map(|table| LocalTableFacts {
         name: table.name.clone(),
         id: table.id.0,
+        created_ms: Some(table.created_ms),
         lacks_quorum: table.strong().is_none()
             && catalog.partitions_of(table.id).any(|it| lacks_quorum(&it.replicas.voters)),
         lacks_policy: table.own.lacks_policy(),
@@ -93,18 +97,24 @@ pub fn view(node: &NodeContext) -> RegionEvidence {
     let health = node.performance.own_region();
     RegionEvidence {
         revision: global.revision(),
-        has_takeovers: global.has_takeovers(),
+        has_takeovers: global.supports_takeovers(),
         global_voters: global_voters(node),
         regions: regions.filter(|region| !region.nodes.is_empty()).collect(),
-        global_tables: global_tables.filter_map(|(name, it)| facts_of(&global, name, it)).collect(),
+        global_tables: global_tables
+            .filter_map(|(name, it)| global_table_facts(&global, name, it))
+            .collect(),
         tables: tables.collect(),
         is_degraded: health.is_some_and(|it| it.condition == Condition::Degraded),
         ..RegionEvidence::default()
     }
 }
 
-/// None for a table that has become regional again.
-fn facts_of(global: &GlobalState, name: &str, table: &GlobalTable) -> Option<GlobalTableFacts> {
+/// Returns `None` for a table that has become regional again.
+fn global_table_facts(
+    global: &GlobalState,
+    name: &str,
+    table: &GlobalTable,
+) -> Option<GlobalTableFacts> {
     let strong = table.strong.as_ref();
     if strong.is_some_and(|strong| strong.phase.is_ended()) {
         return None;
@@ -112,7 +122,7 @@ fn facts_of(global: &GlobalState, name: &str, table: &GlobalTable) -> Option<Glo
     let replicas = table.replicas.iter().map(|(region, replica)| {
         let status = strong.map_or(replica.status, |it| serving_status(it, region, replica.status));
         let role = RpoRole::of(status, global.regions().get(region).map(|it| &it.status));
-        let heir = global.heir(table, region).filter(|_| strong.is_none());
+        let heir = global.evacuation_successor(table, region).filter(|_| strong.is_none());
         ReplicaFacts {
             region: region.clone(),
             state: ReplicaState::from(status),
@@ -130,6 +140,7 @@ fn facts_of(global: &GlobalState, name: &str, table: &GlobalTable) -> Option<Glo
         is_strong: strong.is_some(),
         witness: witness
             .filter(|it| it.status == ReplicaStatus::Active)
+            .filter(|_| strong.is_some_and(|it| !it.is_converting))
             .map(|it| it.region.clone()),
         rpo_limit_ms: table.rpo_limit.map(|limit| limit.ms()),
         successors: if write_region.is_some() { global.successors(table) } else { Vec::new() },
@@ -137,26 +148,29 @@ fn facts_of(global: &GlobalState, name: &str, table: &GlobalTable) -> Option<Glo
     })
 }
 
-/// The home region serves throughout a conversion, and only the keeper during a reversal.
+/// The effective status of a strong table's replica. The home region serves throughout a conversion. During a reversal,
+/// only the region that keeps the table serves.
 fn serving_status(strong: &Strong, region: &str, recorded: ReplicaStatus) -> ReplicaStatus {
     let is_converting = strong.is_converting || strong.partitions.is_empty();
     match strong.phase.keeper() {
         Some(keeper) if keeper == region => ReplicaStatus::Active,
         Some(_) => ReplicaStatus::Deleting,
         None if is_converting && strong.home == region => ReplicaStatus::Active,
+        // Until the third region has joined, the home region can have the majority of the voters.
+        None if is_converting && recorded == ReplicaStatus::Active => ReplicaStatus::Creating,
         None => recorded,
     }
 }
 
-/// The evidence that this node has alone.
+/// The evidence that this node has without querying other nodes.
 pub fn own_evidence(node: &NodeContext) -> Evidence {
     let own = NodeEvidence { view: Some(view(node)), ..node_evidence(node) };
     Evidence { nodes: vec![own], ..Evidence::default() }
 }
 
-/// What the gauges depend on.
+/// The inputs of the gauges.
 #[derive(PartialEq)]
-struct Inputs {
+struct GaugeInputs {
     global_revision: u64,
     region_applied: u64,
     global_voters: Vec<u64>,
@@ -166,26 +180,26 @@ struct Inputs {
 /// Keeps the gauges and the average CPU time current. It has no timer of its own.
 #[derive(Default)]
 pub(crate) struct ReadinessMonitor {
-    shown: Option<(rt::Instant, Inputs)>,
+    published: Option<(rt::Instant, GaugeInputs)>,
     cpu_ticks: VecDeque<(rt::Instant, u64)>,
 }
 
 impl ReadinessMonitor {
     pub(crate) async fn update(&mut self, node: &NodeContext) {
         self.sample_cpu(node);
-        if self.shown.as_ref().is_some_and(|(at, _)| at.elapsed() < GAUGES_INTERVAL_MIN) {
+        if self.published.as_ref().is_some_and(|(at, _)| at.elapsed() < GAUGES_INTERVAL_MIN) {
             return;
         }
-        let inputs = Inputs {
+        let inputs = GaugeInputs {
             global_revision: node.control.global_state().revision(),
             region_applied: node.control.region_state().applied().0,
             global_voters: global_voters(node),
             own: node_evidence(node),
         };
-        if self.shown.as_ref().is_none_or(|(_, shown)| *shown != inputs) {
+        if self.published.as_ref().is_none_or(|(_, published)| *published != inputs) {
             let evidence = own_evidence(node);
-            rt::blocking(move || show(&evidence)).await;
-            self.shown = Some((rt::now(), inputs));
+            rt::blocking(move || update_gauges(&evidence)).await;
+            self.published = Some((rt::now(), inputs));
         }
     }
 
@@ -209,12 +223,14 @@ impl ReadinessMonitor {
 /// The user and system time in `/proc/self/stat`. The name of the program, in parentheses, can contain spaces.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let (user, system) = (fields.next()?.parse::<u64>().ok()?, fields.next()?.parse::<u64>().ok()?);
+    let user = fields.next()?.parse::<u64>().ok()?;
+    let system = fields.next()?.parse::<u64>().ok()?;
     Some(user.saturating_add(system))
 }
 
-/// A node knows neither the routers nor the other regions' load and tables, so only the outlooks of tables count.
-fn show(evidence: &Evidence) {
+/// Exports the predicted readiness. It depends only on the outlooks of tables, because a node knows neither the routers
+/// nor the load and tables of other regions.
+fn update_gauges(evidence: &Evidence) {
     let views = evidence.nodes.iter().flat_map(|node| &node.view);
     let regions = Vec::from_iter(views.flat_map(|view| &view.regions));
     for row in predict(evidence).regions {

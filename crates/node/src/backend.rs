@@ -1,4 +1,6 @@
 //! The node's implementation of the API backend.
+//!
+//! Size: the implementation of one trait cannot be divided among files.
 
 use crate::node::Node;
 use crate::streams;
@@ -6,7 +8,9 @@ use async_trait::async_trait;
 use meridian_api::backend::{
     Backend, BackendError, ChangeError, Consistency, LongWork, ReplicaChange, Size, TableSize,
 };
-use meridian_api::backups::point_in_time::{AmbiguousPeriod, ArchivedTable, Restorable};
+use meridian_api::backups::point_in_time::{
+    AmbiguousPeriod, EarlierBackup, NamedTable, Restorable,
+};
 use meridian_api::leader_hint::LeaderHint;
 use meridian_api::streams::{StreamPage, StreamRead};
 use meridian_api::timing::{FinishedRequest, RequestTiming};
@@ -14,16 +18,18 @@ use meridian_api::trace::Span;
 use meridian_api::transactions::transact::{
     TransactGetOutcome, TransactToken, TransactWrite, TransactWriteOutcome,
 };
+use meridian_backup::archive::unreadable_error;
 use meridian_base::NodeId;
 use meridian_base::{BackupId, PartitionId, Position, TableId};
+use meridian_control::backup_plan::{Planning, RequiredRecovery};
 use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::global;
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::region::{
-    ArchiveOwner, BackupCommand, BackupRecord, BulkCaller, BulkCommand, BulkPuts, BulkRecord,
-    BulkRequest, Command, Done, ExportRecord, ExportRequest, ImportRecord, ImportRequest,
-    IndexRecord, JobId, KinesisChange, LocalChange, Refusal, RegionState, RestoreSource,
-    TableRecord, TableSettings,
+    ArchiveOwner, BackupAddress, BackupCommand, BackupRecord, BulkCaller, BulkCommand, BulkPuts,
+    BulkRecord, BulkRequest, Command, Done, ExportRecord, ExportRequest, ImportRecord,
+    ImportRequest, IndexRecord, JobId, KinesisChange, LocalChange, Refusal, RegionState,
+    RestoreSource, TableRecord, TableSettings,
 };
 use meridian_control::shared::Shared;
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableDefinition, TableStatus};
@@ -32,7 +38,9 @@ use meridian_partition::vectors::{SearchPage, SearchRequest};
 use meridian_partition::{GetOutcome, Page, PageRequest, Write, WriteOutcome};
 use meridian_replica::admission::{Class, NO_TABLE};
 use meridian_replica::control::tables::TableOrigin;
-use meridian_replica::partitions::table_keys::{KeyGap, key_gap, node_without_key};
+use meridian_replica::partitions::table_keys::{KeyMismatch, key_mismatch, node_without_key};
+use meridian_replication::global_tables::strong::OtherRegions;
+use meridian_routing::fencing::Tokens;
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,37 +48,37 @@ use std::time::Duration;
 /// How long creating a table waits for it to be usable before it returns CREATING anyway. The SDKs'
 /// waiters poll again only after 20 s.
 const ACTIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long CreateBackup waits for the backup's moment.
+/// How long CreateBackup waits for the backup's point in time to be fixed.
 const BACKUP_POINT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a request waits for the catalog to catch up with the region group. A router tries a read at the next node
 /// after 1.5 s.
 pub const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
-/// How often a command is planned again when the catalog has moved under it.
+/// How many times a command is attempted if concurrent changes make its expected version stale.
 const STALE_ATTEMPTS: usize = 8;
 
-/// A table as a change of it is answered: the planner may have moved it on already.
+/// Copies a table with the status that the response must report. The planner may already have advanced the real status.
 fn with_status(table: &TableRecord, status: TableStatus) -> Arc<TableRecord> {
     Arc::new(TableRecord { status, ..table.clone() })
 }
 
 impl Node {
     async fn wait_until_active(&self, name: &str) {
-        let mut state = self.control.watch_region();
+        let mut state = self.context.control.watch_region();
         let active = state.wait_for(|state| {
             state.tables().get(name).is_none_or(|table| table.status != TableStatus::Creating)
         });
         let _ = rt::timeout(ACTIVE_TIMEOUT, active).await;
     }
 
-    /// Changes what the replicas of a global table share. Each region follows; this one is waited for.
+    /// Changes the settings that all replicas of a global table share, and waits until this region has applied them.
     async fn change_definition_globally(
         &self,
         name: &str,
         settings: &TableSettings,
     ) -> Result<(), ChangeError> {
         for _ in 0..STALE_ATTEMPTS {
-            let global = self.control.global_state();
+            let global = self.context.control.global_state();
             let Some(table) = global.tables().get(name) else { return Ok(()) };
             let definition = settings.applied_to(&table.definition);
             let command = GlobalCommand::UpdateTableDefinition {
@@ -78,13 +86,13 @@ impl Node {
                 expected_version: table.version,
                 definition,
             };
-            match self.change_globally(&command).await {
+            match self.context.change_globally(&command).await {
                 Err(ChangeError::Global(global::Refusal::StaleVersion { .. })) => {
                     rt::sleep(Duration::from_millis(50)).await;
                 }
-                done => {
-                    done?;
-                    self.wait_until_followed(name).await;
+                result => {
+                    result?;
+                    self.wait_for_global_definition(name).await;
                     return Ok(());
                 }
             }
@@ -92,15 +100,18 @@ impl Node {
         Err(ChangeError::Backend(BackendError::Unavailable { maybe_applied: false }))
     }
 
-    /// Waits until this region's table is what the global one is to be.
-    async fn wait_until_followed(&self, name: &str) {
-        let mut catalog = self.control.watch_catalog();
+    /// Waits until this region's table has the settings of the global definition.
+    async fn wait_for_global_definition(&self, name: &str) {
+        let mut catalog = self.context.control.watch_catalog();
         let followed = catalog.wait_for(|catalog| {
-            let global = self.control.global_state();
-            let (Some(here), Some(all)) = (catalog.table(name), global.tables().get(name)) else {
+            let global = self.context.control.global_state();
+            let Some(local_table) = catalog.table(name) else {
                 return true;
             };
-            TableSettings::between(&here.definition, &all.definition).is_empty()
+            let Some(global_table) = global.tables().get(name) else {
+                return true;
+            };
+            TableSettings::between(&local_table.definition, &global_table.definition).is_empty()
         });
         let _ = rt::timeout(ACTIVE_TIMEOUT, followed).await;
     }
@@ -109,10 +120,10 @@ impl Node {
 #[async_trait]
 impl Backend for Node {
     fn out_of_service(&self) -> Option<String> {
-        self.membership.out_of_service()
+        self.membership.out_of_service_reason()
     }
 
-    fn unconfirmed_catalog(&self) -> Option<String> {
+    fn unconfirmed_catalog_reason(&self) -> Option<String> {
         self.readiness.unconfirmed_tables()
     }
 
@@ -121,44 +132,47 @@ impl Backend for Node {
     }
 
     fn has_region(&self, name: &str) -> bool {
-        name == self.options.region || self.control.global_state().regions().contains_key(name)
+        name == self.context.options.region
+            || self.context.control.global_state().regions().contains_key(name)
     }
 
     fn has_nodes_in(&self, region: &str) -> bool {
-        self.control.global_state().nodes_of(region).next().is_some()
+        self.context.control.global_state().nodes_of(region).next().is_some()
     }
 
     fn table(&self, name: &str) -> Option<Arc<TableRecord>> {
-        self.visible_table(name)
+        self.context.visible_table(name)
     }
 
     async fn is_complete(&self, table: &TableRecord) -> bool {
         let is_complete = |state: &RegionState| {
             state.table_by_id(table.id).is_none_or(|table| !state.is_incomplete(table))
         };
-        if table.replica_status(&self.options.region) == Some(ReplicaStatus::Deleting) {
-            // It may have been removed during its backfill.
+        if table.replica_status(&self.context.options.region) == Some(ReplicaStatus::Deleting) {
+            // The replica may have been removed during its backfill.
             return false;
         }
-        let global = self.control.global_state();
-        let status = global.table_by_id(table.id).and_then(|it| it.status_in(&self.options.region));
-        // Other regions report the replica as ACTIVE before it has taken over.
+        let global = self.context.control.global_state();
+        let status = global
+            .table_by_id(table.id)
+            .and_then(|global| global.status_in(&self.context.options.region));
+        // Other regions report the replica as ACTIVE before it has stopped forwarding requests and serves them itself.
         let timeout =
             if status == Some(ReplicaStatus::Creating) { Duration::ZERO } else { ACTIVE_TIMEOUT };
-        let mut state = self.control.watch_region();
-        matches!(rt::timeout(timeout, state.wait_for(|it| is_complete(it))).await, Ok(Ok(_)))
+        let mut state = self.context.control.watch_region();
+        matches!(rt::timeout(timeout, state.wait_for(|state| is_complete(state))).await, Ok(Ok(_)))
     }
 
     fn lacks_policies(&self) -> bool {
-        self.catalog().lacks_policies()
+        self.context.catalog().lacks_policies()
     }
 
     fn has_resource_policies(&self) -> bool {
-        self.catalog().has_policies()
+        self.context.catalog().has_policies()
     }
 
     fn table_names(&self, after: Option<&str>, limit: usize) -> Vec<String> {
-        let catalog = self.catalog();
+        let catalog = self.context.catalog();
         catalog.tables_after(after).take(limit).map(|table| table.name.clone()).collect()
     }
 
@@ -173,10 +187,10 @@ impl Backend for Node {
         own: Vec<LocalChange>,
     ) -> Result<Arc<TableRecord>, ChangeError> {
         if definition.stream.is_some() {
-            streams::enable_rollover(self).await;
+            streams::enable_rollover(&self.context).await;
         }
-        self.make_table(name, definition, TableOrigin::New(own)).await??;
-        let created = self.record(name)?;
+        self.context.place_and_create_table(name, definition, TableOrigin::New(own)).await??;
+        let created = self.context.record(name)?;
         self.wait_until_active(name).await;
         Ok(with_status(&created, TableStatus::Creating))
     }
@@ -187,41 +201,46 @@ impl Backend for Node {
         settings: TableSettings,
     ) -> Result<Arc<TableRecord>, ChangeError> {
         if !settings.stream.is_keep() {
-            streams::enable_rollover(self).await;
+            streams::enable_rollover(&self.context).await;
         }
-        let at_ms = self.options.clock.now_ms();
-        let table = self.record(name)?;
+        let at_ms = self.context.options.clock.now_ms();
+        let table = self.context.record(name)?;
         // The name may belong to a global table of other regions.
         let is_global =
-            self.control.global_state().tables().get(name).is_some_and(|it| {
-                it.table == table.id && it.status_in(&self.options.region).is_some()
+            self.context.control.global_state().tables().get(name).is_some_and(|global| {
+                global.table == table.id && global.status_in(&self.context.options.region).is_some()
             });
-        let is_at_once = settings.is_at_once();
-        let (own, shared) = if is_global { settings.divided() } else { (settings, None) };
-        if !own.is_empty() {
+        let keeps_table_active = settings.keeps_table_active();
+        let (regional, shared) =
+            if is_global { settings.into_regional_and_shared() } else { (settings, None) };
+        if !regional.is_empty() {
             let name = name.to_owned();
-            let update = Command::UpdateTable { name, settings: Box::new(own), at_ms };
-            self.change_visibly(&self.only_for(&table, update)).await?;
+            let update = Command::UpdateTable { name, settings: Box::new(regional), at_ms };
+            self.context
+                .change_and_await_catalog(&self.context.restrict_to_table(&table, update))
+                .await?;
         }
         if let Some(shared) = shared {
             self.change_definition_globally(name, &shared).await?;
         }
-        let table = self.record(name)?;
-        Ok(if is_at_once { table } else { with_status(&table, TableStatus::Updating) })
+        let table = self.context.record(name)?;
+        Ok(if keeps_table_active { table } else { with_status(&table, TableStatus::Updating) })
     }
 
-    async fn change_own(
+    async fn change_local_settings(
         &self,
         name: &str,
         change: LocalChange,
     ) -> Result<Arc<TableRecord>, ChangeError> {
-        let at_ms = self.options.clock.now_ms();
-        self.change_visibly(&Command::ChangeOwn { name: name.to_owned(), change, at_ms }).await?;
-        self.record(name)
+        let at_ms = self.context.options.clock.now_ms();
+        self.context
+            .change_and_await_catalog(&Command::ChangeOwn { name: name.to_owned(), change, at_ms })
+            .await?;
+        self.context.record(name)
     }
 
     fn regions(&self) -> Vec<String> {
-        self.control.global_state().regions().keys().cloned().collect()
+        self.context.control.global_state().regions().keys().cloned().collect()
     }
 
     async fn update_replicas(
@@ -231,10 +250,10 @@ impl Backend for Node {
     ) -> Result<Arc<TableRecord>, ChangeError> {
         if changes.iter().any(ReplicaChange::is_create) {
             // The region group checks only the first replica, because the global group adds the others.
-            self.control.region_state().check_no_bulk_put(self.record(name)?.id)?;
+            self.context.control.region_state().check_no_bulk_put(self.context.record(name)?.id)?;
         }
         self.replication.change_replicas(name, changes).await?;
-        Ok(with_status(&*self.record(name)?, TableStatus::Updating))
+        Ok(with_status(&*self.context.record(name)?, TableStatus::Updating))
     }
 
     async fn make_strong(
@@ -243,13 +262,15 @@ impl Backend for Node {
         replicas: Vec<String>,
         witness: Option<String>,
     ) -> Result<Arc<TableRecord>, ChangeError> {
-        self.replication.make_strong(name, replicas, witness).await?;
-        Ok(with_status(&*self.record(name)?, TableStatus::Updating))
+        let tables = [self.context.record(name)?];
+        let others = OtherRegions { replicas, witness };
+        self.replication.make_strong(&tables, others, Default::default()).await?;
+        Ok(with_status(&*self.context.record(name)?, TableStatus::Updating))
     }
 
     async fn make_regional(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError> {
-        self.replication.make_regional(name).await?;
-        Ok(with_status(&*self.record(name)?, TableStatus::Updating))
+        self.replication.make_regional(&[self.context.record(name)?]).await?;
+        Ok(with_status(&*self.context.record(name)?, TableStatus::Updating))
     }
 
     fn has_lost_quorum(&self, table: &TableRecord) -> bool {
@@ -269,12 +290,19 @@ impl Backend for Node {
     }
 
     fn awaits_key(&self, table: &TableRecord) -> bool {
-        key_gap(&self.context, table)
-            .is_some_and(|gap| !matches!(gap, KeyGap::Unused { .. }) || self.requires_named_keys())
+        key_mismatch(&self.context, table).is_some_and(|gap| {
+            !matches!(gap, KeyMismatch::Unused { .. }) || self.requires_named_keys()
+        })
     }
 
-    fn archives(&self) -> bool {
-        self.archive.is_kept()
+    fn has_archive(&self) -> bool {
+        self.archive.is_configured()
+    }
+
+    fn required_recovery(&self, table: &TableRecord) -> Option<RequiredRecovery> {
+        let global = self.context.control.global_state();
+        let region = self.context.control.region_state();
+        Planning::new(&global, &region, self.now_ms()).required_recovery(table)
     }
 
     async fn restorable(
@@ -283,8 +311,8 @@ impl Backend for Node {
         within: Option<Duration>,
     ) -> Result<Option<Restorable>, BackendError> {
         match within {
-            Some(within) => self.archive.restorable_or_last(table, within).await,
-            None => self.archive.restorable(table).await,
+            Some(within) => self.archive.restorable_window_or_cached(table, within).await,
+            None => self.archive.restorable_window(table).await,
         }
     }
 
@@ -301,8 +329,9 @@ impl Backend for Node {
         &self,
         region: &str,
         table: &str,
-    ) -> Result<Option<ArchivedTable>, BackendError> {
-        self.archive.archived_in(region, table).await
+        at_ms: Option<u64>,
+    ) -> Result<NamedTable, BackendError> {
+        self.archive.archived_in(region, table, at_ms).await
     }
 
     async fn restore_table(
@@ -311,18 +340,29 @@ impl Backend for Node {
         definition: TableDefinition,
         source: RestoreSource,
     ) -> Result<Arc<TableRecord>, ChangeError> {
+        let source = self.archive.most_complete_source(source).await.map_err(unreadable_error)?;
+        self.archive.claim_source(&source).await.map_err(unreadable_error)?;
         let ranges = self.archive.ranges_for_restore(&definition, &source).await;
-        self.make_table(
-            name,
-            definition,
-            TableOrigin::Restore(Box::new(source), Vec::new(), ranges),
-        )
-        .await??;
-        Ok(with_status(&*self.record(name)?, TableStatus::Creating))
+        self.context
+            .place_and_create_table(
+                name,
+                definition,
+                TableOrigin::Restore(Box::new(source), Vec::new(), ranges),
+            )
+            .await??;
+        Ok(with_status(&*self.context.record(name)?, TableStatus::Creating))
     }
 
     fn backups(&self) -> Vec<BackupRecord> {
-        self.control.region_state().backups().cloned().collect()
+        self.context.control.region_state().backups().cloned().collect()
+    }
+
+    async fn earlier_backups(&self) -> Result<Vec<EarlierBackup>, BackendError> {
+        self.archive.earlier_backups().await.map(|all| all.backups).map_err(unreadable_error)
+    }
+
+    async fn delete_earlier_backup(&self, backup: &BackupAddress) -> Result<(), ChangeError> {
+        self.archive.delete_earlier_backup(backup).await
     }
 
     async fn create_backup(
@@ -330,10 +370,16 @@ impl Backend for Node {
         table: &TableRecord,
         name: &str,
     ) -> Result<BackupRecord, ChangeError> {
-        let received_ms = self.replication.await_earlier_writes(table).await;
+        let may_wait = self.feature_level().allows(Feature::Completeness);
+        let awaited_region = self.replication.remote_write_region(table.id).filter(|_| may_wait);
+        let received_ms = match awaited_region {
+            Some(_) => None,
+            None => self.replication.await_earlier_writes(table).await,
+        };
         let Size { items, bytes } = self.table_size(table).await.table;
-        let (table, backup) = (table.name.clone(), name.to_owned());
-        let at_ms = self.options.clock.now_ms();
+        let table = table.name.clone();
+        let backup = name.to_owned();
+        let at_ms = self.context.options.clock.now_ms();
         let command = Command::Backup(BackupCommand::Create {
             table,
             backup,
@@ -342,23 +388,25 @@ impl Backend for Node {
             at_ms,
             received_ms,
             may_share: self.feature_level().allows(Feature::Manifests),
+            awaited_region,
         });
-        let Done::Backup(id) = self.change_visibly(&command).await? else {
+        let Done::Backup(id) = self.context.change_and_await_catalog(&command).await? else {
             return Err(ChangeError::Backend(BackendError::Internal));
         };
-        // What is written after the answer is not in it, unless a leader is lost meanwhile.
-        let mut state = self.control.watch_region();
-        let has_moment = state.wait_for(|state| {
+        // Wait so that the backup excludes writes made after the response, unless a leader fails meanwhile or the
+        // write region lags.
+        let mut state = self.context.control.watch_region();
+        let has_point_in_time = state.wait_for(|state| {
             let backup = state.all_backups().get(&id);
-            backup.is_none_or(|backup| backup.moment_ms().is_some())
+            backup.is_none_or(|backup| backup.point_in_time_ms().is_some())
         });
-        let _ = rt::timeout(BACKUP_POINT_TIMEOUT, has_moment).await;
-        let state = self.control.region_state();
+        let _ = rt::timeout(BACKUP_POINT_TIMEOUT, has_point_in_time).await;
+        let state = self.context.control.region_state();
         state.all_backups().get(&id).cloned().ok_or(ChangeError::Region(Refusal::BackupNotFound))
     }
 
     async fn delete_backup(&self, backup: BackupId) -> Result<(), ChangeError> {
-        self.change(&Command::Backup(BackupCommand::Delete { backup })).await?;
+        self.context.change(&Command::Backup(BackupCommand::Delete { backup })).await?;
         Ok(())
     }
 
@@ -371,16 +419,16 @@ impl Backend for Node {
     }
 
     fn export(&self, id: JobId) -> Option<ExportRecord> {
-        self.control.region_state().jobs().exports.get(&id).cloned()
+        self.context.control.region_state().jobs().exports.get(&id).cloned()
     }
 
     fn exports(
         &self,
-        of: Option<TableId>,
+        table: Option<TableId>,
         after: Option<JobId>,
         limit: usize,
     ) -> Vec<ExportRecord> {
-        self.control.region_state().jobs().exports_before(of, after, limit)
+        self.context.control.region_state().jobs().exports_before(table, after, limit)
     }
 
     async fn begin_import(&self, request: ImportRequest) -> Result<ImportRecord, ChangeError> {
@@ -388,11 +436,11 @@ impl Backend for Node {
     }
 
     fn import(&self, id: JobId) -> Option<ImportRecord> {
-        self.control.region_state().jobs().imports.get(&id).cloned()
+        self.context.control.region_state().jobs().imports.get(&id).cloned()
     }
 
     fn imports(&self, into: Option<&str>, after: Option<JobId>, limit: usize) -> Vec<ImportRecord> {
-        self.control.region_state().jobs().imports_before(into, after, limit)
+        self.context.control.region_state().jobs().imports_before(into, after, limit)
     }
 
     async fn start_bulk_put(
@@ -404,39 +452,42 @@ impl Backend for Node {
     }
 
     async fn cancel_bulk_put(&self, id: JobId) -> Result<(), ChangeError> {
-        self.change(&Command::BulkPut(BulkCommand::Cancel { id })).await.map(drop)
+        self.context.change(&Command::BulkPut(BulkCommand::Cancel { id })).await.map(drop)
     }
 
     fn bulk_puts(&self) -> Shared<BulkPuts> {
-        self.control.region_state().bulk_puts().clone()
+        self.context.control.region_state().bulk_puts().clone()
     }
 
     async fn delete_table(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError> {
-        let table = self.record(name)?;
+        let table = self.context.record(name)?;
         if self.has_lost_quorum(&table) {
             self.replication.abandon(&table).await?;
             return Ok(with_status(&table, TableStatus::Deleting));
         }
         self.replication.delete_table(&table).await?;
-        let mut going = TableRecord { status: TableStatus::Deleting, ..TableRecord::clone(&table) };
-        going.indexes.iter_mut().for_each(|index| index.status = IndexStatus::Deleting);
-        Ok(Arc::new(going))
+        let mut deleting =
+            TableRecord { status: TableStatus::Deleting, ..TableRecord::clone(&table) };
+        deleting.indexes.iter_mut().for_each(|index| index.status = IndexStatus::Deleting);
+        Ok(Arc::new(deleting))
     }
 
     async fn write(
         &self,
         table: &Arc<TableRecord>,
         write: Write,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<WriteOutcome, BackendError> {
-        self.item_access.write_item(table, Arc::new(write)).await
+        self.item_access.write_item(table, Arc::new(write), fencing_tokens).await
     }
 
     async fn probe(
         &self,
         table: &Arc<TableRecord>,
         partitions_max: usize,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<usize, BackendError> {
-        self.item_access.probe(table, partitions_max).await
+        self.item_access.probe(table, partitions_max, fencing_tokens).await
     }
 
     async fn get(
@@ -444,8 +495,9 @@ impl Backend for Node {
         table: &Arc<TableRecord>,
         key: Key,
         consistency: Consistency,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<GetOutcome, BackendError> {
-        self.item_access.get_item(table, key, consistency).await
+        self.item_access.get_item(table, key, consistency, fencing_tokens).await
     }
 
     async fn page(
@@ -454,9 +506,12 @@ impl Backend for Node {
         index: Option<&str>,
         request: PageRequest,
         consistency: Consistency,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<Page, BackendError> {
         let index = index.map(|name| table.index(name).ok_or(BackendError::ResourceNotFound));
-        self.item_access.read_page(table, index.transpose()?, request, consistency).await
+        self.item_access
+            .read_page(table, index.transpose()?, request, consistency, fencing_tokens)
+            .await
     }
 
     async fn search_vectors(
@@ -464,39 +519,42 @@ impl Backend for Node {
         table: &TableRecord,
         index: &IndexRecord,
         request: SearchRequest,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<SearchPage, BackendError> {
-        self.item_access.search_index(table, index, request).await
+        self.item_access.search_index(table, index, request, fencing_tokens).await
     }
 
     async fn transact_write(
         &self,
         writes: Vec<TransactWrite>,
         token: Option<TransactToken>,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<TransactWriteOutcome, BackendError> {
-        self.item_access.write_transaction(writes, token).await
+        self.item_access.write_transaction(writes, token, fencing_tokens).await
     }
 
     async fn transact_get(
         &self,
         reads: Vec<(Arc<TableRecord>, Key)>,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<TransactGetOutcome, BackendError> {
-        self.item_access.read_transaction(reads).await
+        self.item_access.read_transaction(reads, fencing_tokens).await
     }
 
     fn now_ms(&self) -> u64 {
-        self.options.clock.now_ms()
+        self.context.options.clock.now_ms()
     }
 
     async fn catch_up(&self) -> Result<(), BackendError> {
         let caught_up = async {
             let applied = loop {
-                match self.region_as_of_now().await {
+                match self.context.confirmed_region_state().await {
                     Some(state) => break state.applied(),
                     // The region group may be electing a leader.
                     None => rt::sleep(CATCH_UP_INTERVAL).await,
                 }
             };
-            let mut catalog = self.control.watch_catalog();
+            let mut catalog = self.context.control.watch_catalog();
             catalog.wait_for(|catalog| catalog.applied() >= applied).await.map(drop).ok()
         };
         let caught_up = rt::timeout(CATALOG_TIMEOUT, caught_up).await.ok().flatten();
@@ -508,10 +566,10 @@ impl Backend for Node {
             return rt::long_work::run(work).await;
         };
         // The caller notices that the work was not run.
-        let Some(_held) = rt::long_work::hold(bytes) else { return };
+        let Some(_held) = rt::long_work::reserve_memory(bytes) else { return };
         let LongWork::EncodePage(_) = kind else { return rt::long_work::run(work).await };
-        // Pages that have been read take turns with all waiting reads, so they do not accumulate in memory.
-        let admission = &self.hosting.admission;
+        // Encoding a page queues with all waiting reads, so pages that have been read do not accumulate in memory.
+        let admission = &self.context.hosting.admission;
         match admission.admit(Class::Scan, NO_TABLE, 1).await {
             Ok(_permit) => rt::long_work::run_at(admission.scan_priority(), || work).await,
             Err(_) => rt::long_work::count_refusal(),
@@ -519,9 +577,10 @@ impl Backend for Node {
     }
 
     fn record_request(&self, request: &FinishedRequest<'_>, span: Option<Span>) {
-        self.recent_requests.record(self, request);
-        let (Some(span), timing) = (span, request.timing) else { return };
-        span.with_text("db.collection.name", timing.table.map(|id| self.table_name(id)))
+        self.recent_requests.record(&self.context, request);
+        let Some(span) = span else { return };
+        let timing = request.timing;
+        span.with_text("db.collection.name", timing.table.map(|id| self.context.table_name(id)))
             .with_integer("meridian.partition", timing.slowest.map(|part| part.partition.0))
             .with_text("error.type", request.error)
             .with_phases(timing.phases())
@@ -529,11 +588,11 @@ impl Backend for Node {
     }
 
     fn leader_hint(&self, timing: &RequestTiming) -> Option<LeaderHint> {
-        self.items.leader_hint(timing.table?, timing.slowest?.partition)
+        self.context.items.leader_hint(timing.table?, timing.slowest?.partition)
     }
 
     fn node_id(&self) -> Option<NodeId> {
-        Some(self.id())
+        Some(self.context.id())
     }
 
     async fn stream_page(
@@ -542,7 +601,7 @@ impl Backend for Node {
         partition: PartitionId,
         read: StreamRead,
     ) -> Result<StreamPage, BackendError> {
-        streams::page(self, table.id, partition, read).await
+        streams::page(&self.context, table.id, partition, read).await
     }
 
     async fn close_shard(
@@ -551,7 +610,7 @@ impl Backend for Node {
         partition: PartitionId,
         end_ms: u64,
     ) -> Result<Option<Position>, BackendError> {
-        streams::close_shard(self, table.id, partition, end_ms).await
+        streams::close_shard(&self.context, table.id, partition, end_ms).await
     }
 
     async fn change_kinesis(
@@ -559,6 +618,6 @@ impl Backend for Node {
         table: &TableRecord,
         change: KinesisChange,
     ) -> Result<(), ChangeError> {
-        self.change(&Command::Kinesis { table: table.id, change }).await.map(drop)
+        self.context.change(&Command::Kinesis { table: table.id, change }).await.map(drop)
     }
 }

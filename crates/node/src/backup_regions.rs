@@ -1,7 +1,8 @@
-//! Connects backup plans with replication, which do not know each other.
+//! Adapts replication to the `Regions` trait of backup plans, so that neither crate depends on the other.
 
 use async_trait::async_trait;
 use meridian_admin::backend::AdminError;
+use meridian_archive::Receipt;
 use meridian_backup::plans::state::{ClientWrites, Regions};
 use meridian_base::TableId;
 use meridian_control::feature_level::Feature;
@@ -27,8 +28,28 @@ impl Regions for BackupRegions {
         self.0.await_earlier_writes(table).await
     }
 
+    async fn settled_writes_ms(
+        &self,
+        table: &TableRecord,
+        region: &str,
+        until_ms: u64,
+    ) -> Option<u64> {
+        self.0.settled_writes_ms(table, region, until_ms).await
+    }
+
+    async fn receipts(&self, tables: &[&TableRecord]) -> Vec<Receipt> {
+        let received = self.0.received_writes(tables).await;
+        let receipts = tables.iter().zip(received).map(|(table, received)| Receipt {
+            table: table.id,
+            archived_since_ms: table.own.recovery.map_or(0, |it| it.since_ms),
+            received_ms: received.upto_ms,
+            write_epoch: received.write_epoch,
+        });
+        receipts.collect()
+    }
+
     async fn client_writes(&self, tables: RangeInclusive<TableId>) -> Vec<ClientWrites> {
-        let status = self.0.standing_in(&self.0.options.region, tables).await;
+        let status = self.0.status_of_tables(&self.0.node.options.region, tables).await;
         let writes = status.led.iter().map(|(id, led)| ClientWrites {
             table: led.table(),
             partition: *id,

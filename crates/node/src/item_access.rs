@@ -10,7 +10,6 @@ use crate::indexes::await_writes;
 use crate::throughput::throughput_limits::ThroughputLimits;
 use futures_util::future::join_all;
 use meridian_api::backend::{BackendError, Consistency};
-use meridian_api::fencing::{self, Hold};
 use meridian_api::items::capacity::{Consumed, item_read_units};
 use meridian_api::timing;
 use meridian_api::transactions::transact::{
@@ -29,16 +28,16 @@ use meridian_partition::{
 use meridian_replica::admission::{self, Class, Overloaded, Permit};
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::item_error;
-use meridian_replica::messages::items::{ItemAnswer, ItemRequest, put_bytes_of};
+use meridian_replica::messages::items::{ItemRequest, ItemResponse, put_bytes_of};
 use meridian_replica::throughput_buckets::Access;
 use meridian_replica::vectors::fan_out;
+use meridian_routing::fencing::{Hold, Tokens};
 use meridian_runtime as rt;
 use meridian_transactions::Coordinator;
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::sync::Arc;
 
-/// The keys that a probe tries in search of different partitions.
+/// The maximum number of keys that a probe tries in order to find different partitions.
 const PROBE_KEYS_MAX: u16 = 256;
 
 /// One key in each of up to `partitions_max` partitions. The candidates are fixed, so that successive probes keep the
@@ -64,7 +63,7 @@ fn has_throttled_action(reasons: &[Option<CancelReason>]) -> bool {
     reasons.iter().any(|reason| matches!(reason, Some(CancelReason::Exceeded(_))))
 }
 
-fn overloaded(_: Overloaded) -> BackendError {
+fn overloaded_error(_: Overloaded) -> BackendError {
     BackendError::Overloaded
 }
 
@@ -73,14 +72,6 @@ pub struct ItemAccess {
     pub limits: ThroughputLimits,
     transactions: Coordinator,
     pub(crate) key_counts: KeyCounts,
-}
-
-impl Deref for ItemAccess {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.node
-    }
 }
 
 impl ItemAccess {
@@ -93,26 +84,41 @@ impl ItemAccess {
         }
     }
 
-    async fn admit_points(&self, table: TableId, cost: u64) -> Result<Permit<'_>, BackendError> {
-        self.hosting.admission.admit(Class::Point, table, cost).await.map_err(overloaded)
+    async fn admit_point_reads(
+        &self,
+        table: TableId,
+        cost: u64,
+    ) -> Result<Permit<'_>, BackendError> {
+        self.node.hosting.admission.admit(Class::Point, table, cost).await.map_err(overloaded_error)
     }
 
     /// Makes a router hold a write or strong read while this region lacks the writes of others.
-    fn check_current(&self, table: &TableRecord) -> Result<(), BackendError> {
-        let is_routed = || fencing::current().is_some();
-        if table.global.is_none() || !is_routed() || self.items.currency.admits_routed(table) {
+    fn check_current(
+        &self,
+        table: &TableRecord,
+        fencing_tokens: Option<&Tokens>,
+    ) -> Result<(), BackendError> {
+        let is_routed = fencing_tokens.is_some();
+        if table.global.is_none()
+            || !is_routed
+            || self.node.items.currency.admits_routed_requests(table)
+        {
             return Ok(());
         }
-        fencing::set_hold(Hold::Drain);
-        Err(BackendError::Unavailable { maybe_applied: false })
+        Err(BackendError::Hold(Hold::Drain))
     }
 
     /// As [`ItemAccess::check_current`], and records that the region serves clients.
-    fn admit_strong(&self, table: &TableRecord, access: Access) -> Result<(), BackendError> {
-        self.check_current(table)?;
+    fn admit_strong(
+        &self,
+        table: &TableRecord,
+        access: Access,
+        fencing_tokens: Option<&Tokens>,
+    ) -> Result<(), BackendError> {
+        self.check_current(table, fencing_tokens)?;
         if table.global.is_some() && table.strong().is_none() {
             let now = Some(rt::now());
-            let mut activity = self.items.currency.activity();
+            let mut activity = self.node.items.currency.activity();
             activity.request = now;
             if access == Access::Write {
                 activity.own_write = now;
@@ -123,7 +129,8 @@ impl ItemAccess {
 
     fn account(
         &self,
-        (table, access): (TableId, Access),
+        table: TableId,
+        access: Access,
         keys: impl IntoIterator<Item = hot_keys::Access>,
         is_throttled: bool,
     ) {
@@ -139,20 +146,24 @@ impl ItemAccess {
         &self,
         table: &Arc<TableRecord>,
         write: Arc<Write>,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<WriteOutcome, BackendError> {
         let key = hot_keys::Access::of_item(table, &write.key);
         let result = async {
-            self.admit_strong(table, Access::Write)?;
+            self.admit_strong(table, Access::Write, fencing_tokens)?;
             self.limits.admit_write(table).await?;
             let cost = admission::cost(1, put_bytes_of(&write));
             let _permit = self
+                .node
                 .items
                 .admit_write(Class::Point, &[table.id], cost)
                 .await
-                .map_err(overloaded)?;
+                .map_err(overloaded_error)?;
             let request = ItemRequest::Write(write);
-            match self.items.in_write_region(table, &request).await.map_err(item_error)? {
-                ItemAnswer::Write(outcome) => {
+            let response =
+                self.node.items.serve_in_write_region(table, &request, fencing_tokens).await;
+            match response.map_err(item_error)? {
+                ItemResponse::Write(outcome) => {
                     self.limits
                         .charge(table, Access::Write, || Consumed::of_outcome(table, &outcome));
                     Ok(outcome)
@@ -161,7 +172,7 @@ impl ItemAccess {
             }
         }
         .await;
-        self.account((table.id, Access::Write), key, is_throttled(&result));
+        self.account(table.id, Access::Write, key, is_throttled(&result));
         result
     }
 
@@ -170,21 +181,27 @@ impl ItemAccess {
         &self,
         table: &Arc<TableRecord>,
         partitions_max: usize,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<usize, BackendError> {
-        self.check_current(table)?;
-        let keys = probe_keys(&self.catalog(), table, partitions_max);
-        let (count, ids) = (keys.len(), [table.id]);
-        let admitted = self.items.admit_write(Class::Point, &ids, admission::cost(count, 0));
-        let _permit = admitted.await.map_err(overloaded)?;
+        self.check_current(table, fencing_tokens)?;
+        let keys = probe_keys(&self.node.catalog(), table, partitions_max);
+        let count = keys.len();
+        let ids = [table.id];
+        let admitted = self.node.items.admit_write(Class::Point, &ids, admission::cost(count, 0));
+        let _permit = admitted.await.map_err(overloaded_error)?;
         let mut probes = Vec::new();
         for key in keys {
             let write =
                 Write { key, action: Action::Probe, condition: None, returns: Returns::default() };
             let request = ItemRequest::Write(Arc::new(write));
-            probes.push(async move { self.items.in_write_region(table, &request).await });
+            probes.push(async move {
+                self.node.items.serve_in_write_region(table, &request, fencing_tokens).await
+            });
         }
-        for result in join_all(probes).await {
-            result.map_err(item_error)?;
+        let results = join_all(probes).await;
+        let hold = results.iter().rev().find_map(|result| result.as_ref().err()?.hold());
+        for result in results {
+            result.map_err(|error| item_error(error).or_hold(hold))?;
         }
         Ok(count)
     }
@@ -194,24 +211,30 @@ impl ItemAccess {
         table: &Arc<TableRecord>,
         key: Key,
         consistency: Consistency,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<GetOutcome, BackendError> {
-        let (counted, get) = (hot_keys::Access::of_item(table, &key), Get { key });
+        let hot_key_access = hot_keys::Access::of_item(table, &key);
+        let get = Get { key };
         let result = async {
             if consistency == Consistency::Strong {
-                self.admit_strong(table, Access::Read)?;
+                self.admit_strong(table, Access::Read, fencing_tokens)?;
             }
             self.limits.admit(table, None, Access::Read).await?;
-            let _permit = self.admit_points(table.id, 1).await?;
-            let answer = match consistency {
-                Consistency::Eventual if self.items.is_readable(table) => {
-                    self.items.read_anywhere(table.id, &get.key.encode().into_bytes(), get).await
+            let _permit = self.admit_point_reads(table.id, 1).await?;
+            let response = match consistency {
+                Consistency::Eventual if self.node.items.is_readable(table) => {
+                    self.node
+                        .items
+                        .read_anywhere(table.id, &get.key.encode().into_bytes(), get)
+                        .await
                 }
                 Consistency::Strong | Consistency::Eventual => {
-                    self.items.in_write_region(table, &ItemRequest::Get(get, true)).await
+                    let request = ItemRequest::Get(get, Consistency::Strong);
+                    self.node.items.serve_in_write_region(table, &request, fencing_tokens).await
                 }
             };
-            match answer.map_err(item_error)? {
-                ItemAnswer::Get(outcome) => {
+            match response.map_err(item_error)? {
+                ItemResponse::Get(outcome) => {
                     let used = || Consumed::from(item_read_units(table, &outcome, consistency));
                     self.limits.charge(table, Access::Read, used);
                     Ok(outcome)
@@ -220,7 +243,7 @@ impl ItemAccess {
             }
         }
         .await;
-        self.account((table.id, Access::Read), counted, is_throttled(&result));
+        self.account(table.id, Access::Read, hot_key_access, is_throttled(&result));
         result
     }
 
@@ -230,41 +253,54 @@ impl ItemAccess {
         index: Option<&IndexRecord>,
         mut request: PageRequest,
         consistency: Consistency,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<Page, BackendError> {
         if self.limits.is_limited(table, Access::Read) {
             request.vectors = table.indexed_vectors();
         }
-        if !request.vectors.is_empty() && !self.feature_level().allows(Feature::VectorCapacity) {
+        if !request.vectors.is_empty() && !self.node.feature_level().allows(Feature::VectorCapacity)
+        {
             request.vectors.0.clear();
         }
-        let (key, strong) =
-            (hot_keys::Access::of_page(table, index, &request), consistency == Consistency::Strong);
+        let key = hot_keys::Access::of_page(table, index, &request);
+        let strong = consistency == Consistency::Strong;
         let result = async {
             if strong {
-                self.admit_strong(table, Access::Read)?;
+                self.admit_strong(table, Access::Read, fencing_tokens)?;
             }
             self.limits.admit(table, index, Access::Read).await?;
-            self.hosting.admission.pass(Class::Point, table.id).await.map_err(overloaded)?;
+            self.node
+                .hosting
+                .admission
+                .await_page_turn(Class::Point, table.id)
+                .await
+                .map_err(overloaded_error)?;
             if let Some(index) = index {
-                self.items.check_readable(table.id).await?;
-                await_writes(self, table, index).await;
+                self.node.items.check_readable(table.id, fencing_tokens).await?;
+                await_writes(&self.node, table, index).await;
             }
-            let page = if index.is_none() && (strong || !self.items.is_readable(table)) {
-                let request = ItemRequest::Page(Box::new(request), true);
-                match self.items.in_write_region(table, &request).await.map_err(item_error)? {
-                    ItemAnswer::Page(page) => page,
+            let page = if index.is_none() && (strong || !self.node.items.is_readable(table)) {
+                let request = ItemRequest::Page(Box::new(request), Consistency::Strong);
+                let response =
+                    self.node.items.serve_in_write_region(table, &request, fencing_tokens).await;
+                match response.map_err(item_error)? {
+                    ItemResponse::Page(page) => page,
                     _ => return Err(BackendError::Internal),
                 }
             } else {
                 let from = index.map_or(table.id, |index| index.id);
-                self.items.page(from, request, strong).await.map_err(item_error)?
+                self.node
+                    .items
+                    .page(from, request, consistency, fencing_tokens)
+                    .await
+                    .map_err(item_error)?
             };
             let used = || Consumed::of_page(index.map(IndexRecord::name), &page, consistency);
             self.limits.charge(table, Access::Read, used);
             Ok(page)
         }
         .await;
-        self.account((table.id, Access::Read), key, is_throttled(&result));
+        self.account(table.id, Access::Read, key, is_throttled(&result));
         result
     }
 
@@ -273,15 +309,21 @@ impl ItemAccess {
         table: &TableRecord,
         index: &IndexRecord,
         request: SearchRequest,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<SearchPage, BackendError> {
         let result = async {
-            self.hosting.admission.pass(Class::Point, table.id).await.map_err(overloaded)?;
-            self.items.check_readable(table.id).await?;
-            await_writes(self, table, index).await;
+            self.node
+                .hosting
+                .admission
+                .await_page_turn(Class::Point, table.id)
+                .await
+                .map_err(overloaded_error)?;
+            self.node.items.check_readable(table.id, fencing_tokens).await?;
+            await_writes(&self.node, table, index).await;
             fan_out::search(&self.node, index.id, request).await.map_err(item_error)
         }
         .await;
-        self.account((table.id, Access::Read), None, is_throttled(&result));
+        self.account(table.id, Access::Read, None, is_throttled(&result));
         result
     }
 
@@ -289,36 +331,43 @@ impl ItemAccess {
         &self,
         writes: Vec<TransactWrite>,
         token: Option<TransactToken>,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<TransactWriteOutcome, BackendError> {
-        let tables: Vec<_> = writes.iter().map(|one| Arc::clone(&one.table)).collect();
-        let first = tables.first().map_or(admission::NO_TABLE, |table| table.id);
+        let tables: Vec<_> = writes.iter().map(|write| Arc::clone(&write.table)).collect();
+        let first_table = tables.first().map_or(admission::NO_TABLE, |table| table.id);
         let keys: Vec<_> = writes
             .iter()
-            .filter_map(|it| hot_keys::Access::of_item(&it.table, &it.write.key))
+            .filter_map(|action| hot_keys::Access::of_item(&action.table, &action.write.key))
             .collect();
-        // It has two phases.
+        // A transaction has two phases, so it costs twice as much.
         let cost = 2 * admission::cost(
             writes.len(),
-            writes.iter().map(|it| put_bytes_of(&it.write)).sum(),
+            writes.iter().map(|action| put_bytes_of(&action.write)).sum(),
         );
         let result = async {
-            tables.iter().try_for_each(|table| self.admit_strong(table, Access::Write))?;
-            if let Some(reasons) = self.limits.stopped(&tables, Access::Write).await? {
+            tables
+                .iter()
+                .try_for_each(|table| self.admit_strong(table, Access::Write, fencing_tokens))?;
+            if let Some(reasons) = self.limits.admit_transaction(&tables, Access::Write).await? {
                 return Ok(TransactWriteOutcome::Cancelled(reasons));
             }
             let ids: Vec<_> = tables.iter().map(|table| table.id).collect();
-            let _permit =
-                self.items.admit_write(Class::Point, &ids, cost).await.map_err(overloaded)?;
-            let outcome = self.transactions.coordinate(writes, token).await?;
-            // Both phases count (AWS: transactions).
+            let _permit = self
+                .node
+                .items
+                .admit_write(Class::Point, &ids, cost)
+                .await
+                .map_err(overloaded_error)?;
+            let outcome = self.transactions.coordinate(writes, token, fencing_tokens).await?;
+            // As in DynamoDB, both phases consume capacity.
             let used = match &outcome {
                 TransactWriteOutcome::Done(done) => {
                     let parts = tables.iter().zip(done);
                     parts.map(|(table, done)| Consumed::of_write(table, done)).collect()
                 }
                 TransactWriteOutcome::Cancelled(_) => vec![Consumed::from(1.0); tables.len()],
-                TransactWriteOutcome::DoneBefore
-                | TransactWriteOutcome::OtherParameters
+                TransactWriteOutcome::AlreadyApplied
+                | TransactWriteOutcome::ParameterMismatch
                 | TransactWriteOutcome::InProgress => Vec::new(),
             };
             for (table, mut used) in tables.iter().zip(used) {
@@ -328,28 +377,31 @@ impl ItemAccess {
             Ok(outcome)
         }
         .await;
-        let is_stopped =
-            matches!(&result, Ok(TransactWriteOutcome::Cancelled(it)) if has_throttled_action(it));
-        self.account((first, Access::Write), keys, is_stopped || is_throttled(&result));
+        let is_limit_exceeded = matches!(&result, Ok(TransactWriteOutcome::Cancelled(reasons)) if has_throttled_action(reasons));
+        self.account(first_table, Access::Write, keys, is_limit_exceeded || is_throttled(&result));
         result
     }
 
     pub(crate) async fn read_transaction(
         &self,
         reads: Vec<(Arc<TableRecord>, Key)>,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<TransactGetOutcome, BackendError> {
         let tables: Vec<_> = reads.iter().map(|(table, _)| Arc::clone(table)).collect();
-        let first = tables.first().map_or(admission::NO_TABLE, |table| table.id);
-        let counted: Vec<_> =
+        let first_table = tables.first().map_or(admission::NO_TABLE, |table| table.id);
+        let hot_key_access: Vec<_> =
             reads.iter().filter_map(|(table, key)| hot_keys::Access::of_item(table, key)).collect();
         let result = async {
-            tables.iter().try_for_each(|table| self.admit_strong(table, Access::Read))?;
-            if let Some(reasons) = self.limits.stopped(&tables, Access::Read).await? {
+            tables
+                .iter()
+                .try_for_each(|table| self.admit_strong(table, Access::Read, fencing_tokens))?;
+            if let Some(reasons) = self.limits.admit_transaction(&tables, Access::Read).await? {
                 return Ok(TransactGetOutcome::Cancelled(reasons));
             }
-            let _permit = self.admit_points(first, admission::cost(tables.len(), 0)).await?;
+            let _permit =
+                self.admit_point_reads(first_table, admission::cost(tables.len(), 0)).await?;
             let keys = reads.into_iter().map(|(table, key)| (table.id, key)).collect();
-            let outcome = self.transactions.read_together(&tables, keys).await?;
+            let outcome = self.transactions.read_snapshot(&tables, keys, fencing_tokens).await?;
             if let TransactGetOutcome::Items(found) = &outcome {
                 for (table, found) in tables.iter().zip(found) {
                     let units = || 2.0 * item_read_units(table, found, Consistency::Strong);
@@ -359,9 +411,13 @@ impl ItemAccess {
             Ok(outcome)
         }
         .await;
-        let is_stopped =
-            matches!(&result, Ok(TransactGetOutcome::Cancelled(it)) if has_throttled_action(it));
-        self.account((first, Access::Read), counted, is_stopped || is_throttled(&result));
+        let is_limit_exceeded = matches!(&result, Ok(TransactGetOutcome::Cancelled(reasons)) if has_throttled_action(reasons));
+        self.account(
+            first_table,
+            Access::Read,
+            hot_key_access,
+            is_limit_exceeded || is_throttled(&result),
+        );
         result
     }
 }

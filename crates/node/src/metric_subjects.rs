@@ -8,18 +8,21 @@ use meridian_replica::context::NodeContext;
 
 /// False if a label names a table, index, trigger, replica, region or node that was deleted or removed.
 pub fn has_metric_subject(node: &NodeContext, series: &metrics::Key) -> bool {
-    let (region, global) = (node.control.region_state(), node.control.global_state());
+    let region = node.control.region_state();
+    let global = node.control.global_state();
     let table_label = series.labels().find(|label| label.key() == "table");
     let table = table_label.and_then(|label| region.tables().get(label.value()));
     series.labels().all(|label| match (label.key(), label.value()) {
         ("table", _) => table.is_some(),
         ("index", name) => table.is_some_and(|table| table.index(name).is_some()),
-        ("trigger", KINESIS) => table.is_some_and(|table| table.live_kinesis().is_some()),
+        ("trigger", KINESIS) => {
+            table.is_some_and(|table| table.enabled_kinesis_destination().is_some())
+        }
         ("trigger", name) => global
             .triggers()
             .get(name)
             .zip(table)
-            .is_some_and(|(it, table)| it.source.table == table.name),
+            .is_some_and(|(trigger, table)| trigger.source.table == table.name),
         ("origin", name) => {
             table.and_then(|table| global.tables().get(&table.name)?.status_in(name)).is_some()
         }

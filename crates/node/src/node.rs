@@ -3,6 +3,8 @@
 use crate::auth::identities::Authentication;
 use crate::faults::Faults;
 use crate::item_access::ItemAccess;
+use crate::router_heartbeats::RouterHeartbeats;
+use crate::startup::options::ClientService;
 use crate::startup::readiness::Readiness;
 use meridian_backup::archive::Archive;
 use meridian_backup::plans::state::Plans;
@@ -19,7 +21,6 @@ use meridian_placement::splits::procedure::Splits;
 use meridian_replica::context::NodeContext;
 use meridian_replication::context::Replication;
 use meridian_transport::PeerServer;
-use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
 #[derive(ThreadSafe)]
@@ -27,6 +28,7 @@ pub struct Node {
     pub context: Arc<NodeContext>,
     pub readiness: Arc<Readiness>,
     pub identities: Arc<Authentication>,
+    pub(crate) clients: ClientService,
     pub item_access: ItemAccess,
     pub recent_requests: RecentRequests,
     pub replicas: Arc<LocalReplicas>,
@@ -41,13 +43,6 @@ pub struct Node {
     pub plans: Arc<Plans>,
     pub delivery: Arc<Delivery>,
     pub faults: Faults,
+    pub(crate) heartbeats: RouterHeartbeats,
     pub(crate) server: Mutex<Option<PeerServer>>,
-}
-
-impl Deref for Node {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.context
-    }
 }

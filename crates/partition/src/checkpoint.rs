@@ -3,16 +3,23 @@
 //! Unlike a cursor, a checkpoint retains no changes, is not inherited at a split, and can be added to a sealed partition.
 
 use meridian_base::Position;
-use meridian_base::codec::{DecodeError, Reader, put_var};
+use meridian_base::codec::{DecodeError, Reader, put_varint};
 
-/// Regions share the marks of a strong partition, so the key names one.
+const TRIGGER: u64 = 0;
+const KINESIS: u64 = 1;
+
+const DELETED: u8 = 0;
+const AWAITING_ANCESTORS: u8 = 1;
+const PASSED_ANCESTORS: u8 = 2;
+
+/// Identifies a checkpoint. It includes the region, because all regions of a strong partition share its marks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CheckpointKey {
     pub region: u16,
     pub subscriber: Subscriber,
 }
 
-/// Each kind has ids of its own.
+/// A trigger or a Kinesis destination. The two kinds have separate id spaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subscriber {
     Trigger(u64),
@@ -22,9 +29,9 @@ pub enum Subscriber {
 /// A later checkpoint compares as greater.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Checkpoint {
-    /// Every change up to here has been delivered, skipped or discarded.
+    /// Every change up to this position has been delivered, skipped or discarded.
     pub position: Position,
-    /// Whether that is also true for all changes of the partition's ancestors.
+    /// Whether all changes of the partition's ancestors have been delivered, skipped or discarded.
     pub has_passed_ancestors: bool,
     pub discarded: u64,
     /// The time of the latest discard, ms since the epoch.
@@ -44,31 +51,35 @@ pub struct CheckpointEntry(pub CheckpointKey, pub Option<Checkpoint>);
 impl CheckpointEntry {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let (kind, id) = match self.0.subscriber {
-            Subscriber::Trigger(id) => (0, id),
-            Subscriber::Kinesis(id) => (1, id),
+            Subscriber::Trigger(id) => (TRIGGER, id),
+            Subscriber::Kinesis(id) => (KINESIS, id),
         };
-        [u64::from(self.0.region), kind, id].into_iter().for_each(|part| put_var(out, part));
-        let Some(it) = self.1 else { return out.push(0) };
-        out.push(1 + u8::from(it.has_passed_ancestors));
-        [it.position.0, it.discarded, it.discarded_ms]
+        [u64::from(self.0.region), kind, id].into_iter().for_each(|part| put_varint(out, part));
+        let Some(checkpoint) = self.1 else { return out.push(DELETED) };
+        out.push(if checkpoint.has_passed_ancestors {
+            PASSED_ANCESTORS
+        } else {
+            AWAITING_ANCESTORS
+        });
+        [checkpoint.position.0, checkpoint.discarded, checkpoint.discarded_ms]
             .into_iter()
-            .for_each(|part| put_var(out, part));
+            .for_each(|part| put_varint(out, part));
     }
 
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let region = u16::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?;
-        let subscriber = match reader.var()? {
-            0 => Subscriber::Trigger(reader.var()?),
-            1 => Subscriber::Kinesis(reader.var()?),
+        let region = u16::try_from(reader.varint()?).map_err(|_| DecodeError::Unknown("region"))?;
+        let subscriber = match reader.varint()? {
+            TRIGGER => Subscriber::Trigger(reader.varint()?),
+            KINESIS => Subscriber::Kinesis(reader.varint()?),
             _ => return Err(DecodeError::Unknown("subscriber")),
         };
         let checkpoint = match reader.u8()? {
-            0 => None,
-            tag @ (1 | 2) => Some(Checkpoint {
-                position: Position(reader.var()?),
-                has_passed_ancestors: tag == 2,
-                discarded: reader.var()?,
-                discarded_ms: reader.var()?,
+            DELETED => None,
+            tag @ (AWAITING_ANCESTORS | PASSED_ANCESTORS) => Some(Checkpoint {
+                position: Position(reader.varint()?),
+                has_passed_ancestors: tag == PASSED_ANCESTORS,
+                discarded: reader.varint()?,
+                discarded_ms: reader.varint()?,
             }),
             _ => return Err(DecodeError::Unknown("checkpoint")),
         };

@@ -1,17 +1,30 @@
 //! Gives each region of a strong table its own stream, archive and backup cursors in the shared marks.
 //!
 //! The region that assigned the partition's id stores them under the plain names, which it inherited from the parent.
-//! Every other region stores them as [`Consumer::Foreign`]. Each region sees its own under the plain names, so
+//! Every other region stores them as [`Consumer::Foreign`]. Each region sees its cursors under the plain names, so
 //! consumers need not know about strong tables, and none can drop another region's cursor.
 //!
 //! Tested below.
 
 use crate::{Consumer, Marks};
 use meridian_base::change::read_region;
-use meridian_base::codec::{DecodeError, Reader, put_var};
+use meridian_base::codec::{DecodeError, Reader, put_varint};
 use meridian_base::{PartitionId, RegionId};
 
-/// The consumers that every region has its own instance of. An index has a cluster-wide id instead.
+/// The tags of an encoded [`super::Consumer`].
+mod tag {
+    pub const REGION: u8 = 0;
+    pub const STREAM: u8 = 1;
+    pub const INDEX: u8 = 2;
+    pub const ARCHIVE: u8 = 3;
+    pub const COPY: u8 = 4;
+    pub const BACKUP: u8 = 5;
+    pub const FOREIGN_STREAM: u8 = 6;
+    pub const FOREIGN_ARCHIVE: u8 = 7;
+    pub const FOREIGN_BACKUP: u8 = 8;
+}
+
+/// The consumers of which every region has its own instance. An index has a cluster-wide id instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RegionalConsumer {
     Stream,
@@ -22,22 +35,28 @@ pub enum RegionalConsumer {
 /// How one region sees the marks of a partition with a cluster-wide id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConsumerView {
+    /// The region from whose perspective the marks are read.
     pub own: RegionId,
     /// The region that assigned the id.
     pub native: RegionId,
-    /// Whether this region had the parent. Elsewhere there is no history before the partition's birth.
+    /// Whether this region hosted the parent partition. Other regions have no history from before the split.
     pub had_parent: bool,
 }
 
 impl Consumer {
     pub fn encode(self) -> Vec<u8> {
         let mut out = Vec::new();
-        put_reader(&mut out, self);
+        put_consumer(&mut out, self);
         out
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Consumer, DecodeError> {
-        read_reader(&mut Reader::new(bytes))
+        read_consumer(&mut Reader::new(bytes))
+    }
+
+    /// Whether this is the stream of any region.
+    pub(crate) fn is_stream(self) -> bool {
+        matches!(self, Consumer::Stream | Consumer::Foreign(_, RegionalConsumer::Stream))
     }
 
     /// The stored name in a child of a split, whose id may have been assigned by another region than its parent's.
@@ -67,60 +86,64 @@ impl Consumer {
 }
 
 impl ConsumerView {
-    /// The name in the log of a consumer as this region sees it.
-    pub fn stored(&self, consumer: Consumer) -> Consumer {
+    /// Translates this region's name for a consumer into the name that the Raft log and the marks use.
+    pub fn to_stored_consumer(&self, consumer: Consumer) -> Consumer {
         consumer.renamed(self.own, self.native)
     }
 
-    pub fn marks(&self, stored: &Marks) -> Marks {
-        let cursors =
-            stored.cursors.iter().map(|(it, at)| (it.renamed(self.native, self.own), *at));
+    pub fn to_local_marks(&self, stored: &Marks) -> Marks {
+        let cursors = stored
+            .cursors
+            .iter()
+            .map(|(name, position)| (name.renamed(self.native, self.own), *position));
         let birth = stored.birth.filter(|_| self.had_parent);
         Marks { cursors: cursors.collect(), birth, ..stored.clone() }
     }
 }
 
-pub(crate) fn put_reader(out: &mut Vec<u8>, reader: Consumer) {
-    match reader {
+pub(crate) fn put_consumer(out: &mut Vec<u8>, consumer: Consumer) {
+    match consumer {
         Consumer::Region(number) => {
-            out.push(0);
-            put_var(out, u64::from(number));
+            out.push(tag::REGION);
+            put_varint(out, u64::from(number));
         }
-        Consumer::Stream => out.push(1),
+        Consumer::Stream => out.push(tag::STREAM),
         Consumer::Index(number) => {
-            out.push(2);
-            put_var(out, number);
+            out.push(tag::INDEX);
+            put_varint(out, number);
         }
-        Consumer::Archive => out.push(3),
-        Consumer::Backup => out.push(5),
+        Consumer::Archive => out.push(tag::ARCHIVE),
+        Consumer::Backup => out.push(tag::BACKUP),
         Consumer::Foreign(region, kind) => {
             out.push(match kind {
-                RegionalConsumer::Stream => 6,
-                RegionalConsumer::Archive => 7,
-                RegionalConsumer::Backup => 8,
+                RegionalConsumer::Stream => tag::FOREIGN_STREAM,
+                RegionalConsumer::Archive => tag::FOREIGN_ARCHIVE,
+                RegionalConsumer::Backup => tag::FOREIGN_BACKUP,
             });
-            put_var(out, u64::from(region.to_u32()));
+            put_varint(out, u64::from(region.to_u32()));
         }
         Consumer::Copy(number) => {
-            out.push(4);
-            put_var(out, u64::from(number));
+            out.push(tag::COPY);
+            put_varint(out, u64::from(number));
         }
     }
 }
 
-pub(crate) fn read_reader(bytes: &mut Reader<'_>) -> Result<Consumer, DecodeError> {
+pub(crate) fn read_consumer(bytes: &mut Reader<'_>) -> Result<Consumer, DecodeError> {
     match bytes.u8()? {
-        0 => u16::try_from(bytes.var()?)
+        tag::REGION => u16::try_from(bytes.varint()?)
             .map(Consumer::Region)
             .map_err(|_| DecodeError::Unknown("region")),
-        1 => Ok(Consumer::Stream),
-        2 => Ok(Consumer::Index(bytes.var()?)),
-        3 => Ok(Consumer::Archive),
-        5 => Ok(Consumer::Backup),
-        6 => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Stream)),
-        7 => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Archive)),
-        8 => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Backup)),
-        4 => u16::try_from(bytes.var()?)
+        tag::STREAM => Ok(Consumer::Stream),
+        tag::INDEX => Ok(Consumer::Index(bytes.varint()?)),
+        tag::ARCHIVE => Ok(Consumer::Archive),
+        tag::BACKUP => Ok(Consumer::Backup),
+        tag::FOREIGN_STREAM => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Stream)),
+        tag::FOREIGN_ARCHIVE => {
+            Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Archive))
+        }
+        tag::FOREIGN_BACKUP => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Backup)),
+        tag::COPY => u16::try_from(bytes.varint()?)
             .map(Consumer::Copy)
             .map_err(|_| DecodeError::Unknown("region")),
         _ => Err(DecodeError::Unknown("reader")),
@@ -138,12 +161,16 @@ mod tests {
         let views = regions.map(|own| ConsumerView { own, native: regions[0], had_parent: false });
         let kinds = [Consumer::Stream, Consumer::Archive, Consumer::Backup];
         let all = || (0..).zip(views.iter().flat_map(|view| kinds.map(|kind| (view, kind))));
-        let cursors = all().map(|(at, (view, kind))| (view.stored(kind), Position(at))).collect();
+        let cursors = all()
+            .map(|(position, (view, kind))| (view.to_stored_consumer(kind), Position(position)))
+            .collect();
         let marks = Marks::decode(&Marks { cursors, ..Marks::default() }.encode()).unwrap();
-        for (at, (view, kind)) in all() {
-            let seen = view.marks(&marks).cursors;
-            assert_eq!((seen.len(), seen[&kind]), (9, Position(at)));
-            assert!(seen.iter().all(|(name, at)| marks.cursors[&view.stored(*name)] == *at));
+        for (position, (view, kind)) in all() {
+            let seen = view.to_local_marks(&marks).cursors;
+            assert_eq!((seen.len(), seen[&kind]), (9, Position(position)));
+            assert!(seen.iter().all(|(name, position)| marks.cursors
+                [&view.to_stored_consumer(*name)]
+                == *position));
         }
     }
 }

@@ -4,7 +4,7 @@ use meridian_base::PartitionId;
 use meridian_base::codec::DecodeError;
 use meridian_storage::StorageError;
 
-/// Why a partition cannot go on.
+/// A failure that prevents a replica or its evaluator from continuing.
 #[derive(Debug, thiserror::Error)]
 pub enum PartitionError {
     /// The engine failed; its own error is the source.
@@ -13,20 +13,15 @@ pub enum PartitionError {
     /// A stored record is damaged: the replica must be rebuilt from its peers.
     #[error("a stored {what} of the partition is damaged")]
     Corrupt {
-        /// Which kind of record.
+        /// The kind of record.
         what: &'static str,
-        /// What is wrong with it.
         source: DecodeError,
     },
     /// A committed command cannot be read, for example because a newer release wrote it. The
     /// replica stops rather than skip it.
     #[error("the command at log index {index} cannot be read")]
-    Command {
-        index: u64,
-        /// What is wrong with it.
-        source: DecodeError,
-    },
-    /// A change that another region sent is not what it says: it is not applied.
+    Command { index: u64, source: DecodeError },
+    /// A change from another region is malformed, and is not applied.
     #[error("a replicated change cannot be used")]
     Change(#[source] DecodeError),
     /// A snapshot was being installed when the process ended: the replica needs a new one.
@@ -37,13 +32,13 @@ pub enum PartitionError {
     /// A snapshot chunk is damaged, out of order, or the last one is missing.
     #[error("a snapshot chunk cannot be used: {0}")]
     Chunk(&'static str),
-    /// The replica has given up its items, and has not applied the seal that explains why.
+    /// The replica no longer owns its items, but has not yet applied the seal that transferred them.
     #[error("partition {0} was split, and this replica has not caught up with that yet")]
     Disowned(PartitionId),
     /// Log entries do not follow the applied position.
     #[error("cannot apply log index {found} after {applied}")]
     Order {
-        /// The log index given.
+        /// The log index of the entry.
         found: u64,
         /// The log index applied last.
         applied: u64,
@@ -54,7 +49,7 @@ pub enum PartitionError {
 }
 
 impl PartitionError {
-    /// Names the damaged kind of record.
+    /// Returns a function that reports a decode error as a damaged record of this kind.
     pub(crate) fn corrupt(what: &'static str) -> impl Fn(DecodeError) -> PartitionError {
         move |source| PartitionError::Corrupt { what, source }
     }

@@ -3,15 +3,16 @@
 //! A region that removes its replica and adds it again has a new generation. Cursors and batches that belong to the
 //! earlier one must not be used.
 
-use meridian_base::codec::{DecodeError, Reader, put_var};
+use meridian_base::codec::{DecodeError, Reader, put_varint};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Generations {
-    /// The revision of the global state that they were copied from. Until there is one, every region has generation 0.
-    /// It also advances with each move of the table, and a leader whose catalog is older serves no client's write.
+    /// The revision of the global state from which the generations were copied. While it is 0, every region has
+    /// generation 0.
+    /// The revision also advances when the table is moved. A leader with an older catalog refuses client writes.
     pub revision: u64,
-    /// By region number, including the partition's own region.
+    /// The generations by region number, including the partition's own region.
     pub of: BTreeMap<u16, u64>,
 }
 
@@ -33,18 +34,23 @@ impl Generations {
 
     /// Whether the partition has recorded the generations of a global record.
     pub fn agrees_with(&self, recorded: &BTreeMap<u16, u64>) -> bool {
-        if self.revision == 0 { recorded.values().all(|it| *it == 0) } else { self.of == *recorded }
+        if self.revision == 0 {
+            recorded.values().all(|generation| *generation == 0)
+        } else {
+            self.of == *recorded
+        }
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_var(out, self.revision);
-        put_var(out, self.of.len() as u64);
-        self.of.iter().for_each(|(region, generation)| put_replica(out, (*region, *generation)));
+        put_varint(out, self.revision);
+        put_varint(out, self.of.len() as u64);
+        self.of.iter().for_each(|(region, generation)| put_replica(out, *region, *generation));
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let revision = reader.var()?;
-        let of = (0..reader.len()?).map(|_| read_replica(reader)).collect::<Result<_, _>>()?;
+        let revision = reader.varint()?;
+        let of =
+            (0..reader.length_prefix()?).map(|_| read_replica(reader)).collect::<Result<_, _>>()?;
         Ok(Generations { revision, of })
     }
 }
@@ -52,12 +58,15 @@ impl Generations {
 impl Link {
     /// Whether both replicas have the current generations of their regions.
     pub fn holds(self, current: impl Fn(u16) -> Option<u64>) -> bool {
-        [self.sender, self.receiver].iter().all(|(region, it)| current(*region) == Some(*it))
+        [self.sender, self.receiver]
+            .iter()
+            .all(|(region, generation)| current(*region) == Some(*generation))
     }
 
     pub fn encode(self, out: &mut Vec<u8>) {
-        put_replica(out, self.sender);
-        put_replica(out, self.receiver);
+        for (region, generation) in [self.sender, self.receiver] {
+            put_replica(out, region, generation);
+        }
     }
 
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -65,12 +74,12 @@ impl Link {
     }
 }
 
-fn put_replica(out: &mut Vec<u8>, (region, generation): (u16, u64)) {
-    put_var(out, region.into());
-    put_var(out, generation);
+fn put_replica(out: &mut Vec<u8>, region: u16, generation: u64) {
+    put_varint(out, region.into());
+    put_varint(out, generation);
 }
 
 fn read_replica(reader: &mut Reader<'_>) -> Result<(u16, u64), DecodeError> {
-    let region = u16::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?;
-    Ok((region, reader.var()?))
+    let region = u16::try_from(reader.varint()?).map_err(|_| DecodeError::Unknown("region"))?;
+    Ok((region, reader.varint()?))
 }

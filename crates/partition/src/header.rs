@@ -1,5 +1,5 @@
-//! The header of a partition, rewritten with every batch, and its marks, rewritten when they
-//! change.
+//! The header and the marks of a partition. Every batch rewrites the header. The *marks* are the metadata that changes
+//! less often, such as cursors, announcements and the freeze, and are rewritten only when they change.
 //!
 //! # Invariants
 //!
@@ -13,10 +13,11 @@ use crate::command::Note;
 use crate::consumer_view::RegionalConsumer;
 use crate::generations::Generations;
 use crate::layout;
-use crate::record::{checked, read_flag, unchecked, unfinished};
-use crate::{PartitionError, PartitionSpec};
-use meridian_base::change::{Received, read_region};
-use meridian_base::codec::{DecodeError, put_var};
+use crate::record::{begin_record, finish_record, open_record, read_flag};
+use crate::transact::Placement;
+use crate::{PartitionError, PartitionSpec, TimeToLive};
+use meridian_base::change::{Announcement, read_region};
+use meridian_base::codec::{DecodeError, put_varint};
 use meridian_base::limits::LOCAL_INDEXES_MAX;
 use meridian_base::{
     Hlc, Incarnation, JobToken, LogIndex, PartitionId, Position, RegionId, Sequence,
@@ -24,7 +25,7 @@ use meridian_base::{
 use meridian_storage::{Engine, View};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A Raft log id: one leader a term, so term and index suffice.
+/// A Raft log id. Each term has at most one leader, so the term and the index suffice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct LogPosition {
     /// The term of the leader that appended the entry.
@@ -32,33 +33,33 @@ pub struct LogPosition {
     pub index: LogIndex,
 }
 
-/// Who reads a partition's change log and keeps a cursor in it.
+/// A reader of a partition's change log that has its own cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Consumer {
-    /// The replicator towards a region (its number: a rebuilt region reads on as the same reader).
+    /// The replicator to the region with this number. A rebuilt region keeps its number, and therefore its cursor.
     Region(u16),
     Stream,
     /// A global secondary index.
     Index(u64),
     Archive,
-    /// Backups on demand that are being taken.
+    /// The on-demand backups in progress.
     Backup,
-    /// Holds the change log while what the partition holds is copied to a region (its number);
-    /// dropped when the copy is done, so that a new leader knows whether it was.
+    /// Retains the change log while the partition is backfilled to the region with this number. The cursor is dropped
+    /// afterwards, so a new leader can tell whether the backfill has finished.
     Copy(u16),
     /// The stream, archive or backups of another region of a strong table ([`crate::ConsumerView`]).
     Foreign(RegionId, RegionalConsumer),
 }
 
-/// The partition takes no more writes: they belong to the target region.
+/// The state of a partition that forwards its writes to another region.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Freeze {
     pub epoch: u64,
-    /// Where writes go now.
+    /// The region that serves the writes.
     pub target: RegionId,
     /// The last position of the change log before the freeze.
     pub position: Position,
-    /// No write of this region, here, has a greater version.
+    /// No local write in this partition has a greater version.
     pub closed: Hlc,
 }
 
@@ -68,38 +69,38 @@ pub struct Seal {
     /// The first key of the second child.
     pub key: Vec<u8>,
     pub children: [PartitionId; 2],
-    /// Every version that a child assigns is greater.
+    /// An exclusive lower bound for the versions that the children assign.
     pub last: Hlc,
-    /// The parent committed no change later, and the children commit only later.
+    /// The parent's commit times are at most this time, and the children's are greater.
     pub commit_ms: u64,
 }
 
-/// How a partition that was created by a split began.
+/// The origin of a partition that was created by a split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Birth {
     pub parent: PartitionId,
-    /// The position after the parent's last. It has no change record.
+    /// The position that follows the parent's last change. It has no change record.
     pub position: Position,
-    /// That of the parent's seal.
+    /// The commit time of the parent's seal.
     pub commit_ms: u64,
 }
 
-/// What every batch rewrites.
+/// The state of a partition that every batch rewrites.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Header {
     /// The last log entry that was applied; none before the first.
     pub applied: Option<LogPosition>,
     /// The pipeline incarnation that was accepted last.
     pub incarnation: Incarnation,
-    /// The last decision accepted of that incarnation; 0 immediately after its `Begin`.
+    /// The last accepted batch of that incarnation; 0 immediately after its `Begin`.
     pub sequence: Sequence,
-    /// The region that stamps, as the last accepted `Begin` says.
+    /// The region in the versions of local writes, from the last accepted `Begin`.
     pub region: RegionId,
-    /// The highest version applied or given as floor.
+    /// The highest applied version or accepted floor.
     pub last: Hlc,
-    /// The last position given out in the change log.
+    /// The last assigned position of the change log.
     pub position: Position,
-    /// Change records up to here are gone.
+    /// The change records up to this position have been removed.
     pub trimmed: Position,
     /// How many conflicts were recorded.
     pub conflicts: u64,
@@ -113,68 +114,73 @@ pub struct Header {
     pub item_bytes: u64,
     /// The latest time at which something was committed, ms since the epoch.
     pub committed_ms: u64,
-    /// What the local indexes hold, by number. What was there before this was counted is not in it.
-    pub local: [Held; LOCAL_INDEXES_MAX],
+    /// The size of each local index, by number. It omits entries that were written before the header had this field.
+    pub local: [EntryTotals; LOCAL_INDEXES_MAX],
 }
 
-/// How much an index holds in a partition.
+/// The number and size of a partition's items, or of its entries in one local index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Held {
+pub struct EntryTotals {
     pub entries: u64,
-    /// The size of what they show, as DynamoDB counts it, bytes.
+    /// The size of the projected attributes, as DynamoDB counts it.
     pub bytes: u64,
 }
 
 /// One entry for each partition of another region.
-pub type ByOrigin = BTreeMap<(RegionId, PartitionId), Received>;
+pub type AnnouncementsByOrigin = BTreeMap<(RegionId, PartitionId), Announcement>;
 
-/// Cursors, announcements and the freeze.
+/// The metadata of a partition that only some batches change.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Marks {
-    /// Up to where each reader has read the change log. Without readers no log is kept.
+    /// The last position that each consumer has processed. Without consumers, changes are not logged.
     pub cursors: BTreeMap<Consumer, Position>,
-    /// What the partitions of other regions announced, by region and partition.
-    pub received: ByOrigin,
+    /// The announcements of other regions' partitions, by region and partition.
+    pub received: AnnouncementsByOrigin,
     /// Present while the partition is frozen.
     pub freeze: Option<Freeze>,
-    /// In a partition of a global index: up to where it has taken the changes of each partition of
-    /// the table.
-    pub fed: BTreeMap<PartitionId, Position>,
+    /// In a partition of a global index: the last applied position of each partition of the table, unless the
+    /// positions have [their own keys](crate::Mutation::SourcePosition).
+    pub source_positions: BTreeMap<PartitionId, Position>,
     pub birth: Option<Birth>,
     pub seal: Option<Seal>,
     /// For each origin partition, `stable` is the newest tombstone that has been dropped in its range. The origin has
     /// applied that tombstone, so its later versions are higher even if its clock steps back.
-    pub resend_limits: ByOrigin,
+    pub resend_limits: AnnouncementsByOrigin,
     /// The replicas to which the cursors, announcements and resend limits of regions belong.
     pub generations: Generations,
     pub checkpoints: BTreeMap<CheckpointKey, Checkpoint>,
     /// For each region, the lowest token with which its jobs may still write.
     pub job_fences: BTreeMap<RegionId, u64>,
-    /// Deletes leave tombstones even without another replica, because a consumer in a lost region has missed them.
+    /// Whether deletes leave tombstones even without another replica. A consumer in a lost region needs them, because
+    /// it has missed the deletes.
     pub keeps_tombstones: bool,
     /// With an RPO limit: by region number, a closed timestamp of this partition that the region has acknowledged.
     pub acknowledged: BTreeMap<u16, Hlc>,
-    /// In a partition of a global index: the highest removed source of each sequence of partition ids.
+    /// In a partition of a global index: the highest source of each sequence of partition ids whose position
+    /// release 0.5.0 has dropped.
     pub removed_sources: BTreeSet<PartitionId>,
+    /// In a strong partition: the setting that overrides the one in its leader's catalog.
+    pub time_to_live: Option<TimeToLive>,
+    pub placement: Placement,
 }
 
 const HEADER_FORMAT: u8 = 1;
-/// With the time of the last commit at the end.
+/// Appends the time of the last commit.
 const HEADER_FORMAT_TIMED: u8 = 2;
-/// With what the local indexes hold behind it; written only where they hold something.
+/// Also appends the sizes of the local indexes. Written only if an index has entries.
 const HEADER_FORMAT_LOCAL: u8 = 3;
-/// With the count of missed writes after that; written only if there are some.
+/// Also appends the number of missed writes. Written only if there are some.
 const HEADER_FORMAT_MISSED: u8 = 4;
 
 impl Header {
     pub fn encode(&self) -> Vec<u8> {
-        let mut body = unfinished(64);
+        let mut body = begin_record(64);
         match self.applied {
             None => body.push(0),
             Some(at) => {
                 body.push(1);
-                put_var(&mut body, at.term);
-                put_var(&mut body, at.index.0);
+                put_varint(&mut body, at.term);
+                put_varint(&mut body, at.index.0);
             }
         }
         for part in [
@@ -189,28 +195,28 @@ impl Header {
             self.items,
             self.item_bytes,
         ] {
-            put_var(&mut body, part);
+            put_varint(&mut body, part);
         }
         let format = self.oldest_format();
         if format >= HEADER_FORMAT_TIMED {
-            put_var(&mut body, self.committed_ms);
+            put_varint(&mut body, self.committed_ms);
         }
         if format >= HEADER_FORMAT_LOCAL {
-            for held in &self.local {
-                put_var(&mut body, held.entries);
-                put_var(&mut body, held.bytes);
+            for totals in &self.local {
+                put_varint(&mut body, totals.entries);
+                put_varint(&mut body, totals.bytes);
             }
         }
         if format >= HEADER_FORMAT_MISSED {
-            put_var(&mut body, self.missed);
+            put_varint(&mut body, self.missed);
         }
-        checked(format, body)
+        finish_record(format, body)
     }
 
     fn oldest_format(&self) -> u8 {
         if self.missed > 0 {
             HEADER_FORMAT_MISSED
-        } else if self.local != <[Held; LOCAL_INDEXES_MAX]>::default() {
+        } else if self.local != <[EntryTotals; LOCAL_INDEXES_MAX]>::default() {
             HEADER_FORMAT_LOCAL
         } else if self.committed_ms > 0 {
             HEADER_FORMAT_TIMED
@@ -225,50 +231,50 @@ impl Header {
             Some(format @ HEADER_FORMAT_TIMED..=HEADER_FORMAT_MISSED) => format,
             Some(_) | None => HEADER_FORMAT,
         };
-        let mut reader = unchecked(format, bytes)?;
+        let mut reader = open_record(format, bytes)?;
         let mut header = Header {
             applied: if read_flag(&mut reader)? {
-                Some(LogPosition { term: reader.var()?, index: LogIndex(reader.var()?) })
+                Some(LogPosition { term: reader.varint()?, index: LogIndex(reader.varint()?) })
             } else {
                 None
             },
-            incarnation: Incarnation(reader.var()?),
-            sequence: Sequence(reader.var()?),
+            incarnation: Incarnation(reader.varint()?),
+            sequence: Sequence(reader.varint()?),
             region: read_region(&mut reader)?,
-            last: Hlc(reader.var()?),
-            position: Position(reader.var()?),
-            trimmed: Position(reader.var()?),
-            conflicts: reader.var()?,
-            stranded: reader.var()?,
-            items: reader.var()?,
-            item_bytes: reader.var()?,
-            committed_ms: if format == HEADER_FORMAT { 0 } else { reader.var()? },
+            last: Hlc(reader.varint()?),
+            position: Position(reader.varint()?),
+            trimmed: Position(reader.varint()?),
+            conflicts: reader.varint()?,
+            stranded: reader.varint()?,
+            items: reader.varint()?,
+            item_bytes: reader.varint()?,
+            committed_ms: if format == HEADER_FORMAT { 0 } else { reader.varint()? },
             local: Default::default(),
             missed: 0,
         };
         if format >= HEADER_FORMAT_LOCAL {
-            for held in &mut header.local {
-                *held = Held { entries: reader.var()?, bytes: reader.var()? };
+            for totals in &mut header.local {
+                *totals = EntryTotals { entries: reader.varint()?, bytes: reader.varint()? };
             }
         }
         if format >= HEADER_FORMAT_MISSED {
-            header.missed = reader.var()?;
+            header.missed = reader.varint()?;
         }
         reader.end()?;
         Ok(header)
     }
 
-    /// Reads a partition's header; the default one when the partition is new.
+    /// Reads a partition's header. A new partition has the default header.
     pub fn load(engine: &dyn Engine, spec: &PartitionSpec) -> Result<Self, PartitionError> {
-        Header::stored(engine.get(&layout::header_key(spec.partition))?)
+        Header::decode_or_default(engine.get(&layout::header_key(spec.partition))?)
     }
 
     /// Reads the header that belongs to the items of a view.
     pub fn of_view(view: &dyn View, spec: &PartitionSpec) -> Result<Self, PartitionError> {
-        Header::stored(view.get(&layout::header_key(spec.partition))?)
+        Header::decode_or_default(view.get(&layout::header_key(spec.partition))?)
     }
 
-    fn stored(bytes: Option<Vec<u8>>) -> Result<Self, PartitionError> {
+    fn decode_or_default(bytes: Option<Vec<u8>>) -> Result<Self, PartitionError> {
         match bytes {
             None => Ok(Header::default()),
             Some(bytes) => Header::decode(&bytes).map_err(PartitionError::corrupt("header")),
@@ -282,9 +288,9 @@ impl Marks {
         !self.cursors.is_empty()
     }
 
-    /// True when other regions hold this table, so that deletes must be remembered.
+    /// Whether other regions have this table, in which case deletes must leave tombstones.
     pub fn is_global(&self) -> bool {
-        let other_region = |reader: &Consumer| match reader {
+        let other_region = |consumer: &Consumer| match consumer {
             Consumer::Region(_) | Consumer::Copy(_) => true,
             Consumer::Stream
             | Consumer::Index(_)
@@ -297,36 +303,39 @@ impl Marks {
             || self.cursors.keys().any(other_region)
     }
 
-    /// True when anybody reads the change log, or sends to this partition.
+    /// Whether the change log has a consumer, or another region replicates to this partition.
     pub fn is_followed(&self) -> bool {
         !self.received.is_empty() || !self.cursors.is_empty()
     }
 
     /// True when a stream or a global index follows the change log, which then holds old images.
     pub fn needs_old_images(&self) -> bool {
-        self.cursors.keys().any(|reader| {
-            matches!(
-                reader,
-                Consumer::Stream
-                    | Consumer::Index(_)
-                    | Consumer::Foreign(_, RegionalConsumer::Stream)
-            )
-        })
+        self.cursors
+            .keys()
+            .any(|consumer| consumer.is_stream() || matches!(consumer, Consumer::Index(_)))
     }
 
-    /// The position up to which every reader has read; none without readers.
-    pub fn slowest(&self) -> Option<Position> {
+    /// The lowest cursor, or `None` if there is no consumer.
+    pub fn slowest_cursor(&self) -> Option<Position> {
         self.cursors.values().min().copied()
     }
 
-    /// Whether a sealed partition still has changes to deliver. A stream retains changes, but waits for none.
+    /// Whether a sealed partition still has changes to deliver. A stream's cursor only retains changes, so it is
+    /// ignored.
     pub fn is_draining(&self) -> bool {
-        self.seal.is_some() && self.cursors.keys().any(|consumer| *consumer != Consumer::Stream)
+        self.seal.is_some() && self.cursors.keys().any(|consumer| !consumer.is_stream())
     }
 
-    /// Whether a backup or a backfill of another region is reading the items.
+    /// Whether a backup in any region, or a backfill of another region, is reading the items.
     pub fn is_being_copied(&self) -> bool {
-        self.cursors.keys().any(|consumer| matches!(consumer, Consumer::Backup | Consumer::Copy(_)))
+        self.cursors.keys().any(|consumer| {
+            matches!(
+                consumer,
+                Consumer::Backup
+                    | Consumer::Foreign(_, RegionalConsumer::Backup)
+                    | Consumer::Copy(_)
+            )
+        })
     }
 
     /// The parent and the birth position, while a consumer has not passed that position.
@@ -335,13 +344,13 @@ impl Marks {
             .filter(|birth| self.cursors.get(&consumer).is_some_and(|at| *at < birth.position))
     }
 
-    /// Whether a descendant of an announcement's partition has been heard.
-    pub fn has_superseded(&self, received: &Received) -> bool {
+    /// Whether a descendant of the announcement's partition has sent an announcement.
+    pub fn has_superseded(&self, received: &Announcement) -> bool {
         self.received.values().any(|known| known.supersedes(received))
     }
 
     /// Whether a delete leaves a tombstone.
-    pub fn remembers_deletes(&self) -> bool {
+    pub fn needs_tombstones_for_deletes(&self) -> bool {
         self.keeps_tombstones || self.is_global() || self.jobs_with_tombstones().next().is_some()
     }
 
@@ -355,22 +364,22 @@ impl Marks {
         self.job_fences.get(&token.region).is_none_or(|fence| token.number >= *fence)
     }
 
-    /// Whether the source of an index partition has left the catalog. Every lower id that remains has a position.
-    pub fn is_removed_source(&self, source: PartitionId) -> bool {
+    /// Whether a source has no position in the marks, and is not above one whose position was dropped.
+    pub(crate) fn is_removed_source(&self, source: PartitionId) -> bool {
         let covers =
             |last: &PartitionId| last.assigned_by() == source.assigned_by() && source <= *last;
-        !self.fed.contains_key(&source) && self.removed_sources.iter().any(covers)
+        !self.source_positions.contains_key(&source) && self.removed_sources.iter().any(covers)
     }
 
     fn remove_sources(&mut self, removed: Vec<PartitionId>, remaining: Vec<PartitionId>) {
         for source in remaining {
-            // The list may come from an older catalog than an earlier one did.
+            // `remaining` may come from a stale catalog, and so list a source that was already removed.
             if !self.is_removed_source(source) {
-                self.fed.entry(source).or_default();
+                self.source_positions.entry(source).or_default();
             }
         }
         for source in removed {
-            self.fed.remove(&source);
+            self.source_positions.remove(&source);
             if !self.is_removed_source(source) {
                 self.removed_sources.retain(|last| last.assigned_by() != source.assigned_by());
                 self.removed_sources.insert(source);
@@ -379,57 +388,59 @@ impl Marks {
     }
 
     /// Stores an announcement, and drops those of its partition's ancestors.
-    pub fn receive(&mut self, received: Received) {
+    pub fn receive(&mut self, received: Announcement) {
         self.received.retain(|_, known| !received.supersedes(known));
         self.received.insert((received.region, received.partition), received);
     }
 
-    pub(crate) fn raise_resend_limit(&mut self, limit: Received) {
+    pub(crate) fn raise_resend_limit(&mut self, limit: Announcement) {
         let stable = limit.stable;
         let known = self.resend_limits.entry((limit.region, limit.partition)).or_insert(limit);
         known.stable = known.stable.max(stable);
     }
 
-    /// Forgets everything about the replicas that have been removed or replaced.
+    /// Removes the cursors and announcements of the replicas that have been removed or replaced.
     fn advance_generations(&mut self, next: Generations) {
-        let stays = |region: u16| self.generations.get(region) == next.get(region);
+        let is_unchanged = |region: u16| self.generations.get(region) == next.get(region);
         self.cursors.retain(|consumer, _| match consumer {
-            Consumer::Region(region) | Consumer::Copy(region) => stays(*region),
+            Consumer::Region(region) | Consumer::Copy(region) => is_unchanged(*region),
             _ => true,
         });
-        self.received.retain(|(from, _), _| stays(from.number));
-        self.resend_limits.retain(|(from, _), _| stays(from.number));
-        self.acknowledged.retain(|region, _| stays(*region));
+        self.received.retain(|(from, _), _| is_unchanged(from.number));
+        self.resend_limits.retain(|(from, _), _| is_unchanged(from.number));
+        self.acknowledged.retain(|region, _| is_unchanged(*region));
         self.generations = next;
     }
 
     pub(crate) fn seal_with(&mut self, seal: Seal) {
         self.received.clear();
         self.resend_limits.clear();
-        self.fed.clear();
+        self.source_positions.clear();
         self.seal = Some(seal);
     }
 
-    /// Does what a note says. `position` and `closed` are where the partition stands, for a freeze.
-    pub(crate) fn note(&mut self, note: Note, position: Position, closed: Hlc) {
+    /// Applies a note. A freeze records `position` and `closed`, the partition's current position and highest version.
+    pub(crate) fn apply_note(&mut self, note: Note, position: Position, closed: Hlc) {
         match note {
-            Note::Cursor { reader, position } => {
-                let cursor = self.cursors.entry(reader).or_default();
+            Note::Cursor { consumer, position } => {
+                let cursor = self.cursors.entry(consumer).or_default();
                 *cursor = (*cursor).max(position);
             }
-            Note::DropCursor { reader } => {
-                self.cursors.remove(&reader);
+            Note::DropCursor { consumer } => {
+                self.cursors.remove(&consumer);
             }
-            Note::Received(received) => self.receive(received),
+            Note::Announcement(received) => self.receive(received),
             Note::ForgetRegion { region } => {
                 self.received.retain(|(from, _), _| from.number != region);
                 self.resend_limits.retain(|(from, _), _| from.number != region);
             }
-            Note::Checkpoint(CheckpointEntry(key, Some(it))) => {
-                _ = self.checkpoints.insert(key, it)
+            Note::Checkpoint(CheckpointEntry(key, Some(checkpoint))) => {
+                _ = self.checkpoints.insert(key, checkpoint)
             }
             Note::Checkpoint(CheckpointEntry(key, None)) => _ = self.checkpoints.remove(&key),
+            Note::Placement(placement) => self.placement = placement,
             Note::JobFence(fence) => _ = self.job_fences.insert(fence.region, fence.number),
+            Note::TimeToLive(setting) => self.time_to_live = setting,
             Note::KeepTombstones(keeps) => self.keeps_tombstones = keeps,
             Note::Acknowledged { region, closed } => _ = self.acknowledged.insert(region, closed),
             Note::RemoveSources { removed, remaining } => self.remove_sources(removed, remaining),
@@ -446,14 +457,14 @@ impl Marks {
                 }
             }
             Note::Indexed { source, position } => {
-                let fed = self.fed.entry(source).or_default();
-                *fed = (*fed).max(position);
+                let applied = self.source_positions.entry(source).or_default();
+                *applied = (*applied).max(position);
             }
             Note::TrimChanges { .. } | Note::DropTombstones { .. } => {}
         }
     }
 
-    /// Reads a partition's marks; empty ones when the partition is new.
+    /// Reads a partition's marks. A new partition has empty marks.
     pub fn load(engine: &dyn Engine, spec: &PartitionSpec) -> Result<Self, PartitionError> {
         match engine.get(&layout::marks_key(spec.partition))? {
             None => Ok(Marks::default()),

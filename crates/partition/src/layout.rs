@@ -21,6 +21,7 @@ use std::ops::Bound;
 const ITEM: u8 = 0x01;
 const TOMBSTONE: u8 = 0x02;
 const LOCAL_INDEX: u8 = 0x03;
+const SOURCE_POSITION: u8 = 0x08;
 const MISSED: u8 = 0x09;
 const TOKEN_RECORD: u8 = 0x0a;
 const TOKEN_LOG: u8 = 0x0b;
@@ -39,14 +40,13 @@ const INSTALLING: u8 = 0x17;
 const DISOWNED: u8 = 0x18;
 const LOAD_MARKER: u8 = 0x19;
 
-/// What a partition is: where its items stand and what they look like.
+/// The identity, key range and schema of a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionSpec {
     pub table: TableId,
     pub partition: PartitionId,
-    /// The region that it is in.
     pub region: RegionId,
-    /// The encoded keys that it holds.
+    /// The range of its encoded keys.
     pub range: KeyRange,
     /// The table's key attributes.
     pub schema: KeySchema,
@@ -62,17 +62,15 @@ fn key(tag: u8, id: u64, rest: &[u8]) -> Vec<u8> {
     key
 }
 
-/// Where an item stands.
 pub fn item_key(table: TableId, encoded: &[u8]) -> Vec<u8> {
     key(ITEM, table.0, encoded)
 }
 
-/// Where the tombstone of a deleted item stands.
 pub fn tombstone_key(table: TableId, encoded: &[u8]) -> Vec<u8> {
     key(TOMBSTONE, table.0, encoded)
 }
 
-/// Where an entry of a local index stands: by table, number of the index and key of the entry.
+/// The engine key of a local index entry: the table, the number of the index and the key of the entry.
 pub fn local_key(table: TableId, number: u8, entry: &[u8]) -> Vec<u8> {
     let mut rest = Vec::with_capacity(1 + entry.len());
     rest.push(number);
@@ -85,14 +83,14 @@ pub fn entry_of(engine_key: &[u8]) -> &[u8] {
     engine_key.get(10..).unwrap_or_default()
 }
 
-/// The entries of a local index in a range of encoded keys: they start with the same hashes.
+/// The entries of a local index for a range of encoded keys. An entry starts with the same hash as its item's key.
 pub fn local_entries(table: TableId, number: u8, keys: &KeyRange) -> Range {
-    let at = |entry: &[u8]| local_key(table, number, entry);
+    let key_at = |entry: &[u8]| local_key(table, number, entry);
     let end = match &keys.end {
-        Some(end) => Bound::Excluded(at(end)),
-        None => Range::prefix(&at(&[])).end,
+        Some(end) => Bound::Excluded(key_at(end)),
+        None => Range::prefix(&key_at(&[])).end,
     };
-    Range { start: Bound::Included(at(&keys.start)), end, reverse: false }
+    Range { start: Bound::Included(key_at(&keys.start)), end, reverse: false }
 }
 
 /// The numbers of a partition's local indexes.
@@ -101,21 +99,18 @@ pub fn local_numbers(spec: &PartitionSpec) -> impl Iterator<Item = (u8, &LocalIn
 }
 
 /// The encoded key within the engine key of an item or a tombstone.
-pub fn encoded_of(engine_key: &[u8]) -> &[u8] {
+pub fn encoded_key_of(engine_key: &[u8]) -> &[u8] {
     engine_key.get(9..).unwrap_or_default()
 }
 
-/// Where a change record stands.
 pub fn change_key(partition: PartitionId, position: Position) -> Vec<u8> {
     key(CHANGE, partition.0, &position.0.to_be_bytes())
 }
 
-/// Where a conflict record stands.
 pub fn conflict_key(partition: PartitionId, number: u64) -> Vec<u8> {
     key(CONFLICT, partition.0, &number.to_be_bytes())
 }
 
-/// Where a stranded record stands.
 pub fn stranded_key(partition: PartitionId, number: u64) -> Vec<u8> {
     key(STRANDED, partition.0, &number.to_be_bytes())
 }
@@ -124,7 +119,22 @@ pub fn missed_key(partition: PartitionId, number: u64) -> Vec<u8> {
     key(MISSED, partition.0, &number.to_be_bytes())
 }
 
-/// Where a parked change stands: in order of version, so that the first is due first.
+/// The key of the position up to which an index partition has applied the changes of a partition of its table.
+pub(crate) fn source_position_key(partition: PartitionId, source: PartitionId) -> Vec<u8> {
+    key(SOURCE_POSITION, partition.0, &source.0.to_be_bytes())
+}
+
+pub fn source_positions(partition: PartitionId) -> Range {
+    Range::prefix(&key(SOURCE_POSITION, partition.0, &[]))
+}
+
+/// The source within the engine key of a source position.
+pub(crate) fn source_of(engine_key: &[u8]) -> Option<PartitionId> {
+    let id = engine_key.get(9..)?.try_into().ok()?;
+    Some(PartitionId(u64::from_be_bytes(id)))
+}
+
+/// Parked changes are ordered by version, and therefore by the time at which they are due.
 pub fn parked_key(partition: PartitionId, version: Version, encoded: &[u8]) -> Vec<u8> {
     let mut rest = Vec::with_capacity(12 + encoded.len());
     rest.extend_from_slice(&version.hlc.0.to_be_bytes());
@@ -133,7 +143,6 @@ pub fn parked_key(partition: PartitionId, version: Version, encoded: &[u8]) -> V
     key(PARKED, partition.0, &rest)
 }
 
-/// Where an intent on an item stands.
 pub fn intent_key(partition: PartitionId, encoded: &[u8]) -> Vec<u8> {
     key(INTENT, partition.0, encoded)
 }
@@ -142,7 +151,7 @@ pub fn intents(partition: PartitionId) -> Range {
     Range::prefix(&key(INTENT, partition.0, &[]))
 }
 
-/// Where it stands how a transaction was decided here.
+/// The key of a transaction's decision.
 pub fn decision_key(partition: PartitionId, id: TransactId) -> Vec<u8> {
     key(DECISION, partition.0, &id.0.to_be_bytes())
 }
@@ -152,12 +161,12 @@ pub fn decisions(partition: PartitionId) -> Range {
 }
 
 /// The transaction within the engine key of a decision.
-pub fn decided_of(engine_key: &[u8]) -> Option<TransactId> {
+pub fn transaction_id_of(engine_key: &[u8]) -> Option<TransactId> {
     let id = engine_key.get(9..)?.try_into().ok()?;
     Some(TransactId(u128::from_be_bytes(id)))
 }
 
-/// Where it stands which transaction a client's token committed.
+/// The key that maps a client's token to the transaction that committed with it.
 pub fn token_key(partition: PartitionId, token: &str) -> Vec<u8> {
     key(TOKEN, partition.0, token.as_bytes())
 }
@@ -184,29 +193,33 @@ fn with_token(mut prefix: Vec<u8>, token: &str, encoded: &[u8]) -> Vec<u8> {
 }
 
 /// The position within a key of the token log.
-pub fn logged_at(engine_key: &[u8]) -> Option<Position> {
+pub fn token_log_position(engine_key: &[u8]) -> Option<Position> {
     Some(Position(u64::from_be_bytes(*engine_key.get(9..)?.first_chunk::<8>()?)))
 }
 
 /// The entries of the token log with positions in `(after, upto]`.
 pub fn token_log(partition: PartitionId, after: Position, upto: Position) -> Range {
-    let at = |position: Position| key(TOKEN_LOG, partition.0, &position.next().0.to_be_bytes());
-    Range { start: Bound::Included(at(after)), end: Bound::Excluded(at(upto)), reverse: false }
+    let key_at = |position: Position| key(TOKEN_LOG, partition.0, &position.next().0.to_be_bytes());
+    Range {
+        start: Bound::Included(key_at(after)),
+        end: Bound::Excluded(key_at(upto)),
+        reverse: false,
+    }
 }
 
 pub fn token_records(partition: PartitionId) -> Range {
     Range::prefix(&key(TOKEN_RECORD, partition.0, &[]))
 }
 
-/// Where it stands that an item expires: in order of time, so that the first is due first.
-pub fn expiry_key(partition: PartitionId, due_s: u64, encoded: &[u8]) -> Vec<u8> {
+/// The key of an entry in the expiry index, which is ordered by time.
+pub fn expiry_key(partition: PartitionId, expiry_time_s: u64, encoded: &[u8]) -> Vec<u8> {
     let mut rest = Vec::with_capacity(8 + encoded.len());
-    rest.extend_from_slice(&due_s.to_be_bytes());
+    rest.extend_from_slice(&expiry_time_s.to_be_bytes());
     rest.extend_from_slice(encoded);
     key(EXPIRY, partition.0, &rest)
 }
 
-/// What expires up to a time, seconds since the epoch; all of it without.
+/// The entries of the expiry index up to a time in seconds since the epoch, or all of them.
 pub fn expiries(partition: PartitionId, upto_s: Option<u64>) -> Range {
     let all = Range::prefix(&key(EXPIRY, partition.0, &[]));
     match upto_s.and_then(|upto| upto.checked_add(1)) {
@@ -221,22 +234,20 @@ pub fn expiry_of(engine_key: &[u8]) -> Option<(u64, &[u8])> {
     Some((u64::from_be_bytes(*due), encoded))
 }
 
-/// Where the Raft membership of the group stands.
+/// The key of the group's Raft membership.
 pub fn membership_key(partition: PartitionId) -> Vec<u8> {
     key(MEMBERSHIP, partition.0, &[])
 }
 
-/// Where the marks stand.
 pub fn marks_key(partition: PartitionId) -> Vec<u8> {
     key(MARKS, partition.0, &[])
 }
 
-/// Where the header stands.
 pub fn header_key(partition: PartitionId) -> Vec<u8> {
     key(HEADER, partition.0, &[])
 }
 
-/// Where the sign of an unfinished snapshot or removal stands.
+/// The marker of an unfinished snapshot installation or removal.
 pub fn installing_key(partition: PartitionId) -> Vec<u8> {
     key(INSTALLING, partition.0, &[])
 }
@@ -251,7 +262,7 @@ pub(crate) fn load_marker_key(partition: PartitionId) -> Vec<u8> {
     key(LOAD_MARKER, partition.0, &[])
 }
 
-/// The keys that every replica has one of, unless it is empty.
+/// The headers and markers of all partitions. Every replica that is not empty has a key in this range.
 pub fn all_headers_and_markers() -> Range {
     Range { end: Bound::Excluded(vec![LOAD_MARKER + 1]), ..Range::prefix(&[HEADER]) }
 }
@@ -297,7 +308,7 @@ pub fn parked(partition: PartitionId) -> Range {
     Range::prefix(&key(PARKED, partition.0, &[]))
 }
 
-/// What a partition holds of its table: items, tombstones, entries of local indexes.
+/// A partition's ranges that are keyed by table: items, tombstones and local index entries.
 pub fn table_ranges(spec: &PartitionSpec) -> Vec<Range> {
     let mut ranges = vec![items(spec.table, &spec.range), tombstones(spec.table, &spec.range)];
     let local = |(number, _)| local_entries(spec.table, number, &spec.range);
@@ -305,20 +316,20 @@ pub fn table_ranges(spec: &PartitionSpec) -> Vec<Range> {
     ranges
 }
 
-/// What stands by a table: items, tombstones, entries of local indexes.
-pub const OF_TABLES: [u8; 3] = [ITEM, TOMBSTONE, LOCAL_INDEX];
+/// The tags of the records that are keyed by table.
+pub const TABLE_TAGS: [u8; 3] = [ITEM, TOMBSTONE, LOCAL_INDEX];
 
-/// Everything that stands by a table, whichever partition holds it.
+/// All records that are keyed by a table, in any partition.
 pub fn whole_table(table: TableId) -> [Range; 3] {
-    OF_TABLES.map(|tag| Range::prefix(&key(tag, table.0, &[])))
+    TABLE_TAGS.map(|tag| Range::prefix(&key(tag, table.0, &[])))
 }
 
-/// What stands, with one of [`OF_TABLES`], by tables from an id on.
+/// The records with one of the [`TABLE_TAGS`], for all tables from the id `first` on.
 pub fn tables_from(tag: u8, first: TableId) -> Range {
     Range { start: Bound::Included(key(tag, first.0, &[])), ..Range::prefix(&[tag]) }
 }
 
-/// The table by which an engine key of [`tables_from`] stands.
+/// The table id in an engine key of [`tables_from`].
 pub fn table_of(engine_key: &[u8]) -> Option<TableId> {
     let id = engine_key.get(1..)?.first_chunk::<8>()?;
     Some(TableId(u64::from_be_bytes(*id)))
@@ -333,14 +344,15 @@ pub fn partition_of(engine_key: &[u8]) -> Option<PartitionId> {
 /// unfinished install and the load marker are not part of it.
 pub fn ranges(spec: &PartitionSpec) -> Vec<Range> {
     let mut ranges = table_ranges(spec);
-    ranges.extend(own_ranges(spec.partition));
+    ranges.extend(partition_ranges(spec.partition));
     ranges.push(Range::prefix(&disowned_key(spec.partition)));
     ranges
 }
 
-/// What stands by a partition and not by its table, header last.
-pub fn own_ranges(partition: PartitionId) -> [Range; 14] {
+/// The ranges that are keyed by partition rather than by table. The header is last.
+pub fn partition_ranges(partition: PartitionId) -> [Range; 15] {
     [
+        SOURCE_POSITION,
         MISSED,
         TOKEN_RECORD,
         TOKEN_LOG,
@@ -359,9 +371,9 @@ pub fn own_ranges(partition: PartitionId) -> [Range; 14] {
     .map(|tag| Range::prefix(&key(tag, partition.0, &[])))
 }
 
-/// Whether a key of a partition is among its [`own_ranges`].
-pub(crate) fn is_own(engine_key: &[u8]) -> bool {
-    matches!(engine_key.first(), Some(MISSED..=HEADER))
+/// Whether a key of a partition is among its [`partition_ranges`].
+pub(crate) fn is_keyed_by_partition(engine_key: &[u8]) -> bool {
+    matches!(engine_key.first(), Some(SOURCE_POSITION..=HEADER))
 }
 
 /// True when `engine_key` belongs to the partition.
@@ -370,13 +382,13 @@ pub(crate) fn owns(spec: &PartitionSpec, engine_key: &[u8]) -> bool {
     match *tag {
         ITEM | TOMBSTONE => {
             rest.starts_with(&spec.table.0.to_be_bytes())
-                && spec.range.contains(encoded_of(engine_key))
+                && spec.range.contains(encoded_key_of(engine_key))
         }
         LOCAL_INDEX => {
             rest.starts_with(&spec.table.0.to_be_bytes())
                 && spec.range.contains(entry_of(engine_key))
         }
-        MISSED..=HEADER | DISOWNED => rest.starts_with(&spec.partition.0.to_be_bytes()),
+        SOURCE_POSITION..=HEADER | DISOWNED => rest.starts_with(&spec.partition.0.to_be_bytes()),
         _ => false,
     }
 }

@@ -14,35 +14,38 @@ use std::sync::Arc;
 /// The id in the marker of a removal that concerns no partition.
 const NO_PARTITION: PartitionId = PartitionId(0);
 
-/// The tables of which an engine holds anything.
-pub fn tables_held(engine: &dyn Engine) -> Result<BTreeSet<TableId>, PartitionError> {
+/// Returns the tables for which an engine holds any record.
+pub fn stored_tables(engine: &dyn Engine) -> Result<BTreeSet<TableId>, PartitionError> {
     let mut found = BTreeSet::new();
-    for tag in layout::OF_TABLES {
+    for tag in layout::TABLE_TAGS {
         let mut next = Some(TableId(0));
         while let Some(first) = next {
-            let mut at = None;
+            let mut next_table = None;
             engine.scan(layout::tables_from(tag, first), &mut |key, _| {
-                at = layout::table_of(key);
+                next_table = layout::table_of(key);
                 Control::Break(())
             })?;
-            found.extend(at);
-            next = at.and_then(|table| table.0.checked_add(1)).map(TableId);
+            found.extend(next_table);
+            next = next_table.and_then(|table| table.0.checked_add(1)).map(TableId);
         }
     }
     Ok(found)
 }
 
-/// Removes everything that stands by a partition, which may not be here, and not by its table.
+/// Removes all records that are keyed by a partition, which need not have a replica on this node. Records that are
+/// keyed by table remain.
 pub fn remove_partition(
     engine: &Arc<dyn Engine>,
     partition: PartitionId,
 ) -> Result<(), PartitionError> {
-    let (ranges, marker) = (layout::own_ranges(partition), layout::installing_key(partition));
+    let ranges = layout::partition_ranges(partition);
+    let marker = layout::installing_key(partition);
     if engine.get(&marker)?.is_some() || holds_any(engine.as_ref(), &ranges)? {
         Replacement::begin(engine, &ranges, &marker)?.finish()?;
     }
     load_marker::remove(engine.as_ref(), partition)?;
-    // Last, so that an interrupted removal is not resumed as that of an owner.
+    // This marker is removed last. Otherwise a removal that resumes after a crash would treat the replica as the owner
+    // of the items.
     if ownership::is_disowned(engine.as_ref(), partition)? {
         let mut batch = Batch::new();
         batch.delete(layout::disowned_key(partition));
@@ -51,8 +54,8 @@ pub fn remove_partition(
     Ok(())
 }
 
-/// The partitions of which an engine holds a replica or a marker.
-pub fn partitions_held(engine: &dyn Engine) -> Result<BTreeSet<PartitionId>, PartitionError> {
+/// Returns the partitions for which an engine holds a replica or a marker.
+pub fn stored_partitions(engine: &dyn Engine) -> Result<BTreeSet<PartitionId>, PartitionError> {
     let mut found = BTreeSet::new();
     engine.scan_keys(layout::all_headers_and_markers(), &mut |key| {
         found.extend(layout::partition_of(key).filter(|id| *id != NO_PARTITION));
@@ -68,20 +71,23 @@ pub fn remove_outside(
     mut kept: Vec<KeyRange>,
 ) -> Result<(), PartitionError> {
     kept.sort_by(|one, other| one.start.cmp(&other.start));
-    let (mut gaps, mut from) = (Vec::new(), Some(Vec::new()));
+    let mut unused_ranges = Vec::new();
+    let mut from = Some(Vec::new());
     for range in kept {
         let Some(start) = from else { break };
         from = range.end.map(|end| end.max(start.clone()));
-        gaps.push(KeyRange { start, end: Some(range.start) });
+        unused_ranges.push(KeyRange { start, end: Some(range.start) });
     }
-    gaps.extend(from.map(|start| KeyRange { start, end: None }));
-    for gap in gaps.iter().filter(|gap| !gap.is_empty()) {
-        let local =
-            (0..).take(LOCAL_INDEXES_MAX).map(|number| layout::local_entries(table, number, gap));
-        let ranges: Vec<Range> = [layout::items(table, gap), layout::tombstones(table, gap)]
-            .into_iter()
-            .chain(local)
-            .collect();
+    unused_ranges.extend(from.map(|start| KeyRange { start, end: None }));
+    for unused_range in unused_ranges.iter().filter(|unused_range| !unused_range.is_empty()) {
+        let local = (0..)
+            .take(LOCAL_INDEXES_MAX)
+            .map(|number| layout::local_entries(table, number, unused_range));
+        let ranges: Vec<Range> =
+            [layout::items(table, unused_range), layout::tombstones(table, unused_range)]
+                .into_iter()
+                .chain(local)
+                .collect();
         if holds_any(engine.as_ref(), &ranges)? {
             Replacement::begin(engine, &ranges, &layout::installing_key(NO_PARTITION))?.finish()?;
         }

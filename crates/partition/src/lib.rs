@@ -35,7 +35,6 @@ pub mod read;
 pub mod record;
 pub mod replica;
 pub mod request;
-pub mod snapshot;
 pub mod split;
 #[cfg(test)]
 mod testing;
@@ -47,23 +46,29 @@ pub use command::{Batch, Command, ItemMutation, Mutation, Note};
 pub use consumer_view::{ConsumerView, RegionalConsumer};
 pub use error::PartitionError;
 pub use evaluator::{
-    ClosedCommitTime, ClosedTimestamp, Due, Evaluated, Evaluator, Replicated, ReplicatedOutcome,
-    Sealed, is_expired,
+    ClosedCommitTime, ClosedTimestamp, Evaluated, Evaluator, ExpiryEntry, Replicated,
+    ReplicatedOutcome, SealedBatch, is_expired,
 };
 pub use generations::{Generations, Link};
-pub use header::{Birth, ByOrigin, Consumer, Freeze, Header, Held, LogPosition, Marks, Seal};
-pub use indexes::index_batch::{IndexBatch, IndexEntry, entries_of_change, entry_of_stored};
+pub use header::{
+    AnnouncementsByOrigin, Birth, Consumer, EntryTotals, Freeze, Header, LogPosition, Marks, Seal,
+};
+pub use indexes::index_batch::{
+    BackfillProgress, IndexBatch, IndexEntry, entries_of_change, entry_of_stored,
+};
 pub use layout::PartitionSpec;
 pub use logs::changes::{
-    ChangesPage, CopyFrom, CopyPage, Gap, ReadLimits, copy_page, first_parked, has_parked_from,
-    outgoing, read_changes,
+    ChangeLogGap, ChangesPage, CopyFrom, CopyPage, ReadLimits, copy_page, first_parked,
+    has_parked_from, outgoing, read_changes,
 };
 pub use logs::idempotency_tokens::{TokenPage, read_token_log};
-pub use record::{ChangeRecord, ConflictRecord, MissedWrite, StrandedOutcome, StrandedRecord};
+pub use record::{
+    ChangeRecord, ConflictRecord, MissedWrite, StrandedOutcome, StrandedRecord, TimeToLive,
+};
+pub use replica::snapshot::SnapshotReader;
 pub use replica::{ApplyOutcome, BulkLoad, Entry, PartitionReplica, Payload};
 pub use request::{
     Action, Done, Get, GetOutcome, IndexRead, Page, PageRequest, Refusal, Replacement, Returns,
     Write, WriteOutcome,
 };
-pub use snapshot::SnapshotReader;
-pub use transact::{Transact, TransactAnswer};
+pub use transact::{Transact, TransactResponse};

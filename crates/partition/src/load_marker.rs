@@ -1,6 +1,6 @@
-//! The marker of a replica that may lack the items with which its table began to serve.
+//! Marks a replica that may lack the initial items of its table, which were bulk loaded before the table became active.
 //!
-//! It is local to a node: no snapshot, hash or comparison includes it. It needs no sync, because a crash leaves a
+//! The marker is local: no snapshot, hash or comparison includes it. It needs no sync, because a crash leaves a
 //! prefix of the engine's batches.
 //!
 //! Tested by `split/tests.rs`.

@@ -8,7 +8,7 @@ use crate::{PartitionError, PartitionSpec, layout};
 use meridian_base::{Incarnation, PartitionId};
 use meridian_storage::{Batch, Engine};
 
-/// Whether the replica has left the items of its range to its descendants.
+/// Whether the items of the replica's range belong to its descendants.
 pub fn is_disowned(engine: &dyn Engine, partition: PartitionId) -> Result<bool, PartitionError> {
     Ok(engine.get(&layout::disowned_key(partition))?.is_some())
 }
@@ -24,7 +24,8 @@ pub fn holds_items(engine: &dyn Engine, partition: PartitionId) -> Result<bool, 
     Ok(has_state(engine, partition)? && !is_disowned(engine, partition)?)
 }
 
-/// Marks an empty replica of a retired parent, which may replay writes that its children have superseded.
+/// Marks an empty replica of a retired parent as disowned, because it may replay writes that its children have
+/// superseded.
 pub fn disown_if_empty(engine: &dyn Engine, partition: PartitionId) -> Result<(), PartitionError> {
     if !has_state(engine, partition)? {
         let mut batch = Batch::new();
@@ -36,7 +37,7 @@ pub fn disown_if_empty(engine: &dyn Engine, partition: PartitionId) -> Result<()
 
 /// Whether the replica was created by its parent's seal and has accepted no command since. It is then valid
 /// without a Raft log.
-pub fn is_newborn(engine: &dyn Engine, spec: &PartitionSpec) -> Result<bool, PartitionError> {
+pub fn is_new_child(engine: &dyn Engine, spec: &PartitionSpec) -> Result<bool, PartitionError> {
     Ok(engine.get(&layout::installing_key(spec.partition))?.is_none()
         && Marks::load(engine, spec)?.birth.is_some()
         && Header::load(engine, spec)?.incarnation == Incarnation(0))

@@ -1,6 +1,6 @@
 //! A leader with one replica, and builders of requests, for the tests of this crate.
 
-use crate::evaluator::{Evaluated, Evaluator, Sealed};
+use crate::evaluator::{Evaluated, Evaluator, SealedBatch};
 use crate::replica::{ApplyOutcome, Entry, PartitionReplica, Payload};
 use crate::request::{Action, Get, PageRequest, Returns, Write, WriteOutcome};
 use crate::{Command, LogPosition, PartitionSpec, read};
@@ -83,7 +83,7 @@ pub(crate) fn whole() -> PageRequest {
     }
 }
 
-/// The same update, of an item that is there.
+/// Restricts an update to an existing item.
 pub(crate) fn existing(write: Write) -> Write {
     match write.action {
         Action::Update(update) => Write { action: Action::UpdateExisting(update), ..write },
@@ -135,13 +135,13 @@ impl Leader {
         self.replica.apply(&[entry]).unwrap()[0]
     }
 
-    pub(crate) fn seal(&mut self) -> Option<Sealed> {
+    pub(crate) fn seal(&mut self) -> Option<SealedBatch> {
         self.evaluator.seal(self.now_ms)
     }
 
-    pub(crate) fn commit(&mut self, sealed: &Sealed) {
+    pub(crate) fn commit(&mut self, sealed: &SealedBatch) {
         assert_eq!(self.apply(&sealed.command), ApplyOutcome::Accepted);
-        self.evaluator.applied(sealed.sequence);
+        self.evaluator.record_applied(sealed.sequence);
     }
 
     /// Seals and commits what is open.
@@ -155,10 +155,10 @@ impl Leader {
         self.evaluator.write(write, self.now_ms).unwrap()
     }
 
-    /// Writes and commits, and gives the answer.
+    /// Writes and commits, and returns the response.
     pub(crate) fn done(&mut self, write: &Write) -> WriteOutcome {
         let outcome = match self.write(write) {
-            Evaluated::Write { outcome, .. } | Evaluated::Answer { outcome, .. } => outcome,
+            Evaluated::Write { outcome, .. } | Evaluated::ReadOnly { outcome, .. } => outcome,
             other => panic!("not evaluated: {other:?}"),
         };
         self.flush();
@@ -173,7 +173,7 @@ impl Leader {
     }
 }
 
-/// The sequence of a decision to write.
+/// The batch of a request that produced mutations.
 pub(crate) fn sequence<T: std::fmt::Debug>(evaluated: &Evaluated<T>) -> Sequence {
     match evaluated {
         Evaluated::Write { sequence, .. } => *sequence,

@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! - A table is removed only after each partition refuses commits and has resolved its committed transactions
-//!   everywhere, unless an operator [forces](force) it. A participant therefore aborts a transaction whose home is
-//!   deleted.
+//!   everywhere, unless an operator [forces](force_deletion) it. A participant therefore aborts a transaction whose home
+//!   partition is deleted.
 //!
 //! Tested by `cluster_tests/tables/transact_deletion.rs` of `meridian-node`.
 
@@ -12,9 +12,9 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Dropped, TableFinding, TableFindingKind, TableState};
 use meridian_base::{PartitionId, TableId, boxed};
 use meridian_control::region::{Command, RegionState, Stage, TableRecord};
-use meridian_partition::transact::{Place, Transact, TransactAnswer};
+use meridian_partition::transact::{Participant, Transact, TransactResponse};
 use meridian_replica::context::NodeContext;
-use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replica::tasks::backoff::Backoff;
 use meridian_replica::tasks::task_board::TaskState;
 use meridian_runtime as rt;
@@ -31,7 +31,7 @@ const REPORT_AFTER: Duration = Duration::from_secs(10);
 const FORCE_AFTER: Duration = Duration::from_secs(2);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// How many partitions a report names.
+/// The maximum number of partitions that a report names.
 const NAMED_MAX: usize = 8;
 
 struct Progress {
@@ -45,7 +45,7 @@ struct Progress {
 
 enum Outcome {
     Closed,
-    /// Says what the deletion waits for.
+    /// Describes what the deletion waits for.
     Stalled(String),
     /// The table has been removed.
     Gone,
@@ -53,13 +53,17 @@ enum Outcome {
 
 impl Progress {
     fn new() -> Self {
-        let [closed, sealed, unresolved] = Default::default();
-        Progress { closed, sealed, unresolved, backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX) }
+        Progress {
+            closed: BTreeSet::new(),
+            sealed: BTreeSet::new(),
+            unresolved: BTreeSet::new(),
+            backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
+        }
     }
 
     /// The partitions to close. The pending children of an unsealed parent do not exist.
     fn remaining(&self, state: &RegionState, table: &TableRecord) -> Vec<PartitionId> {
-        let records = table.family().filter_map(|id| state.partitions().get(&id));
+        let records = table.all_partitions().filter_map(|id| state.partitions().get(&id));
         let existing = records.filter(|it| {
             it.stage != Stage::Pending || it.parent.is_some_and(|id| self.sealed.contains(&id))
         });
@@ -75,7 +79,8 @@ impl Progress {
     ) -> bool {
         let before = self.closed.len();
         let calls = Vec::from_iter(partitions.iter().map(|&partition| {
-            let (node, place) = (Arc::clone(node), Place { table, partition });
+            let node = Arc::clone(node);
+            let place = Participant { table, partition };
             rt::spawn(async move {
                 node.until_stopped(transact_at(&node, place, Transact::Close)).await
             })
@@ -83,7 +88,7 @@ impl Progress {
         self.unresolved.clear();
         for (id, call) in partitions.iter().zip(calls) {
             match call.await {
-                Ok(Some(Ok(TransactAnswer::Closed { is_finished: true, is_sealed }))) => {
+                Ok(Some(Ok(TransactResponse::Closed { is_finished: true, is_sealed }))) => {
                     self.closed.insert(*id);
                     self.sealed.extend(is_sealed.then_some(*id));
                 }
@@ -136,9 +141,10 @@ impl Progress {
     }
 }
 
-/// Runs until the table is removed. It is cancelled with the term.
+/// Runs until the table is removed. The task is cancelled when the term ends.
 pub(super) async fn run(node: &Arc<NodeContext>, id: TableId, term: u64) {
-    let (mut progress, mut report) = (Progress::new(), None);
+    let mut progress = Progress::new();
+    let mut report = None;
     loop {
         match progress.close_all(node, id, REPORT_AFTER).await {
             Outcome::Closed => break,
@@ -150,24 +156,24 @@ pub(super) async fn run(node: &Arc<NodeContext>, id: TableId, term: u64) {
                         "a table stays DELETING until its transactions are complete; see `meridian admin status`");
                     node.tasks.begin(TASK, table)
                 });
-                report.fails(reason);
+                report.record_failure(reason);
             }
         }
     }
-    // The task is started again while the table exists.
-    let _ = node.control.region_in_term(term, &Command::TableGone { table: id }).await;
+    // If this fails, the task is started again, because the table still exists.
+    let _ = node.control.propose_region_in_term(term, &Command::TableGone { table: id }).await;
 }
 
 /// The deletions that make no progress, if this node leads the region group.
-pub fn stalled(node: &NodeContext) -> Vec<TableFinding> {
+pub fn stalled_deletions(node: &NodeContext) -> Vec<TableFinding> {
     let tasks = node.tasks.all().into_iter().filter(|task| task.name == TASK);
     let findings = tasks.filter_map(|task| {
-        let TaskState::Fails { why, .. } = task.state else { return None };
+        let TaskState::Failing { error, .. } = task.state else { return None };
         Some(TableFinding {
             region: node.options.region.clone(),
             table: task.about,
             kind: TableFindingKind::StalledDeletion,
-            settings: vec![why],
+            settings: vec![error],
         })
     });
     findings.collect()
@@ -175,23 +181,23 @@ pub fn stalled(node: &NodeContext) -> Vec<TableFinding> {
 
 /// Removes a table whose deletion waits for its transactions, even if some of them then remain partial.
 #[boxed]
-pub async fn force(node: &Arc<NodeContext>, name: &str) -> Result<Dropped, AdminError> {
-    let state = node.region_as_of_now().await;
-    let state = state.ok_or_else(|| unavailable("the region group has no quorum"))?;
-    let table = state.tables().get(name).ok_or_else(|| AdminError::no_table(name))?;
+pub async fn force_deletion(node: &Arc<NodeContext>, name: &str) -> Result<Dropped, AdminError> {
+    let state = node.confirmed_region_state().await;
+    let state = state.ok_or_else(|| unavailable_error("the region group has no quorum"))?;
+    let table = state.tables().get(name).ok_or_else(|| AdminError::table_not_found(name))?;
     if !table.is_closing {
         return Err(AdminError::Refused(format!(
             "table {name} has no deletion that waits for transactions; delete it with DeleteTable"
         )));
     }
-    if state.is_held(table.id) {
+    if state.has_backup_in_progress(table.id) {
         return Err(AdminError::Refused(format!(
             "the deletion of table {name} waits for a backup; see `meridian admin operations`"
         )));
     }
     let outcome = Progress::new().close_all(node, table.id, FORCE_AFTER).await;
     if let Outcome::Stalled(reason) = outcome {
-        refused(node.control.region(&Command::TableGone { table: table.id }).await)?;
+        admin_result(node.control.region(&Command::TableGone { table: table.id }).await)?;
         tracing::warn!(
             table = name,
             reason,

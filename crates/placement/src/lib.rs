@@ -6,6 +6,7 @@
 //! Tested with whole nodes by `meridian-node`, and by the cluster simulation.
 
 pub mod deletions;
+pub mod errors;
 pub mod log_limit;
 pub mod planner;
 pub mod replicas;

@@ -5,8 +5,8 @@ use crate::splits::procedure::Splits;
 use crate::splits::whole_table;
 use async_trait::async_trait;
 use meridian_base::TableId;
-use meridian_replica::tasks::leader_tasks::Next;
-use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
+use meridian_replica::tasks::leader_tasks::NextTick;
+use meridian_replica::tasks::region_tasks::{RegionTask, TickTrigger};
 use meridian_replica::tasks::subtasks::Subtasks;
 use meridian_replica::tasks::task::Task;
 use std::sync::Arc;
@@ -22,26 +22,26 @@ enum Work {
 }
 
 pub struct TableTasks {
-    node: Arc<Splits>,
+    splits: Arc<Splits>,
     tasks: Subtasks<(TableId, Work)>,
 }
 
 impl TableTasks {
-    pub fn new(node: Arc<Splits>) -> Self {
-        TableTasks { node, tasks: Subtasks::default() }
+    pub fn new(splits: Arc<Splits>) -> Self {
+        TableTasks { splits, tasks: Subtasks::default() }
     }
 }
 
 #[async_trait]
 impl RegionTask for TableTasks {
-    fn follows(&self) -> Follows {
-        Follows::Region
+    fn follows(&self) -> TickTrigger {
+        TickTrigger::Region
     }
 
-    async fn tick(&mut self, term: u64) -> Result<Next, String> {
-        let state = self.node.control.region_state();
+    async fn tick(&mut self, term: u64) -> Result<NextTick, String> {
+        let state = self.splits.node.control.region_state();
         let due = Vec::from_iter(state.tables().values().filter_map(|table| {
-            if table.is_closing && !state.is_held(table.id) {
+            if table.is_closing && !state.has_backup_in_progress(table.id) {
                 return Some((table.id, Work::Delete));
             }
             table
@@ -51,9 +51,9 @@ impl RegionTask for TableTasks {
                 .map(|_| (table.id, Work::Split))
         }));
         let next = (!due.is_empty()).then_some(RETRY_INTERVAL);
-        // Each returns by itself when its work has ended.
+        // Each task returns when its work has ended.
         self.tasks.start_missing(due, |&(id, work)| {
-            let splits = Arc::clone(&self.node);
+            let splits = Arc::clone(&self.splits);
             Task::start(async move {
                 match work {
                     Work::Delete => deletions::run(&splits.node, id, term).await,

@@ -10,35 +10,36 @@ use crate::machine::Applied;
 use meridian_base::{GroupId, LogIndex, NodeId};
 use std::io;
 
-/// The status that the replica has when it is opened, except that who led still does: nobody has been elected
-/// since, as far as this node knows.
+/// Returns the status that the replica would have if it were opened. The last known leader is reported as the
+/// current one, because this node knows of no later election.
 ///
 /// # Errors
 ///
-/// A stored vote or membership that cannot be read.
+/// Fails if the stored vote or membership cannot be decoded.
 pub fn status(
     log: &NodeLog,
     node: NodeId,
     group: GroupId,
     applied: &Applied,
 ) -> io::Result<GroupStatus> {
-    let found = log.recovered(group.to_u64());
-    let vote = found.vote.map(|bytes| decode_vote(&bytes)).transpose();
+    let recovered = log.recovered_state(group.to_u64());
+    let vote = recovered.vote.map(|bytes| decode_vote(&bytes)).transpose();
     let vote = vote.map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
     let (_, membership) = applied.decode()?;
     let index = applied.at.map(|(_, index)| index);
-    let last = found.entries.keys().next_back().map(|last| LogIndex(*last)).max(index);
+    let last = recovered.entries.keys().next_back().map(|last| LogIndex(*last)).max(index);
     let term = vote.map_or(0, |vote| vote.leader_id.term);
     let leader = vote.filter(|vote| vote.committed).map(|vote| NodeId(vote.leader_id.voted_for));
-    let leading = leader.filter(|leader| *leader == node).map(|_| term);
+    let leader_term = leader.filter(|leader| *leader == node).map(|_| term);
     let voters: Vec<NodeId> = membership.voter_ids().map(NodeId).collect();
     let learners = membership.membership().non_write_voter_ids().map(NodeId).collect();
-    // True of a group that was put to sleep, but only presumed of one whose log was found empty at a start.
-    let matched = voters.iter().filter_map(|voter| Some((*voter, leading.and(index)?)));
+    // Every voter has the applied entry if the group was put to sleep. If the log was found empty at startup instead,
+    // this code only assumes so.
+    let matched = voters.iter().filter_map(|voter| Some((*voter, leader_term.and(index)?)));
     Ok(GroupStatus {
         term,
         leader,
-        leading,
+        leader_term,
         applied: index,
         last,
         matched: matched.collect(),
@@ -50,7 +51,7 @@ pub fn status(
         voters,
         learners,
         receiving_snapshot: Default::default(),
-        members_settled: true,
+        is_membership_applied: true,
         running: true,
     })
 }

@@ -1,7 +1,7 @@
 //! Keeps a replica from electing itself on a membership that belongs to the group's history.
 //!
-//! A node that rejoins with an empty log receives the group's entries from the beginning. If it once was the only
-//! voter, it is so again while it has only a part of them, and openraft would elect it at once without asking
+//! A node that rejoins with an empty log receives the group's entries from the beginning. If the node was once the only
+//! voter, a prefix of the log makes it the only voter again, and openraft would elect it immediately without asking
 //! any other member. The group would then have two leaders with different histories.
 //!
 //! Such a state is recognizable. A group can leave a membership with one voter only under that voter's leadership,
@@ -14,8 +14,9 @@
 //!
 //! Tested by `group/tests.rs`.
 
+use crate::error::ReplicaError;
 use crate::machine::Machine;
-use crate::ticks::Ticks;
+use crate::ticks::RaftTimer;
 use crate::types::{Config, Entry, Membership};
 use meridian_base::NodeId;
 use meridian_runtime as rt;
@@ -26,7 +27,7 @@ pub(crate) struct ElectionGuard {
     raft: openraft::Raft<Config, Machine>,
     node: NodeId,
     /// `None` if the group schedules its own elections.
-    timer: Option<Arc<Ticks>>,
+    timer: Option<Arc<RaftTimer>>,
     state: Mutex<State>,
 }
 
@@ -43,7 +44,7 @@ impl ElectionGuard {
     pub(crate) async fn open(
         raft: openraft::Raft<Config, Machine>,
         node: NodeId,
-        timer: Option<Arc<Ticks>>,
+        timer: Option<Arc<RaftTimer>>,
     ) -> Arc<Self> {
         let state = Mutex::new(State { pending: 1, is_historical: false, allows_elections: false });
         let guard = Arc::new(ElectionGuard { raft, node, timer, state });
@@ -65,37 +66,37 @@ impl ElectionGuard {
         matches!(&entry.payload, EntryPayload::Membership(members) if self.is_alone_in(members))
     }
 
-    /// Whether a leader's message needs no [`ElectionGuard::deliver`].
-    pub(crate) fn ignores(&self, is_alone: bool) -> bool {
+    /// Whether a leader's message can bypass [`ElectionGuard::deliver`].
+    pub(crate) fn can_bypass(&self, is_alone: bool) -> bool {
         !is_alone && self.allows_elections()
     }
 
-    /// Delivers a leader's message to openraft. `is_alone` says that it makes this replica the only voter.
+    /// Delivers a leader's message to openraft. `is_alone` is true if the message makes this replica the only voter.
     pub(crate) async fn deliver<T: Send + 'static>(
         self: &Arc<Self>,
         is_alone: bool,
-        delivery: impl Future<Output = Result<T, String>> + Send + 'static,
-    ) -> Result<T, String> {
-        if self.ignores(is_alone) {
+        delivery: impl Future<Output = Result<T, ReplicaError>> + Send + 'static,
+    ) -> Result<T, ReplicaError> {
+        if self.can_bypass(is_alone) {
             return delivery.await;
         }
         self.update(|state| {
             state.pending += 1;
             state.allows_elections = false;
         });
-        // In a task, because the check must follow even if the leader stops waiting.
+        // The delivery runs in a task, because the check must follow even if the leader stops waiting.
         let guard = Arc::clone(self);
         let checked = rt::spawn(async move {
             let response = delivery.await;
             guard.check().await;
             response
         });
-        checked.await.map_err(|error| error.to_string())?
+        checked.await?
     }
 
     /// Completes one pending message. The check runs in openraft's own task, so the state cannot change meanwhile.
     async fn check(self: &Arc<Self>) {
-        // Weak, because openraft's queue would otherwise own a handle to itself.
+        // The reference is weak, because openraft's queue would otherwise own a handle to itself.
         let guard = Arc::downgrade(self);
         let check = move |raft: &RaftState<Config>| {
             let Some(guard) = guard.upgrade() else { return };
@@ -128,6 +129,6 @@ impl ElectionGuard {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 }

@@ -11,35 +11,51 @@
 //!
 //! Tested by `group/tests.rs`.
 
-use crate::types::{Config, Vote};
+use crate::error::ReplicaError;
+use crate::types::{Config, LogId, Vote};
 use openraft::raft::VoteRequest;
 use std::sync::{Mutex, PoisonError};
 
-/// The term and the log index of a committed entry.
+/// Identifies a log entry. Ids are ordered by term, and then by log index.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EntryId {
+    pub term: u64,
+    pub index: u64,
+}
+
+impl EntryId {
+    pub(crate) fn of(id: LogId) -> EntryId {
+        EntryId { term: id.committed_leader_id().term, index: id.index }
+    }
+}
+
 #[derive(Default)]
-pub(crate) struct Floor(Mutex<(u64, u64)>);
+pub(crate) struct Floor(Mutex<EntryId>);
 
 impl Floor {
-    pub(crate) fn get(&self) -> (u64, u64) {
+    pub(crate) fn get(&self) -> EntryId {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn raise(&self, to: (u64, u64)) {
+    pub(crate) fn raise(&self, to: EntryId) {
         let mut floor = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *floor = to.max(*floor);
     }
 
-    pub(crate) fn check_leader(&self, vote: &Vote) -> Result<(), String> {
-        if vote.leader_id.term < self.get().0 {
-            return Err("a later leader has committed entries".to_owned());
+    pub(crate) fn check_leader(&self, vote: &Vote) -> Result<(), ReplicaError> {
+        if vote.leader_id.term < self.get().term {
+            return Err(ReplicaError::StaleLeader);
         }
         Ok(())
     }
 
-    pub(crate) fn check_candidate(&self, request: &VoteRequest<Config>) -> Result<(), String> {
-        let last = request.last_log_id.map(|id| (id.committed_leader_id().term, id.index));
+    pub(crate) fn check_candidate(
+        &self,
+        request: &VoteRequest<Config>,
+    ) -> Result<(), ReplicaError> {
+        let last = request.last_log_id.map(EntryId::of);
         if last.unwrap_or_default() < self.get() {
-            return Err("the candidate lacks committed entries".to_owned());
+            return Err(ReplicaError::StaleCandidate);
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ mod first_entry;
 pub(crate) mod follower_reads;
 mod group_watch;
 mod incoming;
+mod leadership;
 mod lease;
 mod open;
 mod regions;
@@ -25,14 +26,15 @@ pub use open::{GroupOptions, OpenError};
 pub use status::GroupStatus;
 
 use crate::election_guard::ElectionGuard;
+use crate::error::{LogError, ReplicaError};
 use crate::floor::Floor;
 use crate::group_log::GroupLog;
 use crate::heartbeats::Participant;
 use crate::machine::Machine;
 use crate::network::{CommitNotices, Network};
-use crate::purge::Holds;
+use crate::purge::PurgeHolds;
 use crate::read_lease::ReadLease;
-use crate::ticks::Ticks;
+use crate::ticks::RaftTimer;
 use crate::types::{CommittedLeader, Config, LogId, Metrics, Payload, ServerMetrics};
 use crate::wide_area::WideArea;
 use bytes::Bytes;
@@ -55,49 +57,49 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 type Raft = openraft::Raft<Config, Machine>;
-type Done = openraft::alias::OneshotReceiverOf<Config, ClientWriteResult<Config>>;
+type ProposalReceiver = openraft::alias::OneshotReceiverOf<Config, ClientWriteResult<Config>>;
 
-/// How long [`Group::release`] waits for the engine.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long [`Group::purge_log`] waits for the engine.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why a proposal has no answer.
+/// The reason why a proposal has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// It was refused before it entered any log: safe to send to the leader named.
+    /// The proposal was refused before it entered any log, so it is safe to send it to the leader.
     #[error("not the leader")]
     NotLeader {
-        /// The leader, where it is known.
+        /// The leader, if known.
         hint: Option<NodeId>,
     },
-    /// It may be applied, now or later, or never.
+    /// The proposal may have been applied, may be applied later, or may never be applied.
     #[error("the outcome is unknown")]
     Unknown,
-    /// The change of members cannot be made now.
+    /// The membership change is not possible now.
     #[error("the members cannot be changed: {0}")]
     Members(String),
 }
 
-/// A proposal that a quorum has and this replica applied.
+/// A proposal that was committed, and that this replica has applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposed {
     pub index: LogIndex,
-    /// What the state machine answered.
-    pub answer: Vec<u8>,
+    /// The state machine's response.
+    pub response: Vec<u8>,
 }
 
-/// A proposal under way.
+/// A proposal in progress.
 pub struct Proposal {
-    done: Done,
+    done: ProposalReceiver,
     /// Marks the group as busy.
     _token: Arc<()>,
 }
 
 impl Proposal {
-    /// Waits until it is applied here, or known to be refused, or unknown.
+    /// Waits until this replica has applied the proposal, the proposal is refused, or its outcome is unknown.
     pub async fn wait(self) -> Result<Proposed, ProposeError> {
         match self.done.await {
             Ok(Ok(done)) => {
-                Ok(Proposed { index: LogIndex(done.log_id.index), answer: done.data.0 })
+                Ok(Proposed { index: LogIndex(done.log_id.index), response: done.data.0 })
             }
             Ok(Err(error)) => Err(propose_error(error)),
             Err(_) => Err(ProposeError::Unknown),
@@ -145,12 +147,12 @@ pub struct Replica {
     server_metrics: ServerMetrics,
     tasks: rt::TaskGroup,
     log: GroupLog,
-    /// What [`Machine::durable`] tells.
+    /// The receiver of [`Machine::durable`].
     durable: watch::Receiver<Option<LogIndex>>,
-    holds: Arc<Holds>,
+    holds: Arc<PurgeHolds>,
     floor: Arc<Floor>,
     machine: Machine,
-    ticks: Arc<Ticks>,
+    ticks: Arc<RaftTimer>,
     leadership: watch::Receiver<()>,
     read_lease: Arc<ReadLease>,
     election_guard: Arc<ElectionGuard>,
@@ -171,7 +173,7 @@ impl Group {
         self.id
     }
 
-    /// The tasks of the replica. Work that mostly waits for the replica is cheapest among them.
+    /// The tasks of the replica. Work that mostly waits for the replica needs fewer wake-ups in this group.
     pub fn tasks(&self) -> &rt::TaskGroup {
         &self.tasks
     }
@@ -185,26 +187,27 @@ impl Group {
         self.participant.begin_proposal().await.ok_or(ProposeError::NotLeader { hint: None })
     }
 
-    /// Gives a group that never had members its first voters; other members are caught up by the
-    /// leader. A group that has members keeps them.
+    /// Sets the first voters of a group that has never had members. The leader then replicates the membership to the
+    /// other members. Does nothing if the group has members.
     #[boxed]
-    pub async fn initialize(&self, voters: &[NodeId]) -> Result<(), String> {
+    pub async fn initialize(&self, voters: &[NodeId]) -> Result<(), ReplicaError> {
         let members: BTreeMap<u64, EmptyNode> =
             voters.iter().map(|id| (id.0, EmptyNode {})).collect();
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(error.to_string()),
+            Err(RaftError::APIError(error)) => Err(ReplicaError::Initialize(Box::new(error))),
+            Err(RaftError::Fatal(error)) => Err(error.into()),
         }
     }
 
-    /// True when the group never had members here.
+    /// Whether this replica has never stored a vote or an entry.
     pub fn is_pristine(&self) -> bool {
         self.log.is_pristine()
     }
 
     /// The term in which this replica leads; none if it does not, or has resigned.
-    pub fn leading(&self) -> Option<u64> {
-        self.elected_term().filter(|term| !self.resignation.covers(*term))
+    pub fn leader_term(&self) -> Option<u64> {
+        self.elected_term().filter(|term| !self.resignation.includes_term(*term))
     }
 
     /// Reads the channel that [`Group::watch`] follows. openraft updates its other channel later, so a
@@ -215,7 +218,7 @@ impl Group {
         leads.then_some(vote.leader_id.term)
     }
 
-    /// Whether this replica is the only voter, and nobody else can become one without it.
+    /// Whether this replica is the only voter, and has never proposed other voters.
     pub fn is_only_voter(&self) -> bool {
         let metrics = self.metrics.borrow_watched();
         let configs = metrics.membership_config.membership().get_joint_config();
@@ -223,7 +226,7 @@ impl Group {
         is_alone && !configs.is_empty() && !self.has_proposed_voters()
     }
 
-    /// Whether this replica has ever asked for other voters.
+    /// Whether this replica has ever proposed other voters.
     pub fn has_proposed_voters(&self) -> bool {
         self.has_proposed_voters.load(Ordering::SeqCst)
     }
@@ -234,28 +237,28 @@ impl Group {
         applied.map(|id| LogIndex(id.index))
     }
 
-    /// Why the replica has stopped, if it has.
-    pub fn stopped(&self) -> Option<String> {
+    /// The error that stopped the replica, if it has stopped.
+    pub fn stop_reason(&self) -> Option<String> {
         let metrics = self.metrics.borrow_watched();
         metrics.running_state.as_ref().err().map(ToString::to_string)
     }
 
-    /// The leader, where one is known.
+    /// The leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
         let leader = self.server_metrics.borrow_watched().current_leader;
         leader.map(NodeId).filter(|leader| *leader != self.node || !self.has_resigned())
     }
 
-    /// Proposes bytes and waits for the state machine's answer.
+    /// Proposes a command and waits for the state machine's response.
     #[boxed]
     pub async fn propose(&self, command: Bytes) -> Result<Proposed, ProposeError> {
         rt::intercept(rt::Point::Proposal(&command)).await;
         let _token = self.begin_proposal().await?;
         let done = self.raft.client_write(Payload(command)).await.map_err(raft_error)?;
-        Ok(Proposed { index: LogIndex(done.log_id.index), answer: done.data.0 })
+        Ok(Proposed { index: LogIndex(done.log_id.index), response: done.data.0 })
     }
 
-    /// Proposes bytes only while this replica leads in `term`; returns when they are queued.
+    /// Proposes a command only if this replica leads in `term`. Returns once the command is queued.
     #[boxed]
     pub async fn propose_in_term(
         &self,
@@ -274,8 +277,8 @@ impl Group {
         Ok(Proposal { done, _token: token })
     }
 
-    /// Says whether another proposal is likely to follow shortly after the last one is applied. If so, word
-    /// of that commit waits a moment to go with it.
+    /// Sets whether another proposal is likely to follow shortly after the last one is applied. If so, the commit
+    /// notice of the last one is delayed briefly, so that the next proposal can carry it.
     pub fn expect_proposal(&self, is_expected: bool) {
         self.commit_notices.expect_proposal(is_expected);
     }
@@ -318,7 +321,7 @@ impl Group {
         self.raft.add_learner(node.0, EmptyNode {}, false).await.map(|_| ()).map_err(raft_error)
     }
 
-    /// Makes these the voters, by a joint change.
+    /// Replaces the voters through joint consensus. With `retain`, the removed voters stay as learners.
     #[boxed]
     pub async fn change_voters(
         &self,
@@ -331,7 +334,6 @@ impl Group {
         self.raft.change_membership(change, retain).await.map(|_| ()).map_err(raft_error)
     }
 
-    /// Takes away a member that does not vote.
     #[boxed]
     pub async fn remove_learner(&self, node: NodeId) -> Result<(), ProposeError> {
         let _token = self.begin_proposal().await?;
@@ -339,9 +341,9 @@ impl Group {
         self.raft.change_membership(change, false).await.map(|_| ()).map_err(raft_error)
     }
 
-    /// Asks another voter to take over. This replica steps down even if nobody does.
+    /// Transfers leadership to another voter. This replica steps down even if the transfer fails.
     #[boxed]
-    pub async fn hand_over(&self, to: NodeId) -> Result<(), String> {
+    pub async fn hand_over(&self, to: NodeId) -> Result<(), ReplicaError> {
         if let Some(term) = self.elected_term().filter(|_| to != self.node) {
             self.participant.note_transfer(term);
             rt::spawn(stuck_transfer::end_after(
@@ -351,14 +353,14 @@ impl Group {
                 self.transfer_timeout,
             ));
         }
-        self.raft.trigger().transfer_leader(to.0).await.map_err(|e| e.to_string())
+        self.raft.trigger().transfer_leader(to.0).await.map_err(ReplicaError::from)
     }
 
-    /// Hands over to the voter that is furthest, and waits until it leads or `timeout` has passed.
-    /// True when this replica does not lead any more.
+    /// Transfers leadership to the voter with the longest log, and waits for at most `timeout`.
+    /// Returns true if this replica no longer leads.
     pub async fn step_down(&self, timeout: Duration) -> bool {
         let status = self.status();
-        if status.leading.is_none() {
+        if status.leader_term.is_none() {
             return true;
         }
         let best = status
@@ -372,100 +374,103 @@ impl Group {
 
     /// Asks another voter to take over, and waits until this replica does not lead any more, or
     /// `timeout` has passed.
-    pub async fn hand_over_and_wait(&self, to: NodeId, timeout: Duration) -> Result<(), String> {
+    pub async fn hand_over_and_wait(
+        &self,
+        to: NodeId,
+        timeout: Duration,
+    ) -> Result<(), ReplicaError> {
         self.hand_over(to).await?;
         let mut watch = self.watch();
-        let gone = async {
-            while self.leading().is_some() {
+        let leadership_ended = async {
+            while self.leader_term().is_some() {
                 if watch.changed().await.is_err() {
                     return;
                 }
             }
         };
-        rt::timeout(timeout, gone).await.map_err(|late| late.to_string())
+        rt::timeout(timeout, leadership_ended).await.map_err(ReplicaError::from)
     }
 
-    /// Makes the engine durable, where it is not yet, and lets the log be purged up to `upto`, which is
-    /// applied.
+    /// Purges the log up to the applied log index `upto`. Persists the engine first, unless that entry is already
+    /// durable in it.
     ///
     /// # Errors
     ///
-    /// The replica has stopped, or the engine was not durable within [`RELEASE_TIMEOUT`].
+    /// The replica has stopped, or the engine was not durable within [`PURGE_TIMEOUT`].
     #[boxed]
-    pub async fn release(&self, upto: LogIndex) -> Result<(), String> {
+    pub async fn purge_log(&self, upto: LogIndex) -> Result<(), ReplicaError> {
         let trigger = self.raft.trigger();
         let mut durable = self.durable.clone();
         if *durable.borrow() < Some(upto) {
-            trigger.snapshot().await.map_err(|e| e.to_string())?;
+            trigger.snapshot().await?;
             let reached = durable.wait_for(|durable| *durable >= Some(upto));
-            let reached = rt::timeout(RELEASE_TIMEOUT, reached).await.map_err(|e| e.to_string())?;
-            reached.map_err(|_| "the replica has stopped".to_string())?;
+            let reached = rt::timeout(PURGE_TIMEOUT, reached).await?;
+            reached.map_err(|_| ReplicaError::Closed)?;
         }
-        // openraft lets nothing go that it has not heard to be covered.
+        // openraft purges only entries that it knows to be covered by a snapshot.
         let covered =
             |m: &openraft::RaftMetrics<Config>| m.snapshot.is_some_and(|id| id.index >= upto.0);
-        let wait = self.raft.wait(Some(RELEASE_TIMEOUT));
-        wait.metrics(covered, "the log is covered").await.map_err(|e| e.to_string())?;
-        trigger.purge_log(self.holds.limit(upto.0)).await.map_err(|e| e.to_string())
+        let wait = self.raft.wait(Some(PURGE_TIMEOUT));
+        wait.metrics(covered, "the log is covered").await?;
+        trigger.purge_log(self.holds.purge_limit(upto.0)).await.map_err(ReplicaError::from)
     }
 
-    /// Has the engine made durable soon, as every some thousand entries.
+    /// Triggers a persist of the engine, which otherwise happens every few thousand entries.
     #[boxed]
-    pub async fn persist_soon(&self) {
-        // A replica that has stopped does not.
+    pub async fn trigger_persist(&self) {
+        // A replica that has stopped has nothing to persist.
         let _ = self.raft.trigger().snapshot().await;
     }
 
-    /// The only voter of a group waits for nobody: it leads at once instead of after an election
-    /// timeout.
+    /// Starts an election immediately if this replica is the only voter, instead of waiting for an election timeout.
     pub async fn elect_if_alone(&self) {
         let status = self.status();
-        if status.voters == [self.node] && status.leading.is_none() {
+        if status.voters == [self.node] && status.leader_term.is_none() {
             let _ = self.elect().await;
         }
     }
 
-    /// Asks for an election at once.
+    /// Starts an election immediately.
     #[boxed]
-    pub async fn elect(&self) -> Result<(), String> {
+    pub async fn elect(&self) -> Result<(), ReplicaError> {
         if !self.election_guard.allows_elections() {
-            return Err("the replica is catching up with its group".to_owned());
+            return Err(ReplicaError::CatchingUp);
         }
-        self.raft.trigger().elect(true).await.map_err(|e| e.to_string())
+        self.raft.trigger().elect(true).await.map_err(ReplicaError::from)
     }
 
-    /// Has this replica neither elect nor send heartbeats, or ends that. It goes on to answer.
+    /// Suspends or resumes this replica's elections and heartbeats. A suspended replica still responds to messages.
     pub fn suspend_timers(&self, is_suspended: bool) {
         self.ticks.suspend_timers(is_suspended);
     }
 
-    /// Makes the engine durable and purges the log up to `applied`, so that nothing is left to do when the group
-    /// is opened the next time. A member that is not known to have that entry then needs a snapshot.
+    /// Persists the engine and purges the log up to `applied`, so that no entry is replayed when the group
+    /// is next opened. A member that is not known to have that entry then needs a snapshot.
     ///
     /// # Errors
     ///
-    /// As [`Group::release`].
+    /// As [`Group::purge_log`].
     #[boxed]
-    pub async fn settle(&self, applied: LogIndex) -> Result<(), String> {
-        self.release(applied).await?;
+    pub async fn persist_and_purge(&self, applied: LogIndex) -> Result<(), ReplicaError> {
+        self.purge_log(applied).await?;
         let is_purged =
             |m: &openraft::RaftMetrics<Config>| m.purged.is_some_and(|id| id.index >= applied.0);
-        let wait = self.raft.wait(Some(RELEASE_TIMEOUT));
-        wait.metrics(is_purged, "the log is purged").await.map(drop).map_err(|e| e.to_string())
+        let wait = self.raft.wait(Some(PURGE_TIMEOUT));
+        wait.metrics(is_purged, "the log is purged").await.map(drop).map_err(ReplicaError::from)
     }
 
-    /// Stops the replica and keeps what the log holds of it, so that it can be opened again in this process.
+    /// Stops the replica and retains its log state in memory, so that this process can reopen it.
     ///
     /// # Errors
     ///
-    /// The log cannot be written any more; the process ends then.
+    /// Fails if the log can no longer be written, in which case the process exits.
     #[boxed]
-    pub async fn close_for_sleep(&self) -> Result<(), String> {
+    pub async fn close_for_sleep(&self) -> Result<(), LogError> {
         self.shutdown().await;
         self.log.close_for_sleep().await
     }
 
-    /// Stops the replica: nothing changes what it holds after this. Its log stays.
+    /// Stops the replica. Its state does not change afterwards, and its log is kept.
     #[boxed]
     pub async fn shutdown(&self) {
         self.read_lease.close();

@@ -6,14 +6,15 @@
 //! - A slot without a location is cached, so that every entry can be read at any time.
 //! - `append` reports an entry only when it is synced; `save_vote` returns only when it is.
 //!
-//! Tested by openraft's own storage suite rules through the group tests, and by every seed.
+//! Tested by the group tests and by every simulation seed.
 
 use crate::codec::{
     decode_log_id, decode_payload, decode_vote, encode_log_id, encode_payload, encode_vote,
 };
 use crate::entry_cache::EntryCache;
+use crate::error::LogError;
 use crate::lazy_wakeups::LazyWakeups;
-use crate::log::{Completion, NodeLog};
+use crate::log::{Completion, Durability, NodeLog};
 use crate::types::{Config, Entry, LogId, Vote, log_id};
 use meridian_base::codec::DecodeError;
 use meridian_base::{GroupId, NodeId};
@@ -26,7 +27,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Bytes of entries handed to replication at once.
+/// The bytes of entries that one read returns to replication.
 const READ_BYTES_MAX: usize = 1024 * 1024;
 
 struct Slot {
@@ -39,7 +40,7 @@ struct Index {
     vote: Option<Vote>,
     committed: Option<LogId>,
     /// Whether `committed` is to be written with the next entries.
-    is_committed_news: bool,
+    is_commit_unwritten: bool,
     purged: Option<LogId>,
     first: u64,
     slots: VecDeque<Slot>,
@@ -55,14 +56,23 @@ impl Index {
     }
 
     fn slot(&mut self, index: u64) -> Option<&mut Slot> {
-        let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
-        self.slots.get_mut(at)
+        let offset = usize::try_from(index.checked_sub(self.first)?).ok()?;
+        self.slots.get_mut(offset)
     }
 
     fn push(&mut self, entry: Entry, bytes: usize) {
         if self.slots.is_empty() {
             self.first = entry.log_id.index;
         }
+        debug_assert_eq!(
+            entry.log_id.index,
+            self.first + self.slots.len() as u64,
+            "the log must have no gaps"
+        );
+        debug_assert!(
+            self.purged.map(|id| id.index) < Some(entry.log_id.index),
+            "appended a purged entry"
+        );
         let term = entry.log_id.committed_leader_id().term;
         self.slots.push_back(Slot { term, location: None });
         self.cache.push(entry, bytes);
@@ -90,7 +100,7 @@ impl Index {
     }
 }
 
-/// One group's log; clones read the same one.
+/// One group's log. Clones share it.
 #[derive(Clone)]
 pub struct GroupLog {
     group: GroupId,
@@ -99,7 +109,7 @@ pub struct GroupLog {
     pub(crate) wakeups: Arc<LazyWakeups>,
 }
 
-fn invalid(error: DecodeError) -> io::Error {
+fn invalid_data_error(error: DecodeError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
@@ -108,24 +118,28 @@ impl GroupLog {
         self.log.sync_times()
     }
 
-    /// Opens a group's log with what recovery found of it.
+    /// Opens a group's log from its recovered state.
     ///
     /// # Errors
     ///
-    /// A stored vote or position that cannot be read.
-    pub fn open(group: GroupId, log: NodeLog, found: RecoveredGroup) -> io::Result<GroupLog> {
-        let decode_id = |b: &Vec<u8>| decode_log_id(b).map_err(invalid);
-        let purged = found.purged.as_ref().map(|p| decode_id(&p.bytes)).transpose()?;
+    /// Fails if a stored vote or log id cannot be decoded.
+    pub fn open(group: GroupId, log: NodeLog, recovered: RecoveredGroup) -> io::Result<GroupLog> {
+        let decode_id = |b: &Vec<u8>| decode_log_id(b).map_err(invalid_data_error);
+        let purged = recovered.purged.as_ref().map(|p| decode_id(&p.bytes)).transpose()?;
         let next = purged.as_ref().map_or(0, |id| id.index + 1);
-        let first = found.entries.keys().next().copied().unwrap_or(next);
-        let slots = found
+        let first = recovered.entries.keys().next().copied().unwrap_or(next);
+        let slots = recovered
             .entries
             .into_values()
             .map(|entry| Slot { term: entry.term, location: Some(entry.location) });
         let index = Index {
-            vote: found.vote.map(|b| decode_vote(&b)).transpose().map_err(invalid)?,
-            committed: found.committed.as_ref().map(decode_id).transpose()?,
-            is_committed_news: false,
+            vote: recovered
+                .vote
+                .map(|b| decode_vote(&b))
+                .transpose()
+                .map_err(invalid_data_error)?,
+            committed: recovered.committed.as_ref().map(decode_id).transpose()?,
+            is_commit_unwritten: false,
             purged,
             first,
             slots: slots.collect(),
@@ -135,7 +149,7 @@ impl GroupLog {
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
-        self.index.lock().expect("no holder panics")
+        self.index.lock().expect("the lock is not poisoned")
     }
 
     /// The purge point: no entry at or below it can be read any more.
@@ -156,9 +170,9 @@ impl GroupLog {
         self.index().slot(id.index).is_some_and(|slot| slot.term == id.committed_leader_id().term)
     }
 
-    /// Drops entries that contradict what the state machine has applied up to `applied`, as they may
-    /// after it was rebuilt from a peer: they were never committed. All others stay.
-    pub async fn fit(&self, applied: Option<LogId>) {
+    /// Discards the log if it conflicts with the state machine's `applied` entry, which can happen after a rebuild from
+    /// a peer. The conflicting entries were never committed. A consistent log is left unchanged.
+    pub async fn discard_conflicting(&self, applied: Option<LogId>) {
         let Some(applied) = applied else { return };
         let from = {
             let mut index = self.index();
@@ -177,15 +191,19 @@ impl GroupLog {
             LogRecord::Truncate { group, from },
             LogRecord::Purge { group, upto: applied.index, bytes: encode_log_id(&applied) },
         ];
-        self.log.write(records, false, Box::new(|_| ())).await;
+        self.log.write(records, Durability::Unsynced, Box::new(|_| ())).await;
     }
 
     /// Begins the log of a replica whose state was inherited from another group. Its terms must not fall below
     /// that of the inherited log id, and members that lack the state must be sent a snapshot.
-    pub async fn adopt(&self, applied: Option<LogId>, node: NodeId) -> io::Result<()> {
+    pub async fn start_from_inherited_state(
+        &self,
+        applied: Option<LogId>,
+        node: NodeId,
+    ) -> io::Result<()> {
         let Some(applied) = applied.filter(|_| self.index().vote.is_none()) else { return Ok(()) };
-        let (group, vote) =
-            (self.group.to_u64(), Vote::new(applied.committed_leader_id().term, node.0));
+        let group = self.group.to_u64();
+        let vote = Vote::new(applied.committed_leader_id().term, node.0);
         let mut records = vec![LogRecord::Vote { group, bytes: encode_vote(&vote) }];
         let is_empty = self.last().is_none();
         if is_empty {
@@ -221,39 +239,39 @@ impl GroupLog {
         let done: Completion = Box::new(move |result| {
             let _ = result.map(|locations| note_locations(&shared, 0, &[0], locations));
         });
-        self.log.write(vec![record], true, done).await;
+        self.log.write(vec![record], Durability::Synced, done).await;
     }
 
-    /// Gives what the log holds of the group back to the node's log, from where it is opened again.
-    pub async fn close_for_sleep(&self) -> Result<(), String> {
+    /// Returns the group's log state to the node's log, from which the group can be reopened.
+    pub async fn close_for_sleep(&self) -> Result<(), LogError> {
         if self.index().slots.iter().any(|slot| slot.location.is_none()) {
-            // When this is written, everything before it is.
+            // An empty write completes after all earlier writes.
             self.log.write_durably(Vec::new()).await?;
         }
         let index = std::mem::take(&mut *self.index());
         let mut entries = BTreeMap::new();
-        for (at, slot) in (index.first..).zip(&index.slots) {
-            let location = slot.location.ok_or("an entry of the log is not on disk")?;
-            entries.insert(at, RecoveredEntry { term: slot.term, location });
+        for (log_index, slot) in (index.first..).zip(&index.slots) {
+            let location = slot.location.ok_or(LogError::EntryNotOnDisk)?;
+            entries.insert(log_index, RecoveredEntry { term: slot.term, location });
         }
         let encoded = |id: &LogId| Purged { upto: id.index, bytes: encode_log_id(id) };
-        let found = RecoveredGroup {
+        let recovered = RecoveredGroup {
             entries,
             vote: index.vote.as_ref().map(encode_vote),
             committed: index.committed.as_ref().map(encode_log_id),
             purged: index.purged.as_ref().map(encoded),
         };
-        self.log.close_for_sleep(self.group.to_u64(), found);
+        self.log.close_for_sleep(self.group.to_u64(), recovered);
         Ok(())
     }
 
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
-        for at in start..end {
+        for log_index in start..end {
             let (term, location) = {
                 let mut index = self.index();
-                if let Some(cached) = index.cache.get(at) {
+                if let Some(cached) = index.cache.get(log_index) {
                     bytes += cached.bytes;
                     entries.push(cached.entry.clone());
                     if bytes >= bytes_max {
@@ -261,13 +279,13 @@ impl GroupLog {
                     }
                     continue;
                 }
-                let Some(slot) = index.slot(at) else { break };
+                let Some(slot) = index.slot(log_index) else { break };
                 let location = slot.location.expect("an entry that is not cached is on disk");
                 (slot.term, location)
             };
             let payload = self.log.read(location).map_err(io::Error::other)?;
             bytes += payload.len();
-            entries.push(decode_payload(term, at, &payload).map_err(invalid)?);
+            entries.push(decode_payload(term, log_index, &payload).map_err(invalid_data_error)?);
             if bytes >= bytes_max {
                 break;
             }
@@ -321,28 +339,36 @@ impl RaftLogStorage<Config> for GroupLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        debug_assert!(
+            self.vote().is_none_or(|saved| saved.leader_id.term <= vote.leader_id.term),
+            "the term must not decrease"
+        );
         let record = LogRecord::Vote { group: self.group.to_u64(), bytes: encode_vote(vote) };
         self.log.write_durably(vec![record]).await.map_err(io::Error::other)?;
         self.index().vote = Some(*vote);
         Ok(())
     }
 
-    /// A node acts on the state of a control group as soon as it starts, so it is to know that again without a leader.
-    /// Of a partition, whose leader commits its last entries again, it is written with the next ones: a command costs
-    /// one write.
+    /// A node acts on the state of a control group as soon as it starts, so it must recover that group's commit index
+    /// without a leader. A partition's leader commits its last entries again, so a partition's commit index is written
+    /// with the next entries, and a command costs only one write.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let Some(id) = committed else { return Ok(()) };
         self.wakeups.note_committed(id.index);
         let can_wait = matches!(self.group, GroupId::Partition(_));
         {
             let mut index = self.index();
+            debug_assert!(
+                index.committed.is_none_or(|saved| saved.index <= id.index),
+                "the commit index must not decrease"
+            );
             index.committed = Some(id);
-            index.is_committed_news = can_wait;
+            index.is_commit_unwritten = can_wait;
         }
         if !can_wait {
             let record =
                 LogRecord::Committed { group: self.group.to_u64(), bytes: encode_log_id(&id) };
-            self.log.write(vec![record], false, Box::new(|_| ())).await;
+            self.log.write(vec![record], Durability::Unsynced, Box::new(|_| ())).await;
         }
         Ok(())
     }
@@ -363,67 +389,79 @@ impl RaftLogStorage<Config> for GroupLog {
             let mut index = self.index();
             for entry in entries {
                 let payload = encode_payload(&entry);
-                let (i, term) = (entry.log_id.index, entry.log_id.committed_leader_id().term);
+                let i = entry.log_id.index;
+                let term = entry.log_id.committed_leader_id().term;
                 index.push(entry, payload.len());
                 terms.push(term);
                 self.wakeups.note_appended(i);
                 records.push(LogRecord::Entry { group, index: i, term, payload });
             }
             let first = index.first + index.slots.len() as u64 - records.len() as u64;
-            if std::mem::take(&mut index.is_committed_news)
+            if std::mem::take(&mut index.is_commit_unwritten)
                 && let Some(id) = &index.committed
             {
                 records.push(LogRecord::Committed { group, bytes: encode_log_id(id) });
             }
             first
         };
-        let (shared, wakeups) = (Arc::clone(&self.index), Arc::clone(&self.wakeups));
+        let shared = Arc::clone(&self.index);
+        let wakeups = Arc::clone(&self.wakeups);
         let done: Completion = Box::new(move |result| {
             let result = result.map(|locations| note_locations(&shared, first, &terms, locations));
-            let result = result.map_err(|e| io::Error::other(e.to_string()));
-            wakeups.synced(first, || callback.io_completed(result));
+            let result = result.map_err(|error| io::Error::other(Arc::clone(error)));
+            wakeups.complete_sync(first, || callback.io_completed(result));
         });
-        self.log.write(records, true, done).await;
+        self.log.write(records, Durability::Synced, done).await;
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let from = last.map_or(0, |id| id.index + 1);
+        debug_assert!(
+            self.index().committed.is_none_or(|committed| committed.index < from),
+            "truncated a committed entry"
+        );
         self.index().truncate_from(from);
         let record = LogRecord::Truncate { group: self.group.to_u64(), from };
-        self.log.write(vec![record], false, Box::new(|_| ())).await;
+        self.log.write(vec![record], Durability::Unsynced, Box::new(|_| ())).await;
         Ok(())
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
-        // Behind a snapshot from elsewhere: the leader counts on what it covers.
-        let beyond = {
+        // A purge beyond the last entry follows a peer's snapshot. It must be durable, because the leader relies on this
+        // replica having everything that the snapshot covers.
+        let is_beyond_last = {
             let mut index = self.index();
-            let beyond = index.last() < Some(id);
+            debug_assert!(
+                index.purged.is_none_or(|purged| purged.index <= id.index),
+                "the purge point must not decrease"
+            );
+            let is_beyond_last = index.last() < Some(id);
             index.purge_to(id.index);
             index.purged = Some(id);
-            beyond
+            is_beyond_last
         };
         let record = LogRecord::Purge {
             group: self.group.to_u64(),
             upto: id.index,
             bytes: encode_log_id(&id),
         };
-        if beyond {
+        if is_beyond_last {
             return self.log.write_durably(vec![record]).await.map_err(io::Error::other);
         }
-        self.log.write(vec![record], false, Box::new(|_| ())).await;
+        self.log.write(vec![record], Durability::Unsynced, Box::new(|_| ())).await;
         Ok(())
     }
 }
 
-/// Notes where entries are, unless they were truncated or purged meanwhile. An entry that took the
-/// place of a truncated one has another term, and its own records tell its location. What was written
-/// after the entries has no term here.
+/// Records the locations of entries, unless they were truncated or purged meanwhile. An entry that replaced
+/// a truncated one has another term, and gets its location from its own write. Locations beyond `terms`
+/// belong to records that are not entries, and are ignored.
 fn note_locations(index: &Mutex<Index>, first: u64, terms: &[u64], locations: &[Location]) {
-    let mut index = index.lock().expect("no holder panics");
-    for ((at, term), location) in (first..).zip(terms).zip(locations) {
-        if let Some(slot) = index.slot(at).filter(|slot| slot.term == *term) {
+    debug_assert!(terms.len() <= locations.len(), "every written entry must have a location");
+    let mut index = index.lock().expect("the lock is not poisoned");
+    for ((log_index, term), location) in (first..).zip(terms).zip(locations) {
+        if let Some(slot) = index.slot(log_index).filter(|slot| slot.term == *term) {
             slot.location = Some(*location);
         }
     }

@@ -2,13 +2,14 @@
 //!
 //! openraft runs a timer in every replica and sends a heartbeat to every member. Instead, a node lists the groups
 //! that it leads once per heartbeat interval, each with a committed entry. Each peer reports in which of them it follows
-//! and has that entry. openraft's timers stay off meanwhile, and only a new commit enters it ([`participant`]).
+//! and has that entry. openraft's timers stay off meanwhile, and openraft is told only of new commits
+//! ([`participant`]).
 //!
 //! # Invariants
 //!
-//! - Every message stands alone. A lost message has the effect of a lost heartbeat.
+//! - No message depends on an earlier one. A lost message has the effect of a lost heartbeat.
 //! - Slowness alone causes no messages. A node that is short of processor time would otherwise create more work.
-//!   Timeouts therefore [scale](PeakLatency::scale) with the round trip of the batches. Read leases do not.
+//!   Timeouts therefore [scale](PeakLatency::scale) with the round trip of the batches. Read leases are fixed.
 //! - A member that declines receives heartbeats of the group itself. Unless the group needs that member for a quorum,
 //!   only [`FALLBACKS_MAX`] groups send them in each round.
 //! - Leadership is confirmed only by a batch that was assembled after the confirmation was requested.
@@ -29,14 +30,15 @@ use crate::timing::Timing;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use leading::{Listing, Reply};
+use leading::{LeaderSummary, Reply};
 use meridian_base::codec::DecodeError;
 use meridian_base::{GroupId, NodeId};
 use meridian_derive::ThreadSafe;
 use meridian_runtime as rt;
-use message::Beat;
+use message::GroupHeartbeat;
 use participant::Round;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -47,7 +49,7 @@ const BEATS_MAX: usize = 512;
 const FALLBACKS_MAX: usize = 16;
 const COMMIT_DELAY_ROUND_TRIPS: u32 = 8;
 const COMMIT_DELAY_MAX: Duration = Duration::from_secs(2);
-/// A response that is too late for a read lease still shows that its sender follows.
+/// A response that is too late for a read lease still shows that its sender follows this leader.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long requests to confirm leadership are collected.
 const BATCHING_DELAY: Duration = Duration::from_millis(5);
@@ -82,44 +84,52 @@ pub struct Heartbeats {
 struct State {
     participants: BTreeMap<GroupId, Weak<Participant>>,
     is_running: bool,
-    /// Requests to confirm leadership. A group's pipeline bounds how many it has.
+    /// Requests to confirm leadership. Each group's pipeline bounds the number of its requests.
     waiting: Vec<(Arc<Participant>, oneshot::Sender<()>)>,
 }
 
 /// A group in a round.
-struct Listed {
+struct BatchedGroup {
     participant: Arc<Participant>,
-    listing: Listing,
+    listing: LeaderSummary,
     /// Other voters that must still confirm for a quorum.
     missing: usize,
     confirmed: Option<oneshot::Sender<()>>,
 }
 
-impl Listed {
+impl BatchedGroup {
     fn new(
-        listing: Listing,
+        listing: LeaderSummary,
         participant: Arc<Participant>,
         confirmed: Option<oneshot::Sender<()>>,
-    ) -> Listed {
-        Listed { missing: listing.confirmations_needed(), participant, listing, confirmed }
+    ) -> BatchedGroup {
+        BatchedGroup { missing: listing.confirmations_needed(), participant, listing, confirmed }
     }
 
-    /// `lease_from` is `sent_at` on the clock of read leases, if this node uses them.
+    /// `lease_from` is the start of `call` on the clock of read leases, if this node uses them.
     fn record(
         &mut self,
         from: NodeId,
-        (sent_at, lease_from): (rt::Instant, Option<Duration>),
-        (reply, received_at): (Reply, rt::Instant),
+        call: Range<rt::Instant>,
+        lease_from: Option<Duration>,
+        reply: Reply,
     ) {
-        self.participant.record(&self.listing, from, sent_at..received_at, reply);
+        self.participant.record(&self.listing, from, call, reply);
         if reply == Reply::Confirmed && self.listing.is_voter(from) {
             self.missing = self.missing.saturating_sub(1);
         }
-        if let Some(lease_from) = lease_from.filter(|_| self.missing == 0) {
-            self.participant.renew_read_lease(&self.listing, lease_from);
+        if self.missing > 0 {
+            return;
         }
-        if let Some(confirmed) = self.confirmed.take_if(|_| self.missing == 0) {
+        self.renew_read_lease(lease_from);
+        if let Some(confirmed) = self.confirmed.take() {
             let _ = confirmed.send(());
+        }
+    }
+
+    fn renew_read_lease(&self, lease_from: Option<Duration>) {
+        if let Some(lease_from) = lease_from {
+            self.participant.renew_read_lease(&self.listing, lease_from);
         }
     }
 }
@@ -137,7 +147,7 @@ impl Heartbeats {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     /// Includes a replica in the batches until it stops.
@@ -157,14 +167,16 @@ impl Heartbeats {
     ///
     /// The bytes are not a batch.
     pub fn handle(&self, from: NodeId, batch: &[u8]) -> Result<Bytes, DecodeError> {
-        let (beats, now) = (message::decode_beats(batch)?, rt::now());
+        let beats = message::decode_beats(batch)?;
+        let now = rt::now();
         let participants: Vec<Option<Arc<Participant>>> = {
             let state = self.state();
             beats.iter().map(|beat| state.participants.get(&beat.group)?.upgrade()).collect()
         };
-        let confirms = |(beat, participant): (&Beat, Option<Arc<Participant>>)| {
+        let confirms = |(beat, participant): (&GroupHeartbeat, Option<Arc<Participant>>)| {
             !self.network.isolates(beat.group)
-                && participant.is_some_and(|participant| participant.follow(from, beat, now))
+                && participant
+                    .is_some_and(|participant| participant.handle_heartbeat(from, beat, now))
         };
         Ok(message::encode_confirmations(beats.iter().zip(participants).map(confirms)))
     }
@@ -178,9 +190,10 @@ impl Heartbeats {
             let Some(participants) = self.running_participants() else { return };
             next = rt::next_tick(interval, Duration::ZERO);
             let round = Round { now: rt::now(), next, commit_delay: self.commit_delay() };
-            let list = |one: Arc<Participant>| Some(Listed::new(one.check(round)?, one, None));
-            let listed: Vec<Listed> = participants.into_iter().filter_map(list).collect();
-            fall_back(&listed);
+            let list =
+                |entry: Arc<Participant>| Some(BatchedGroup::new(entry.check(round)?, entry, None));
+            let listed: Vec<BatchedGroup> = participants.into_iter().filter_map(list).collect();
+            send_fallback_heartbeats(&listed);
             self.latency.decay(!listed.is_empty());
             if !listed.is_empty() {
                 rt::spawn(Arc::clone(&self).send_round(listed));
@@ -188,18 +201,19 @@ impl Heartbeats {
         }
     }
 
-    /// A commit is named at least one round late, because the next entries usually carry it for free. The more the node
-    /// is overloaded, the longer it waits for them.
+    /// A heartbeat names a commit at least one round late, because the next entries usually carry it at no cost. The
+    /// delay grows with the node's round trips, which indicate overload.
     fn commit_delay(&self) -> Duration {
         (COMMIT_DELAY_ROUND_TRIPS * self.latency.get())
             .clamp(self.timing.heartbeat() / 2, COMMIT_DELAY_MAX)
     }
 
     fn running_participants(&self) -> Option<Vec<Arc<Participant>>> {
-        let (mut state, mut running) = (self.state(), Vec::new());
+        let mut state = self.state();
+        let mut running = Vec::new();
         state.participants.retain(|_, participant| {
-            let participant = participant.upgrade().filter(|one| one.is_running());
-            participant.map(|one| running.push(one)).is_some()
+            let participant = participant.upgrade().filter(|entry| entry.is_running());
+            participant.map(|entry| running.push(entry)).is_some()
         });
         state.is_running = !running.is_empty();
         state.is_running.then_some(running)
@@ -218,8 +232,8 @@ impl Heartbeats {
             rt::spawn(async move {
                 rt::sleep(BATCHING_DELAY).await;
                 let waiting = std::mem::take(&mut heartbeats.state().waiting).into_iter();
-                let listed = waiting.filter_map(|(one, confirmed)| {
-                    Some(Listed::new(one.idle_listing()?, one, Some(confirmed)))
+                let listed = waiting.filter_map(|(entry, confirmed)| {
+                    Some(BatchedGroup::new(entry.idle_listing()?, entry, Some(confirmed)))
                 });
                 heartbeats.send_round(listed.collect()).await;
             });
@@ -227,30 +241,28 @@ impl Heartbeats {
         confirmation.await.is_ok()
     }
 
-    async fn send_round(self: Arc<Self>, mut listed: Vec<Listed>) {
-        let (sent_at, lease_from) = (rt::now(), (self.uses_leases)().then(rt::uptime));
+    async fn send_round(self: Arc<Self>, mut listed: Vec<BatchedGroup>) {
+        let sent_at = rt::now();
+        let lease_from = (self.uses_leases)().then(rt::uptime);
         let mut by_peer: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-        listed.retain(|one| !self.network.isolates(one.listing.group));
-        for (at, one) in listed.iter().enumerate() {
-            if let Some(from) =
-                lease_from.filter(|_| rt::is_planted(rt::Planted::LeaseWithoutQuorum))
-            {
-                one.participant.renew_read_lease(&one.listing, from);
-            }
-            one.listing.others().for_each(|other| by_peer.entry(other).or_default().push(at));
+        listed.retain(|entry| !self.network.isolates(entry.listing.group));
+        for (index, entry) in listed.iter().enumerate() {
+            rt::planted!(LeaseWithoutQuorum, entry.renew_read_lease(lease_from));
+            entry.listing.others().for_each(|other| by_peer.entry(other).or_default().push(index));
         }
         let mut calls = FuturesUnordered::new();
-        for (to, all) in &by_peer {
-            for some in all.chunks(BEATS_MAX) {
-                let batch = message::encode_beats(some.iter().map(|at| listed[*at].listing.beat()));
-                let call = self.call(*to, batch, some.len());
-                calls.push(async move { (*to, some, call.await) });
+        for (to, indexes) in &by_peer {
+            for chunk in indexes.chunks(BEATS_MAX) {
+                let batch =
+                    message::encode_beats(chunk.iter().map(|index| listed[*index].listing.beat()));
+                let call = self.call(*to, batch, chunk.len());
+                calls.push(async move { (*to, chunk, call.await) });
             }
         }
-        while let Some((from, some, replies)) = calls.next().await {
+        while let Some((from, chunk, replies)) = calls.next().await {
             let now = rt::now();
-            for (at, reply) in some.iter().zip(replies) {
-                listed[*at].record(from, (sent_at, lease_from), (reply, now));
+            for (index, reply) in chunk.iter().zip(replies) {
+                listed[*index].record(from, sent_at..now, lease_from, reply);
             }
         }
     }
@@ -258,7 +270,8 @@ impl Heartbeats {
     async fn call(&self, to: NodeId, batch: Bytes, beats: usize) -> Vec<Reply> {
         let timeout =
             self.latency.scale(RESPONSE_TIMEOUT / 2, |peer| peer == to).max(RESPONSE_TIMEOUT);
-        let (began, call) = (rt::now(), self.network.send(to, batch, timeout));
+        let began = rt::now();
+        let call = self.network.send(to, batch, timeout);
         let Ok(Ok(response)) = rt::timeout(timeout, call).await else {
             return vec![Reply::Unreachable; beats];
         };
@@ -278,11 +291,11 @@ impl Heartbeats {
 
 /// Sends the own heartbeats of the groups whose declining members have waited longest. The region group comes first,
 /// because nodes of earlier releases always decline it.
-fn fall_back(listed: &[Listed]) {
-    let waiting = listed.iter().filter_map(|one| Some((one.listing.declined_since?, one)));
-    let mut waiting: Vec<(rt::Instant, &Listed)> = waiting.collect();
-    waiting.sort_by_key(|(since, one)| (one.listing.group != GroupId::Region, *since));
-    for (_, one) in waiting.iter().take(rt::batch_size(FALLBACKS_MAX)) {
-        one.participant.send_own_heartbeat();
+fn send_fallback_heartbeats(listed: &[BatchedGroup]) {
+    let waiting = listed.iter().filter_map(|entry| Some((entry.listing.declined_since?, entry)));
+    let mut waiting: Vec<(rt::Instant, &BatchedGroup)> = waiting.collect();
+    waiting.sort_by_key(|(since, entry)| (entry.listing.group != GroupId::Region, *since));
+    for (_, entry) in waiting.iter().take(rt::batch_size(FALLBACKS_MAX)) {
+        entry.participant.send_own_heartbeat();
     }
 }

@@ -1,14 +1,16 @@
-//! Saves two of the four turns that a leader's tasks take for an entry. With many partitions, each turn begins with cold
-//! caches.
+//! Saves two of the four times that a leader's task group is scheduled for each entry. With many partitions, each such
+//! *turn* begins with cold processor caches.
 //!
 //! The leader's own sync commits nothing before a follower has responded, and a response changes nothing once its entries
 //! are committed. Both therefore wake the replica [lazily](rt::TaskGroup::wake_lazily).
 //!
 //! # Invariants
 //!
-//! - No commit is delayed, nor any message, except committed entries that have had to wait for a connection.
-//! - The condition is checked after the lazy wake-up. A turn that changes it therefore either sees the wake-up, or is seen.
-//! - Only a leader in batched heartbeats takes part, and each round flushes its wake-ups until it stops.
+//! - No commit is delayed. No message is delayed either, except committed entries that had to wait for a connection.
+//! - Whether a wake-up can wait is checked after the lazy wake-up. A concurrent turn that changes the condition therefore
+//!   either handles the wake-up, or its change is visible to the check.
+//! - Only a leader that uses batched heartbeats wakes lazily. Each round of heartbeats flushes its pending wake-ups
+//!   until it stops.
 //!
 //! Tested by `heartbeats/tests/lazy_wakeups.rs`.
 
@@ -21,7 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Wake, Waker};
 
-/// The numbers are log indexes.
+/// The progress of a leader, which decides whether a wake-up can wait. All integers are log indexes.
 #[derive(Default)]
 pub(crate) struct LazyWakeups {
     tasks: OnceLock<rt::TaskGroup>,
@@ -29,13 +31,13 @@ pub(crate) struct LazyWakeups {
     has_stopped: AtomicBool,
     appended: AtomicU64,
     committed: AtomicU64,
-    /// The last entry that was sent to any member, and the last one of a call that has ended.
+    /// `sent` is the last entry that was sent to any member, and `responded` the last entry of any finished call.
     sent: AtomicU64,
-    answered: AtomicU64,
+    responded: AtomicU64,
 }
 
 impl LazyWakeups {
-    /// Must be called in every round of heartbeats. `needs_followers` is true for a leader that is no quorum alone.
+    /// Must be called in every round of heartbeats. `needs_followers` is true for a leader that is not a quorum by itself.
     pub(crate) fn flush(&self, tasks: &rt::TaskGroup, needs_followers: bool) {
         self.needs_followers.store(needs_followers, SeqCst);
         self.tasks.get_or_init(|| tasks.clone()).flush();
@@ -55,9 +57,9 @@ impl LazyWakeups {
     }
 
     /// Runs the completion of a sync of the entries from `first` on.
-    pub(crate) fn synced(&self, first: u64, complete: impl FnOnce()) {
+    pub(crate) fn complete_sync(&self, first: u64, complete: impl FnOnce()) {
         self.wake(complete, || {
-            self.answered.load(SeqCst) < first && first <= self.sent.load(SeqCst)
+            self.responded.load(SeqCst) < first && first <= self.sent.load(SeqCst)
         });
     }
 
@@ -86,8 +88,12 @@ impl ResponseWaker {
         shared: Arc<LazyWakeups>,
         withholds_commits: Box<dyn Fn() -> bool + Send + Sync>,
     ) -> Arc<ResponseWaker> {
-        let (last, caller) = Default::default();
-        Arc::new(ResponseWaker { shared, withholds_commits, last, caller })
+        Arc::new(ResponseWaker {
+            shared,
+            withholds_commits,
+            last: AtomicU64::new(0),
+            caller: AtomicWaker::new(),
+        })
     }
 
     /// Waits for a call that carries the entries up to `last`. One call at a time may do so.
@@ -96,15 +102,16 @@ impl ResponseWaker {
         last: u64,
         mut call: Pin<&mut F>,
     ) -> F::Output {
-        struct Answered<'a>(&'a LazyWakeups, u64);
-        impl Drop for Answered<'_> {
+        struct Responded<'a>(&'a LazyWakeups, u64);
+        impl Drop for Responded<'_> {
             fn drop(&mut self) {
-                self.0.answered.fetch_max(self.1, SeqCst);
+                self.0.responded.fetch_max(self.1, SeqCst);
             }
         }
         self.last.store(last, SeqCst);
         self.shared.sent.fetch_max(last, SeqCst);
-        let (_answered, waker) = (Answered(&self.shared, last), Waker::from(Arc::clone(self)));
+        let _responded = Responded(&self.shared, last);
+        let waker = Waker::from(Arc::clone(self));
         poll_fn(|cx| {
             self.caller.register(cx.waker());
             call.as_mut().poll(&mut Context::from_waker(&waker))
@@ -115,7 +122,8 @@ impl ResponseWaker {
 
 impl Wake for ResponseWaker {
     fn wake(self: Arc<Self>) {
-        let (shared, last) = (&self.shared, self.last.load(SeqCst));
+        let shared = &self.shared;
+        let last = self.last.load(SeqCst);
         let can_wait = || {
             shared.committed.load(SeqCst) == last
                 && shared.appended.load(SeqCst) == last

@@ -12,12 +12,12 @@ pub mod closed;
 pub mod codec;
 mod election_guard;
 mod entry_cache;
+mod error;
 mod floor;
 mod group;
 mod group_log;
 pub mod heartbeats;
 mod lazy_wakeups;
-mod leadership;
 pub mod log;
 pub mod machine;
 pub mod network;
@@ -31,6 +31,8 @@ mod timing;
 pub mod types;
 mod wide_area;
 
+pub use error::{LogError, ReplicaError};
+pub use floor::EntryId;
 pub use group::voter_change::VoterChange;
 pub use group::{
     Group, GroupOptions, GroupStatus, GroupWatch, OpenError, Proposal, ProposeError, Proposed,

@@ -19,6 +19,7 @@ mod writer;
 pub use sync_timer::{SyncTimer, SyncTimes};
 
 use crate::entry_cache::CacheBudget;
+use crate::error::LogError;
 use crate::read_lease::Promises;
 use meridian_derive::ThreadSafe;
 use meridian_runtime as rt;
@@ -31,20 +32,28 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use writer::Writer;
 
-/// Jobs that may wait for the writer; a full queue holds its groups back.
+/// The number of jobs that may wait for the writer. A full queue applies backpressure to the groups.
 pub(crate) const QUEUE_JOBS_MAX: usize = 8192;
-/// The group that a probe forgets. It is below the id of every partition, so the record has no effect.
+/// The group id in the `Forget` record that a disk probe writes. It is below the id of every partition, so the record
+/// has no effect.
 const PROBE_GROUP: u64 = 3;
 
 /// Runs when the records of a job are written (and synced, for a durable job).
-pub type Completion = Box<dyn FnOnce(Result<&[Location], &StorageError>) + Send>;
+pub type Completion = Box<dyn FnOnce(Result<&[Location], &Arc<StorageError>>) + Send>;
 
 struct Job {
     records: Vec<LogRecord>,
-    /// How many records it had, once they are handed to the log.
+    /// The number of records, which is set when they are moved to the log.
     count: usize,
     durable: bool,
     done: Completion,
+}
+
+/// Whether a write completes only after a sync.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Durability {
+    Synced,
+    Unsynced,
 }
 
 /// Stops the process: called once with the reason when the log can no longer be trusted.
@@ -54,7 +63,7 @@ pub type Fatal = Arc<dyn Fn(String) + Send + Sync>;
 pub struct LogOptions {
     /// Called when the log can no longer be trusted.
     pub fatal: Fatal,
-    /// Tells the writer how long a sync takes; only a simulation, which has no thread, says so.
+    /// Returns the duration of the next sync. Only a simulation sets it, and the writer then runs as a task.
     pub simulated_sync: Option<Arc<dyn Fn() -> Duration + Send + Sync>>,
 }
 
@@ -63,36 +72,39 @@ pub struct LogOptions {
 pub struct NodeLog {
     queue: mpsc::Sender<Job>,
     reader: LogReader,
-    held: Arc<Mutex<Held>>,
+    usage: Arc<Mutex<LogUsage>>,
     groups: Arc<Mutex<Groups>>,
     timer: Arc<SyncTimer>,
     pub(crate) cache_budget: CacheBudget,
-    /// Like votes, they must outlive the open replicas.
+    /// Promises are kept here because, like votes, they must outlive the open replicas.
     pub(crate) promises: Promises,
 }
 
-/// What the log keeps on disk.
+/// The disk usage of the log.
 #[derive(Debug, Clone, Default)]
-pub struct Held {
+pub struct LogUsage {
     /// Bytes of all segments.
     pub bytes: u64,
-    /// Bytes of those that are not encrypted as they should be.
+    /// Bytes of the segments that must still be encrypted, or encrypted with another key.
     pub plain_bytes: u64,
-    /// The groups whose entries keep the oldest segment: they should be released.
+    /// The groups whose entries prevent the removal of the oldest segment. Their logs should be purged.
     pub pins: Vec<Pin>,
 }
 
-impl Held {
+impl LogUsage {
     fn of(log: &SegmentedLog) -> Self {
-        Held { bytes: log.disk_bytes(), plain_bytes: log.plain_bytes(), pins: log.pinned() }
+        LogUsage {
+            bytes: log.disk_bytes(),
+            plain_bytes: log.plain_bytes(),
+            pins: log.pinning_groups(),
+        }
     }
 }
 
-/// What the log knows of groups.
 struct Groups {
-    /// What recovery found, or was there when it was closed, until the group is open.
-    found: BTreeMap<u64, RecoveredGroup>,
-    /// Those with a record in the log.
+    /// The log state of each group that is not open, from recovery or from when the group was closed.
+    closed: BTreeMap<u64, RecoveredGroup>,
+    /// The groups with a record in the log.
     known: BTreeSet<u64>,
 }
 
@@ -105,79 +117,80 @@ impl NodeLog {
     ) -> NodeLog {
         let (queue, jobs) = mpsc::channel(QUEUE_JOBS_MAX);
         let reader = log.reader();
-        let held = Arc::new(Mutex::new(Held::of(&log)));
+        let usage = Arc::new(Mutex::new(LogUsage::of(&log)));
         let timer = Arc::new(SyncTimer::default());
-        Writer::start(log, options, jobs, Arc::clone(&held), Arc::clone(&timer));
+        Writer::start(log, options, jobs, Arc::clone(&usage), Arc::clone(&timer));
         let known = recovered.keys().copied().collect();
-        let groups = Arc::new(Mutex::new(Groups { found: recovered, known }));
-        let (cache_budget, promises) = (CacheBudget::default(), Promises::new());
-        NodeLog { queue, reader, held, groups, timer, cache_budget, promises }
+        let groups = Arc::new(Mutex::new(Groups { closed: recovered, known }));
+        let cache_budget = CacheBudget::default();
+        let promises = Promises::new();
+        NodeLog { queue, reader, usage, groups, timer, cache_budget, promises }
     }
 
     fn groups(&self) -> MutexGuard<'_, Groups> {
-        self.groups.lock().expect("no holder panics")
+        self.groups.lock().expect("the lock is not poisoned")
     }
 
-    /// What recovery found of a group; empty for a new one. It is kept until the group is open, so
-    /// that an opening that failed can be tried again.
-    pub fn recovered(&self, group: u64) -> RecoveredGroup {
-        self.groups().found.get(&group).cloned().unwrap_or_default()
+    /// The recovered state of a group, which is empty for a new group. The state is kept until the group is open, so
+    /// that a failed open can be retried.
+    pub fn recovered_state(&self, group: u64) -> RecoveredGroup {
+        self.groups().closed.get(&group).cloned().unwrap_or_default()
     }
 
-    /// The last log index that recovery found purged of a group that is not open yet.
-    pub fn recovered_purge(&self, group: u64) -> Option<u64> {
+    /// The last purged log index of a group that is not open.
+    pub fn recovered_purge_index(&self, group: u64) -> Option<u64> {
         let groups = self.groups();
-        groups.found.get(&group)?.purged.as_ref().map(|purged| purged.upto)
+        groups.closed.get(&group)?.purged.as_ref().map(|purged| purged.upto)
     }
 
-    /// Notes that a group is open.
-    pub fn opened(&self, group: u64) {
+    /// Records that a group is open.
+    pub fn record_opened(&self, group: u64) {
         let mut groups = self.groups();
-        groups.found.remove(&group);
+        groups.closed.remove(&group);
         groups.known.insert(group);
     }
 
-    /// Keeps what the log holds of a group that is closed, until it is opened again.
-    pub(crate) fn close_for_sleep(&self, group: u64, found: RecoveredGroup) {
-        self.groups().found.insert(group, found);
+    /// Keeps the log state of a closed group until the group is reopened.
+    pub(crate) fn close_for_sleep(&self, group: u64, closed: RecoveredGroup) {
+        self.groups().closed.insert(group, closed);
     }
 
-    /// Drops everything that the log holds of a group.
-    pub async fn forget(&self, group: u64) -> Result<(), String> {
+    /// Deletes all records of a group.
+    pub async fn forget(&self, group: u64) -> Result<(), LogError> {
         {
             let mut groups = self.groups();
-            groups.found.remove(&group);
+            groups.closed.remove(&group);
             groups.known.remove(&group);
         }
         self.promises.prune();
         self.write_durably(vec![LogRecord::Forget { group }]).await
     }
 
-    /// Whether the log holds no entry of a group that is not open, and had some.
-    pub fn is_settled(&self, group: u64) -> bool {
+    /// Whether a group is not open, and all its entries have been purged.
+    pub fn is_closed_and_purged(&self, group: u64) -> bool {
         let groups = self.groups();
-        let found = groups.found.get(&group);
-        found.is_some_and(|found| found.entries.is_empty() && found.purged.is_some())
+        let closed = groups.closed.get(&group);
+        closed.is_some_and(|closed| closed.entries.is_empty() && closed.purged.is_some())
     }
 
-    /// Groups of which the log holds something, and that are not open.
-    pub fn unopened(&self) -> Vec<u64> {
-        self.groups().found.keys().copied().collect()
+    /// The groups that have records in the log and are not open.
+    pub fn unopened_groups(&self) -> Vec<u64> {
+        self.groups().closed.keys().copied().collect()
     }
 
-    /// True when the log holds a record of the group: its replica here is not a new one.
-    pub fn knows(&self, group: u64) -> bool {
+    /// Whether the log has a record of the group, which means that the local replica is not new.
+    pub fn has_group(&self, group: u64) -> bool {
         self.groups().known.contains(&group)
     }
 
-    /// The groups of which the log holds a record.
-    pub fn known(&self) -> BTreeSet<u64> {
+    /// The groups that have records in the log.
+    pub fn known_groups(&self) -> BTreeSet<u64> {
         self.groups().known.clone()
     }
 
-    /// What is kept on disk, as of the last write.
-    pub fn held(&self) -> Held {
-        self.held.lock().expect("no holder panics").clone()
+    /// The disk usage as of the last write.
+    pub fn usage(&self) -> LogUsage {
+        self.usage.lock().expect("the lock is not poisoned").clone()
     }
 
     pub fn sync_times(&self) -> SyncTimes {
@@ -187,7 +200,7 @@ impl NodeLog {
     /// Queues a sync only to measure the disk. It needs a record, because an empty sync is skipped.
     pub fn probe(&self) {
         let records = vec![LogRecord::Forget { group: PROBE_GROUP }];
-        // A full queue is followed by syncs anyway.
+        // If the queue is full, its jobs cause syncs anyway.
         let _ =
             self.queue.try_send(Job { records, count: 0, durable: true, done: Box::new(|_| ()) });
     }
@@ -197,21 +210,28 @@ impl NodeLog {
         self.reader.read(at)
     }
 
-    /// Queues records of one group; `done` runs when they are written, and synced if `durable`.
-    pub async fn write(&self, records: Vec<LogRecord>, durable: bool, done: Completion) {
+    /// Queues records of one group; `done` runs when they are written, and synced if `durability` requires it.
+    pub(crate) async fn write(
+        &self,
+        records: Vec<LogRecord>,
+        durability: Durability,
+        done: Completion,
+    ) {
+        let durable = durability == Durability::Synced;
         rt::preempt().await;
         if let Err(refused) = self.queue.send(Job { records, count: 0, durable, done }).await {
-            (refused.0.done)(Err(&StorageError::Poisoned(None)));
+            (refused.0.done)(Err(&Arc::new(StorageError::Poisoned(None))));
         }
     }
 
-    /// Queues records and waits until they are durable. Without a record it lets segments go that nobody needs.
-    pub async fn write_durably(&self, records: Vec<LogRecord>) -> Result<(), String> {
-        let (tell, told) = tokio::sync::oneshot::channel();
+    /// Queues records and waits until they are durable. An empty list makes the writer remove unneeded segments.
+    pub async fn write_durably(&self, records: Vec<LogRecord>) -> Result<(), LogError> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         let done: Completion = Box::new(move |result| {
-            let _ = tell.send(result.map(|_| ()).map_err(ToString::to_string));
+            let _ = sender
+                .send(result.map(|_| ()).map_err(|error| LogError::Storage(Arc::clone(error))));
         });
-        self.write(records, true, done).await;
-        told.await.unwrap_or_else(|_| Err("the log writer has stopped".into()))
+        self.write(records, Durability::Synced, done).await;
+        receiver.await.unwrap_or(Err(LogError::WriterStopped))
     }
 }

@@ -1,9 +1,9 @@
-//! State machines as groups run them, and the adapter that openraft drives.
+//! The interface of a group's state machine, and the adapter that openraft drives.
 //!
 //! # Invariants
 //!
 //! - The applied position is stored in the batch of the entries that it covers.
-//! - A snapshot covers exactly the applied position that its head names.
+//! - A snapshot covers exactly the applied position that its header names.
 //! - [`Machine::durable`] never reports an entry that a crash could remove from the engine.
 //!
 //! Tested by the group tests and every simulation seed.
@@ -11,7 +11,7 @@
 use crate::codec::{get_stored_membership, put_stored_membership};
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
 use crate::types::{
-    Answer, Config, LogId, Membership, Payload, SnapshotMeta, StoredMembership, log_id,
+    Config, LogId, MachineResponse, Membership, Payload, SnapshotMeta, StoredMembership, log_id,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -26,11 +26,11 @@ use tokio::sync::watch;
 
 /// Entries applied in one batch.
 const APPLY_ENTRIES_MAX: usize = 256;
-/// Entries, and bytes of them together, that are applied on the thread that serves.
-const AT_ONCE_ENTRIES_MAX: usize = 16;
-const AT_ONCE_BYTES_MAX: usize = 64 * 1024;
+/// A batch within both of these limits may be applied inline, on the serving thread.
+const INLINE_ENTRIES_MAX: usize = 16;
+const INLINE_BYTES_MAX: usize = 64 * 1024;
 
-/// An entry that a quorum has.
+/// A committed entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
     pub index: LogIndex,
@@ -38,17 +38,17 @@ pub struct Committed {
     pub content: Content,
 }
 
-/// What a committed entry holds.
+/// The content of a committed entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
-    /// Nothing: a new leader's first entry.
+    /// A new leader's first entry, which is empty.
     Blank,
     Command(Bytes),
-    /// The group's members from here on, in this crate's encoding.
+    /// The group's new membership, in this crate's encoding.
     Members(Vec<u8>),
 }
 
-/// How far a state machine is.
+/// The applied position of a state machine.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Applied {
     /// Term and log index of the last applied entry.
@@ -67,7 +67,7 @@ impl Applied {
         Applied { at: Some((1, LogIndex(1))), members }
     }
 
-    /// Notes that an entry was applied.
+    /// Records that an entry was applied.
     pub fn advance(&mut self, entry: &Committed) {
         self.at = Some((entry.term, entry.index));
         if let Content::Members(members) = &entry.content {
@@ -96,45 +96,44 @@ fn encode_members(stored: &StoredMembership) -> Vec<u8> {
     members
 }
 
-/// Why a state machine stopped: its engine failed or is damaged. The text names what.
+/// The state machine's engine failed or is damaged. The text describes the cause for the operator.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct MachineError(pub String);
 
-/// What a group replicates.
+/// The state that a group replicates.
 ///
 /// Applying cannot be refused: an error means that the engine failed or is damaged, and stops the
-/// replica. Engines make writers wait, and the threads that serve heartbeats must not: where it may, or
-/// there is much to apply, it runs on a thread of its own.
+/// replica. An engine can stall writers, which must not block the threads that serve heartbeats. A batch is therefore
+/// applied on a separate thread if it is large or may stall.
 pub trait StateMachine: Send + 'static {
-    /// How far it is.
     fn applied(&self) -> Applied;
 
-    /// Whether applying now may have to wait for something.
+    /// Whether applying entries now may block.
     fn may_wait(&self) -> bool {
         true
     }
 
-    /// Applies entries in order and answers each. Entry and position are stored together.
+    /// Applies entries in order, and returns a response for each. Their effects and the position are stored atomically.
     fn apply(&mut self, entries: &[Committed]) -> Result<Vec<Vec<u8>>, MachineError>;
 
     /// Returns a function that makes everything applied so far durable; it may block.
     fn persist(&self) -> Box<dyn FnOnce() -> Result<(), MachineError> + Send>;
 
-    /// Opens a view of this moment and streams it.
+    /// Opens a view of the current state, and streams it as snapshot chunks.
     fn chunks(&self) -> Result<Chunks, MachineError>;
 
-    /// Replaces everything by a peer's snapshot that covers `applied`.
+    /// Replaces the whole state with a peer's snapshot that covers `applied`.
     fn install(&mut self, chunks: Chunks, applied: &Applied) -> Result<(), MachineError>;
 }
 
 struct Inner {
     machine: Box<dyn StateMachine>,
-    /// True when its replica is closed: openraft may still have work queued.
+    /// Set when the replica is closed, because openraft may still have work queued.
     closed: bool,
 }
 
-/// The adapter: one per replica, shared with its snapshot builder.
+/// Adapts a [`StateMachine`] to openraft. Each replica has one, which it shares with its snapshot builder.
 #[derive(Clone)]
 pub struct Machine {
     group: GroupId,
@@ -154,13 +153,13 @@ impl Machine {
         Machine { group, inner: Arc::new(Mutex::new(inner)), durable }
     }
 
-    /// The last entry that the engine was made durable with since it was opened. openraft's snapshot
-    /// position does not tell: it begins with whatever was applied.
+    /// The last entry that has been persisted in the engine since the replica was opened. openraft's snapshot position
+    /// cannot be used instead, because it starts at the applied position, which need not be durable.
     pub fn durable(&self) -> watch::Receiver<Option<LogIndex>> {
         self.durable.subscribe()
     }
 
-    fn now_durable(&self, meta: &SnapshotMeta) {
+    fn record_durable(&self, meta: &SnapshotMeta) {
         let upto = meta.last_log_id.map(|id| LogIndex(id.index));
         self.durable.send_if_modified(|durable| {
             let later = upto > *durable;
@@ -173,31 +172,31 @@ impl Machine {
         self.inner.lock().expect("a panic while applying stops the process")
     }
 
-    /// The state machine, as long as its replica is open.
-    fn open(&self) -> io::Result<MutexGuard<'_, Inner>> {
+    /// Locks the state machine. Fails if the replica is closed.
+    fn lock_if_open(&self) -> io::Result<MutexGuard<'_, Inner>> {
         let inner = self.lock();
         if inner.closed { Err(io::Error::other("the replica is closed")) } else { Ok(inner) }
     }
 
-    /// Changes nothing from now on: when this returns, what the replica holds may be removed.
+    /// Prevents all further changes. Once this returns, the replica's data may be deleted.
     pub(crate) async fn close(&self) {
         let machine = self.clone();
         rt::blocking(move || machine.lock().closed = true).await;
     }
 
-    /// What was applied, and the membership at that point.
+    /// The last applied log id, and the membership at that point.
     pub fn position(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
         self.lock().machine.applied().decode()
     }
 
-    /// Whether a batch is to be applied where it is: to another thread and back costs more than it does.
-    fn at_once(&self, batch: &[EntryResponder<Config>]) -> bool {
+    /// Whether a batch is so small that a switch to another thread would cost more than applying it, and cannot block.
+    fn can_apply_inline(&self, batch: &[EntryResponder<Config>]) -> bool {
         let bytes = |(entry, _): &EntryResponder<Config>| match &entry.payload {
             EntryPayload::Normal(Payload(bytes)) => bytes.len(),
             EntryPayload::Blank | EntryPayload::Membership(_) => 0,
         };
-        batch.len() <= AT_ONCE_ENTRIES_MAX
-            && batch.iter().map(bytes).sum::<usize>() <= AT_ONCE_BYTES_MAX
+        batch.len() <= INLINE_ENTRIES_MAX
+            && batch.iter().map(bytes).sum::<usize>() <= INLINE_BYTES_MAX
             && self.inner.try_lock().is_ok_and(|inner| !inner.machine.may_wait())
     }
 
@@ -217,17 +216,21 @@ impl Machine {
             entries.push(Committed { index: LogIndex(entry.log_id.index), term, content });
             responders.push(responder);
         }
-        let answers = self.open()?.machine.apply(&entries).map_err(io_error)?;
-        debug_assert_eq!(answers.len(), responders.len());
-        for (answer, responder) in answers.into_iter().zip(responders) {
+        debug_assert!(
+            entries.is_sorted_by(|a, b| a.index.0 + 1 == b.index.0),
+            "entries must be applied in order and without gaps"
+        );
+        let responses = self.lock_if_open()?.machine.apply(&entries).map_err(io_error)?;
+        debug_assert_eq!(responses.len(), responders.len(), "every entry must have a response");
+        for (response, responder) in responses.into_iter().zip(responders) {
             if let Some(responder) = responder {
-                responder.send(Answer(answer));
+                responder.send(MachineResponse(response));
             }
         }
         Ok(())
     }
 
-    fn current(&self) -> io::Result<Option<GroupSnapshot>> {
+    fn current_snapshot(&self) -> io::Result<Option<GroupSnapshot>> {
         let inner = self.lock();
         let (last_log_id, last_membership) = inner.machine.applied().decode()?;
         if last_log_id.is_none() {
@@ -258,7 +261,7 @@ impl RaftStateMachine<Config> for Machine {
             outcome = Ok(());
             let batch = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
             rt::intercept(rt::Point::Apply(self.group)).await;
-            if self.at_once(&batch) {
+            if self.can_apply_inline(&batch) {
                 self.apply_batch(batch)?;
             } else {
                 let machine = self.clone();
@@ -281,37 +284,37 @@ impl RaftStateMachine<Config> for Machine {
         let machine = self.clone();
         rt::blocking(move || {
             let chunks = snapshot.take();
-            let mut inner = machine.open()?;
+            let mut inner = machine.lock_if_open()?;
             inner.machine.install(chunks, &applied).map_err(io_error)?;
             inner.machine.persist()().map_err(io_error)
         })
         .await?;
-        self.now_durable(meta);
+        self.record_durable(meta);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<GroupSnapshot>, io::Error> {
-        self.current()
+        self.current_snapshot()
     }
 }
 
 impl RaftSnapshotBuilder<Config> for Machine {
     type SnapshotData = SnapshotData;
 
-    /// Makes the engine durable; the snapshot itself is a view that streams when it is asked for.
+    /// Persists the engine. The snapshot itself is a view, which is read only on demand.
     async fn build_snapshot(&mut self) -> Result<GroupSnapshot, io::Error> {
         let machine = self.clone();
         let snapshot = rt::blocking(move || {
-            let snapshot = machine.current()?;
-            // Not locked meanwhile: entries are applied while it persists.
+            let snapshot = machine.current_snapshot()?;
+            // The lock is released first, so that entries can be applied during the persist.
             let persist = machine.lock().machine.persist();
             persist().map_err(io_error)?;
             Ok::<_, io::Error>(snapshot)
         });
-        let nothing =
+        let nothing_applied_error =
             || io::Error::other("cannot create a snapshot, because no entry has been applied");
-        let snapshot = snapshot.await?.ok_or_else(nothing)?;
-        self.now_durable(&snapshot.meta);
+        let snapshot = snapshot.await?.ok_or_else(nothing_applied_error)?;
+        self.record_durable(&snapshot.meta);
         Ok(snapshot)
     }
 }

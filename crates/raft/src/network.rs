@@ -27,14 +27,14 @@ pub use peak_latency::PeakLatency;
 use crate::Timing;
 use crate::codec::{
     AppendResponse, Request, Response, decode_response, decode_snapshot_response, encode_request,
-    encode_snapshot_head,
+    encode_snapshot_header,
 };
 use crate::floor::Floor;
 use crate::lazy_wakeups::{LazyWakeups, ResponseWaker};
-use crate::purge::Holds;
+use crate::purge::PurgeHolds;
 use crate::read_lease::ReadLease;
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
-use crate::types::{Config, LogId, Vote};
+use crate::types::{Config, LogId, Vote, VoteKind};
 use adaptive_timeout::AdaptiveTimeout;
 use bytes::Bytes;
 use futures_util::Stream;
@@ -57,27 +57,28 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How long the entries after a snapshot are kept when it is installed: by then they are on their way.
+/// How long the entries after a snapshot are retained once it is installed. By then the leader has sent them.
 const HOLD_AFTER: Duration = Duration::from_secs(30);
-/// openraft allows a heartbeat one interval, but accepts a later response. Without one, a leader whose round trips
-/// exceed the interval could confirm no read and would lose its lease. Round trips this long impair the region anyway.
+/// openraft allows a heartbeat one interval, but accepts a later response. Without this minimum, a leader whose round
+/// trips exceed the interval could confirm no read and would lose its lease.
+/// Round trips this long impair the region anyway.
 const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(Timing::REGIONAL.election_ms_min);
 
 /// A timeout grows by this many of the node's round trips.
 const ROUND_TRIPS_ALLOWED: u32 = 4;
 
-/// A future of this seam.
+/// The future of a [`Network`] call.
 pub type NetworkFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, SendError>> + Send + 'a>>;
 
-/// Why a message got no answer.
+/// The reason why a message got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     /// There is no connection. The call is retried with increasing backoff.
     #[error("unreachable: {0}")]
     Unreachable(String),
-    /// It was sent, or may have been, and no answer came.
+    /// The message was sent, or may have been, and no response arrived.
     #[error("no response: {0}")]
-    NoAnswer(String),
+    NoResponse(String),
 }
 
 /// Carries messages of groups between nodes.
@@ -91,12 +92,12 @@ pub trait Network: Send + Sync + 'static {
         timeout: Duration,
     ) -> NetworkFuture<'_, Bytes>;
 
-    /// Sends a snapshot: head and chunks; waits until it is installed.
+    /// Sends a snapshot's header and chunks, and waits until the snapshot is installed.
     fn transfer(
         &self,
         to: NodeId,
         group: GroupId,
-        head: Bytes,
+        header: Bytes,
         chunks: Chunks,
     ) -> NetworkFuture<'_, Bytes>;
 
@@ -109,12 +110,12 @@ pub trait Network: Send + Sync + 'static {
 /// Set once the replica takes part in batched heartbeats.
 pub(crate) type NodeLatency = Arc<OnceLock<Arc<PeakLatency>>>;
 
-/// Makes a group's connections.
+/// Creates a group's connections.
 pub(crate) struct Links {
     pub(crate) group: GroupId,
     pub(crate) floor: Arc<Floor>,
     pub(crate) network: Arc<dyn Network>,
-    pub(crate) holds: Arc<Holds>,
+    pub(crate) holds: Arc<PurgeHolds>,
     pub(crate) commit_notices: Arc<CommitNotices>,
     pub(crate) local_acks: Arc<LocalAcks>,
     pub(crate) read_lease: Arc<ReadLease>,
@@ -130,7 +131,7 @@ pub(crate) struct Link {
     floor: Arc<Floor>,
     to: NodeId,
     network: Arc<dyn Network>,
-    holds: Arc<Holds>,
+    holds: Arc<PurgeHolds>,
     commit_notices: Arc<CommitNotices>,
     local_acks: Arc<LocalAcks>,
     read_lease: Arc<ReadLease>,
@@ -183,7 +184,7 @@ fn rpc_error(error: SendError) -> RPCError<Config> {
         SendError::Unreachable(_) => {
             RPCError::Unreachable(Unreachable::new(&AnyError::error(error.to_string())))
         }
-        SendError::NoAnswer(_) => {
+        SendError::NoResponse(_) => {
             RPCError::Network(NetworkError::new(&AnyError::error(error.to_string())))
         }
     }
@@ -198,7 +199,7 @@ pub(crate) async fn call(
     timeout: Duration,
 ) -> Result<Response, SendError> {
     let response = network.call(to, group, message, timeout).await?;
-    decode_response(&response).map_err(|e| SendError::NoAnswer(e.to_string()))
+    decode_response(&response).map_err(|e| SendError::NoResponse(e.to_string()))
 }
 
 /// Enforces the timeout of [`Network::call`], for a network that has no timers of its own.
@@ -207,12 +208,12 @@ pub fn with_timeout<'a>(
     call: impl Future<Output = Result<Bytes, SendError>> + Send + 'a,
 ) -> NetworkFuture<'a, Bytes> {
     Box::pin(async move {
-        rt::timeout(timeout, call).await.map_err(|late| SendError::NoAnswer(late.to_string()))?
+        rt::timeout(timeout, call).await.map_err(|late| SendError::NoResponse(late.to_string()))?
     })
 }
 
-fn mismatched_response() -> RPCError<Config> {
-    rpc_error(SendError::NoAnswer("the response does not match the request".into()))
+fn mismatched_response_error() -> RPCError<Config> {
+    rpc_error(SendError::NoResponse("the response does not match the request".into()))
 }
 
 /// The log ids of a request, which its response does not repeat.
@@ -229,12 +230,12 @@ impl SentRange {
     }
 
     fn result(self, response: Response) -> Result<AppendResult<Config>, RPCError<Config>> {
-        let Response::Append(response) = response else { return Err(mismatched_response()) };
+        let Response::Append(response) = response else { return Err(mismatched_response_error()) };
         Ok(match response {
             AppendResponse::Success => Ok(self.last),
             AppendResponse::PartialSuccess(last) => Ok(last),
             AppendResponse::Conflict => {
-                let log_id = self.previous.ok_or_else(mismatched_response)?;
+                let log_id = self.previous.ok_or_else(mismatched_response_error)?;
                 Err(AppendError::Conflict { log_id, hint: None })
             }
             AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
@@ -243,11 +244,15 @@ impl SentRange {
 }
 
 impl Link {
-    async fn ask(&self, request: Request, timeout: Duration) -> Result<Response, RPCError<Config>> {
-        self.send(Bytes::from(encode_request(&request)), timeout + self.allowance()).await
+    async fn request(
+        &self,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<Response, RPCError<Config>> {
+        self.send(Bytes::from(encode_request(&request)), timeout + self.latency_allowance()).await
     }
 
-    fn allowance(&self) -> Duration {
+    fn latency_allowance(&self) -> Duration {
         self.latency.get().map_or(Duration::ZERO, |it| ROUND_TRIPS_ALLOWED * it.get())
     }
 
@@ -255,18 +260,21 @@ impl Link {
     async fn request_vote(
         &self,
         rpc: VoteRequest<Config>,
-        is_binding: bool,
+        kind: VoteKind,
         timeout: Duration,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        self.floor.check_candidate(&rpc).map_err(|why| rpc_error(SendError::NoAnswer(why)))?;
-        if !self.read_lease.permits(&rpc, is_binding) {
-            return Err(rpc_error(SendError::NoAnswer("the leader may hold a lease".into())));
+        self.floor
+            .check_candidate(&rpc)
+            .map_err(|error| rpc_error(SendError::NoResponse(error.to_string())))?;
+        if !self.read_lease.permits(&rpc, kind) {
+            return Err(rpc_error(SendError::NoResponse("the leader may hold a lease".into())));
         }
-        let request = if is_binding { Request::Vote(rpc) } else { Request::PreVote(rpc) };
-        match self.ask(request, timeout).await? {
-            Response::Vote(answer) => Ok(answer),
+        let request =
+            if kind == VoteKind::Binding { Request::Vote(rpc) } else { Request::PreVote(rpc) };
+        match self.request(request, timeout).await? {
+            Response::Vote(response) => Ok(response),
             Response::Append(_) | Response::Transfer(_) | Response::ReadIndex(..) => {
-                Err(mismatched_response())
+                Err(mismatched_response_error())
             }
         }
     }
@@ -276,7 +284,7 @@ impl Link {
     }
 }
 
-/// What a member answers to entries, one after the other.
+/// A member's responses to a stream of append requests, in order.
 type Appended<'s> = BoxStream<'s, Result<AppendResult<Config>, RPCError<Config>>>;
 
 impl RaftNetworkV2<Config> for Link {
@@ -292,21 +300,23 @@ impl RaftNetworkV2<Config> for Link {
             && self.is_for_heartbeats
             && let Some(has_confirmed) = self.local_acks.take(self.to, rpc.vote)
         {
-            let silent = || rpc_error(SendError::NoAnswer("it has confirmed no batch".into()));
-            return if has_confirmed { Ok(Ok(range.last)) } else { Err(silent()) };
+            let unconfirmed_error =
+                || rpc_error(SendError::NoResponse("it has confirmed no batch".into()));
+            return if has_confirmed { Ok(Ok(range.last)) } else { Err(unconfirmed_error()) };
         }
         self.read_lease.report_commit(rpc.leader_commit);
-        let answer = if let Some(last) = rpc.entries.last().map(|entry| entry.log_id.index) {
+        let response = if let Some(last) = rpc.entries.last().map(|entry| entry.log_id.index) {
             let message = Bytes::from(encode_request(&Request::Append(rpc)));
-            let (bytes, began) = (message.len(), rt::now());
-            let timeout = self.adaptive_timeout.timeout(bytes) + self.allowance();
-            let answer = self.response_waker.wait(last, pin!(self.send(message, timeout))).await;
-            self.adaptive_timeout.learn(bytes, began.elapsed(), answer.is_ok());
-            answer
+            let bytes = message.len();
+            let began = rt::now();
+            let timeout = self.adaptive_timeout.timeout(bytes) + self.latency_allowance();
+            let response = self.response_waker.wait(last, pin!(self.send(message, timeout))).await;
+            self.adaptive_timeout.learn(bytes, began.elapsed(), response.is_ok());
+            response
         } else {
-            self.ask(Request::Append(rpc), option.hard_ttl().max(HEARTBEAT_TIMEOUT_MIN)).await
+            self.request(Request::Append(rpc), option.hard_ttl().max(HEARTBEAT_TIMEOUT_MIN)).await
         };
-        range.result(answer?)
+        range.result(response?)
     }
 
     fn stream_append<'s, S>(
@@ -330,7 +340,7 @@ impl RaftNetworkV2<Config> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
         metrics::counter!("meridian_vote_requests_total").increment(1);
-        self.request_vote(rpc, true, option.soft_ttl()).await
+        self.request_vote(rpc, VoteKind::Binding, option.soft_ttl()).await
     }
 
     async fn pre_vote(
@@ -338,10 +348,12 @@ impl RaftNetworkV2<Config> for Link {
         rpc: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        if self.network.delays_campaigns() && self.campaign_delay.holds(rpc.vote.leader_id.term) {
-            return Err(rpc_error(SendError::NoAnswer("the campaign is delayed".into())));
+        if self.network.delays_campaigns()
+            && self.campaign_delay.withholds_pre_vote(rpc.vote.leader_id.term)
+        {
+            return Err(rpc_error(SendError::NoResponse("the campaign is delayed".into())));
         }
-        self.request_vote(rpc, false, option.soft_ttl()).await
+        self.request_vote(rpc, VoteKind::PreVote, option.soft_ttl()).await
     }
 
     async fn full_snapshot(
@@ -352,20 +364,20 @@ impl RaftNetworkV2<Config> for Link {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
         let covered = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-        let hold = self.holds.after(self.to, covered);
-        let head = Bytes::from(encode_snapshot_head(&vote, &snapshot.meta));
-        let transfer = self.network.transfer(self.to, self.group, head, snapshot.snapshot.take());
+        let hold = self.holds.retain_after(self.to, covered);
+        let header = Bytes::from(encode_snapshot_header(&vote, &snapshot.meta));
+        let transfer = self.network.transfer(self.to, self.group, header, snapshot.snapshot.take());
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            answer = transfer => {
-                let answer = answer.map_err(|e| StreamingError::from(rpc_error(e)))?;
+            response = transfer => {
+                let response = response.map_err(|e| StreamingError::from(rpc_error(e)))?;
                 rt::spawn(async move {
                     rt::sleep(HOLD_AFTER).await;
                     drop(hold);
                 });
-                decode_snapshot_response(&answer)
-                    .map_err(|e| rpc_error(SendError::NoAnswer(e.to_string())).into())
+                decode_snapshot_response(&response)
+                    .map_err(|e| rpc_error(SendError::NoResponse(e.to_string())).into())
             }
         }
     }
@@ -377,12 +389,12 @@ impl RaftNetworkV2<Config> for Link {
     ) -> Result<TransferLeaderResponse<Config>, RPCError<Config>> {
         // openraft also begins transfers by itself.
         self.read_lease.end_term(rpc.from_leader().leader_id.term);
-        match self.ask(Request::Transfer(rpc), option.soft_ttl()).await? {
+        match self.request(Request::Transfer(rpc), option.soft_ttl()).await? {
             Response::Transfer(true) => Ok(Ok(())),
             Response::Transfer(false)
             | Response::ReadIndex(..)
             | Response::Append(_)
-            | Response::Vote(_) => Err(mismatched_response()),
+            | Response::Vote(_) => Err(mismatched_response_error()),
         }
     }
 

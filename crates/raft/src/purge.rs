@@ -17,57 +17,57 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::watch;
 
-/// Entries kept behind what the engine holds durably, so that a member that was away shortly needs no
-/// snapshot.
+/// The number of entries kept before the engine's durable position, so that a member needs no snapshot after a short
+/// absence.
 const KEPT_ENTRIES: u64 = 8192;
-/// Most entries that a leader keeps for a member that lags. The node's limit on the size of the log applies too.
+/// The most entries that a leader keeps for a lagging member. The node's limit on the size of the log applies too.
 const RETAINED_ENTRIES_MAX: u64 = 65_536;
 
 #[derive(Default)]
-struct Held {
+struct SnapshotsInTransit {
     next: u64,
-    /// The receiver of each snapshot on its way, and the last entry that the snapshot covers.
+    /// By ticket, the receiver of each snapshot in transit and the last entry that the snapshot covers.
     covered: BTreeMap<u64, (NodeId, u64)>,
 }
 
-/// The snapshots of one group that are on their way.
+/// The purge limits that one group's snapshots in transit impose.
 #[derive(Default)]
-pub(crate) struct Holds(Mutex<Held>);
+pub(crate) struct PurgeHolds(Mutex<SnapshotsInTransit>);
 
-/// Keeps the entries after a snapshot until it is dropped.
-pub(crate) struct Hold {
-    holds: Arc<Holds>,
+/// Retains the entries after a snapshot until this guard is dropped.
+pub(crate) struct PurgeHold {
+    holds: Arc<PurgeHolds>,
     ticket: u64,
 }
 
-impl Holds {
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.0.lock().expect("no holder panics")
+impl PurgeHolds {
+    fn snapshots(&self) -> MutexGuard<'_, SnapshotsInTransit> {
+        self.0.lock().expect("the lock is not poisoned")
     }
 
-    /// Keeps what follows an entry for the receiver of a snapshot.
-    pub(crate) fn after(self: &Arc<Self>, receiver: NodeId, covered: u64) -> Hold {
-        let mut held = self.held();
-        held.next += 1;
-        let ticket = held.next;
-        held.covered.insert(ticket, (receiver, covered));
-        Hold { holds: Arc::clone(self), ticket }
+    /// Retains the entries after `covered` for the receiver of a snapshot.
+    pub(crate) fn retain_after(self: &Arc<Self>, receiver: NodeId, covered: u64) -> PurgeHold {
+        let mut snapshots = self.snapshots();
+        snapshots.next += 1;
+        let ticket = snapshots.next;
+        snapshots.covered.insert(ticket, (receiver, covered));
+        PurgeHold { holds: Arc::clone(self), ticket }
     }
 
-    /// The last entry up to `upto` that nobody needs.
-    pub(crate) fn limit(&self, upto: u64) -> u64 {
-        self.held().covered.values().map(|(_, covered)| *covered).fold(upto, u64::min)
+    /// The last log index, at most `upto`, that can be purged without affecting a snapshot in transit.
+    pub(crate) fn purge_limit(&self, upto: u64) -> u64 {
+        self.snapshots().covered.values().map(|(_, covered)| *covered).fold(upto, u64::min)
     }
 
     /// The members that are receiving a snapshot, or have just installed one.
     pub(crate) fn receivers(&self) -> BTreeSet<NodeId> {
-        self.held().covered.values().map(|(receiver, _)| *receiver).collect()
+        self.snapshots().covered.values().map(|(receiver, _)| *receiver).collect()
     }
 }
 
-impl Drop for Hold {
+impl Drop for PurgeHold {
     fn drop(&mut self) {
-        self.holds.held().covered.remove(&self.ticket);
+        self.holds.snapshots().covered.remove(&self.ticket);
     }
 }
 
@@ -78,18 +78,18 @@ fn purge_point(durable: u64, matched: impl Iterator<Item = Option<u64>>) -> Opti
     everywhere.max(durable.checked_sub(RETAINED_ENTRIES_MAX))
 }
 
-/// Purges behind what the engine holds durably, until the replica stops.
-pub(crate) async fn follow(
+/// Purges the log whenever the engine's durable position advances, until the replica stops.
+pub(crate) async fn run_purger(
     raft: openraft::Raft<Config, crate::machine::Machine>,
     mut durable: watch::Receiver<Option<LogIndex>>,
-    holds: Arc<Holds>,
+    holds: Arc<PurgeHolds>,
 ) {
     while durable.changed().await.is_ok() {
         let Some(LogIndex(covered)) = *durable.borrow_and_update() else { continue };
         let members = raft.metrics().borrow_watched().replication.clone().unwrap_or_default();
         let matched = members.into_values().map(|id| id.map(|id| id.index));
         let Some(upto) = purge_point(covered, matched) else { continue };
-        if raft.trigger().purge_log(holds.limit(upto)).await.is_err() {
+        if raft.trigger().purge_log(holds.purge_limit(upto)).await.is_err() {
             return;
         }
     }
@@ -116,16 +116,16 @@ mod tests {
 
     #[test]
     fn what_follows_a_snapshot_on_its_way_stays() {
-        let holds = Arc::new(Holds::default());
-        assert_eq!(holds.limit(100), 100);
-        let first = holds.after(NodeId(2), 40);
-        let second = holds.after(NodeId(3), 70);
-        assert_eq!(holds.limit(100), 40);
-        assert_eq!(holds.limit(30), 30);
+        let holds = Arc::new(PurgeHolds::default());
+        assert_eq!(holds.purge_limit(100), 100);
+        let first = holds.retain_after(NodeId(2), 40);
+        let second = holds.retain_after(NodeId(3), 70);
+        assert_eq!(holds.purge_limit(100), 40);
+        assert_eq!(holds.purge_limit(30), 30);
         drop(first);
         assert_eq!(holds.receivers(), BTreeSet::from([NodeId(3)]));
-        assert_eq!(holds.limit(100), 70);
+        assert_eq!(holds.purge_limit(100), 70);
         drop(second);
-        assert_eq!(holds.limit(100), 100);
+        assert_eq!(holds.purge_limit(100), 100);
     }
 }

@@ -14,10 +14,10 @@
 //!
 //! Tested by `heartbeats/tests/read_lease.rs`, and by both simulations.
 
-use crate::types::{Config, LogId, Vote};
+use crate::types::{Config, LogId, Vote, VoteKind};
 use meridian_base::{GroupId, NodeId};
 use meridian_runtime as rt;
-use meridian_runtime::Planted;
+
 use openraft::RaftMetrics;
 use openraft::raft::VoteRequest;
 use std::collections::BTreeMap;
@@ -31,10 +31,10 @@ const LEASE: Duration = Duration::from_millis(400);
 
 #[derive(Default)]
 struct Promise {
-    /// `None` if a restart has left it unknown.
+    /// `None` if the leader is unknown after a restart.
     leader: Option<u64>,
     term: u64,
-    /// On [`rt::uptime`].
+    /// The expiry, on the clock of [`rt::uptime`].
     until: Duration,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct Promises {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no holder panics")
+    mutex.lock().expect("the lock is not poisoned")
 }
 
 impl Promises {
@@ -60,7 +60,8 @@ impl Promises {
             let vote = stored.filter(|_| matches!(group, GroupId::Partition(_)))?;
             // A committed vote names an elected leader, so the leases of all earlier terms have ended.
             let leader = vote.committed.then_some(vote.leader_id.voted_for);
-            let (term, until) = (vote.leader_id.term, self.started + PROMISE);
+            let term = vote.leader_id.term;
+            let until = self.started + PROMISE;
             (leader != Some(node.0)).then_some(Promise { leader, term, until })
         };
         let mut by_group = lock(&self.by_group);
@@ -88,12 +89,12 @@ pub(crate) struct ReadLease {
 struct State {
     /// Earlier terms are over for this replica: it may have voted, or their leader has begun a transfer.
     term_min: u64,
-    held: Option<Held>,
+    lease: Option<Lease>,
     /// The highest commit index that this replica has sent to another.
     reported_commit: Option<u64>,
 }
 
-struct Held {
+struct Lease {
     vote: Vote,
     /// The entry of the membership whose quorum has promised.
     membership: Option<LogId>,
@@ -105,7 +106,7 @@ impl ReadLease {
         lock(&self.state).term_min
     }
 
-    /// Promises to the leader of `term`. False if that term is over.
+    /// Makes a promise to the leader of `term`. Returns false if that term is over.
     pub(crate) fn promise(&self, leader: NodeId, term: u64) -> bool {
         let state = lock(&self.state);
         if term >= state.term_min {
@@ -115,14 +116,16 @@ impl ReadLease {
         term >= state.term_min
     }
 
-    /// Whether this replica may grant or send a request. One that is not a pre-vote ends all earlier terms.
-    pub(crate) fn permits(&self, request: &VoteRequest<Config>, is_binding: bool) -> bool {
-        let (mut state, candidate) = (lock(&self.state), request.vote.leader_id);
+    /// Whether this replica may grant or send a vote request. A permitted request ends all earlier terms, unless it is
+    /// a pre-vote.
+    pub(crate) fn permits(&self, request: &VoteRequest<Config>, kind: VoteKind) -> bool {
+        let mut state = lock(&self.state);
+        let candidate = request.vote.leader_id;
         let promise = lock(&self.promise);
         let is_permitted = promise.until <= rt::uptime()
             || promise.leader == Some(candidate.voted_for)
             || request.leadership_transfer_from.is_some_and(|it| it.leader_id.term >= promise.term);
-        if is_permitted && is_binding {
+        if is_permitted && kind == VoteKind::Binding {
             state.term_min = state.term_min.max(candidate.term);
         }
         is_permitted
@@ -138,16 +141,19 @@ impl ReadLease {
         }
     }
 
-    /// Ends the lease for good, and keeps the promise.
+    /// Ends the lease permanently, and keeps the promise.
     pub(crate) fn close(&self) {
         lock(&self.state).term_min = u64::MAX;
     }
 
     /// Extends the lease, after a quorum has confirmed a heartbeat that was sent at `sent_at`.
     pub(crate) fn renew(&self, vote: Vote, membership: Option<LogId>, sent_at: Duration) {
-        let (mut state, until) = (lock(&self.state), sent_at + LEASE);
-        if state.held.as_ref().is_none_or(|held| held.until < until) {
-            state.held = Some(Held { vote, membership, until });
+        debug_assert!(vote.committed, "only an elected leader can hold a lease");
+        debug_assert!(sent_at <= rt::uptime(), "a lease must not begin in the future");
+        let mut state = lock(&self.state);
+        let until = sent_at + LEASE;
+        if state.lease.as_ref().is_none_or(|lease| lease.until < until) {
+            state.lease = Some(Lease { vote, membership, until });
         }
     }
 
@@ -164,13 +170,14 @@ impl ReadLease {
     /// Whether no other replica can lead now.
     pub(crate) fn is_held(&self, metrics: &RaftMetrics<Config>) -> bool {
         let state = lock(&self.state);
-        state.held.as_ref().is_some_and(|held| {
-            let is_current =
-                held.vote == metrics.vote && held.vote.leader_id.term >= state.term_min;
-            (is_current || rt::is_planted(Planted::LeaseSurvivesTransfer))
-                && held.membership == *metrics.membership_config.log_id()
+        state.lease.as_ref().is_some_and(|lease| {
+            let mut is_current =
+                lease.vote == metrics.vote && lease.vote.leader_id.term >= state.term_min;
+            rt::planted!(LeaseSurvivesTransfer, is_current = true);
+            is_current
+                && lease.membership == *metrics.membership_config.log_id()
                 && metrics.running_state.is_ok()
-                && rt::uptime() < held.until
+                && rt::uptime() < lease.until
         })
     }
 

@@ -1,4 +1,4 @@
-//! Rebuilding a closed replica's state machine from a peer, where the log no longer reaches back.
+//! Rebuilds a closed replica's state machine from a peer, if the log was purged beyond the applied position.
 //!
 //! # Invariants
 //!
@@ -9,52 +9,55 @@
 //! Tested by `group/tests.rs`, by every simulation seed that loses an engine behind a purged log,
 //! and with damaged files by `meridian-node`.
 
-use crate::codec::decode_snapshot_head;
+use crate::codec::decode_snapshot_header;
 use crate::log::NodeLog;
 use crate::machine::{Applied, MachineError, StateMachine};
 use crate::snapshot::Chunks;
 use meridian_base::{GroupId, LogIndex, boxed};
 use meridian_runtime as rt;
 
-/// Why a replica was not rebuilt.
 #[derive(Debug, thiserror::Error)]
 pub enum RebuildError {
-    /// The head is not one.
+    /// The snapshot header is invalid.
     #[error("the snapshot's header cannot be read")]
-    Head,
-    /// The peer is behind this replica's log: another peer, or this one later.
+    InvalidHeader,
+    /// The snapshot ends before this replica's log begins. The caller can try another peer, or retry later.
     #[error("the snapshot ends at {has:?}, and the log begins after {needs}")]
     TooOld {
-        /// The last log index that it covers.
+        /// The last log index that the snapshot covers.
         has: Option<u64>,
-        /// The last log index that it must cover.
+        /// The last log index that the snapshot must cover.
         needs: u64,
     },
-    /// It could not be installed.
+    /// The state machine failed to install the snapshot.
     #[error(transparent)]
     Install(#[from] MachineError),
 }
 
-/// The last log index that a snapshot must cover before the group can be opened; none when the log
-/// reaches back to what the state machine has.
-pub fn missing_upto(log: &NodeLog, group: GroupId, machine: &dyn StateMachine) -> Option<LogIndex> {
-    let purged = log.recovered_purge(group.to_u64()).map(LogIndex);
+/// The last log index that a snapshot must cover before the group can be opened. Returns `None` if the log
+/// has every entry after the state machine's applied position.
+pub fn required_snapshot_index(
+    log: &NodeLog,
+    group: GroupId,
+    machine: &dyn StateMachine,
+) -> Option<LogIndex> {
+    let purged = log.recovered_purge_index(group.to_u64()).map(LogIndex);
     let applied = machine.applied().at.map(|(_, index)| index);
     purged.filter(|purged| applied < Some(*purged))
 }
 
-/// Replaces what a closed replica's state machine holds by a peer's snapshot, which must cover
-/// `upto`, and makes it durable. Gives the machine back with the log index that it is at.
+/// Replaces a closed replica's state with a peer's snapshot, which must cover `upto`, and makes it durable.
+/// Returns the state machine and its new applied log index.
 #[boxed]
 pub async fn install(
     mut machine: Box<dyn StateMachine>,
     upto: LogIndex,
-    head: &[u8],
+    header: &[u8],
     chunks: Chunks,
 ) -> (Box<dyn StateMachine>, Result<LogIndex, RebuildError>) {
-    let meta = match decode_snapshot_head(head) {
+    let meta = match decode_snapshot_header(header) {
         Ok((_, meta)) => meta,
-        Err(_) => return (machine, Err(RebuildError::Head)),
+        Err(_) => return (machine, Err(RebuildError::InvalidHeader)),
     };
     let Some(at) = meta.last_log_id.filter(|id| id.index >= upto.0) else {
         let has = meta.last_log_id.map(|id| id.index);

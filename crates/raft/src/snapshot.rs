@@ -17,7 +17,7 @@ use std::sync::Mutex;
 /// The chunks of a snapshot in order.
 pub type Chunks = Box<dyn Iterator<Item = io::Result<Bytes>> + Send>;
 
-/// A snapshot as openraft hands it around.
+/// openraft's snapshot type.
 pub type GroupSnapshot = openraft::alias::SnapshotOf<Config, SnapshotData>;
 
 /// Chunks that are read at most once.
@@ -30,9 +30,9 @@ impl SnapshotData {
         SnapshotData { chunks: Mutex::new(Some(chunks)) }
     }
 
-    /// Takes the chunks; a second call gets none.
+    /// Takes the chunks. A second call returns an empty iterator.
     pub fn take(&self) -> Chunks {
-        let chunks = self.chunks.lock().expect("no holder panics").take();
+        let chunks = self.chunks.lock().expect("the lock is not poisoned").take();
         chunks.unwrap_or_else(|| Box::new(std::iter::empty()))
     }
 }
@@ -43,7 +43,7 @@ impl std::fmt::Debug for SnapshotData {
     }
 }
 
-/// Where received chunks wait until all are there.
+/// Buffers the received chunks until the snapshot is complete.
 pub enum Spool {
     /// In memory: for a simulation and for the small control groups.
     Memory(Vec<Bytes>),
@@ -51,7 +51,7 @@ pub enum Spool {
     File(SpoolFile),
 }
 
-/// A file of chunks, each behind its length (big-endian `u32`), encrypted where there is a cipher.
+/// A file of chunks, each preceded by its length (big-endian `u32`) and encrypted if there is a cipher.
 pub struct SpoolFile {
     path: PathBuf,
     writer: BufWriter<File>,
@@ -60,8 +60,8 @@ pub struct SpoolFile {
     count: u64,
 }
 
-/// What an encrypted chunk is bound to.
-fn bound(number: u64) -> Vec<u8> {
+/// The associated data of the encrypted chunk with this number.
+fn associated_data(number: u64) -> Vec<u8> {
     [b"snap", &number.to_be_bytes()[..]].concat()
 }
 
@@ -87,7 +87,7 @@ impl Spool {
                 let chunk = match &file.cipher {
                     Some(cipher) => {
                         let mut text = chunk.to_vec();
-                        cipher.encrypt(&mut text, 0, &bound(file.count));
+                        cipher.encrypt(&mut text, 0, &associated_data(file.count));
                         Bytes::from(text)
                     }
                     None => chunk,
@@ -117,7 +117,7 @@ impl Spool {
 
 struct SpoolReader {
     reader: BufReader<File>,
-    /// Removes the file when the last chunk was read.
+    /// Removes the file when the reader is dropped.
     file: SpoolFile,
     /// How many chunks were read.
     count: u64,
@@ -133,7 +133,7 @@ impl SpoolReader {
         let mut chunk = vec![0; u32::from_be_bytes(len) as usize];
         self.reader.read_exact(&mut chunk)?;
         if let Some(cipher) = &self.file.cipher {
-            let decrypted = cipher.decrypt(&mut chunk, &bound(self.count));
+            let decrypted = cipher.decrypt(&mut chunk, &associated_data(self.count));
             decrypted.map_err(|_| io::Error::other("a snapshot chunk cannot be decrypted"))?;
             self.count += 1;
         }
@@ -160,7 +160,7 @@ mod tests {
         let path = dir.path().join("spool");
         let sent = [Bytes::from_static(b"one"), Bytes::new(), Bytes::from(vec![7; 100_000])];
         let key = DataKey { number: 1, secret: [1; 32] };
-        let cipher = Some(Cipher::new(&key, &[], meridian_runtime::fill));
+        let cipher = Some(Cipher::new(&key, &[], meridian_runtime::fill_random));
         let file = Some(path.clone());
         for (path, cipher) in [(None, None), (file.clone(), None), (file, cipher)] {
             let is_plain = cipher.is_none();

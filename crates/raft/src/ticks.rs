@@ -4,7 +4,7 @@
 //!
 //! - The timer runs if the group has another member or the replica is not the leader, unless it has
 //!   been suspended for sleep or replaced by [batched heartbeats](crate::heartbeats).
-//! - Any change of the vote ends that replacement.
+//! - After any change of the vote, batched heartbeats no longer replace the timer.
 //!
 //! Tested by `group/tests.rs`.
 
@@ -16,7 +16,7 @@ use openraft::metrics::RaftServerMetrics;
 use std::sync::{Mutex, MutexGuard};
 
 /// The timer of one replica.
-pub(crate) struct Ticks {
+pub(crate) struct RaftTimer {
     raft: openraft::Raft<Config, Machine>,
     node: NodeId,
     state: Mutex<State>,
@@ -26,12 +26,12 @@ pub(crate) struct Ticks {
 struct State {
     allows_elections: bool,
     is_suspended: bool,
-    replaced_under: Option<Vote>,
+    disabled_under_vote: Option<Vote>,
 }
 
-impl Ticks {
+impl RaftTimer {
     pub(crate) fn new(raft: openraft::Raft<Config, Machine>, node: NodeId) -> Self {
-        Ticks { raft, node, state: Mutex::default() }
+        RaftTimer { raft, node, state: Mutex::default() }
     }
 
     /// Must be called after a change of the vote, the role or the membership.
@@ -39,7 +39,7 @@ impl Ticks {
         self.adjust(&self.state());
     }
 
-    /// Has the replica neither elect nor send heartbeats, or ends that.
+    /// Suspends or resumes the replica's elections and heartbeats.
     pub(crate) fn suspend_timers(&self, is_suspended: bool) {
         let mut state = self.state();
         state.is_suspended = is_suspended;
@@ -58,23 +58,24 @@ impl Ticks {
     }
 
     /// Stops the timer for as long as the replica has this vote.
-    pub(crate) fn replace_under(&self, vote: Option<Vote>) {
+    pub(crate) fn disable_under_vote(&self, vote: Option<Vote>) {
         let mut state = self.state();
-        if std::mem::replace(&mut state.replaced_under, vote) != vote {
+        if std::mem::replace(&mut state.disabled_under_vote, vote) != vote {
             self.adjust(&state);
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     fn adjust(&self, state: &State) {
         let metrics = self.raft.server_metrics();
         let metrics = WatchReceiver::borrow_watched(&metrics);
         let is_needed =
-            !leads_alone(&metrics, self.node) && state.replaced_under != Some(metrics.vote);
-        let (runs, config) = (is_needed && !state.is_suspended, self.raft.runtime_config());
+            !leads_alone(&metrics, self.node) && state.disabled_under_vote != Some(metrics.vote);
+        let runs = is_needed && !state.is_suspended;
+        let config = self.raft.runtime_config();
         // Each call wakes openraft's task.
         if config.is_tick_enabled() != runs {
             config.tick(runs);
@@ -89,6 +90,6 @@ impl Ticks {
 fn leads_alone(metrics: &RaftServerMetrics<Config>, node: NodeId) -> bool {
     let membership: &StoredMembership = &metrics.membership_config;
     let mut members = membership.nodes().map(|(id, _)| *id);
-    // Not by its vote: after a restart it has that of the term in which it led.
+    // The role decides, not the vote, because a restarted replica still has the vote of the term in which it led.
     metrics.state.is_leader() && members.next() == Some(node.0) && members.next().is_none()
 }

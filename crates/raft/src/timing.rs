@@ -9,17 +9,14 @@ use std::time::Duration;
 
 /// Entries between two points at which the engine is made durable and the log may be purged.
 const SNAPSHOT_ENTRIES: u64 = 4096;
-/// Entries by which a member must lag to get a snapshot instead.
+/// The number of entries by which a member must lag to be sent a snapshot instead of entries.
 const LAG_ENTRIES_MAX: u64 = 32768;
 
-/// How fast a group notices a dead leader.
+/// The heartbeat interval and election timeouts, which determine how fast a group detects a failed leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Heartbeat interval, in ms.
     pub heartbeat_ms: u64,
-    /// Shortest election timeout, ms.
     pub election_ms_min: u64,
-    /// Longest election timeout, ms.
     pub election_ms_max: u64,
     /// Set for a partition whose voters are in several regions ([`crate::wide_area`]).
     pub round_trip_ms: Option<u64>,
@@ -70,21 +67,21 @@ impl Timing {
         Duration::from_millis(self.election_ms_min + jitter_ms)
     }
 
-    /// What openraft is told of a group.
+    /// The openraft configuration of a group.
     pub(crate) fn config(self, group: GroupId) -> openraft::Config {
         openraft::Config {
             cluster_name: group.to_string(),
             heartbeat_interval: self.heartbeat_ms,
             election_timeout_min: self.election_ms_min,
             election_timeout_max: self.election_ms_max,
-            // `election_guard.rs` enables them.
+            // `election_guard.rs` enables elections.
             enable_elect: false,
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(false),
-            // `leadership.rs` does this. openraft's task for it would wake with every message.
+            // `group/leadership.rs` deposes a removed leader. openraft's task for that would wake with every message.
             removed_leader_step_down: StepDownPolicy::Never,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
-            // What goes, and when, says `purge.rs`.
+            // `purge.rs` decides which entries are purged, and when.
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: LAG_ENTRIES_MAX,
             api_channel_size: Some(4096),

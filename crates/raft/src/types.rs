@@ -20,11 +20,11 @@ impl fmt::Display for Payload {
     }
 }
 
-/// What the state machine answers to the proposer of an entry.
+/// The state machine's response to the proposer of an entry.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Answer(pub Vec<u8>);
+pub struct MachineResponse(pub Vec<u8>);
 
-impl fmt::Display for Answer {
+impl fmt::Display for MachineResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
@@ -32,16 +32,23 @@ impl fmt::Display for Answer {
 
 openraft::declare_raft_types!(
     /// One configuration for the partition, region and global groups: they differ in their state
-    /// machines only. `leader_id_std` gives at most one leader a term, so a log id is a term and an
+    /// machines only. `leader_id_std` allows at most one leader per term, so a log id is a term and an
     /// index.
     pub Config:
         D = Payload,
-        R = Answer,
+        R = MachineResponse,
         NodeId = u64,
         Node = openraft::impls::EmptyNode,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
         AsyncRuntime = Runtime,
 );
+
+/// Distinguishes a real vote from a pre-vote, which changes no state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum VoteKind {
+    Binding,
+    PreVote,
+}
 
 /// A log id: term and index.
 pub type LogId = openraft::alias::LogIdOf<Config>;
@@ -53,9 +60,9 @@ pub type Entry = openraft::alias::EntryOf<Config>;
 pub type StoredMembership = openraft::alias::StoredMembershipOf<Config>;
 /// The members of a group.
 pub type Membership = openraft::Membership<u64, openraft::impls::EmptyNode>;
-/// The term of a log id, as openraft names a committed leader.
+/// The leader id within a log id, which is only a term.
 pub type CommittedLeader = openraft::alias::CommittedLeaderIdOf<Config>;
-/// What identifies a snapshot.
+/// The last log id and the membership that a snapshot covers.
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<Config>;
 
 /// The state that openraft publishes after each step.
@@ -64,7 +71,6 @@ pub(crate) type Metrics = openraft::alias::WatchReceiverOf<Config, openraft::Raf
 pub(crate) type ServerMetrics =
     openraft::alias::WatchReceiverOf<Config, openraft::metrics::RaftServerMetrics<Config>>;
 
-/// Makes a log id.
 pub fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeader::new(term), index)
 }

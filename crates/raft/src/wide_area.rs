@@ -12,6 +12,7 @@
 use crate::Timing;
 use crate::codec::{LeaderCommit, Request, Response, encode_request};
 use crate::election_guard::ElectionGuard;
+use crate::error::ReplicaError;
 use crate::machine::Machine;
 use crate::network::{Network, call};
 use crate::types::{Config, Membership, Vote};
@@ -51,7 +52,7 @@ pub(crate) fn is_quorum(membership: &Membership, counts: impl Fn(NodeId) -> bool
 }
 
 /// The response of a replica to [`Request::ReadIndex`]. It is read in openraft's task, because metrics lag.
-pub(crate) async fn report(raft: &Raft) -> Result<Response, String> {
+pub(crate) async fn read_index_response(raft: &Raft) -> Result<Response, ReplicaError> {
     let read = |state: &RaftState<Config>| {
         let vote = *state.vote_ref();
         let committed = state.cluster_committed().max(state.local_committed()).copied();
@@ -62,32 +63,35 @@ pub(crate) async fn report(raft: &Raft) -> Result<Response, String> {
         let commit = committed.map(|id| LeaderCommit { index: id.index, membership: membership() });
         Response::ReadIndex(vote, commit)
     };
-    raft.with_raft_state(read).await.map_err(|error| error.to_string())
+    raft.with_raft_state(read).await.map_err(ReplicaError::from)
 }
 
 impl WideArea {
-    /// Asks all voters at once. Returns the leader's vote and an index that covers every entry that was committed
+    /// Asks all voters in parallel. Returns the leader's vote and an index that covers every entry that was committed
     /// before the call, or `None` if no quorum confirms a leader.
     pub(crate) async fn read_index(&self) -> Option<(Vote, u64)> {
-        let known = Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
+        let membership_config =
+            Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
         let message = &Bytes::from(encode_request(&Request::ReadIndex));
         let ask = |voter: u64| async move {
-            let (network, timeout) = (self.network.as_ref(), self.timing.lease());
+            let network = self.network.as_ref();
+            let timeout = self.timing.lease();
             let response = match NodeId(voter) {
-                to if to == self.node => report(&self.raft).await.ok(),
+                to if to == self.node => read_index_response(&self.raft).await.ok(),
                 to => call(network, to, self.group, message.clone(), timeout).await.ok(),
             };
             (NodeId(voter), response)
         };
-        let mut asked: FuturesUnordered<_> = known.voter_ids().map(ask).collect();
-        let (mut votes, mut leaders) = (BTreeMap::new(), Vec::new());
+        let mut asked: FuturesUnordered<_> = membership_config.voter_ids().map(ask).collect();
+        let mut votes = BTreeMap::new();
+        let mut leaders = Vec::new();
         while let Some((voter, response)) = asked.next().await {
             let Some(Response::ReadIndex(vote, commit)) = response else { continue };
             votes.insert(voter, vote);
             leaders.extend(commit.map(|commit| (vote, commit)));
             let confirmed = leaders.iter().find(|(vote, commit)| {
+                rt::planted!(StrongReadWithoutQuorum, return true);
                 is_quorum(&commit.membership, |voter| votes.get(&voter) == Some(vote))
-                    || rt::is_planted(rt::Planted::StrongReadWithoutQuorum)
             });
             if let Some((vote, commit)) = confirmed {
                 return Some((*vote, commit.index));
@@ -98,35 +102,39 @@ impl WideArea {
 
     /// Campaigns whenever it is this voter's turn and no leader has been heard. Runs until the replica stops.
     pub(crate) async fn campaign(self: Arc<Self>, guard: Arc<ElectionGuard>) {
-        let (lease, node, opened_at) = (self.timing.lease(), self.node, rt::now());
+        let lease = self.timing.lease();
+        let node = self.node;
+        let opened_at = rt::now();
         // A candidate's request for votes arrives one and a half round trips after it began.
         let turn =
             Duration::from_millis(self.timing.round_trip_ms.unwrap_or(0) * 3 / 2) + TURN_MARGIN;
-        let (mut failures, mut next_round) = (0, opened_at);
+        let mut failures = 0;
+        let mut next_round = opened_at;
         loop {
             let read = move |state: &RaftState<Config>| {
                 let vote = *state.vote_ref();
                 let voters: Vec<u64> = state.membership_state.effective().voter_ids().collect();
-                let place = place_in_turn(&voters, turn_origin(&voters, &vote), node.0);
-                let place = place.filter(|_| !state.server_state.is_leader());
-                let silent = state.vote_last_modified().map(|at| at.elapsed());
-                (vote.committed, silent, place, voters.len())
+                let rank = campaign_rank(&voters, turn_origin(&voters, &vote), node.0);
+                let rank = rank.filter(|_| !state.server_state.is_leader());
+                let silence = state.vote_last_modified().map(|at| at.elapsed());
+                (vote.committed, silence, rank, voters.len())
             };
-            let Ok((had_leader, silent, place, voters)) = self.raft.with_raft_state(read).await
+            let Ok((had_leader, silence, rank, voters)) = self.raft.with_raft_state(read).await
             else {
                 return;
             };
-            let silent = silent.unwrap_or_else(|| opened_at.elapsed());
-            if had_leader && silent < lease {
-                (failures, next_round) = (0, opened_at);
+            let silence = silence.unwrap_or_else(|| opened_at.elapsed());
+            if had_leader && silence < lease {
+                failures = 0;
+                next_round = opened_at;
             }
-            let Some(place) = place else {
+            let Some(rank) = rank else {
                 rt::sleep(lease).await;
                 continue;
             };
             let turn = turn * TURN_FACTOR_MAX.min(1 + failures / 2);
             let first_turn = if had_leader { lease + TURN_MARGIN } else { lease / 2 + turn };
-            let wait = (first_turn + turn * place).saturating_sub(silent);
+            let wait = (first_turn + turn * rank).saturating_sub(silence);
             let wait = wait.max(next_round.saturating_duration_since(rt::now()));
             if !wait.is_zero() {
                 rt::sleep(wait.min(lease)).await;
@@ -150,9 +158,9 @@ fn turn_origin(voters: &[u64], vote: &Vote) -> u64 {
     voters[usize::try_from(vote.leader_id.term).unwrap_or(0) % voters.len()]
 }
 
-/// How many voters campaign before `node`; `None` if it is no voter. The order begins a third of the voters after
-/// `last`, because nodes with adjacent ids tend to share a leader's region and its fate.
-fn place_in_turn(voters: &[u64], last: u64, node: u64) -> Option<u32> {
+/// The number of voters that campaign before `node`, or `None` if it is not a voter. The order begins a third of the
+/// voters after `last`, because nodes with adjacent ids tend to be in the leader's region and to fail with it.
+fn campaign_rank(voters: &[u64], last: u64, node: u64) -> Option<u32> {
     let own = voters.iter().position(|voter| *voter == node)?;
     let first = voters.partition_point(|voter| *voter < last) + voters.len().div_ceil(3);
     u32::try_from((own + 2 * voters.len() - first) % voters.len()).ok()
@@ -167,24 +175,24 @@ mod tests {
         let voters = Vec::from_iter(1..=9);
         for last in 1..=9 {
             let mut order = voters.clone();
-            order.sort_by_key(|node| place_in_turn(&voters, last, *node));
-            let places = order.iter().filter_map(|node| place_in_turn(&voters, last, *node));
+            order.sort_by_key(|node| campaign_rank(&voters, last, *node));
+            let places = order.iter().filter_map(|node| campaign_rank(&voters, last, *node));
             assert!(places.eq(0..9));
             assert!(order[..4].iter().all(|node| (node - 1) / 3 != (last - 1) / 3), "{order:?}");
         }
-        assert_eq!(place_in_turn(&voters, 1, 10), None);
-        assert_eq!(place_in_turn(&[1], 7, 1), Some(0));
+        assert_eq!(campaign_rank(&voters, 1, 10), None);
+        assert_eq!(campaign_rank(&[1], 7, 1), Some(0));
     }
 
     #[test]
     fn the_candidates_of_a_split_vote_get_different_turns() {
         for voters in [vec![1_u64, 4, 5], Vec::from_iter(1..=9)] {
             for term in 0..10 {
-                let place = |node: &u64| {
-                    place_in_turn(&voters, turn_origin(&voters, &Vote::new(term, *node)), *node)
+                let rank = |node: &u64| {
+                    campaign_rank(&voters, turn_origin(&voters, &Vote::new(term, *node)), *node)
                 };
                 let places: std::collections::BTreeSet<u32> =
-                    voters.iter().filter_map(place).collect();
+                    voters.iter().filter_map(rank).collect();
                 assert_eq!(places.len(), voters.len(), "term {term}");
             }
             assert_eq!(turn_origin(&voters, &Vote::new_committed(3, 4)), 4);

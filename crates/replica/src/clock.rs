@@ -13,16 +13,15 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// A node's clock.
 pub struct NodeClock {
     wall: Arc<dyn Clock>,
-    /// By how much the wall clock is made wrong, ms.
+    /// The error that an injected fault adds to the wall clock, in ms.
     fault_ms: AtomicI64,
     began: rt::Instant,
-    /// What the time was when `began` was read, as far as is known now, ms.
+    /// The current estimate of the time at `began`, in ms since the Unix epoch.
     began_ms: AtomicU64,
-    compared: AtomicBool,
-    wrong: AtomicBool,
+    was_compared: AtomicBool,
+    is_wrong: AtomicBool,
     steps: Mutex<Steps>,
 }
 
@@ -46,60 +45,60 @@ impl Steps {
 }
 
 impl NodeClock {
-    /// Goes on from what the wall clock says.
+    /// Starts at the time of the wall clock.
     pub fn new(wall: Arc<dyn Clock>) -> NodeClock {
         NodeClock {
             began: rt::now(),
             began_ms: AtomicU64::new(wall.now_ms()),
             wall,
             fault_ms: AtomicI64::new(0),
-            compared: AtomicBool::new(false),
-            wrong: AtomicBool::new(false),
+            was_compared: AtomicBool::new(false),
+            is_wrong: AtomicBool::new(false),
             steps: Mutex::default(),
         }
     }
 
-    /// What the wall clock says.
+    /// The time of the wall clock, including an injected fault.
     pub fn wall_ms(&self) -> u64 {
         self.wall.now_ms().saturating_add_signed(self.fault_ms.load(Ordering::Relaxed))
     }
 
-    /// Makes the wall clock wrong, for a rehearsal.
+    /// Injects an error into the wall clock, for a drill.
     pub fn set_fault(&self, ahead_ms: i64) {
         self.fault_ms.store(ahead_ms, Ordering::Relaxed);
     }
 
-    /// By how much the wall clock is ahead of this one, ms.
+    /// By how much the wall clock is ahead of this clock, in ms.
     pub fn wall_ahead_ms(&self) -> i64 {
-        difference(self.wall_ms(), self.now_ms())
+        signed_difference_ms(self.wall_ms(), self.now_ms())
     }
 
-    /// Moves it, ms.
+    /// Steps this clock forwards or backwards.
     pub fn move_by(&self, ms: i64) {
         let before_ms = self.now_ms();
-        let mut steps = self.steps.lock().expect("no holder panics");
+        let mut steps = self.steps.lock().expect("the lock is not poisoned");
         steps.record(before_ms, before_ms.saturating_add_signed(ms));
         let moved = |began: u64| Some(began.saturating_add_signed(ms));
-        // It always gives a value, so it never fails.
+        // The update cannot fail, because the closure always returns a value.
         let _ = self.began_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, moved);
     }
 
     /// The times that the latest backward step has made ambiguous: those that the clock shows twice, and those that it
     /// had skipped in the error that the step has corrected.
     pub fn ambiguous_ms(&self) -> Option<Range<u64>> {
-        self.steps.lock().expect("no holder panics").ambiguous_ms.clone()
+        self.steps.lock().expect("the lock is not poisoned").ambiguous_ms.clone()
     }
 
-    /// Notes that it was compared with others, and whether the wall clock was found to be wrong. True when
-    /// that is news.
-    pub fn note(&self, wrong: bool) -> bool {
-        self.compared.store(true, Ordering::Relaxed);
-        self.wrong.swap(wrong, Ordering::Relaxed) != wrong
+    /// Records a comparison with the clocks of other nodes, and whether it found the wall clock wrong. Returns true if
+    /// that result differs from the previous one.
+    pub fn record_comparison(&self, is_wrong: bool) -> bool {
+        self.was_compared.store(true, Ordering::Relaxed);
+        self.is_wrong.swap(is_wrong, Ordering::Relaxed) != is_wrong
     }
 
-    /// Whether the wall clock was found to be wrong: the node leads nothing then.
+    /// Whether the wall clock was found to be wrong. Such a node leads no group.
     pub fn is_wrong(&self) -> bool {
-        self.wrong.load(Ordering::Relaxed)
+        self.is_wrong.load(Ordering::Relaxed)
     }
 }
 
@@ -109,14 +108,14 @@ impl Clock for NodeClock {
         self.began_ms.load(Ordering::Relaxed).saturating_add(since)
     }
 
-    fn is_sure(&self) -> bool {
-        self.compared.load(Ordering::Relaxed)
+    fn is_verified(&self) -> bool {
+        self.was_compared.load(Ordering::Relaxed)
     }
 }
 
-/// By how much one time is after another, ms.
-pub fn difference(one_ms: u64, other_ms: u64) -> i64 {
-    let ms = i128::from(one_ms) - i128::from(other_ms);
+/// `one_ms - other_ms`, saturated to the range of the result.
+pub fn signed_difference_ms(left_ms: u64, right_ms: u64) -> i64 {
+    let ms = i128::from(left_ms) - i128::from(right_ms);
     i64::try_from(ms).unwrap_or(if ms > 0 { i64::MAX } else { i64::MIN })
 }
 
@@ -153,8 +152,8 @@ mod tests {
         assert_eq!((clock.now_ms(), clock.wall_ahead_ms()), (1_000_500, 7_999_500));
         clock.move_by(-400);
         assert_eq!(clock.now_ms(), 1_000_100);
-        assert_eq!((clock.is_sure(), clock.is_wrong()), (false, false));
-        assert!(clock.note(true) && !clock.note(true));
-        assert_eq!((clock.is_sure(), clock.is_wrong()), (true, true));
+        assert_eq!((clock.is_verified(), clock.is_wrong()), (false, false));
+        assert!(clock.record_comparison(true) && !clock.record_comparison(true));
+        assert_eq!((clock.is_verified(), clock.is_wrong()), (true, true));
     }
 }

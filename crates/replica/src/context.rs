@@ -2,20 +2,22 @@
 //! the cluster.
 
 use crate::clock::NodeClock;
-use crate::control::control_client::ProposalError;
-use crate::control::control_client::{ControlClient, confirms_leadership};
+
+use crate::control::control_client::{
+    ControlClient, ProposalError, RegionsCallError, confirms_leadership,
+};
 use crate::health::disk_space::DiskSpace;
 use crate::health::performance::Performance;
 use crate::health::replica_health::ReplicaHealth;
 use crate::health::request_rates::RequestRates;
 use crate::identity::{BootstrapNode, IdentityFile};
 use crate::items::Items;
-use crate::messages::regions::{RegionsAnswer, RegionsRequest};
+use crate::messages::regions::{RegionsRequest, RegionsResponse};
 use crate::network::{PeerNetwork, is_alive};
 use crate::notices::NoticeStore;
 use crate::options::Options;
 use crate::partitions::hosting::{HostedPartition, Hosting};
-use crate::partitions::pipeline::Order;
+use crate::partitions::pipeline::InternalRequest;
 use crate::sleep::closed_replicas::LivenessRound;
 use crate::tasks::task_board::TaskBoard;
 use meridian_admin::backend::AdminError;
@@ -41,26 +43,40 @@ use tokio::sync::watch;
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What every part of a node works with.
+#[derive(Debug, thiserror::Error)]
+#[error("no such group on this node")]
+pub struct NoSuchGroup;
+
+#[derive(Debug, thiserror::Error)]
+#[error("no majority of the region's nodes is reachable: no link to {}", format_node_list(.unreachable))]
+pub struct NoMajority {
+    pub unreachable: Vec<NodeId>,
+}
+
+fn format_node_list(nodes: &[NodeId]) -> String {
+    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// The components that all parts of a node share.
 #[derive(ThreadSafe)]
 pub struct NodeContext {
     /// Whether an archive is configured, which point-in-time recovery needs.
     pub has_archive: bool,
-    /// What it was started with; its clock is `clock`.
+    /// The startup options. Their clock is the same as `clock`.
     pub options: Options,
-    /// The time that it stamps with.
+    /// The clock from which the node takes its timestamps.
     pub clock: Arc<NodeClock>,
     pub hosting: Arc<Hosting>,
     pub peers: Peers,
     pub network: Arc<PeerNetwork>,
-    /// The batched heartbeats of its partitions and of the region group.
+    /// The batched heartbeats of the node's partitions and of the region group.
     pub heartbeats: Arc<Heartbeats>,
     pub items: Items,
     pub notices: Arc<NoticeStore>,
     pub control: ControlClient,
-    /// The engine of all its replicas.
+    /// The storage engine, which all replicas of the node share.
     pub engine: Arc<dyn Engine>,
-    /// The log of all its replicas.
+    /// The Raft log, which all replicas of the node share.
     pub log: NodeLog,
     pub disk_space: Arc<DiskSpace>,
     pub performance: Arc<Performance>,
@@ -73,7 +89,7 @@ pub struct NodeContext {
     pub tasks: Arc<TaskBoard>,
     /// The term in which this node leads the region group, once it has applied everything from earlier terms.
     pub confirmed_term: watch::Sender<Option<u64>>,
-    /// True once the node stops.
+    /// True once the node has begun to stop.
     pub stop: watch::Sender<bool>,
 }
 
@@ -82,7 +98,7 @@ impl NodeContext {
         self.options.node
     }
 
-    /// The region as origin of writes, once it is known.
+    /// The id under which this region originates writes, once it is known.
     pub fn region_id(&self) -> Option<RegionId> {
         self.control.region_state().region()
     }
@@ -93,46 +109,46 @@ impl NodeContext {
     }
 
     /// How this node describes itself when a cluster is bootstrapped.
-    pub fn founder(&self) -> BootstrapNode {
+    pub fn bootstrap_node(&self) -> BootstrapNode {
         BootstrapNode::of(&self.options)
     }
 
-    /// Whether this node leads a control group, and shows all that was decided before the call.
-    pub async fn confirmed(&self, group: Option<Group>) -> Result<bool, String> {
-        let group = group.ok_or("no such group on this node")?;
+    /// Whether this node leads a control group, and has applied everything that was committed before the call.
+    pub async fn confirms_leadership_of(&self, group: Option<Group>) -> Result<bool, NoSuchGroup> {
+        let group = group.ok_or(NoSuchGroup)?;
         Ok(confirms_leadership(&group).await)
     }
 
     /// The term in which this node leads the region group.
     pub fn region_term(&self) -> Option<u64> {
-        self.hosting.group(GroupId::Region)?.leading()
+        self.hosting.group(GroupId::Region)?.leader_term()
     }
 
-    /// The region's state with everything that was decided before this call, where this node's own may be
-    /// older; none as long as it cannot be had.
+    /// The region's state including everything that was committed before this call. Returns `None` if the leader cannot
+    /// confirm it, or the local replica does not catch up in time.
     #[boxed]
-    pub async fn region_as_of_now(&self) -> Option<Arc<RegionState>> {
+    pub async fn confirmed_region_state(&self) -> Option<Arc<RegionState>> {
         let leader = self.hosting.group(GroupId::Region)?.leader()?;
         if leader == self.id() || self.peers.protocol(leader) != Some(1) {
-            return self.control.region_at(self.control.region_index().await?).await;
+            return self.control.await_region_index(self.control.region_index().await?).await;
         }
         // A node of release 0.1.0 cannot report its index, so use that of a command that changes nothing.
-        let BootstrapNode { zone, addresses, .. } = self.founder();
+        let BootstrapNode { zone, addresses, .. } = self.bootstrap_node();
         // Only the registrar may change the record.
         let known = self.control.region_state().nodes().get(&self.id())?.clone();
         if known.zone != zone || known.addresses != addresses {
             return None;
         }
         let join = Command::JoinNode { node: self.id(), zone, addresses };
-        self.control.region_after(&join).await
+        self.control.propose_and_read_region(&join).await
     }
 
-    /// The confirmed state of the region, for an operator's command, which nothing retries.
+    /// As [`NodeContext::confirmed_region_state`], but waits for an election, because nothing retries an operator's command.
     #[boxed]
     pub async fn await_region_quorum(&self) -> Result<Arc<RegionState>, AdminError> {
         let began = rt::now();
         loop {
-            match self.region_as_of_now().await {
+            match self.confirmed_region_state().await {
                 Some(state) => return Ok(state),
                 None if began.elapsed() < ELECTION_TIMEOUT => rt::sleep(POLL_INTERVAL).await,
                 None => {
@@ -142,8 +158,9 @@ impl NodeContext {
         }
     }
 
-    /// Call after registering a group: a stopping node shuts down only those that were registered before it began.
-    pub async fn shuts_down_if_stopping(&self, group: &Group) -> bool {
+    /// Shuts a group down if the node is stopping, and returns whether it is. Call this after registering a group,
+    /// because a stopping node shuts down only the groups that were registered earlier.
+    pub async fn shut_down_if_stopping(&self, group: &Group) -> bool {
         let is_stopping = *self.stop.borrow();
         if is_stopping {
             group.shutdown().await;
@@ -152,31 +169,29 @@ impl NodeContext {
     }
 
     /// Whether a group is a global group that was replaced.
-    pub fn is_replaced(&self, group: GroupId) -> bool {
+    pub fn is_replaced_global_group(&self, group: GroupId) -> bool {
         self.identity_file.global_group().replaces(group)
     }
 
-    /// A replica names its last leader for as long as no other is elected, even when too few voters
-    /// are left to elect one: only the links to them tell.
-    pub fn reaches_majority(&self, group: &Group) -> Result<(), String> {
+    /// Checks that this node is connected to a majority of a group's voters. The group's status cannot show this,
+    /// because a replica reports its last leader until another is elected, even if too few voters remain for an
+    /// election.
+    pub fn check_majority_reachable(&self, group: &Group) -> Result<(), NoMajority> {
         let reached = |id: &NodeId| *id == self.id() || self.peers.link(*id).connected;
         for voters in group.status().configs {
-            let away: Vec<String> =
-                voters.iter().filter(|id| !reached(id)).map(NodeId::to_string).collect();
-            if away.len() * 2 >= voters.len() {
-                let away = away.join(", ");
-                return Err(format!(
-                    "no majority of the region's nodes is reachable: no link to {away}"
-                ));
+            let unreachable: Vec<NodeId> =
+                voters.iter().copied().filter(|id| !reached(id)).collect();
+            if unreachable.len() * 2 >= voters.len() {
+                return Err(NoMajority { unreachable });
             }
         }
         Ok(())
     }
 
-    /// Has a group that sleeps here opened, by its sent form.
-    pub fn want(&self, group: u64) {
+    /// Requests that a sleeping partition be woken. `group` is the encoded id of its group.
+    pub fn request_wake(&self, group: u64) {
         if let GroupId::Partition(id) = GroupId::from_u64(group) {
-            self.hosting.want(id, true);
+            self.hosting.request_wake(id, true);
         }
     }
 
@@ -189,24 +204,25 @@ impl NodeContext {
         Some(Arc::new(TableRecord { status: TableStatus::Deleting, ..TableRecord::clone(&table) }))
     }
 
-    /// Lets go of a partition's change log for a reader that nothing wants; true when that is done. The
-    /// region's state as of now decides: this node may have come to lead before it heard who wants it.
+    /// Drops the cursor of a consumer that is no longer wanted, and returns whether the cursor is gone. The decision
+    /// uses the confirmed state of the region, because this node may have become the leader before it learned of the
+    /// consumer.
     pub async fn drop_consumer(
         &self,
         hosted: &HostedPartition,
-        reader: Consumer,
+        consumer: Consumer,
         is_wanted: impl Fn(&RegionState) -> bool,
     ) -> bool {
-        if hosted.cursor(reader).is_none() {
+        if hosted.cursor(consumer).is_none() {
             return true;
         }
-        let state = self.region_as_of_now().await;
+        let state = self.confirmed_region_state().await;
         state.is_some_and(|state| !is_wanted(&state))
-            && hosted.order(Order::DropConsumer(reader)).await.is_ok()
+            && hosted.execute_internal(InternalRequest::DropConsumer(consumer)).await.is_ok()
     }
 
-    /// Tells background loops that the node stops.
-    pub(crate) fn stopping(&self) -> watch::Receiver<bool> {
+    /// A receiver that becomes true when the node stops.
+    pub(crate) fn watch_stopping(&self) -> watch::Receiver<bool> {
         self.stop.subscribe()
     }
 
@@ -215,8 +231,8 @@ impl NodeContext {
         self.items.catalog()
     }
 
-    /// Names of a table and a region, for metrics and for people.
-    pub fn names(&self, table: TableId, region: u16) -> (String, String) {
+    /// The names of a table and a region, for metrics and messages.
+    pub fn table_and_region_names(&self, table: TableId, region: u16) -> (String, String) {
         (self.table_name(table), self.region_name(region))
     }
 
@@ -237,14 +253,14 @@ impl NodeContext {
     }
 
     /// The name of the table of a partition of this region, for logs; none once it is deleted.
-    pub fn table_of(&self, partition: PartitionId) -> Option<String> {
+    pub fn table_name_of(&self, partition: PartitionId) -> Option<String> {
         Some(self.table_name(self.catalog().partition(partition)?.table))
     }
 
     /// A group of this region, as messages to operators name it.
     pub fn describe_group(&self, group: GroupId) -> String {
         let GroupId::Partition(partition) = group else { return format!("the {group} group") };
-        let table = self.table_of(partition).map(|name| format!(" of table {name}"));
+        let table = self.table_name_of(partition).map(|name| format!(" of table {name}"));
         format!("partition {partition}{}", table.unwrap_or_default())
     }
 
@@ -255,19 +271,19 @@ impl NodeContext {
 
     /// As [`NodeContext::propose_to_region`], but applied only while this node leads the group in `term`.
     pub async fn propose_in_term(&self, term: u64, command: &Command) -> Result<(), ProposalError> {
-        ProposalError::flatten(self.control.region_in_term(term, command).await)
+        ProposalError::flatten(self.control.propose_region_in_term(term, command).await)
     }
 
-    /// Asks another node about regions.
+    /// Sends a request about regions to another node.
     pub async fn call_regions(
         &self,
         to: NodeId,
         request: &RegionsRequest,
-    ) -> Result<RegionsAnswer, String> {
+    ) -> Result<RegionsResponse, RegionsCallError> {
         self.control.call_regions(to, request).await
     }
 
-    /// An encoded key of a table as DynamoDB writes it.
+    /// An encoded key of a table, in DynamoDB's JSON.
     pub fn key_json(&self, table: TableId, key: &[u8]) -> Value {
         let catalog = self.catalog();
         let schema = catalog.table_by_id(table).map(|record| &record.definition.key);
@@ -282,18 +298,18 @@ impl NodeContext {
         serde_json::from_slice(&out).unwrap_or(Value::Null)
     }
 
-    /// Whether any node of a region lives, as far as this one hears.
-    pub fn region_answers(&self, region: &str) -> bool {
-        self.control.global_state().nodes_of(region).any(|(id, _)| self.answers(id))
+    /// Whether this node has recently heard from any node of a region.
+    pub fn is_region_alive(&self, region: &str) -> bool {
+        self.control.global_state().nodes_of(region).any(|(id, _)| self.is_alive(id))
     }
 
-    /// Whether enough voters of a group live to elect a leader, as far as this node hears.
-    pub fn majority_answers(&self, voters: &[NodeId]) -> bool {
-        voters.iter().filter(|id| self.answers(**id)).count() * 2 > voters.len()
+    /// Whether this node has recently heard from enough voters of a group to elect a leader.
+    pub fn is_majority_alive(&self, voters: &[NodeId]) -> bool {
+        voters.iter().filter(|id| self.is_alive(**id)).count() * 2 > voters.len()
     }
 
-    /// Whether a node lives, as far as this one hears.
-    pub fn answers(&self, node: NodeId) -> bool {
+    /// Whether `node` is this node, or has recently been heard from.
+    pub fn is_alive(&self, node: NodeId) -> bool {
         node == self.id() || is_alive(&self.peers, node)
     }
 }

@@ -19,20 +19,20 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A longer silence or pause is an absence. A shorter one is ordinary replication lag.
+/// A silence or pause that is longer than this counts as an absence. A shorter one is ordinary replication lag.
 pub const ABSENCE: Duration = Duration::from_secs(2);
 
 /// The currency of the region as this node knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Assessment {
     pub reported: ProbeCurrency,
-    /// The regions whose writes it needs before it is current.
+    /// The regions whose writes this region needs before it is current.
     pub awaited: BTreeSet<String>,
     /// The regions that are known to accept no writes, because they are Lost or Evacuated.
     pub excused: BTreeSet<String>,
     /// The regions that were away while this one accepted writes, and have not received them yet.
     pub lagging: BTreeSet<String>,
-    /// For how long the oldest of the open gaps has been open.
+    /// The age of the oldest open gap.
     pub gap_age: Duration,
 }
 
@@ -88,19 +88,20 @@ impl CurrencyGate {
     }
 
     pub fn publish(&self, assessment: Assessment) {
-        *self.assessed.lock().expect("no holder panics") = Some((rt::now(), Arc::new(assessment)));
+        *self.assessed.lock().expect("the lock is not poisoned") =
+            Some((rt::now(), Arc::new(assessment)));
     }
 
     /// The latest assessment, unless it has expired.
-    pub fn recent(&self) -> Option<Arc<Assessment>> {
-        let assessed = self.assessed.lock().expect("no holder panics");
+    pub fn unexpired_assessment(&self) -> Option<Arc<Assessment>> {
+        let assessed = self.assessed.lock().expect("the lock is not poisoned");
         let (at, assessment) = assessed.as_ref()?;
         (at.elapsed() <= ABSENCE).then(|| Arc::clone(assessment))
     }
 
     /// Without a recent assessment, a region that has replicated tables counts as catching up.
     pub fn assessment(&self) -> Arc<Assessment> {
-        if let Some(assessment) = self.recent() {
+        if let Some(assessment) = self.unexpired_assessment() {
             return assessment;
         }
         let global = self.global();
@@ -117,14 +118,15 @@ impl CurrencyGate {
     }
 
     pub fn activity(&self) -> MutexGuard<'_, Activity> {
-        self.activity.lock().expect("no holder panics")
+        self.activity.lock().expect("the lock is not poisoned")
     }
 
     /// Whether this node may serve a write or a strong read that a router has sent.
-    pub fn admits_routed(&self, table: &TableRecord) -> bool {
+    pub fn admits_routed_requests(&self, table: &TableRecord) -> bool {
         let assessment = self.assessment();
         let is_settled = assessment.reported.currency.serves() && assessment.lagging.is_empty();
-        if is_settled || rt::is_planted(rt::Planted::StaleRegionServes) {
+        rt::planted!(StaleRegionServes, return true);
+        if is_settled {
             return true;
         }
         let global = self.global();
@@ -133,25 +135,27 @@ impl CurrencyGate {
             return true;
         }
         // Marking this region Lost has moved the table's write region, possibly to one that lacks this region's writes.
-        let is_replaced = self.out_of_service(&global).is_some()
+        let is_replaced = self.out_of_service_status(&global).is_some()
             && assessment.lagging.iter().any(|region| known.write_region.is(region));
         assessment.reported.currency.serves() && !is_replaced
     }
 
-    fn out_of_service(&self, global: &GlobalState) -> Option<RegionStatus> {
+    fn out_of_service_status(&self, global: &GlobalState) -> Option<RegionStatus> {
         let status = &global.regions().get(&self.own_region)?.status;
         matches!(status, RegionStatus::Lost | RegionStatus::Recovering).then(|| status.clone())
     }
 
-    /// Checks that jobs and time to live may write to a table. Returns the regions whose silence would forbid that.
-    pub fn check_background(&self, table: TableId) -> Result<Vec<String>, Pause> {
+    /// Checks that jobs and time to live may write to a table. Returns the regions that must be reachable for such
+    /// writes.
+    pub fn check_background_writes(&self, table: TableId) -> Result<Vec<String>, Pause> {
         let global = self.global();
         let Some(table) = global.table_by_id(table) else { return Ok(Vec::new()) };
         let mut origins: Vec<String> = origins_of(table, &self.own_region).cloned().collect();
-        if origins.is_empty() || rt::is_planted(rt::Planted::StaleBackgroundWrites) {
+        rt::planted!(StaleBackgroundWrites, return Ok(Vec::new()));
+        if origins.is_empty() {
             return Ok(Vec::new());
         }
-        if let Some(status) = self.out_of_service(&global) {
+        if let Some(status) = self.out_of_service_status(&global) {
             return Err(Pause::OutOfService(status));
         }
         let assessment = self.assessment();

@@ -5,7 +5,7 @@ use crate::refused::ItemError;
 use meridian_admin::backend::AdminError;
 use meridian_api::backend::{BackendError, ChangeError};
 
-/// Words an item request that failed.
+/// Converts the error of an item request for the API.
 pub fn item_error(error: ItemError) -> BackendError {
     match error {
         ItemError::Unavailable | ItemError::Moved | ItemError::WriteRegion => {
@@ -17,7 +17,8 @@ pub fn item_error(error: ItemError) -> BackendError {
         ItemError::Overloaded => BackendError::Overloaded,
         ItemError::RpoLimit => BackendError::RpoLimit,
         ItemError::NoQuorum => BackendError::NoQuorum,
-        ItemError::Incomplete => BackendError::Incomplete { region: None },
+        ItemError::Incomplete => BackendError::Incomplete,
+        ItemError::Hold(hold) => BackendError::Hold(hold),
         ItemError::Broken(_) => BackendError::Internal,
     }
 }
@@ -29,15 +30,17 @@ pub fn control_error(error: ControlError) -> ChangeError {
     })
 }
 
-pub fn unavailable(error: impl ToString) -> AdminError {
+pub fn unavailable_error(error: impl ToString) -> AdminError {
     AdminError::Unavailable(error.to_string())
 }
 
-/// What a refused or unanswered proposal is to an operator.
-pub fn refused<T, R: ToString>(done: Result<Result<T, R>, ControlError>) -> Result<T, AdminError> {
+/// Converts a refused or failed proposal to an error of the admin API.
+pub fn admin_result<T, R: ToString>(
+    done: Result<Result<T, R>, ControlError>,
+) -> Result<T, AdminError> {
     match done {
         Ok(Ok(done)) => Ok(done),
         Ok(Err(refusal)) => Err(AdminError::Refused(refusal.to_string())),
-        Err(error) => Err(unavailable(error)),
+        Err(error) => Err(unavailable_error(error)),
     }
 }

@@ -8,9 +8,10 @@
 //! Tested by `cluster_tests/splits` of `meridian-node`.
 
 use crate::context::NodeContext;
-use crate::messages::regions::{RegionsAnswer, RegionsRequest};
+use crate::messages::regions::{RegionsRequest, RegionsResponse};
 use crate::partitions::hosting::HostedPartition;
-use crate::partitions::pipeline::Order;
+use crate::partitions::pipeline::InternalRequest;
+use crate::refused::Refused;
 use crate::tasks::backoff::Backoff;
 use meridian_base::{PartitionId, Position, boxed};
 use meridian_partition::{Consumer, Marks};
@@ -22,6 +23,16 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// How long a local replica of the parent is relied on before the other replicas are asked as well.
 const LOCAL_ONLY: Duration = Duration::from_millis(500);
 
+/// Why a consumer cannot begin to read a partition's change log.
+#[derive(Debug, thiserror::Error)]
+pub enum ConsumerError {
+    /// The cursor could not be advanced past the partition's birth position.
+    #[error(transparent)]
+    Refused(#[from] Refused),
+    #[error("the consumer was dropped")]
+    Dropped,
+}
+
 impl NodeContext {
     /// Waits until a consumer may read a partition's change log, and returns its cursor.
     #[boxed]
@@ -29,32 +40,33 @@ impl NodeContext {
         &self,
         hosted: &HostedPartition,
         consumer: Consumer,
-    ) -> Result<Position, String> {
-        let (began, mut backoff) = (rt::now(), Backoff::new(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
+    ) -> Result<Position, ConsumerError> {
+        let began = rt::now();
+        let mut backoff = Backoff::new(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
         while let Some(birth) = hosted.replica.marks().awaited_birth(consumer) {
             if self.has_drained(birth.parent, consumer, began.elapsed() < LOCAL_ONLY).await {
-                hosted
-                    .order(Order::Cursor(consumer, birth.position))
-                    .await
-                    .map_err(|e| e.to_string())?;
+                hosted.execute_internal(InternalRequest::Cursor(consumer, birth.position)).await?;
             } else {
                 backoff.wait().await;
             }
         }
-        hosted.cursor(consumer).ok_or_else(|| "the consumer was dropped".to_owned())
+        hosted.cursor(consumer).ok_or(ConsumerError::Dropped)
     }
 
-    /// Any replica can prove it, because a sealed partition never gains a cursor.
+    /// Whether the parent has dropped a consumer's cursor. Any sealed replica can prove that, because a sealed
+    /// partition gains no cursor but that of a stream.
     async fn has_drained(
         &self,
         parent: PartitionId,
         consumer: Consumer,
         prefers_local: bool,
     ) -> bool {
-        if matches!(consumer, Consumer::Index(_)) && rt::is_planted(rt::Planted::EarlyIndexHandover)
-        {
-            return true;
-        }
+        rt::planted!(
+            EarlyIndexHandover,
+            if matches!(consumer, Consumer::Index(_)) {
+                return true;
+            }
+        );
         let has_dropped = |marks: &Marks| !marks.cursors.contains_key(&consumer);
         self.parent_satisfies(parent, prefers_local, &has_dropped).await
     }
@@ -78,9 +90,9 @@ impl NodeContext {
         }
         let request = RegionsRequest::SealedMarks { partition: parent.0 };
         for voter in
-            record.replicas.voters.iter().filter(|id| **id != self.id() && self.answers(**id))
+            record.replicas.voters.iter().filter(|id| **id != self.id() && self.is_alive(**id))
         {
-            if let Ok(RegionsAnswer::Marks(bytes)) = self.call_regions(*voter, &request).await
+            if let Ok(RegionsResponse::Marks(bytes)) = self.call_regions(*voter, &request).await
                 && Marks::decode(&bytes).is_ok_and(|marks| proves(&marks))
             {
                 return true;

@@ -11,22 +11,22 @@ use meridian_base::{TableId, boxed};
 use meridian_runtime as rt;
 use std::time::Duration;
 
-/// A background writer must have heard each region this recently, which is less than a router needs to fail over.
+/// A background writer must have heard from each region this recently, which is less than a router needs to fail over.
 const CONTACT_AGE_MAX: Duration = Duration::from_millis(250);
 /// Interval at which a paused background writer checks whether it may continue.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl NodeContext {
-    /// As [`crate::currency::CurrencyGate::check_background`], and also confirms the contact with the other regions. Clients can fail over
+    /// As [`crate::currency::CurrencyGate::check_background_writes`], and also confirms the contact with the other regions. Clients can fail over
     /// before a silence counts as an absence.
     #[boxed]
     pub async fn confirm_current(&self, table: TableId) -> Result<(), Pause> {
-        let origins = self.items.currency.check_background(table)?;
+        let origins = self.items.currency.check_background_writes(table)?;
         if origins.is_empty() {
             return Ok(());
         }
         try_join_all(origins.into_iter().map(|region| self.confirm_contact(region))).await?;
-        self.items.currency.check_background(table).map(drop)
+        self.items.currency.check_background_writes(table).map(drop)
     }
 
     async fn confirm_contact(&self, region: String) -> Result<(), Pause> {
@@ -60,13 +60,13 @@ impl NodeContext {
     /// Admits the next chunk of a job that writes to a table. A paused job holds no permit.
     #[track_caller]
     pub fn admit_job_writes(&self, table: TableId) -> impl Future<Output = Permit<'_>> {
-        let admitted = self.hosting.admission.background(table);
+        let admitted = self.hosting.admission.admit_background(table);
         async move {
             let mut permit = admitted.await;
             while self.confirm_current(table).await.is_err() {
                 drop(permit);
                 self.await_current(table).await;
-                permit = self.hosting.admission.background(table).await;
+                permit = self.hosting.admission.admit_background(table).await;
             }
             permit
         }

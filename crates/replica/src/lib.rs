@@ -17,7 +17,7 @@ pub mod context;
 pub mod control;
 pub mod currency;
 pub mod errors;
-mod handover;
+pub mod handover;
 pub mod health;
 pub mod idempotency_tokens;
 pub mod identity;

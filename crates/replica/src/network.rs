@@ -7,7 +7,7 @@ use crate::admission::{Admission, NO_TABLE};
 use crate::pacer::Pacer;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
-use meridian_base::codec::Reader;
+use meridian_base::codec::{DecodeError, Reader};
 use meridian_base::{GroupId, NodeId, PartitionId};
 use meridian_raft::heartbeats::HeartbeatNetwork;
 use meridian_raft::network::{Network, NetworkFuture, SendError};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Nodes send a keepalive twice a second.
+/// A peer that is silent for longer counts as dead. Nodes send a keepalive twice a second.
 const ALIVE_MAX: Duration = Duration::from_secs(3);
 
 /// The address of batched heartbeats, which is below the id of every partition.
@@ -26,7 +26,7 @@ pub const HEARTBEATS: GroupId = GroupId::Partition(PartitionId(2));
 /// Chunks of a snapshot read ahead of the network.
 const CHUNKS_AHEAD: usize = 4;
 
-/// The node's peers as groups see them.
+/// The transport of Raft messages to the node's peers.
 pub struct PeerNetwork {
     peers: Peers,
     /// Shared by all snapshots of partitions that this node sends.
@@ -52,7 +52,8 @@ impl PeerNetwork {
 /// Delays each chunk of a snapshot until its turn.
 fn paced(
     chunks: impl Stream<Item = std::io::Result<Bytes>>,
-    (pacer, admission): (Option<Arc<Pacer>>, Option<Arc<Admission>>),
+    pacer: Option<Arc<Pacer>>,
+    admission: Option<Arc<Admission>>,
 ) -> impl Stream<Item = Result<Bytes, String>> {
     chunks.then(move |chunk| {
         let bytes = chunk.as_ref().map_or(0, Bytes::len) as u64;
@@ -60,7 +61,7 @@ fn paced(
         let admission = admission.clone();
         async move {
             if let Some(admission) = admission {
-                drop(admission.background(NO_TABLE).await);
+                drop(admission.admit_background(NO_TABLE).await);
             }
             if let Some(turn) = turn.filter(|turn| *turn > rt::now()) {
                 rt::sleep_until(turn).await;
@@ -78,13 +79,13 @@ fn envelope(group: GroupId, message: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-/// The group that an envelope is for.
-pub fn addressee(bytes: &[u8]) -> Result<GroupId, String> {
-    Reader::new(bytes).u64().map(GroupId::from_u64).map_err(|e| e.to_string())
+/// The group to which an envelope is addressed.
+pub fn addressee(bytes: &[u8]) -> Result<GroupId, DecodeError> {
+    Reader::new(bytes).u64().map(GroupId::from_u64)
 }
 
 /// Splits an envelope into the group and its message.
-pub fn open_envelope(bytes: &Bytes) -> Result<(GroupId, Bytes), String> {
+pub fn open_envelope(bytes: &Bytes) -> Result<(GroupId, Bytes), DecodeError> {
     Ok((addressee(bytes)?, bytes.slice(8..)))
 }
 
@@ -92,7 +93,7 @@ fn send_error(error: CallError) -> SendError {
     match error {
         CallError::NotSent => SendError::Unreachable(error.to_string()),
         CallError::Refused(_) => SendError::Unreachable(error.to_string()),
-        CallError::Unknown => SendError::NoAnswer(error.to_string()),
+        CallError::Unknown => SendError::NoResponse(error.to_string()),
     }
 }
 
@@ -147,14 +148,14 @@ impl Network for PeerNetwork {
         Box::pin(async move {
             let header = envelope(group, &head);
             // The snapshots of control groups are small and urgent.
-            let pacer = match group {
+            let (pacer, admission) = match group {
                 GroupId::Partition(_) => {
                     (self.snapshot_pacer.clone(), Some(Arc::clone(&self.admission)))
                 }
                 GroupId::Region | GroupId::Global(_) => (None, None),
             };
             if rt::simulating() {
-                let stream = paced(futures_util::stream::iter(chunks), pacer);
+                let stream = paced(futures_util::stream::iter(chunks), pacer, admission);
                 return self
                     .peers
                     .transfer(to, Kind::Raft, header, stream)
@@ -174,12 +175,12 @@ impl Network for PeerNetwork {
                 true
             });
             let read = futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx));
-            let stream = paced(read, pacer);
-            let answer = self.peers.transfer(to, Kind::Raft, header, stream).await;
+            let stream = paced(read, pacer, admission);
+            let response = self.peers.transfer(to, Kind::Raft, header, stream).await;
             if !reading.await.unwrap_or(false) {
-                return Err(SendError::NoAnswer("reading the snapshot failed".into()));
+                return Err(SendError::NoResponse("reading the snapshot failed".into()));
             }
-            answer.map_err(send_error)
+            response.map_err(send_error)
         })
     }
 }

@@ -47,14 +47,14 @@ impl NoticeStore {
     }
 
     /// Locks the notices, after dropping those that a failback or rebuild has voided.
-    fn current(&self) -> MutexGuard<'_, Kept> {
-        let mut kept = self.kept.lock().expect("no holder panics");
-        kept.retain(|_, (notice, _)| self.applies(notice));
+    fn lock_valid_notices(&self) -> MutexGuard<'_, Kept> {
+        let mut kept = self.kept.lock().expect("the lock is not poisoned");
+        kept.retain(|_, (notice, _)| self.is_applicable(notice));
         kept
     }
 
     /// False if the notice is void, or if this node does not know its region.
-    fn applies(&self, notice: &Notice) -> bool {
+    fn is_applicable(&self, notice: &Notice) -> bool {
         self.global.borrow().regions().get(&notice.region).is_some_and(|record| {
             !notice.is_void(record.id.incarnation.into(), record.restored_ms.unwrap_or(0))
         })
@@ -63,8 +63,9 @@ impl NoticeStore {
     /// Merges posted notices. If the store is full, it still updates those that it has.
     pub fn add(&self, notices: Vec<Notice>) -> Result<(), AdminError> {
         notices.iter().try_for_each(validate)?;
-        let (mut kept, mut result) = (self.current(), Ok(()));
-        for notice in notices.into_iter().filter(|notice| self.applies(notice)) {
+        let mut kept = self.lock_valid_notices();
+        let mut result = Ok(());
+        for notice in notices.into_iter().filter(|notice| self.is_applicable(notice)) {
             let key = (notice.region.clone(), notice.group.clone());
             match kept.get(&key) {
                 Some((known, _)) if !notice.supersedes(known) => {}
@@ -86,21 +87,24 @@ impl NoticeStore {
     }
 
     pub fn list(&self) -> Vec<Notice> {
-        self.current().values().map(|(notice, _)| notice.clone()).collect()
+        self.lock_valid_notices().values().map(|(notice, _)| notice.clone()).collect()
     }
 
-    /// Records the regions that a router has left, which one without `follow_routers` does without a notice.
+    /// Records the regions that a router has left. A router without `follow_routers` leaves a region without posting a
+    /// notice.
     pub fn add_abandoned(&self, mut regions: BTreeMap<String, u64>) {
         regions.retain(|region, restored_ms| {
             self.restored_ms(region).is_some_and(|known| known <= *restored_ms)
         });
-        self.abandoned.lock().expect("no holder panics").extend(regions);
+        self.abandoned.lock().expect("the lock is not poisoned").extend(regions);
     }
 
     /// Whether a router has left the region since its last failback.
     pub fn is_abandoned(&self, region: &str) -> bool {
-        let reported = self.abandoned.lock().expect("no holder panics").get(region).copied();
-        reported.is_some() && reported >= self.restored_ms(region) || self.covers(region)
+        let reported =
+            self.abandoned.lock().expect("the lock is not poisoned").get(region).copied();
+        reported.is_some() && reported >= self.restored_ms(region)
+            || self.has_notice_in_force(region)
     }
 
     fn restored_ms(&self, region: &str) -> Option<u64> {
@@ -108,7 +112,7 @@ impl NoticeStore {
     }
 
     /// Whether some group of routers has left the region and has not returned.
-    pub fn covers(&self, region: &str) -> bool {
+    pub fn has_notice_in_force(&self, region: &str) -> bool {
         self.any_in_force(region, |_| true)
     }
 
@@ -118,14 +122,14 @@ impl NoticeStore {
         age >= WRITE_AGE_MAX && self.may_have_stranded(&self.own_region, age)
     }
 
-    /// Whether a write that has waited for admission must be refused. Its age is measured only from then on, which is
-    /// sufficient unless a notice has arrived already.
+    /// Whether a write that has waited for admission must be refused. The write's age is normally measured from its
+    /// admission, which is sufficient only if no notice has arrived before then.
     pub fn is_overdue_at_admission(&self, waited: Duration) -> bool {
         waited >= NEGLIGIBLE_WAIT && self.may_have_stranded(&self.own_region, waited)
     }
 
     /// Whether a write of this age precedes a notice about its region, and is too old to have replicated promptly.
-    pub fn was_left_behind(&self, region: &str, age: Duration) -> bool {
+    pub fn is_old_and_precedes_notice(&self, region: &str, age: Duration) -> bool {
         age > WRITE_AGE_MAX && self.any_in_force(region, |received| received.elapsed() < age)
     }
 
@@ -134,8 +138,9 @@ impl NoticeStore {
         self.any_in_force(region, |received| received.elapsed() < age.saturating_add(DEPARTURE))
     }
 
-    /// The same for a leader, which does not know how long the write has waited on another node. It also suspects
-    /// every write that is still queued [`WRITE_AGE_MAX`] after a notice, because that one may precede the notice.
+    /// As [`NoticeStore::is_overdue`], for a leader, which does not know how long the write has waited on another node.
+    /// It also returns true for every write that is still queued [`WRITE_AGE_MAX`] after a notice, because such a write
+    /// may precede the notice.
     pub fn may_be_overdue(&self, arrived: rt::Instant) -> bool {
         self.any_in_force(&self.own_region, |received| {
             let now = rt::now();
@@ -145,7 +150,7 @@ impl NoticeStore {
     }
 
     fn any_in_force(&self, region: &str, matches: impl Fn(rt::Instant) -> bool) -> bool {
-        self.current().values().any(|(notice, received)| {
+        self.lock_valid_notices().values().any(|(notice, received)| {
             notice.region == region && !notice.withdrawn && matches(*received)
         })
     }
@@ -170,7 +175,8 @@ mod tests {
     use meridian_control::global::{Command, RegionStatus};
 
     fn cluster() -> (watch::Sender<Arc<GlobalState>>, NoticeStore) {
-        let (mut global, regions) = (GlobalState::new(), vec!["a".to_owned(), "b".to_owned()]);
+        let mut global = GlobalState::new();
+        let regions = vec!["a".to_owned(), "b".to_owned()];
         let init = Command::InitCluster { cluster: "c".to_owned(), regions, at_ms: 1 };
         global.apply(LogIndex(1), &init).unwrap();
         let (state, global) = watch::channel(Arc::new(global));
@@ -194,15 +200,19 @@ mod tests {
         let (_state, store) = cluster();
         let left = notice(&store, "a", "b");
         store.add(vec![left.clone(), notice(&store, "unknown", "b")]).unwrap();
-        assert_eq!((store.covers("a"), store.covers("b"), store.list().len()), (true, false, 1));
+        assert_eq!(
+            (store.has_notice_in_force("a"), store.has_notice_in_force("b"), store.list().len()),
+            (true, false, 1)
+        );
         let withdrawn = Notice { sequence: 2, withdrawn: true, ..left.clone() };
         store.add(vec![withdrawn.clone(), left]).unwrap();
-        assert_eq!((store.covers("a"), store.list()), (false, vec![withdrawn]));
+        assert_eq!((store.has_notice_in_force("a"), store.list()), (false, vec![withdrawn]));
     }
 
     #[test]
     fn a_write_that_waited_for_admission_is_overdue_under_a_notice() {
-        let ((_state, store), waited) = (cluster(), Duration::from_millis(100));
+        let (_state, store) = cluster();
+        let waited = Duration::from_millis(100);
         assert!(!store.is_overdue_at_admission(waited));
         store.add(vec![notice(&store, "a", "b")]).unwrap();
         assert!(store.is_overdue_at_admission(waited));
@@ -216,20 +226,22 @@ mod tests {
         store.add(vec![left.clone()]).unwrap();
         let steps = [RegionStatus::Lost, RegionStatus::Recovering, RegionStatus::Active];
         for (index, to) in (2..).zip(steps) {
-            assert!(store.covers("a"));
+            assert!(store.has_notice_in_force("a"));
             state.send_modify(|global| {
-                let (region, expected_epoch) = ("a".to_owned(), global.regions()["a"].epoch);
+                let region = "a".to_owned();
+                let expected_epoch = global.regions()["a"].epoch;
                 let step = Command::SetRegionState { region, to, expected_epoch, at_ms: 9 };
                 Arc::make_mut(global).apply(LogIndex(index), &step).unwrap();
             });
         }
         store.add(vec![left]).unwrap();
-        assert_eq!((store.covers("a"), store.list()), (false, vec![]));
+        assert_eq!((store.has_notice_in_force("a"), store.list()), (false, vec![]));
     }
 
     #[tokio::test(start_paused = true)]
     async fn writes_become_overdue_only_under_a_notice_about_their_own_region() {
-        let ((_state, store), old) = (cluster(), rt::now());
+        let (_state, store) = cluster();
+        let old = rt::now();
         let overdue = |arrived| (store.is_overdue(arrived), store.may_be_overdue(arrived));
         store.add(vec![notice(&store, "b", "a")]).unwrap();
         rt::sleep(WRITE_AGE_MAX).await;
@@ -253,7 +265,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_delayed_write_from_before_a_notice_was_left_behind() {
         let (_state, store) = cluster();
-        let left_behind = |ms| store.was_left_behind("b", Duration::from_millis(ms));
+        let left_behind = |ms| store.is_old_and_precedes_notice("b", Duration::from_millis(ms));
         assert!(!left_behind(600));
         store.add(vec![notice(&store, "b", "a")]).unwrap();
         assert_eq!([100, 600].map(left_behind), [false, true]);

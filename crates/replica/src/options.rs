@@ -17,7 +17,7 @@ use std::time::Duration;
 pub enum DataDir {
     /// In a directory: the log under `log`, the engine under `engine`.
     Path(PathBuf),
-    /// In memory: gone with the process.
+    /// In memory, so that the data is lost when the process ends.
     Memory,
     /// On the disks of a simulation.
     Simulated(Arc<dyn Volume>),
@@ -58,10 +58,10 @@ impl Default for ComparisonOptions {
     }
 }
 
-/// When a partition splits by itself.
+/// The limits above which a partition is split automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SplitLimits {
-    /// The size of its items as DynamoDB counts it.
+    /// The size of the partition's items, as DynamoDB counts it.
     pub bytes: u64,
     pub requests_per_second: u64,
     /// How long that rate must be sustained.
@@ -80,68 +80,67 @@ impl Default for SplitLimits {
 
 /// The startup options of a node.
 pub struct Options {
-    /// Its id, unique in the cluster.
+    /// The node's id, which is unique in the cluster.
     pub node: NodeId,
     pub region: String,
     /// The failure domain within the region.
     pub zone: String,
-    /// Where others reach it.
+    /// The addresses at which peers and clients reach the node.
     pub addresses: NodeAddresses,
-    /// Peer addresses of other nodes, asked for the cluster until one is known.
+    /// Peer addresses of other nodes, which the node contacts until it has discovered its cluster.
     pub seeds: Vec<String>,
     pub resolver: Resolver,
     /// Joins the cluster of its seeds without `node add`, and rejoins it with an empty data directory.
     pub auto_join: bool,
-    /// Whether its leaders serve strong reads under a lease, once the feature level allows that.
+    /// Whether leaders serve strong reads under a lease, once the feature level allows that.
     pub read_leases: bool,
     /// How long the previous process with this id must be silent before an empty data directory replaces it.
     pub predecessor_silence: Duration,
-    /// Where its data is.
     pub data: DataDir,
-    /// Which engine holds the items.
     pub engine: EngineKind,
-    /// Encrypts what is on disk. The node makes it at its start, by its master key.
+    /// Encrypts the data on disk. The node creates it from its master key when it starts.
     pub cipher: Option<Cipher>,
-    /// What the engine may keep of what is written and not in files yet, bytes.
+    /// The memory for writes that the engine has not flushed to files yet.
     pub engine_memory_bytes: usize,
-    /// What it may keep of what was read, bytes.
+    /// The size of the engine's read cache.
     pub engine_cache_bytes: u64,
     /// The memory for the derived structures of vector indexes.
     pub vector_cache_bytes: u64,
-    /// Partitions of a new table.
+    /// The minimum number of partitions of a new table.
     pub partitions: u32,
     pub splits: SplitLimits,
     pub comparison: ComparisonOptions,
     pub secret: Option<Secret>,
-    /// How what peers are told is encrypted; none where it is not.
+    /// The encryption of peer connections; `None` leaves them unencrypted.
     pub encryption: Option<Encryption>,
-    /// Delay added to what is sent to other regions.
+    /// The delays that are injected into messages to other regions.
     pub delays: Delays,
-    /// Marks a region Lost when a majority of the others has not heard of it for so long, ms;
-    /// none leaves that to the operator.
+    /// A region is marked Lost when a majority of the others has not heard from it for this long. `None` leaves that to
+    /// the operator.
     pub auto_fail_ms: Option<u64>,
     /// How long a region that has been away waits for a current one before it serves anyway; none waits for an operator.
     pub stale_wait: Option<Duration>,
     /// The replicas of a node that has been unreachable for longer are recreated on other nodes.
     pub repair_delay_ms: u64,
-    /// How long an operation may make no progress before it is given up.
+    /// How long an operation may make no progress before it is abandoned.
     pub operation_deadline: Duration,
     /// Combined rate of the snapshots that this node sends; 0 for no limit.
     pub snapshot_bytes_per_s_max: u64,
     /// How long a start waits for each peer while it checks whether its data directory was rolled back.
     pub rollback_check_timeout: Duration,
-    /// How long a read of a global index waits at most for what this node's partitions acknowledged before it.
+    /// The longest time that a read of a global index waits for the writes that this node's partitions have
+    /// acknowledged.
     pub index_read_wait: Duration,
-    /// Free bytes on disk below which the node takes no writes.
+    /// The free disk space below which the node accepts no writes.
     pub disk_free_bytes_min: u64,
     /// Disk I/O above which the node is busy, so that slow syncs do not degrade its region.
     pub busy_disk_bytes_per_s: u64,
-    /// Tells how much is free.
+    /// Measures the free disk space.
     pub free_bytes: FreeBytes,
     /// The black-hole switch, shared with the client listener.
     pub switch: Switch,
     pub clock: Arc<dyn Clock>,
-    /// Takes orders to have a wrong clock or a full disk, as a node of a playground does.
+    /// Whether the node accepts injected clock and disk faults, as a node of a playground does.
     pub rehearses: bool,
     /// Bootstraps a single-node cluster at the first start (`dev`).
     pub alone: bool,
@@ -150,7 +149,8 @@ pub struct Options {
 /// The value of [`Options::rollback_check_timeout`]. Nodes that start together all wait for this long.
 pub const ROLLBACK_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The value of [`Options::predecessor_silence`]. Safety does not depend on it: it only spares a node that restarts.
+/// The value of [`Options::predecessor_silence`]. Safety does not depend on it: it only prevents a node that is
+/// restarting from being replaced.
 pub const PREDECESSOR_SILENCE: Duration = Duration::from_secs(10);
 
 /// The system's wall clock.

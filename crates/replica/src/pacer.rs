@@ -19,10 +19,10 @@ impl Pacer {
 
     /// Reserves time for these bytes, and returns when it begins.
     pub fn reserve(&self, bytes: u64) -> rt::Instant {
-        let takes = Duration::from_micros(bytes.saturating_mul(1_000_000) / self.bytes_per_s);
-        let mut next = self.next.lock().expect("no holder panics");
+        let duration = Duration::from_micros(bytes.saturating_mul(1_000_000) / self.bytes_per_s);
+        let mut next = self.next.lock().expect("the lock is not poisoned");
         let begin = next.unwrap_or_else(rt::now).max(rt::now());
-        *next = Some(begin + takes);
+        *next = Some(begin + duration);
         begin
     }
 }

@@ -1,44 +1,44 @@
 //! The reasons why a request has no result.
 
 use crate::admission::Overloaded;
-use meridian_api::fencing::Hold;
 use meridian_base::NodeId;
 use meridian_partition::header::Freeze;
+use meridian_routing::fencing::Hold;
 
-/// Why a partition did not answer.
+/// Why a replica did not serve a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// Nothing was done: another replica leads, perhaps this one.
+    /// The request had no effect, because this replica is not the leader, or has only just become it.
     #[error("not the leader")]
     NotLeader {
-        /// Who leads, where it is known.
+        /// The leader, if it is known.
         hint: Option<NodeId>,
     },
-    /// Nothing was done, and nothing will be: ask again.
+    /// The request had no effect and never will, so the sender can retry it.
     #[error("not applied; retry the request")]
     Retry,
     /// The partition is frozen: the request belongs to another region.
     #[error("frozen for an evacuation")]
-    Held(Freeze),
+    Frozen(Freeze),
     /// The key is not in the partition's range, or the partition is sealed.
     #[error("the key is in another partition")]
-    Elsewhere,
-    /// The leader is short of disk, and nobody else can lead: nothing was done.
+    WrongPartition,
+    /// The leader is short of disk space, and no other voter can lead. The request had no effect.
     #[error("short of disk")]
     ShortOfDisk,
-    /// Admission control refused it, or it expired in a queue: nothing was done.
+    /// Admission control refused the request, or it expired in a queue. It had no effect.
     #[error("overloaded")]
     Overloaded,
-    /// Replication is behind by more than the table's RPO limit: nothing was done.
+    /// Replication is behind by more than the table's RPO limit. The request had no effect.
     #[error("the RPO limit is reached")]
     RpoLimit,
-    /// This node reaches no majority of the voters of a strong partition: nothing was done.
+    /// This node reaches no majority of the voters of a strong partition. The request had no effect.
     #[error("no majority of the voters is reachable")]
     NoQuorum,
-    /// Traffic is moving to another region: nothing was done.
+    /// Traffic is moving to another region. The request had no effect.
     #[error("traffic is moving to another region")]
     Moving(Hold),
-    /// The write may be applied, now or later, or never.
+    /// The write may have been applied, may be applied later, or may never be applied.
     #[error("the outcome is unknown")]
     Unknown,
     /// The replica cannot serve: its engine failed, is damaged, or the disk is full.
@@ -46,42 +46,56 @@ pub enum Refused {
     Broken(String),
 }
 
-/// The reasons why a request has no result.
+/// Why an item request failed after its retries.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ItemError {
-    /// Nobody could serve it in time; it was surely not applied.
+    /// No replica could serve the request in time; it was certainly not applied.
     #[error("no replica could serve the request")]
     Unavailable,
-    /// It may have been applied.
+    /// The request may have been applied.
     #[error("the outcome is unknown")]
     Unknown,
-    /// The partition that was named has been split or removed; it was surely not applied.
+    /// The addressed partition has been split or removed; the request was certainly not applied.
     #[error("the partition was split")]
     Moved,
-    /// The table is gone.
+    /// The table does not exist.
     #[error("no such table")]
     NoTable,
-    /// The leader is short of disk; it was surely not applied.
+    /// The leader is short of disk space; the request was certainly not applied.
     #[error("the leader is short of disk")]
     ShortOfDisk,
-    /// Admission control refused it, or it expired in a queue; it was surely not applied.
+    /// Admission control refused the request, or it expired in a queue; it was certainly not applied.
     #[error("the node is overloaded")]
     Overloaded,
-    /// Replication is behind by more than the table's RPO limit; it was surely not applied.
+    /// Replication is behind by more than the table's RPO limit; the request was certainly not applied.
     #[error("the RPO limit is reached")]
     RpoLimit,
-    /// This region reaches no majority of the voters of a strong partition; it was surely not applied.
+    /// This region reaches no majority of the voters of a strong partition; the request was certainly not applied.
     #[error("no majority of the voters is reachable")]
     NoQuorum,
-    /// This region does not serve the table's writes now; it was surely not applied.
+    /// This region does not serve the table's writes now; the request was certainly not applied.
     #[error("the table has another write region, or is being moved")]
     WriteRegion,
-    /// This region's replica is being backfilled, and cannot forward to a complete one; it was surely not applied.
+    /// This region's replica is being backfilled, and cannot forward to a complete one; the request was certainly not
+    /// applied.
     #[error("the replica is being backfilled")]
     Incomplete,
+    /// Traffic is moving to another region; the request was certainly not applied.
+    #[error("traffic is moving to another region")]
+    Hold(Hold),
     /// A replica is broken.
     #[error("{0}")]
     Broken(String),
+}
+
+impl ItemError {
+    /// Why a router must hold the request and resend it later.
+    pub fn hold(&self) -> Option<Hold> {
+        match self {
+            ItemError::Hold(hold) => Some(*hold),
+            _ => None,
+        }
+    }
 }
 
 impl From<Overloaded> for Refused {

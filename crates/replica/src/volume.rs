@@ -1,7 +1,7 @@
-//! The seam between a node and its data directory, which a simulation replaces.
+//! The interface between a node and its data directory, which a simulation replaces.
 //!
-//! Key files, spooled snapshots and spill files are outside the seam: a simulated node has no master
-//! key, and keeps the others in memory.
+//! Key files, spooled snapshots and spill files bypass this interface: a simulated node has no master key, and keeps
+//! the other files in memory.
 //!
 //! Tested by `cluster_tests/recovery/damage.rs` of `meridian-node`.
 
@@ -16,7 +16,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A recovered log, and what it holds of each group.
+/// A recovered log, and the recovered state of each group in it.
 pub type OpenedLog = (SegmentedLog, BTreeMap<u64, RecoveredGroup>);
 
 /// A data directory that outlives its process: small files, the Raft log and the engine.

@@ -10,6 +10,7 @@
 //! Tested by `cluster_tests/regions/two_regions.rs` of `meridian-node`.
 
 use crate::batch::{BatchAck, decode_bundle, encode_bundle};
+use crate::errors::SendError;
 use bytes::Bytes;
 use meridian_base::NodeId;
 use meridian_runtime as rt;
@@ -21,18 +22,18 @@ use tokio::sync::oneshot;
 
 /// How long announcements are collected.
 const BATCHING_DELAY: Duration = Duration::from_millis(5);
-/// Announcements per call.
+/// The maximum number of announcements in one call.
 const BUNDLE_MAX: usize = 512;
 
-type Waiting = (Bytes, oneshot::Sender<Result<BatchAck, String>>);
+type Waiting = (Bytes, oneshot::Sender<Result<BatchAck, SendError>>);
 
-/// The announcements that wait for each node. A replicator's window bounds how many it has.
+/// The announcements that are queued for each node. Each replicator's window limits how many it queues.
 #[derive(Default)]
 pub struct Announcements(Mutex<BTreeMap<NodeId, Vec<Waiting>>>);
 
 impl Announcements {
     fn waiting(&self) -> MutexGuard<'_, BTreeMap<NodeId, Vec<Waiting>>> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     /// Sends a batch that the receiver can acknowledge without waiting for a commit. The receiver must support bundles.
@@ -42,7 +43,7 @@ impl Announcements {
         to: NodeId,
         batch: Bytes,
         timeout: Duration,
-    ) -> Result<BatchAck, String> {
+    ) -> Result<BatchAck, SendError> {
         let (reply, outcome) = oneshot::channel();
         let is_first = {
             let mut waiting = self.waiting();
@@ -53,7 +54,7 @@ impl Announcements {
         if is_first {
             rt::spawn(Arc::clone(self).flush(peers.clone(), to, timeout));
         }
-        outcome.await.unwrap_or_else(|_| Err(format!("node {to}: no response to an announcement")))
+        outcome.await.unwrap_or(Err(SendError::AnnouncementLost(to)))
     }
 
     async fn flush(self: Arc<Self>, peers: Peers, to: NodeId, timeout: Duration) {
@@ -73,7 +74,7 @@ async fn send(peers: Peers, to: NodeId, waiting: Vec<Waiting>, timeout: Duration
     };
     let Some(Ok(acks)) = decode_bundle(&response) else { return };
     for ((_, reply), ack) in waiting.into_iter().zip(acks) {
-        let ack = BatchAck::decode(ack).map_err(|_| format!("node {to} rejected an announcement"));
+        let ack = BatchAck::decode(ack).map_err(|_| SendError::AnnouncementRejected(to));
         let _ = reply.send(ack);
     }
 }

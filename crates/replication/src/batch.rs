@@ -1,7 +1,7 @@
 //! The encoding of change batches and their acknowledgements.
 
 use bytes::Bytes;
-use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
+use meridian_base::codec::{DecodeError, Reader, put_bytes, put_varint};
 use meridian_base::{NodeId, Position};
 use meridian_geo::{Ack, ReplicationBatch};
 use meridian_partition::Link;
@@ -36,15 +36,15 @@ pub fn decode_bundle(bytes: &[u8]) -> Option<Result<Vec<&[u8]>, DecodeError>> {
     Some(Ok(parts))
 }
 
-/// A batch as it travels: with its place in a chain. A chain starts where everything before is
-/// acknowledged; when one of its batches fails, the sender begins another.
+/// A batch with its position in a chain. A chain starts when all earlier batches are acknowledged. If one of its
+/// batches fails, the sender begins a new chain.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SequencedBatch {
-    /// The chain; unlike every other one.
+    /// The unique id of the chain.
     pub chain: u64,
-    /// The number in the chain, from 0.
+    /// The sequence number within the chain, starting at 0.
     pub number: u64,
-    /// Committed before the changes of this batch and of the later ones of its chain.
+    /// Token records, which must be committed before the changes of this batch and of the later batches of its chain.
     pub tokens: Vec<TokenRecord>,
     pub batch: ReplicationBatch,
     pub link: Option<Link>,
@@ -58,25 +58,26 @@ impl SequencedBatch {
             None => FORMAT_WITH_TOKENS,
         };
         let mut out = vec![format];
-        put_var(&mut out, self.chain);
-        put_var(&mut out, self.number);
+        put_varint(&mut out, self.chain);
+        put_varint(&mut out, self.number);
         self.link.iter().for_each(|link| link.encode(&mut out));
         if format != FORMAT {
-            put_var(&mut out, self.tokens.len() as u64);
+            put_varint(&mut out, self.tokens.len() as u64);
             self.tokens.iter().for_each(|record| record.put(&mut out));
         }
         out.extend(self.batch.encode());
         Bytes::from(out)
     }
 
-    /// Reads the sent form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        let (format, chain, number) = (reader.u8()?, reader.var()?, reader.var()?);
+        let format = reader.u8()?;
+        let chain = reader.varint()?;
+        let number = reader.varint()?;
         let link = (format == FORMAT_WITH_LINK).then(|| Link::decode(&mut reader)).transpose()?;
         let count = match format {
             FORMAT => 0,
-            FORMAT_WITH_TOKENS | FORMAT_WITH_LINK => reader.len()?,
+            FORMAT_WITH_TOKENS | FORMAT_WITH_LINK => reader.length_prefix()?,
             _ => return Err(DecodeError::Unknown("parcel format")),
         };
         let tokens =
@@ -85,31 +86,30 @@ impl SequencedBatch {
         Ok(SequencedBatch { chain, number, tokens, batch, link })
     }
 
-    /// True for items that are copied: they follow nothing and announce nothing.
+    /// Whether the batch belongs to a backfill or a relay. Such a batch has no log positions and no closed timestamp.
     pub fn is_copy(&self) -> bool {
         self.batch.upto == Position(0) && self.batch.closed.is_none()
     }
 }
 
-/// An acknowledgement as it travels: with the node to which the next batch is better sent.
+/// An acknowledgement, with a routing hint for the next batch.
 #[derive(Debug, PartialEq, Eq)]
 pub struct BatchAck {
     pub ack: Ack,
-    /// The node that leads where the changes went; none where it is not known.
-    pub better: Option<NodeId>,
-    /// The receiver has the sender's region as Lost, so this does not count towards an RPO limit.
+    /// The leader of the partition that received the changes, if it is known.
+    pub leader_hint: Option<NodeId>,
+    /// The receiver considers the sender's region Lost, so the acknowledgement does not count towards an RPO limit.
     pub origin_is_lost: bool,
 }
 
 impl BatchAck {
     pub fn encode(&self) -> Bytes {
         let mut out = vec![if self.origin_is_lost { FORMAT_ACK_TO_LOST } else { FORMAT }];
-        put_var(&mut out, self.better.map_or(0, |node| node.0));
+        put_varint(&mut out, self.leader_hint.map_or(0, |node| node.0));
         out.extend(self.ack.encode());
         Bytes::from(out)
     }
 
-    /// Reads the sent form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let origin_is_lost = match reader.u8()? {
@@ -117,9 +117,9 @@ impl BatchAck {
             FORMAT_ACK_TO_LOST => true,
             _ => return Err(DecodeError::Unknown("receipt format")),
         };
-        let better = reader.var()?;
-        let better = (better != 0).then_some(NodeId(better));
-        Ok(BatchAck { ack: Ack::decode(reader.rest())?, better, origin_is_lost })
+        let leader_hint = reader.varint()?;
+        let leader_hint = (leader_hint != 0).then_some(NodeId(leader_hint));
+        Ok(BatchAck { ack: Ack::decode(reader.rest())?, leader_hint, origin_is_lost })
     }
 }
 
@@ -151,7 +151,8 @@ mod tests {
 
     #[test]
     fn a_bundle_matches_its_sample() {
-        let (parts, sample) = ([&b"ab"[..], b"", b"c"], b"\x03\x02ab\x00\x01c");
+        let parts = [&b"ab"[..], b"", b"c"];
+        let sample = b"\x03\x02ab\x00\x01c";
         assert_eq!(encode_bundle(parts.into_iter()), &sample[..]);
         assert_eq!(decode_bundle(sample), Some(Ok(parts.to_vec())));
         assert!(decode_bundle(&sample[..3]).unwrap().is_err());
@@ -177,10 +178,12 @@ mod tests {
             lines += &format!("{}\n", sent.encode().escape_ascii());
             assert_eq!(SequencedBatch::decode(&sent.encode()), Ok(sent));
         }
-        for (better, origin_is_lost) in [(None, false), (Some(NodeId(5)), false), (None, true)] {
-            let (table, partition) = (TableId(7), PartitionId(16));
+        for (leader_hint, origin_is_lost) in [(None, false), (Some(NodeId(5)), false), (None, true)]
+        {
+            let table = TableId(7);
+            let partition = PartitionId(16);
             let ack = Ack { table, partition, upto: Position(9), closed: Hlc(90) };
-            let sent = BatchAck { ack, better, origin_is_lost };
+            let sent = BatchAck { ack, leader_hint, origin_is_lost };
             lines += &format!("{}\n", sent.encode().escape_ascii());
             assert_eq!(BatchAck::decode(&sent.encode()), Ok(sent));
         }

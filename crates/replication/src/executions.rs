@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 #[derive(Clone, Default)]
 pub struct Executions(Arc<Mutex<BTreeMap<u64, String>>>);
 
-/// Once it is dropped, the leader of the global group resumes the operation if that has not ended.
+/// An operation in progress on this node. If it is dropped before the operation has ended, the leader of the global
+/// group resumes the operation.
 pub struct Execution {
     pub executor: Executor,
     all: Executions,
@@ -17,7 +18,7 @@ pub struct Execution {
 
 impl Executions {
     fn by_tag(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     pub fn start(&self, node: NodeId) -> Execution {

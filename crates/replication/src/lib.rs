@@ -11,9 +11,8 @@
 //! - Only a leader sends changes, and only those that originated in its own region.
 //! - No change is committed before the token records of the transactions that it depends on.
 //! - An acknowledgement is sent only once a quorum of every target partition has merged the changes.
-//! - A closed version is announced to a region only after the initial copy to it is complete. A
-//!   region that has received one from every partition of a source has therefore finished its
-//!   backfill from that source.
+//! - A closed timestamp is announced to a region only after the initial copy to it is complete. A region that has
+//!   received one from every partition of a source has therefore finished its backfill from that source.
 //!
 //! Tested by `meridian-node`, which runs whole regions in one process.
 
@@ -21,13 +20,13 @@ mod announcements;
 pub mod batch;
 pub mod context;
 pub mod currency;
-mod earlier_writes;
+pub mod earlier_writes;
+pub mod errors;
 pub mod executions;
 pub mod failover;
 pub mod global_tables;
 pub mod housekeeping;
 pub mod operations;
-mod other_receivers;
 mod parked;
 pub mod paused;
 pub mod progress;
@@ -39,5 +38,4 @@ pub mod replicator;
 mod rpo_peers;
 pub mod sleep;
 pub mod source;
-mod token_order;
 pub mod watch;

@@ -6,17 +6,17 @@ use crate::executions::Execution;
 use meridian_admin::backend::AdminError;
 use meridian_control::global::operations::{Executor, Operation, OperationCommand, Outcome, Work};
 use meridian_control::global::{Command, GlobalState};
-use meridian_replica::errors::unavailable;
+use meridian_replica::errors::unavailable_error;
 use meridian_runtime as rt;
 use std::time::Duration;
 
 /// Interval between checks that a waiting node still learns the global group's decisions.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
-/// Consecutive failed checks after which it stops waiting.
+/// The number of consecutive failed checks after which the node stops waiting.
 const UNCONFIRMED_MAX: u32 = 4;
 
 /// The operation that an execution is responsible for, unless it has ended or was taken over.
-pub fn executed_by(global: &GlobalState, executor: Executor) -> Option<&Operation> {
+pub fn operation_executed_by(global: &GlobalState, executor: Executor) -> Option<&Operation> {
     global.operations().iter().find(|it| it.executor == executor && it.is_running())
 }
 
@@ -27,12 +27,13 @@ pub fn take_over(operation: &Operation, to: &Execution, work: Option<Work>) -> C
 
 impl Replication {
     pub fn start_execution(&self) -> Execution {
-        self.regions.executions.start(self.id())
+        self.regions.executions.start(self.node.id())
     }
 
     pub fn begin_command(&self, execution: &Execution, region: &str, work: Work) -> Command {
-        let (region, executor, at_ms) =
-            (region.to_owned(), execution.executor, self.options.clock.now_ms());
+        let region = region.to_owned();
+        let executor = execution.executor;
+        let at_ms = self.node.options.clock.now_ms();
         Command::Operation(OperationCommand::Begin { region, work, executor, at_ms })
     }
 
@@ -40,20 +41,20 @@ impl Replication {
         Command::Operation(OperationCommand::End {
             executor,
             outcome,
-            at_ms: self.options.clock.now_ms(),
+            at_ms: self.node.options.clock.now_ms(),
         })
     }
 
     /// Records the outcome of an execution. If that fails, the operation is resumed.
     pub async fn end_operation(&self, execution: &Execution, outcome: Outcome) {
-        if executed_by(&self.control.global_state(), execution.executor).is_some() {
-            let _ = self.control.global(&self.end_command(execution.executor, outcome)).await;
+        if operation_executed_by(&self.node.control.global_state(), execution.executor).is_some() {
+            let _ = self.node.control.global(&self.end_command(execution.executor, outcome)).await;
         }
     }
 
     /// The operation that an execution is responsible for now.
     pub(crate) fn operation_of(&self, execution: &Execution) -> Option<Operation> {
-        executed_by(&self.control.global_state(), execution.executor).cloned()
+        operation_executed_by(&self.node.control.global_state(), execution.executor).cloned()
     }
 
     /// Waits for an operation whose execution here has failed, if another executor has taken it over or it has been
@@ -63,7 +64,7 @@ impl Replication {
         begun: Option<Operation>,
         failure: AdminError,
     ) -> Result<Operation, AdminError> {
-        let global = self.control.global_state();
+        let global = self.node.control.global_state();
         let continues = |begun: &Operation| {
             let current = global.operation(&begun.region, begun.work.kind());
             current.is_some_and(|it| {
@@ -78,7 +79,8 @@ impl Replication {
         &self,
         operation: &Operation,
     ) -> Result<Operation, AdminError> {
-        let (mut states, mut unconfirmed) = (self.control.watch_global(), 0);
+        let mut states = self.node.control.watch_global();
+        let mut unconfirmed = 0;
         while unconfirmed < UNCONFIRMED_MAX {
             let current = states
                 .borrow_and_update()
@@ -87,7 +89,7 @@ impl Replication {
             let Some(current) = current.filter(|it| it.id == operation.id) else { break };
             match &current.ended {
                 Some((_, Outcome::Completed)) => return Ok(current),
-                Some((_, Outcome::Failed(reason))) => return Err(unavailable(reason)),
+                Some((_, Outcome::Failed(reason))) => return Err(unavailable_error(reason)),
                 Some((_, Outcome::Cancelled)) => {
                     return Err(AdminError::Refused("the operation was cancelled".into()));
                 }
@@ -97,9 +99,9 @@ impl Replication {
                 unconfirmed = if self.confirm_global().await { 0 } else { unconfirmed + 1 };
             }
         }
-        Err(unavailable(format!(
+        Err(unavailable_error(format!(
             "node {} does not know the outcome of the operation: see `meridian admin operations`",
-            self.id()
+            self.node.id()
         )))
     }
 }

@@ -1,13 +1,15 @@
-//! Parked changes: those whose versions are ahead of the receiver's clock, and the planned moves that depend on them.
+//! Parked changes, whose versions are ahead of the receiver's clock, and the planned moves that depend on them.
 //!
 //! # Invariants
 //!
-//! - A batch is acknowledged only when all its changes are merged. Every proof that rests on acknowledged positions
-//!   therefore waits for parked changes. The checks here only explain that wait, and keep a timeout from overriding it.
+//! - A batch is acknowledged only when all its changes are merged. Every proof that is based on acknowledged positions
+//!   therefore waits for parked changes. The checks here only explain that wait, and prevent a timeout from overriding
+//!   it.
 //!
 //! Tested by `cluster_tests/faults/clock_steps.rs` of `meridian-node`, and by the simulation's `clock-steps`.
 
 use crate::context::Replication;
+use crate::errors::ReceiveError;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Dropped, TableState};
@@ -19,7 +21,7 @@ use meridian_control::table::ReplicaStatus;
 use meridian_control::time::iso_label;
 use meridian_geo::ReplicationBatch;
 use meridian_partition::first_parked;
-use meridian_replica::errors::refused;
+use meridian_replica::errors::admin_result;
 use meridian_replica::messages::regions::ParkedStatus;
 use meridian_runtime as rt;
 use std::fmt;
@@ -53,7 +55,7 @@ impl ParkedChanges {
     }
 }
 
-/// Why a move is refused.
+/// Explains why a move is refused.
 impl fmt::Display for ParkedChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ParkedChanges { table_name, origin, target, .. } = self;
@@ -74,10 +76,13 @@ fn due_ms(version_ms: u64) -> u64 {
 
 impl Replication {
     /// Returns once the changes of a batch can be merged. Fails after [`HOLD_MAX`], and the sender then keeps them.
-    pub(crate) async fn hold_until_due(&self, batch: &ReplicationBatch) -> Result<(), String> {
+    pub(crate) async fn hold_until_due(
+        &self,
+        batch: &ReplicationBatch,
+    ) -> Result<(), ReceiveError> {
         let newest_ms = batch.changes.iter().map(|change| change.version.hlc.ms()).max();
         let due_ms = due_ms(newest_ms.unwrap_or(0));
-        let now_ms = self.options.clock.now_ms();
+        let now_ms = self.node.options.clock.now_ms();
         if due_ms <= now_ms {
             return Ok(());
         }
@@ -89,20 +94,20 @@ impl Replication {
         let sender = (batch.table, batch.region.number, batch.partition);
         self.regions.rejected_batches.record(sender, due_ms, now_ms);
         rt::sleep(HOLD_MAX).await;
-        Err(format!("the changes are {} ms ahead of the receiver's clock", remaining.as_millis()))
+        Err(ReceiveError::AheadOfReceiver { ahead_ms: due_ms - now_ms })
     }
 
-    /// The batches that this node has rejected, and the changes that its leaders have stored as parked. Earlier releases
-    /// acknowledged those.
+    /// The batches that this node has rejected, and the changes that its leaders have stored as parked. Earlier
+    /// releases acknowledged such stored changes.
     pub(crate) fn parked_here(&self) -> Vec<ParkedStatus> {
-        let now_ms = self.options.clock.now_ms();
+        let now_ms = self.node.options.clock.now_ms();
         let mut parked = self.regions.rejected_batches.list(now_ms);
-        let catalog = self.catalog();
+        let catalog = self.node.catalog();
         parked.retain(|it| {
             let table = TableId(it.table);
             catalog.table_by_id(table).is_some() && self.regions.is_replica(table, it.origin)
         });
-        for hosted in self.hosting.partitions() {
+        for hosted in self.node.hosting.partitions() {
             if !hosted.parked_hold.has_parked() {
                 continue;
             }
@@ -124,31 +129,29 @@ impl Replication {
         parked
     }
 
-    /// The changes that are parked between the regions that respond, the last to be due first.
+    /// The changes that are parked between the regions that respond, sorted by descending due time.
     #[boxed]
     pub(crate) async fn parked_changes(&self) -> Vec<ParkedChanges> {
-        if rt::is_planted(rt::Planted::ParkedChangeAcknowledged) {
-            return Vec::new();
-        }
-        let global = self.control.global_state();
-        let targets = global.regions().keys().filter(|name| self.region_answers(name));
-        let statuses = targets.map(|name| async move { (name, self.standing_of(name).await) });
+        rt::planted!(ParkedChangeAcknowledged, return Vec::new());
+        let global = self.node.control.global_state();
+        let targets = global.regions().keys().filter(|name| self.node.is_region_alive(name));
+        let statuses = targets.map(|name| async move { (name, self.status_of_region(name).await) });
         let statuses = join_all(statuses.collect::<Vec<_>>()).await;
         let is_lost = |name: &str| {
             global.regions().get(name).is_some_and(|region| region.status == RegionStatus::Lost)
         };
-        let now_ms = self.options.clock.now_ms();
+        let now_ms = self.node.options.clock.now_ms();
         let mut all = Vec::new();
         for (target, status) in statuses {
             for parked in status.parked {
-                let origin = self.region_name(parked.origin);
-                if !self.region_answers(&origin) {
+                let origin = self.node.region_name(parked.origin);
+                if !self.node.is_region_alive(&origin) {
                     continue;
                 }
                 let table = TableId(parked.table);
                 all.push(ParkedChanges {
                     table,
-                    table_name: self.table_name(table),
+                    table_name: self.node.table_name(table),
                     involves_lost_region: is_lost(&origin) || is_lost(target),
                     origin,
                     target: target.clone(),
@@ -179,8 +182,8 @@ impl Replication {
     /// if no removal waits for such changes.
     #[boxed]
     pub async fn discard_parked(&self, name: &str) -> Result<Option<Dropped>, AdminError> {
-        let own = self.regions.own();
-        let global = self.control.global_state();
+        let own = self.regions.own_name();
+        let global = self.node.control.global_state();
         let Some(table) = global.tables().get(name) else { return Ok(None) };
         if table.status_in(own) != Some(ReplicaStatus::Deleting) {
             return Ok(None);
@@ -193,7 +196,7 @@ impl Replication {
         let allowed = global.feature_level().require(Feature::Fencing);
         allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
         let drained = Command::ReplicaDrained { name: name.to_owned(), region: own.to_owned() };
-        refused(self.control.global(&global.if_unchanged(name, drained)).await)?;
+        admin_result(self.node.control.global(&global.if_table_unchanged(name, drained)).await)?;
         tracing::warn!(
             table = name,
             event = "deletion_forced",

@@ -26,13 +26,13 @@ pub struct ReplicationPause {
 }
 
 impl ReplicationPause {
-    fn covers(&self, table: &str, between: [&str; 2]) -> bool {
+    fn includes_table(&self, table: &str, between: [&str; 2]) -> bool {
         between.contains(&self.region.as_str())
             && (self.tables.is_empty() || self.tables.iter().any(|name| name == table))
     }
 }
 
-/// Why an operation is refused.
+/// Explains why an operation is refused.
 impl fmt::Display for ReplicationPause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ReplicationPause { fault, region, .. } = self;
@@ -58,7 +58,7 @@ impl Pauses {
         Pauses { own, global, is_active: AtomicBool::new(false), all: watch::Sender::default() }
     }
 
-    /// Replaces them.
+    /// Replaces all pauses.
     pub fn set(&self, pauses: Vec<ReplicationPause>) {
         self.all.send_modify(|all| {
             self.is_active.store(!pauses.is_empty(), Ordering::SeqCst);
@@ -71,8 +71,8 @@ impl Pauses {
     }
 
     /// A pause of a table between two regions.
-    pub fn between(&self, table: &str, regions: [&str; 2]) -> Option<ReplicationPause> {
-        self.all.borrow().iter().find(|pause| pause.covers(table, regions)).cloned()
+    pub fn pause_between(&self, table: &str, regions: [&str; 2]) -> Option<ReplicationPause> {
+        self.all.borrow().iter().find(|pause| pause.includes_table(table, regions)).cloned()
     }
 
     /// Whether a table's replication between this region and another one is paused.
@@ -80,7 +80,7 @@ impl Pauses {
         self.pause_of(table, &self.own, other).is_some()
     }
 
-    /// The tables of which that is true.
+    /// The tables whose replication between this region and `other` is paused.
     pub fn paused_tables(&self, other: u16) -> BTreeSet<TableId> {
         if !self.is_active() {
             return BTreeSet::new();
@@ -88,7 +88,8 @@ impl Pauses {
         let global = Arc::clone(&self.global.borrow());
         let Some((other, _)) = global.region_numbered(other) else { return BTreeSet::new() };
         let tables = global.tables().iter();
-        let paused = tables.filter(|(name, _)| self.between(name, [&self.own, other]).is_some());
+        let paused =
+            tables.filter(|(name, _)| self.pause_between(name, [&self.own, other]).is_some());
         paused.map(|(_, table)| table.table).collect()
     }
 
@@ -109,6 +110,6 @@ impl Pauses {
         let global = Arc::clone(&self.global.borrow());
         let (name, _) = global.tables().iter().find(|(_, known)| known.table == table)?;
         let (other, _) = global.region_numbered(other)?;
-        self.between(name, [region, other])
+        self.pause_between(name, [region, other])
     }
 }

@@ -3,122 +3,137 @@
 //!
 //! # Invariants
 //!
-//! - A lane's closed version advances only once every batch before the one that announced it is
-//!   committed here. A batch is accepted only if it is the next in its chain or the first of a new
-//!   chain.
+//! - An origin partition's closed timestamp advances only once every batch before the one that announced it is
+//!   committed here. A batch is accepted only if it is the next in its chain or the first of a new chain.
 //!
-//! Tested below.
+//! Tested by `progress/tests.rs`.
+
+mod token_order;
 
 use crate::batch::SequencedBatch;
-use crate::token_order::{TokenOrder, TokenTurn};
-use meridian_base::{Hlc, PartitionId, Position, Received, RegionId, TableId};
+use crate::errors::ChainError;
+use meridian_base::{Announcement, Change, Hlc, PartitionId, Position, RegionId, TableId};
 use meridian_geo::Receiver;
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use token_order::{TokenOrder, TokenTurn};
 use tokio::sync::{Notify, Semaphore, watch};
 
 pub const ALL_TABLES: RangeInclusive<TableId> = TableId(0)..=TableId(u64::MAX);
 
-/// Batches that are committed at a time, on behalf of all other regions.
+/// The maximum number of batches from all other regions that are committed concurrently.
 const RECEIVING_MAX: usize = 64;
-/// A lane that was silent for longer may bring what was stranded.
+/// After a longer silence, the changes of an origin partition may be stranded writes.
 const SILENCE_MIN: Duration = Duration::from_millis(1500);
-/// A change that is younger on arrival was not stranded, ms.
+/// A change that is younger than this on arrival is not a stranded write.
 const LATE_MS_MIN: u64 = 500;
-/// The same on a lane that this node sees for the first time, ms.
+/// As [`LATE_MS_MIN`], for an origin partition that this node has not seen before.
 const LATE_UNKNOWN_MS_MIN: u64 = 2000;
-/// What was not heard for longer may come through another node of the region now.
+/// An origin partition that has been silent for longer may now be sending to another node of the region.
 pub const MOVED_AFTER: Duration = Duration::from_secs(2);
-/// The same for a backlog: on a slow link its next batch waits behind those of other partitions.
+/// As [`MOVED_AFTER`], for a partition with a backlog. On a slow link, its next batch waits behind those of other
+/// partitions.
 const BACKLOG_MOVED_AFTER: Duration = Duration::from_secs(300);
-/// Interval between saves of a lane's progress: for a lane that delivered changes, and for one that
-/// only announced.
-const STORE_BUSY: Duration = Duration::from_secs(1);
-const STORE_IDLE: Duration = Duration::from_secs(5);
-/// Announcements that are saved at a time. Each costs a Raft entry, so with many partitions the intervals grow instead
-/// of the load.
+/// The intervals between saves of an origin partition's announcement, if it has delivered changes and if it has not.
+const STORE_INTERVAL_BUSY: Duration = Duration::from_secs(1);
+const STORE_INTERVAL_IDLE: Duration = Duration::from_secs(5);
+/// The maximum number of announcements that are saved concurrently. Each may cost a Raft entry, so with many partitions
+/// the intervals grow instead of the load.
 const STORES_MAX: usize = 32;
 
-/// How far a partition got towards a region.
+/// The progress of a partition's replication to one region.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// Everything up to here is committed there.
+    /// The position up to which the region has committed the changes.
     pub acked: Position,
-    /// The closed version that is known there.
+    /// The closed timestamp that the region has acknowledged.
     pub closed: Hlc,
-    /// The closed version below which nothing is ever sent there again.
+    /// The closed timestamp below which no change is ever resent to the region.
     pub saved_closed: Hlc,
 }
 
 /// An origin partition, as its announcements name it.
 pub type OriginId = (TableId, RegionId, PartitionId);
 
-/// What came from one origin partition through this node.
+/// What this node has received from one origin partition.
 #[derive(Debug)]
 struct OriginProgress {
     chain: u64,
-    /// The number of the batch that is taken next; none when the chain broke.
+    /// The number of the next batch to accept, or `None` if the chain is broken.
     next: Option<u64>,
     receiver: Receiver,
     token_order: TokenOrder,
-    received: Received,
+    received: Announcement,
     heard: rt::Instant,
     /// Changes committed before this are late.
     late_before_ms: u64,
     stored: Hlc,
     stored_at: Option<rt::Instant>,
-    has_brought: bool,
+    /// Whether an announcement was stored since the chain began.
+    is_chain_stored: bool,
+    /// Whether the leaders were allowed to hold the announcement that was last stored.
+    may_be_held: bool,
+    has_new_changes: bool,
     /// True when the last batch had changes that were older than [`MOVED_AFTER`].
     has_backlog: bool,
 }
 
-/// What this node heard of an origin partition.
+/// The latest announcement that this node has received from an origin partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Heard {
+pub struct LastAnnouncement {
     pub table: TableId,
-    /// The announcement that holds.
-    pub received: Received,
-    /// How long ago it was heard.
+    pub received: Announcement,
+    /// The time since the partition's last message.
     pub silent: Duration,
 }
 
-/// What the region knows of an origin partition beyond what this node heard.
+/// An announcement that the overlapping local partitions are to store.
+pub struct DueAnnouncement {
+    pub table: TableId,
+    pub received: Announcement,
+    /// Whether it may wait for a partition's next entry. The first of a chain may not, because it tells the previous
+    /// receiver that the sender has moved. Nor may the last before a silence, because no other would replace it if it
+    /// were lost, and it shows which writes of a failed region have arrived.
+    pub may_wait: bool,
+}
+
+/// What the region knows about an origin partition, beyond what this node has received.
 #[derive(Debug, Clone, Copy)]
-pub enum Elsewhere {
+pub enum OriginStatus {
     /// Its table or its region's replica is gone, or it was split.
     Gone,
-    /// Also covers what was received here within [`MOVED_AFTER`]. That is kept even if something
-    /// newer exists, so no check is made.
+    /// No newer announcement is known. An announcement that arrived within [`MOVED_AFTER`] also gets this value without
+    /// a check, because it is kept in any case.
     NothingNewer,
-    /// A newer closed timestamp: another node hears it now, or it sends again what was heard before.
+    /// A newer closed timestamp is known: the partition now sends to another node, or is resending earlier batches.
     Newer,
-    /// A closed timestamp from after it was last heard here, so another node hears it now.
+    /// A closed timestamp is later than the partition's last message to this node, so it now sends to another node.
     Moved,
-    /// It has fallen asleep since.
+    /// The partition has fallen asleep since its last message.
     Asleep,
 }
 
 /// The numbers of a lost region and of the region to which its changes are relayed.
 pub type RelayId = (u16, u16);
 
-/// Both ends of this node's streams.
+/// The progress of the changes that this node sends and receives.
 pub struct ReplicationProgress {
     progress: Mutex<BTreeMap<(PartitionId, u16), Progress>>,
-    /// Dropped when that progress is next noted, which wakes its receivers.
+    /// A sender is dropped when the corresponding progress is next recorded, which wakes its receivers.
     awaited: Mutex<BTreeMap<(PartitionId, u16), watch::Sender<()>>>,
     /// The position in the change log up to which each relay has delivered.
     relayed: Mutex<BTreeMap<(PartitionId, RelayId), Position>>,
     origins: Mutex<BTreeMap<OriginId, OriginProgress>>,
-    /// The term in which a partition that leads here has applied all that was before it.
-    begun: Mutex<BTreeMap<PartitionId, u64>>,
-    /// For each region a token, of which every partition with changes on their way there has a clone.
+    /// The term in which each partition that this node leads has applied the entries of all earlier terms.
+    leader_term: Mutex<BTreeMap<PartitionId, u64>>,
+    /// A reference count for each region. Every partition with unacknowledged changes for that region holds a clone.
     busy: Mutex<BTreeMap<u16, Arc<()>>>,
     arrived: Notify,
-    /// Bounds what is committed at a time.
-    pub room: Semaphore,
+    /// Limits the batches that are committed concurrently.
+    pub commit_permits: Semaphore,
 }
 
 impl Default for ReplicationProgress {
@@ -128,122 +143,122 @@ impl Default for ReplicationProgress {
             awaited: Mutex::default(),
             relayed: Mutex::default(),
             origins: Mutex::default(),
-            begun: Mutex::default(),
+            leader_term: Mutex::default(),
             busy: Mutex::default(),
             arrived: Notify::new(),
-            room: Semaphore::new(RECEIVING_MAX),
+            commit_permits: Semaphore::new(RECEIVING_MAX),
         }
     }
 }
 
-fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no holder panics")
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("the lock is not poisoned")
 }
 
 impl ReplicationProgress {
-    /// Notes how far a partition got.
-    pub fn note(&self, partition: PartitionId, region: u16, progress: Progress) {
-        held(&self.progress).insert((partition, region), progress);
-        held(&self.awaited).remove(&(partition, region));
+    /// Records the progress of a partition's replication to a region.
+    pub fn record(&self, partition: PartitionId, region: u16, progress: Progress) {
+        lock(&self.progress).insert((partition, region), progress);
+        lock(&self.awaited).remove(&(partition, region));
     }
 
-    /// Completes at the first [`Self::note`] for the partition and region after this call.
-    pub fn next_note(
+    /// Completes at the first [`Self::record`] for the partition and region after this call.
+    pub fn next_update(
         &self,
         partition: PartitionId,
         region: u16,
     ) -> impl Future<Output = ()> + use<> {
-        let mut noted = held(&self.awaited).entry((partition, region)).or_default().subscribe();
-        async move { _ = noted.changed().await }
+        let mut updates = lock(&self.awaited).entry((partition, region)).or_default().subscribe();
+        async move { _ = updates.changed().await }
     }
 
-    /// How far a partition got towards a region; none when it does not send from here.
+    /// The progress of a partition's replication to a region, or `None` if this node does not send it.
     pub fn progress(&self, partition: PartitionId, region: u16) -> Option<Progress> {
-        held(&self.progress).get(&(partition, region)).copied()
+        lock(&self.progress).get(&(partition, region)).copied()
     }
 
-    /// How far a partition got towards all regions.
+    /// The progress of a partition's replication to each region.
     pub fn progress_of(&self, partition: PartitionId) -> BTreeMap<u16, Progress> {
-        let all = held(&self.progress);
+        let all = lock(&self.progress);
         let own = all.range((partition, 0)..=(partition, u16::MAX));
         own.map(|((_, region), progress)| (*region, *progress)).collect()
     }
 
     /// Records that a relay has delivered a partition's changes up to a position.
-    pub fn relayed(&self, partition: PartitionId, relay: RelayId, upto: Position) {
-        held(&self.relayed).insert((partition, relay), upto);
+    pub fn record_relayed(&self, partition: PartitionId, relay: RelayId, upto: Position) {
+        lock(&self.relayed).insert((partition, relay), upto);
     }
 
     /// The relays of a partition that have caught up at least once, with their positions.
     pub fn relays_of(&self, partition: PartitionId) -> BTreeMap<RelayId, Position> {
-        let all = held(&self.relayed);
+        let all = lock(&self.relayed);
         let own = all.range((partition, (0, 0))..=(partition, (u16::MAX, u16::MAX)));
         own.map(|((_, relay), upto)| (*relay, *upto)).collect()
     }
 
-    /// Forgets those of a partition that are not wanted.
-    pub fn keep_relayed(&self, partition: PartitionId, is_wanted: impl Fn(&RelayId) -> bool) {
-        held(&self.relayed).retain(|(known, relay), _| *known != partition || is_wanted(relay));
+    /// Forgets the relays of a partition that are no longer wanted.
+    pub fn retain_relays(&self, partition: PartitionId, is_wanted: impl Fn(&RelayId) -> bool) {
+        lock(&self.relayed).retain(|(known, relay), _| *known != partition || is_wanted(relay));
     }
 
-    /// Notes that a partition leads here and shows all that was acknowledged before this term.
+    /// Records that this node leads a partition, and has applied everything that was acknowledged before `term`.
     pub fn begin(&self, partition: PartitionId, term: u64) {
-        held(&self.begun).insert(partition, term);
+        lock(&self.leader_term).insert(partition, term);
     }
 
-    /// The term in which it does; none while it does not lead here.
-    pub fn begun(&self, partition: PartitionId) -> Option<u64> {
-        held(&self.begun).get(&partition).copied()
+    /// The term of the last call of [`Self::begin`], or `None` while this node does not lead the partition.
+    pub fn leader_term(&self, partition: PartitionId) -> Option<u64> {
+        lock(&self.leader_term).get(&partition).copied()
     }
 
-    /// Forgets a partition that sends no more from here.
+    /// Forgets a partition that this node no longer replicates.
     pub fn forget(&self, partition: PartitionId) {
-        held(&self.begun).remove(&partition);
-        held(&self.progress).retain(|(known, _), _| *known != partition);
-        held(&self.awaited).retain(|(known, _), _| *known != partition);
-        self.keep_relayed(partition, |_| false);
+        lock(&self.leader_term).remove(&partition);
+        lock(&self.progress).retain(|(known, _), _| *known != partition);
+        lock(&self.awaited).retain(|(known, _), _| *known != partition);
+        self.retain_relays(partition, |_| false);
     }
 
-    /// Forgets how far a partition got towards a region that it sends nothing to any more.
+    /// Forgets the progress of a partition's replication to a region that is no longer a target.
     pub fn forget_region(&self, partition: PartitionId, region: u16) {
-        held(&self.progress).remove(&(partition, region));
+        lock(&self.progress).remove(&(partition, region));
     }
 
-    /// Counts a partition to those with changes on their way to a region, until the token is dropped.
-    pub fn busy(&self, region: u16) -> Arc<()> {
-        Arc::clone(held(&self.busy).entry(region).or_default())
+    /// Counts a partition as having unacknowledged changes for a region, until the result is dropped.
+    pub fn mark_busy(&self, region: u16) -> Arc<()> {
+        Arc::clone(lock(&self.busy).entry(region).or_default())
     }
 
-    /// Takes a batch in its turn; waits for those before it as long as `timeout`.
+    /// Accepts a batch in the order of its chain. Waits up to `timeout` for the preceding batches.
     ///
     /// # Errors
     ///
-    /// The batch follows one that never came: its sender has to go back.
+    /// A preceding batch did not arrive, so the sender must resend from its last acknowledged position.
     pub async fn arrive(
         self: &Arc<Self>,
         sequenced: &SequencedBatch,
         now_ms: u64,
         timeout: Duration,
-    ) -> Result<Arrival, String> {
+    ) -> Result<Arrival, ChainError> {
         let deadline = rt::now() + timeout;
         loop {
-            let news = self.arrived.notified();
-            if let Some(arrival) = self.place(sequenced, now_ms) {
+            let next_arrival = self.arrived.notified();
+            if let Some(arrival) = self.try_accept(sequenced, now_ms) {
                 self.arrived.notify_waiters();
                 return Ok(arrival);
             }
             let left = deadline.saturating_duration_since(rt::now());
-            if rt::timeout(left, news).await.is_err() {
-                return Err("the preceding batch did not arrive".into());
+            if rt::timeout(left, next_arrival).await.is_err() {
+                return Err(ChainError::MissingBatch);
             }
         }
     }
 
-    /// Takes a batch if its turn has come.
-    fn place(self: &Arc<Self>, sequenced: &SequencedBatch, now_ms: u64) -> Option<Arrival> {
+    /// Accepts a batch if it is the next of its chain or begins a new chain.
+    fn try_accept(self: &Arc<Self>, sequenced: &SequencedBatch, now_ms: u64) -> Option<Arrival> {
         let batch = &sequenced.batch;
         let id = (batch.table, batch.region, batch.partition);
-        let mut origins = held(&self.origins);
+        let mut origins = lock(&self.origins);
         let is_next = |origin: &OriginProgress| {
             origin.chain == sequenced.chain && origin.next == Some(sequenced.number)
         };
@@ -253,7 +268,8 @@ impl ReplicationProgress {
         let is_known = origins.contains_key(&id);
         if !is_known {
             let mut new = OriginProgress::new(batch.region, batch.partition, now_ms);
-            (new.received.start, new.received.end) = (batch.start.clone(), batch.end.clone());
+            new.received.start = batch.start.clone();
+            new.received.end = batch.end.clone();
             // A child's changes waited for those of its parent, which does not make them late.
             let earlier =
                 origins.range((batch.table, batch.region, PartitionId(0))..id).map(|(_, one)| one);
@@ -269,21 +285,18 @@ impl ReplicationProgress {
         }
         if sequenced.number == 0 {
             origin.chain = sequenced.chain;
+            origin.is_chain_stored = false;
             origin.receiver = Receiver::default();
             origin.token_order = TokenOrder::default();
         }
         origin.next = Some(sequenced.number + 1);
         origin.heard = rt::now();
-        origin.has_brought |= !batch.changes.is_empty();
+        origin.has_new_changes |= !batch.changes.is_empty();
         let age = |commit_ms| Duration::from_millis(now_ms.saturating_sub(commit_ms));
         origin.has_backlog = batch.changes.iter().any(|change| age(change.commit_ms) > MOVED_AFTER);
-        origin.receiver.arrived(batch.upto, batch.closed, [PartitionId(sequenced.number)]);
+        origin.receiver.record_arrival(batch.upto, batch.closed, [PartitionId(sequenced.number)]);
         origin.received.start.clone_from(&batch.start);
         origin.received.end.clone_from(&batch.end);
-        let is_late = |commit_ms: u64| {
-            commit_ms < origin.late_before_ms && commit_ms.saturating_add(LATE_MS_MIN) < now_ms
-        };
-        let late = batch.changes.iter().any(|change| is_late(change.commit_ms));
         Some(Arrival {
             replication_progress: Arc::clone(self),
             origin: id,
@@ -292,15 +305,15 @@ impl ReplicationProgress {
             upto: batch.upto,
             stable: batch.stable,
             token_turn: origin.token_order.next_turn(!sequenced.tokens.is_empty()),
-            late,
-            open: true,
+            late_before_ms: origin.late_before_ms.min(now_ms.saturating_sub(LATE_MS_MIN)),
+            is_pending: true,
         })
     }
 
-    /// What was heard of the origin partitions of some tables through this node.
-    pub fn heard(&self, tables: &RangeInclusive<TableId>) -> Vec<Heard> {
-        let origins = held(&self.origins);
-        let heard = |((table, ..), origin): (&OriginId, &OriginProgress)| Heard {
+    /// The latest announcements that this node has received from the origin partitions of some tables.
+    pub fn last_announcements(&self, tables: &RangeInclusive<TableId>) -> Vec<LastAnnouncement> {
+        let origins = lock(&self.origins);
+        let heard = |((table, ..), origin): (&OriginId, &OriginProgress)| LastAnnouncement {
             table: *table,
             received: origin.received.clone(),
             silent: origin.heard.elapsed(),
@@ -309,59 +322,66 @@ impl ReplicationProgress {
         from.take_while(|((table, ..), _)| tables.contains(table)).map(heard).collect()
     }
 
-    /// Keeps the last that was heard of a partition while it slept, so that its lag grows if nothing follows.
-    pub fn remember(&self, heard: Heard, now_ms: u64) {
-        let Heard { table, received, silent } = heard;
-        let mut origins = held(&self.origins);
+    /// Keeps the last announcement of a partition that was asleep, so that its lag grows if no further announcement
+    /// arrives.
+    pub fn keep_announcement(&self, heard: LastAnnouncement, now_ms: u64) {
+        let LastAnnouncement { table, received, silent } = heard;
+        let mut origins = lock(&self.origins);
         let origin = origins.entry((table, received.region, received.partition));
         let origin = origin.or_insert_with(|| OriginProgress {
             heard: rt::now().checked_sub(silent).unwrap_or_else(rt::now),
             ..OriginProgress::new(received.region, received.partition, now_ms)
         });
         if origin.received.closed < received.closed {
-            (origin.stored, origin.received) = (received.closed, received);
+            origin.stored = received.closed;
+            origin.received = received;
         }
     }
 
-    /// The announcements to store now: of those that are due, the ones that have waited longest.
-    pub fn to_store(&self) -> Vec<(TableId, Received)> {
-        let is_due = |origin: &OriginProgress| {
-            let interval = if origin.has_brought { STORE_BUSY } else { STORE_IDLE };
-            origin.received.closed > origin.stored
-                && origin.stored_at.is_none_or(|at| at.elapsed() >= interval)
-        };
-        let mut origins = held(&self.origins);
-        let mut due: Vec<_> = origins.iter_mut().filter(|(_, origin)| is_due(origin)).collect();
+    /// The announcements to store now: those that are due and have waited longest.
+    pub fn announcements_to_store(&self) -> Vec<DueAnnouncement> {
+        let mut origins = lock(&self.origins);
+        let mut due: Vec<_> = origins.iter_mut().filter(|(_, origin)| origin.is_due()).collect();
         due.sort_by_key(|(_, origin)| origin.stored_at);
         let stored = due.into_iter().take(STORES_MAX).map(|((table, ..), origin)| {
-            (origin.stored, origin.stored_at) = (origin.received.closed, Some(rt::now()));
-            origin.has_brought = false;
-            (*table, origin.received.clone())
+            let may_wait = origin.is_chain_stored && !origin.is_silent();
+            origin.stored = origin.received.closed;
+            origin.stored_at = Some(rt::now());
+            origin.is_chain_stored = true;
+            origin.may_be_held = may_wait;
+            origin.has_new_changes = false;
+            DueAnnouncement { table: *table, received: origin.received.clone(), may_wait }
         });
         stored.collect()
     }
 
-    /// Forgets the origin partitions that nothing more is expected of through this node, which breaks their chains.
-    pub fn forget_origins(&self, elsewhere: impl Fn(&Heard) -> Elsewhere) {
-        let mut origins = held(&self.origins);
-        let split = superseded(&origins);
+    /// Forgets the origin partitions that are not expected to send to this node again, which breaks their chains.
+    pub fn forget_origins(&self, origin_status: impl Fn(&LastAnnouncement) -> OriginStatus) {
+        let mut origins = lock(&self.origins);
+        let split = superseded_origins(&origins);
         origins.retain(|id @ (table, ..), origin| {
             let silent = origin.heard.elapsed();
             if split.contains(id) {
                 return false;
             }
-            match elsewhere(&Heard { table: *table, received: origin.received.clone(), silent }) {
-                Elsewhere::Gone => false,
-                Elsewhere::NothingNewer => true,
-                Elsewhere::Newer if origin.has_backlog => silent < BACKLOG_MOVED_AFTER,
-                Elsewhere::Newer | Elsewhere::Moved | Elsewhere::Asleep => silent < MOVED_AFTER,
+            match origin_status(&LastAnnouncement {
+                table: *table,
+                received: origin.received.clone(),
+                silent,
+            }) {
+                OriginStatus::Gone => false,
+                OriginStatus::NothingNewer => true,
+                OriginStatus::Newer if origin.has_backlog => silent < BACKLOG_MOVED_AFTER,
+                OriginStatus::Newer | OriginStatus::Moved | OriginStatus::Asleep => {
+                    silent < MOVED_AFTER
+                }
             }
         });
     }
 }
 
-/// The silent origin partitions of which a descendant has been heard.
-fn superseded(origins: &BTreeMap<OriginId, OriginProgress>) -> BTreeSet<OriginId> {
+/// The silent origin partitions that have a descendant which sends to this node.
+fn superseded_origins(origins: &BTreeMap<OriginId, OriginProgress>) -> BTreeSet<OriginId> {
     let silent = origins.iter().filter(|(_, origin)| origin.heard.elapsed() >= MOVED_AFTER);
     let is_split = |(id, origin): &(&OriginId, &OriginProgress)| {
         let mut later = origins.range(**id..=(id.0, id.1, PartitionId(u64::MAX)));
@@ -377,7 +397,7 @@ impl OriginProgress {
             next: None,
             receiver: Receiver::default(),
             token_order: TokenOrder::default(),
-            received: Received {
+            received: Announcement {
                 region,
                 partition,
                 start: Vec::new(),
@@ -389,13 +409,26 @@ impl OriginProgress {
             late_before_ms: now_ms.saturating_sub(LATE_UNKNOWN_MS_MIN),
             stored: Hlc(0),
             stored_at: None,
-            has_brought: false,
+            is_chain_stored: false,
+            may_be_held: false,
+            has_new_changes: false,
             has_backlog: false,
         }
     }
+
+    fn is_silent(&self) -> bool {
+        self.heard.elapsed() >= SILENCE_MIN
+    }
+
+    fn is_due(&self) -> bool {
+        let interval = if self.has_new_changes { STORE_INTERVAL_BUSY } else { STORE_INTERVAL_IDLE };
+        let is_new = self.received.closed > self.stored
+            && self.stored_at.is_none_or(|at| at.elapsed() >= interval);
+        is_new || self.may_be_held && self.is_silent()
+    }
 }
 
-/// A batch that is being committed. Dropped unfinished, it breaks its chain.
+/// A batch that is being committed. Dropping it before [`Arrival::committed`] breaks its chain.
 pub struct Arrival {
     replication_progress: Arc<ReplicationProgress>,
     origin: OriginId,
@@ -404,25 +437,34 @@ pub struct Arrival {
     upto: Position,
     stable: Hlc,
     token_turn: TokenTurn,
-    /// True when the changes were committed long before they came.
-    pub late: bool,
-    open: bool,
+    late_before_ms: u64,
+    is_pending: bool,
 }
 
 impl Arrival {
-    /// Notes that the batch's token records are committed, and waits for those of the earlier batches.
-    pub async fn tokens_committed(&mut self) -> Result<(), String> {
+    /// Whether any of the batch's changes was committed at its origin long before it arrived.
+    pub fn is_late(&self, changes: &[Change]) -> bool {
+        changes.iter().any(|change| change.commit_ms < self.late_before_ms)
+    }
+
+    /// Records that the batch's token records are committed, and waits for those of the earlier batches.
+    pub async fn tokens_committed(&mut self) -> Result<(), ChainError> {
         std::mem::take(&mut self.token_turn).pass().await
     }
 
-    /// Notes that the batch is committed; gives the closed version that holds now.
+    /// Records that the batch is committed, and returns the origin partition's current closed timestamp.
     pub fn committed(mut self) -> Hlc {
-        self.open = false;
-        let mut origins = held(&self.replication_progress.origins);
+        debug_assert!(
+            self.token_turn.has_passed(),
+            "a batch was committed before the token records that it depends on"
+        );
+        self.is_pending = false;
+        let mut origins = lock(&self.replication_progress.origins);
         let Some(origin) = origins.get_mut(&self.origin) else { return Hlc(0) };
         if origin.chain == self.chain && origin.next.is_some() {
-            origin.receiver.committed(self.upto, PartitionId(self.number));
-            if let Some(closed) = origin.receiver.receipt().and_then(|receipt| receipt.closed) {
+            origin.receiver.record_commit(self.upto, PartitionId(self.number));
+            if let Some(closed) = origin.receiver.take_receipt().and_then(|receipt| receipt.closed)
+            {
                 origin.received.closed = origin.received.closed.max(closed);
                 origin.received.stable = origin.received.stable.max(self.stable);
             }
@@ -433,10 +475,10 @@ impl Arrival {
 
 impl Drop for Arrival {
     fn drop(&mut self) {
-        if !self.open {
+        if !self.is_pending {
             return;
         }
-        if let Some(origin) = held(&self.replication_progress.origins).get_mut(&self.origin)
+        if let Some(origin) = lock(&self.replication_progress.origins).get_mut(&self.origin)
             && origin.chain == self.chain
         {
             origin.next = None;
@@ -445,137 +487,4 @@ impl Drop for Arrival {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::batch::BatchAck;
-    use meridian_base::{Cause, Change, Incarnation, NodeId, Origin, Version, VersionVector};
-    use meridian_geo::{Ack, ReplicationBatch};
-
-    fn sequenced(chain: u64, number: u64, upto: u64, closed: Option<u64>) -> SequencedBatch {
-        let batch = ReplicationBatch {
-            table: TableId(1),
-            region: RegionId::new(2),
-            partition: PartitionId(16),
-            incarnation: Incarnation(1),
-            start: Vec::new(),
-            end: None,
-            after: Position(upto),
-            upto: Position(upto),
-            changes: Vec::new(),
-            closed: closed.map(Hlc),
-            stable: Hlc(0),
-            late: false,
-            sent_ms: 0,
-        };
-        SequencedBatch { chain, number, tokens: Vec::new(), batch, link: None }
-    }
-
-    async fn arrive(
-        replication_progress: &Arc<ReplicationProgress>,
-        sequenced: SequencedBatch,
-    ) -> Result<Arrival, String> {
-        replication_progress.arrive(&sequenced, 10_000, Duration::ZERO).await
-    }
-
-    #[test]
-    fn a_sequenced_batch_round_trips() {
-        let sent = sequenced(7, 3, 9, Some(90));
-        assert_eq!(SequencedBatch::decode(&sent.encode()), Ok(sent));
-        assert!(sequenced(7, 0, 0, None).is_copy());
-        for better in [None, Some(NodeId(5))] {
-            let (table, partition) = (TableId(1), PartitionId(16));
-            let ack = Ack { table, partition, upto: Position(9), closed: Hlc(90) };
-            let told = BatchAck { ack, better, origin_is_lost: false };
-            assert_eq!(BatchAck::decode(&told.encode()), Ok(told));
-        }
-    }
-
-    #[tokio::test]
-    async fn a_closed_version_waits_for_the_batches_before_it() {
-        let replication_progress = Arc::new(ReplicationProgress::default());
-        let first = arrive(&replication_progress, sequenced(7, 0, 7, None)).await.unwrap();
-        let second = arrive(&replication_progress, sequenced(7, 1, 7, Some(90))).await.unwrap();
-        assert_eq!(second.committed(), Hlc(0));
-        assert_eq!(first.committed(), Hlc(90));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn many_announcements_are_stored_in_turn() {
-        let replication_progress = Arc::new(ReplicationProgress::default());
-        let mut stored = BTreeSet::new();
-        for round in 0..3 {
-            for partition in 0..3 * STORES_MAX as u64 {
-                let mut sent = sequenced(7, round, 7, Some(90 + round));
-                sent.batch.partition = PartitionId(partition);
-                arrive(&replication_progress, sent).await.unwrap().committed();
-            }
-            let due = replication_progress.to_store();
-            assert_eq!(due.len(), STORES_MAX);
-            stored.extend(due.into_iter().map(|(_, received)| received.partition));
-            tokio::time::advance(STORE_IDLE).await;
-        }
-        assert_eq!(stored.len(), 3 * STORES_MAX);
-    }
-
-    #[tokio::test]
-    async fn a_batch_waits_for_the_one_before_it() {
-        let replication_progress = Arc::new(ReplicationProgress::default());
-        let late = sequenced(7, 1, 9, Some(90));
-        let second = replication_progress.arrive(&late, 10_000, Duration::from_secs(10));
-        let first = async {
-            arrive(&replication_progress, sequenced(7, 0, 7, None)).await.unwrap().committed()
-        };
-        let (second, _) = futures_util::future::join(second, first).await;
-        assert_eq!(second.unwrap().committed(), Hlc(90));
-    }
-
-    #[tokio::test]
-    async fn a_batch_after_one_that_failed_is_sent_back() {
-        let replication_progress = Arc::new(ReplicationProgress::default());
-        assert!(arrive(&replication_progress, sequenced(7, 1, 9, Some(90))).await.is_err());
-        let first = arrive(&replication_progress, sequenced(7, 0, 7, None)).await.unwrap();
-        let second = arrive(&replication_progress, sequenced(7, 1, 8, Some(80))).await.unwrap();
-        drop(first);
-        assert_eq!(second.committed(), Hlc(0));
-        assert!(arrive(&replication_progress, sequenced(7, 2, 9, Some(90))).await.is_err());
-        let again = arrive(&replication_progress, sequenced(8, 0, 7, Some(70))).await.unwrap();
-        assert_eq!(again.committed(), Hlc(70));
-        assert_eq!(replication_progress.heard(&ALL_TABLES)[0].received.closed, Hlc(70));
-        assert_eq!(replication_progress.to_store().len(), 1);
-        assert_eq!(replication_progress.to_store().len(), 0);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_next_batch_of_a_backlog_is_expected_for_long() {
-        for (ages_ms, silent_s, elsewhere, is_taken) in [
-            ([100, 100], 1, Elsewhere::Newer, true),
-            ([9_000, 100], 3, Elsewhere::Newer, false),
-            ([9_000, 9_000], 90, Elsewhere::Newer, true),
-            ([9_000, 9_000], 301, Elsewhere::Newer, false),
-            ([9_000, 9_000], 301, Elsewhere::NothingNewer, true),
-            ([9_000, 9_000], 3, Elsewhere::Moved, false),
-            ([9_000, 9_000], 3, Elsewhere::Asleep, false),
-            ([9_000, 9_000], 0, Elsewhere::Gone, false),
-        ] {
-            let replication_progress = Arc::new(ReplicationProgress::default());
-            for (number, age_ms) in (0..).zip(ages_ms) {
-                let mut sent = sequenced(7, number, 7 + number, None);
-                let ReplicationBatch { region, partition, incarnation, upto, .. } = sent.batch;
-                sent.batch.changes.push(Change {
-                    key: vec![1],
-                    image: None,
-                    version: Version { hlc: Hlc(1), region },
-                    base: VersionVector::default(),
-                    origin: Origin { region, partition, incarnation, position: upto },
-                    cause: Cause::Write,
-                    commit_ms: 10_000 - age_ms,
-                });
-                arrive(&replication_progress, sent).await.unwrap().committed();
-            }
-            tokio::time::advance(Duration::from_secs(silent_s)).await;
-            replication_progress.forget_origins(|_| elsewhere);
-            let next = arrive(&replication_progress, sequenced(7, 2, 9, None)).await;
-            assert_eq!(next.is_ok(), is_taken, "{ages_ms:?}, {silent_s} s, {elsewhere:?}");
-        }
-    }
-}
+mod tests;

@@ -10,14 +10,16 @@
 
 use crate::announcements::Announcements;
 use crate::currency::state::CurrencyState;
+use crate::errors::StaleIncarnation;
 use crate::executions::Executions;
+use crate::global_tables::drains::Drains;
 use crate::paused::Pauses;
-use crate::progress::{Heard, ReplicationProgress};
+use crate::progress::{LastAnnouncement, ReplicationProgress};
 use crate::rejected_batches::RejectedBatches;
 use crate::sleep::remote_partitions::Rosters;
 use async_trait::async_trait;
 use meridian_admin::backend::AdminError;
-use meridian_base::{NodeId, PartitionId, Received, RegionId, TableId};
+use meridian_base::{Announcement, NodeId, PartitionId, RegionId, TableId};
 use meridian_control::global::{GlobalState, RegionRecord, RegionStatus, Replica};
 use meridian_control::table::ReplicaStatus;
 use meridian_derive::ThreadSafe;
@@ -32,12 +34,17 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch as channel;
 
-/// Interval at which a drain checks its marks, which have no notification.
+/// The interval at which a drain polls a partition's marks, whose changes trigger no notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The record of a region.
 pub fn record<'g>(global: &'g GlobalState, region: &str) -> Result<&'g RegionRecord, AdminError> {
-    let unknown = || AdminError::NotFound(format!("there is no region {region}"));
+    let unknown = || {
+        let names = Vec::from_iter(global.regions().keys().map(String::as_str)).join(", ");
+        let known =
+            if names.is_empty() { String::new() } else { format!("; the cluster has {names}") };
+        AdminError::NotFound(format!("there is no region {region}{known}"))
+    };
     global.regions().get(region).ok_or_else(unknown)
 }
 
@@ -50,31 +57,33 @@ fn link(global: &GlobalState, table: TableId, sender: u16, receiver: u16) -> Opt
 
 /// Whether a partition has recorded the generations of its table's replicas as `global` has them.
 pub(crate) fn has_generations(global: &GlobalState, table: TableId, marks: &Marks) -> bool {
-    let (known, recorded) = (global.table_by_id(table), &marks.generations);
+    let known = global.table_by_id(table);
+    let recorded = &marks.generations;
     known.map_or(recorded.of.is_empty(), |known| recorded.agrees_with(&known.generations))
 }
 
 /// Whether a partition's marks precede the latest move of its table, so that a leader with a stale catalog would ignore it.
-pub fn misses_move(global: &GlobalState, table: TableId, marks: &Marks) -> bool {
+pub fn predates_table_move(global: &GlobalState, table: TableId, marks: &Marks) -> bool {
     global.table_by_id(table).is_some_and(|it| it.write_region.epoch > marks.generations.revision)
 }
 
 /// What a partition of an Evacuated region must do about its freeze.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KeptChange {
-    /// Its table was kept, and this region can serve it now.
+pub enum FreezeChange {
+    /// The table stayed in service during the evacuation, and the given region can now take it over.
     Freeze(RegionId),
     /// No other region has its table any more, or the target of the evacuation has lost its replica.
     Thaw,
 }
 
-/// Derived from the state alone, so that it does not matter when a table got or lost its other replicas.
-pub fn kept_change(
+/// Whether a partition of an Evacuated region must be frozen or thawed. The result depends only on the current state,
+/// not on when the table gained or lost its other replicas.
+pub fn required_freeze_change(
     global: &GlobalState,
     own: &str,
     table: TableId,
     marks: &Marks,
-) -> Option<KeptChange> {
+) -> Option<FreezeChange> {
     let record = global.regions().get(own).filter(|own| own.status == RegionStatus::Evacuated)?;
     let table = global.table_by_id(table).filter(|table| table.replicas.contains_key(own));
     if marks.freeze.is_some() {
@@ -82,26 +91,27 @@ pub fn kept_change(
             let mut others = table.replicas.iter().filter(|(name, _)| *name != own);
             let has_lost_target = record.handover.evacuated_to.as_ref().is_some_and(|target| {
                 table.status_in(target).is_none_or(|it| it == ReplicaStatus::Creating)
-                    && global.heir(table, own).is_none()
+                    && global.evacuation_successor(table, own).is_none()
             });
             table.status_in(own) == Some(ReplicaStatus::Deleting)
                 || !has_lost_target && others.any(|(_, it)| it.status == ReplicaStatus::Active)
         });
-        return (!is_elsewhere).then_some(KeptChange::Thaw);
+        return (!is_elsewhere).then_some(FreezeChange::Thaw);
     }
     // Other regions forward to a write region, so it must be moved first.
     let table = table.filter(|table| !table.write_region.is(own))?;
-    let (_, heir) = global.heir(table, own)?;
-    (!rt::is_planted(rt::Planted::KeptTableNeverFrozen)).then_some(KeptChange::Freeze(heir.id))
+    let (_, heir) = global.evacuation_successor(table, own)?;
+    rt::planted!(KeptTableNeverFrozen, return None);
+    Some(FreezeChange::Freeze(heir.id))
 }
 
-/// A region that a table's changes go to.
+/// A region that receives a table's changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     pub number: u16,
     pub name: String,
-    /// True while this region's own replica is being filled: of what it holds, only its own writes
-    /// are news to others.
+    /// True unless this region's replica is Active. Such a replica sends only its own writes, because the other regions
+    /// already have the rest.
     pub own_writes_only: bool,
     /// `None` below `Feature::Fencing`.
     pub link: Option<Link>,
@@ -115,19 +125,18 @@ pub struct Regions {
     pub(crate) global: channel::Receiver<Arc<GlobalState>>,
     /// Whether the global state has been confirmed as current since the node started.
     pub(crate) was_confirmed: AtomicBool,
-    /// Both ends of the streams between regions.
     pub replication_progress: Arc<ReplicationProgress>,
-    /// Which partitions of the others sleep.
+    /// The sleeping partitions of the other regions.
     pub rosters: Rosters,
     pub pauses: Pauses,
     pub executions: Executions,
     pub(crate) announcements: Arc<Announcements>,
     pub(crate) rejected_batches: RejectedBatches,
     pub(crate) currency: CurrencyState,
+    pub(crate) drains: Drains,
 }
 
 impl Regions {
-    /// Regions as the global group's replica shows them.
     pub fn new(
         own: String,
         hosting: Arc<Hosting>,
@@ -137,6 +146,7 @@ impl Regions {
             announcements: Arc::default(),
             rejected_batches: RejectedBatches::default(),
             currency: CurrencyState::default(),
+            drains: Drains::default(),
             pauses: Pauses::new(own.clone(), global.clone()),
             own,
             hosting,
@@ -148,26 +158,28 @@ impl Regions {
         }
     }
 
-    /// What this node heard of the partitions of some tables in other regions, awake or asleep.
-    pub fn heard(&self, tables: &RangeInclusive<TableId>) -> Vec<Heard> {
+    /// The latest announcements from the partitions of some tables in other regions, whether awake or asleep.
+    pub fn last_announcements(&self, tables: &RangeInclusive<TableId>) -> Vec<LastAnnouncement> {
         let mut heard = self.rosters.heard(tables);
-        heard.retain(|one| self.shares(one.table, one.received.region.number));
-        heard.extend(self.replication_progress.heard(tables));
+        heard
+            .retain(|one| self.accepts_roster_announcements(one.table, one.received.region.number));
+        heard.extend(self.replication_progress.last_announcements(tables));
         heard
     }
 
-    /// The announcements about one table among them.
-    pub fn received_of(&self, table: TableId) -> Vec<Received> {
-        self.heard(&(table..=table)).into_iter().map(|heard| heard.received).collect()
+    /// The latest announcements for one table.
+    pub fn received_of(&self, table: TableId) -> Vec<Announcement> {
+        self.last_announcements(&(table..=table)).into_iter().map(|heard| heard.received).collect()
     }
 
-    /// Whether what a region says of its sleeping partitions of a table counts here. To a replica that is being
-    /// filled it does not: it is about the one that was here before.
-    pub fn shares(&self, table: TableId, region: u16) -> bool {
+    /// Whether a region's announcements for its sleeping partitions of a table apply to this region's replica. They do
+    /// not apply during a backfill, because they were meant for a former replica in this region.
+    pub fn accepts_roster_announcements(&self, table: TableId, region: u16) -> bool {
         let global = self.global.borrow();
-        let (Some(known), Some((other, _))) =
-            (global.table_by_id(table), global.region_numbered(region))
-        else {
+        let Some(known) = global.table_by_id(table) else {
+            return false;
+        };
+        let Some((other, _)) = global.region_numbered(region) else {
             return false;
         };
         known.replicas.get(&self.own).is_some_and(|own| own.status == ReplicaStatus::Active)
@@ -181,23 +193,22 @@ impl Regions {
         own.is_some_and(|own| own.status == ReplicaStatus::Creating)
     }
 
-    pub fn own(&self) -> &str {
+    pub fn own_name(&self) -> &str {
         &self.own
     }
 
-    /// The other regions that have, or are getting, a replica of a table of which this region has
-    /// one.
+    /// The other regions with a Creating or Active replica of a table of which this region has a replica.
     pub fn targets(&self, table: TableId) -> Vec<Target> {
         let global = self.global.borrow();
         let Some(known) = global.table_by_id(table) else {
             return Vec::new();
         };
-        let holds = |status| match status {
+        let receives = |status| match status {
             ReplicaStatus::Creating | ReplicaStatus::Active => true,
             ReplicaStatus::CreationFailed | ReplicaStatus::Deleting => false,
         };
-        // One that is being taken away still sends what was written here.
-        let sends = |status| holds(status) || status == ReplicaStatus::Deleting;
+        // A replica that is being removed still sends its own writes.
+        let sends = |status| receives(status) || status == ReplicaStatus::Deleting;
         let Some(own) = known.replicas.get(&self.own).filter(|own| sends(own.status)) else {
             return Vec::new();
         };
@@ -205,7 +216,7 @@ impl Regions {
         let others = known
             .replicas
             .iter()
-            .filter(|(name, replica)| **name != self.own && holds(replica.status));
+            .filter(|(name, replica)| **name != self.own && receives(replica.status));
         others
             .filter_map(|(name, _)| {
                 let number = global.regions().get(name)?.id.number;
@@ -215,8 +226,8 @@ impl Regions {
             .collect()
     }
 
-    /// The region that takes over the writes of this region's replica of a table, which is being taken
-    /// away; none while it stays.
+    /// The region that takes over the writes of this region's replica of a table, or `None` unless that replica is
+    /// being removed.
     pub fn successor(&self, table: TableId) -> Option<RegionId> {
         let global = self.global.borrow();
         let known = global.table_by_id(table)?;
@@ -226,7 +237,7 @@ impl Regions {
         }
         let others = known.replicas.iter().filter(|(name, _)| **name != self.own);
         let others = others.filter_map(|(name, other)| Some((other, global.regions().get(name)?)));
-        // One that serves, if there is one: in any case nothing is written here any more.
+        // Prefer a serving region. The replica accepts no more writes even if there is none.
         let serves = |other: &Replica, region: &RegionRecord| {
             other.status == ReplicaStatus::Active && region.status.is_active()
         };
@@ -234,8 +245,8 @@ impl Regions {
         best.map(|(_, region)| region.id)
     }
 
-    /// The numbers of the other regions with a replica of a table, in whatever state: changes of them may
-    /// still come.
+    /// The numbers of the other regions with a replica of a table, in any state. Changes may still arrive from all of
+    /// them.
     pub fn members(&self, table: TableId) -> Vec<u16> {
         let global = self.global.borrow();
         let known = global.table_by_id(table);
@@ -267,8 +278,8 @@ impl Regions {
     }
 
     /// The numbers of the other regions that are lost and have a replica of a table.
-    pub fn lost(&self, table: TableId) -> Vec<u16> {
-        // Before the borrow: a second one inside it deadlocks with a writer that waits between the two.
+    pub fn lost_regions(&self, table: TableId) -> Vec<u16> {
+        // This must precede the borrow, because a nested borrow deadlocks with a writer that waits between the two.
         let members = self.members(table);
         let global = self.global.borrow();
         let is_lost = |number: &u16| {
@@ -286,7 +297,8 @@ impl Regions {
     /// Whether relayed changes of another region may still arrive. No closed timestamp covers them: a Lost region that
     /// is reachable announces its own, while a survivor relays older changes.
     pub fn may_be_relayed(&self, table: TableId) -> bool {
-        let (can_relay, members) = (self.can_relay(table), self.members(table));
+        let can_relay = self.can_relay(table);
+        let members = self.members(table);
         let global = self.global.borrow();
         let mut others = members.into_iter().filter_map(|number| global.region_numbered(number));
         can_relay
@@ -294,13 +306,12 @@ impl Regions {
                 .any(|(_, it)| matches!(it.status, RegionStatus::Lost | RegionStatus::Recovering))
     }
 
-    /// Refuses a region as it was before it was rebuilt.
-    pub fn check_incarnation(&self, region: RegionId) -> Result<(), String> {
+    /// Refuses an incarnation of a region that precedes its rebuild.
+    pub fn check_incarnation(&self, region: RegionId) -> Result<(), StaleIncarnation> {
         match self.global.borrow().region_numbered(region.number) {
-            Some((_, known)) if region.incarnation < known.id.incarnation => Err(format!(
-                "region {} was rebuilt, and this node belongs to an earlier incarnation",
-                region.number
-            )),
+            Some((_, known)) if region.incarnation < known.id.incarnation => {
+                Err(StaleIncarnation { region: region.number })
+            }
             Some(_) | None => Ok(()),
         }
     }
@@ -321,14 +332,14 @@ impl RegionGate for Regions {
         while let Some(marks) = self.hosting.partition(partition).map(|it| it.replica.marks())
             && marks.freeze == Some(*freeze)
         {
-            let noted = self.replication_progress.next_note(partition, target);
+            let updated = self.replication_progress.next_update(partition, target);
             let acked = self.replication_progress.progress(partition, target).map(|it| it.acked);
             let stored = marks.cursors.get(&Consumer::Region(target)).copied();
             let is_copied = !marks.cursors.contains_key(&Consumer::Copy(target));
             if is_copied && acked.max(stored).is_some_and(|position| position >= freeze.position) {
                 return true;
             }
-            let _ = rt::timeout(POLL_INTERVAL, noted).await;
+            let _ = rt::timeout(POLL_INTERVAL, updated).await;
         }
         false
     }
@@ -369,7 +380,7 @@ mod tests {
         let regions = Regions::new("own".to_owned(), Arc::default(), global);
         let (done, is_done) = mpsc::channel();
         std::thread::spawn(move || {
-            (0..300_000).for_each(|_| assert!(regions.lost(TableId(1)).is_empty()));
+            (0..300_000).for_each(|_| assert!(regions.lost_regions(TableId(1)).is_empty()));
             done.send(()).unwrap();
         });
         std::thread::spawn(move || {

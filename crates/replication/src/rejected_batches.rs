@@ -25,7 +25,7 @@ pub struct RejectedBatches(Mutex<BTreeMap<SenderId, RejectedBatch>>);
 
 impl RejectedBatches {
     fn current(&self, now_ms: u64) -> MutexGuard<'_, BTreeMap<SenderId, RejectedBatch>> {
-        let mut batches = self.0.lock().expect("no holder panics");
+        let mut batches = self.0.lock().expect("the lock is not poisoned");
         batches.retain(|_, batch| now_ms < batch.due_ms.saturating_add(RESEND_MS_MAX));
         batches
     }

@@ -5,22 +5,27 @@
 //!
 //! - Every reported position is already applied here or acknowledged to this node.
 
+mod combined;
+
+pub use combined::RegionReplicationStatus;
+
 use crate::context::Replication;
+use crate::errors::{FindingsError, RegionsError};
+use crate::global_tables::partition_maps;
 use crate::progress::ALL_TABLES;
 use futures_util::future::join_all;
 use meridian_base::codec::Reader as Decoder;
-use meridian_base::{GroupId, NodeId, PartitionId, Received, RegionId, TableId, boxed};
+use meridian_base::{Announcement, GroupId, NodeId, PartitionId, RegionId, TableId, boxed};
 use meridian_control::region::Stage;
 use meridian_control::table::TableStatus;
 use meridian_partition::logs::findings;
 use meridian_partition::{Consumer, Marks, PartitionError, PartitionSpec};
-use meridian_replica::messages::regions::StrongStatus;
+use meridian_raft::Group;
 use meridian_replica::messages::regions::{
-    Findings, LeaderStatus, ParkedStatus, ReceivedStatus, RegionsAnswer, RegionsRequest,
-    ReplicationStatus,
+    Findings, LeaderStatus, ReceivedStatus, RegionsRequest, RegionsResponse, ReplicationStatus,
 };
 use meridian_replica::partitions::hosting::HostedPartition;
-use meridian_replica::partitions::pipeline::Order;
+use meridian_replica::partitions::pipeline::InternalRequest;
 use meridian_replica::refused::Refused;
 use meridian_replica::sleep::closed_replicas::SleepingPartition;
 use meridian_replica::sleep::liveness_round;
@@ -30,275 +35,212 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-const DELAY_PER_PARTITION: Duration = Duration::from_micros(250);
-/// How long one request of a peer keeps adding replicas, so that the response is in time.
+/// How long one `Fill` request keeps adding replicas, so that its response arrives before the caller's timeout.
 const FILL_BUDGET: Duration = Duration::from_secs(3);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// A larger backlog of one partition could outlast the hold of a takeover.
-const BACKLOG_CHANGES_MAX: u64 = 10_000;
-/// Records in one answer.
+/// The maximum number of records in one response.
 const FINDINGS_MAX: usize = 2_000;
 
-/// What all nodes of a region say together.
-#[derive(Debug, Clone, Default)]
-pub struct RegionReplicationStatus {
-    /// How many nodes answered.
-    pub answered: usize,
-    /// The index of the region group's log that `partitions` reflects.
-    applied: u64,
-    /// The revision of the global state that the catalog had followed then, and the tables that it was deleting.
-    pub followed: u64,
-    pub deleting: Vec<TableId>,
-    /// The region's partitions, with their tables.
-    pub partitions: BTreeMap<PartitionId, TableId>,
-    /// The retired parents, with their tables.
-    pub retired: BTreeMap<PartitionId, TableId>,
-    /// What the leaders of both say.
-    pub led: BTreeMap<PartitionId, LeaderStatus>,
-    /// The replicas of strong partitions on the nodes that answered.
-    pub strong: Vec<StrongStatus>,
-    /// The changes of other regions that it cannot merge yet.
-    pub parked: Vec<ParkedStatus>,
-    heard: BTreeMap<(TableId, RegionId, PartitionId), (Received, u64)>,
-}
-
-impl RegionReplicationStatus {
-    fn of(answers: Vec<ReplicationStatus>) -> Self {
-        let mut whole = RegionReplicationStatus { answered: answers.len(), ..Self::default() };
-        let newest = answers.iter().max_by_key(|replication_status| replication_status.applied);
-        if let Some(newest) = newest {
-            whole.applied = newest.applied;
-            whole.followed = newest.followed.unwrap_or(0);
-            whole.deleting = newest.deleting.iter().copied().map(TableId).collect();
-            let ids = |list: &[(u64, u64)]| {
-                list.iter().map(|(p, t)| (PartitionId(*p), TableId(*t))).collect()
-            };
-            (whole.partitions, whole.retired) = (ids(&newest.partitions), ids(&newest.retired));
-        }
-        for replication_status in answers {
-            whole.strong.extend(replication_status.strong);
-            whole.parked.extend(replication_status.parked);
-            for led in replication_status.led {
-                let known = whole.led.get(&led.partition());
-                // Two nodes may both believe that they lead. The later term wins.
-                if known.is_none_or(|known| known.term < led.term) {
-                    whole.led.insert(led.partition(), led);
-                }
-            }
-            replication_status.heard.iter().for_each(|heard| whole.hear(heard));
-        }
-        whole
-    }
-
-    fn hear(&mut self, heard: &ReceivedStatus) {
-        let Ok(received) = Received::decode(&mut Decoder::new(&heard.received)) else { return };
-        let id = (TableId(heard.table), received.region, received.partition);
-        let known = self.heard.get(&id);
-        if known.is_none_or(|(known, _)| known.closed <= received.closed) {
-            self.heard.insert(id, (received, heard.silent_ms));
-        }
-    }
-
-    /// What the region heard of a table's partitions elsewhere.
-    pub fn received_of(&self, table: TableId) -> Vec<Received> {
-        let from = self.heard.range((table, RegionId::default(), PartitionId(0))..);
-        let of_table = from.take_while(|((known, ..), _)| *known == table);
-        of_table.map(|(_, (received, _))| received.clone()).collect()
-    }
-
-    /// The longest delay of the parked changes that a region sends to a table.
-    pub fn parked_delay_ms(&self, table: TableId, origin: u16) -> Option<u64> {
-        let parked = self.parked.iter().filter(|it| it.table == table.0 && it.origin == origin);
-        parked.map(|it| it.delay_ms).max()
-    }
-
-    /// Whether the leaders of a table, over its whole key space, have completed the backfill of a region and sent it
-    /// most of what was written meanwhile.
-    pub fn has_backfilled(&self, table: TableId, region: u16) -> bool {
-        let mut partitions = self.partitions.iter().filter(|(_, of)| **of == table).peekable();
-        let is_done = |led: &LeaderStatus| {
-            let backlog = led.acked.get(&region).map(|acked| led.position.saturating_sub(*acked));
-            !led.is_sealed && backlog.is_some_and(|changes| changes <= BACKLOG_CHANGES_MAX)
-        };
-        partitions.peek().is_some()
-            && partitions.all(|(id, _)| self.led.get(id).is_some_and(is_done))
-    }
-
-    /// The extra delay before the region is polled again, because each response lists all
-    /// partitions.
-    pub fn extra_delay(&self) -> Duration {
-        DELAY_PER_PARTITION * u32::try_from(self.partitions.len()).unwrap_or(u32::MAX)
-    }
-
-    /// The tables and origin regions that it heard of.
-    pub fn origins(&self) -> std::collections::BTreeSet<(TableId, u16)> {
-        self.heard.keys().map(|(table, region, _)| (*table, region.number)).collect()
-    }
-}
-
 impl Replication {
-    /// Asks a node about regions; this one too.
+    /// Sends a request to a node, which may be this one.
     pub async fn ask_regions(
         &self,
         to: NodeId,
         request: &RegionsRequest,
-    ) -> Result<RegionsAnswer, String> {
-        if to == self.id() {
-            return self.answer_regions(request.clone()).await;
+    ) -> Result<RegionsResponse, RegionsError> {
+        if to == self.node.id() {
+            return self.handle_regions_request(request.clone()).await;
         }
-        self.call_regions(to, request).await
+        self.node
+            .call_regions(to, request)
+            .await
+            .map_err(|error| RegionsError::Call(error.to_string()))
     }
 
-    /// Answers a question about regions.
+    /// Handles a request of this node or of a peer.
     #[boxed]
-    pub async fn answer_regions(&self, request: RegionsRequest) -> Result<RegionsAnswer, String> {
+    pub async fn handle_regions_request(
+        &self,
+        request: RegionsRequest,
+    ) -> Result<RegionsResponse, RegionsError> {
         match request {
             RegionsRequest::GlobalIndex => {
-                Ok(match self.confirmed(self.hosting.global()).await? {
-                    true => RegionsAnswer::Index(self.control.global_state().revision()),
-                    false => RegionsAnswer::NotHere,
+                Ok(match self.confirm_leadership(self.node.hosting.global()).await? {
+                    true => RegionsResponse::Index(self.node.control.global_state().revision()),
+                    false => RegionsResponse::NotHere,
                 })
             }
-            RegionsRequest::RegionIndex => {
-                Ok(match self.confirmed(self.hosting.group(GroupId::Region)).await? {
-                    true => RegionsAnswer::Index(self.control.region_state().applied().0),
-                    false => RegionsAnswer::NotHere,
-                })
-            }
+            RegionsRequest::RegionIndex => Ok(
+                match self.confirm_leadership(self.node.hosting.group(GroupId::Region)).await? {
+                    true => RegionsResponse::Index(self.node.control.region_state().applied().0),
+                    false => RegionsResponse::NotHere,
+                },
+            ),
             RegionsRequest::Execution { tag } => Ok(self
                 .regions
                 .executions
                 .progress(tag)
-                .map_or(RegionsAnswer::NotHere, RegionsAnswer::Progress)),
+                .map_or(RegionsResponse::NotHere, RegionsResponse::Progress)),
             RegionsRequest::Fill { region, tables } => {
                 let fill = self.fill(&region, tables, Some(FILL_BUDGET)).await;
-                fill.map(RegionsAnswer::Fill).map_err(|error| error.to_string())
+                fill.map(RegionsResponse::Fill).map_err(RegionsError::Fill)
             }
             RegionsRequest::Currency { region } => {
                 // A node that has just resumed from a pause has nothing to report.
-                let report =
-                    self.items.currency.recent().and(self.regions.currency.report(&region));
-                Ok(report.map_or(RegionsAnswer::NotHere, RegionsAnswer::Currency))
+                let report = self
+                    .node
+                    .items
+                    .currency
+                    .unexpired_assessment()
+                    .and(self.regions.currency.report(&region));
+                Ok(report.map_or(RegionsResponse::NotHere, RegionsResponse::Currency))
             }
-            RegionsRequest::Clock => Ok(RegionsAnswer::Clock(self.clock.wall_ms())),
-            RegionsRequest::ReplicationStatus => {
-                Ok(RegionsAnswer::ReplicationStatus(Box::new(self.replication_status(&ALL_TABLES))))
+            RegionsRequest::PartitionMap { table } => {
+                Ok(partition_maps::serve_map(&self.node, TableId(table)).await)
             }
+            RegionsRequest::BeginSplit(begin) => {
+                Ok(partition_maps::serve_begin(&self.node, begin).await)
+            }
+            RegionsRequest::Clock => Ok(RegionsResponse::Clock(self.node.clock.wall_ms())),
+            RegionsRequest::ReplicationStatus => Ok(RegionsResponse::ReplicationStatus(Box::new(
+                self.replication_status(&ALL_TABLES),
+            ))),
             RegionsRequest::ReplicationStatusOf { first, last } => {
                 let status = self.replication_status(&(TableId(first)..=TableId(last.max(first))));
-                Ok(RegionsAnswer::ReplicationStatus(Box::new(status)))
+                Ok(RegionsResponse::ReplicationStatus(Box::new(status)))
             }
             RegionsRequest::Fence { region, epoch } => {
                 let status = Box::pin(self.fence(&region, epoch)).await?;
-                Ok(RegionsAnswer::ReplicationStatus(Box::new(status)))
+                Ok(RegionsResponse::ReplicationStatus(Box::new(status)))
             }
             RegionsRequest::FenceTables { tables, epoch, target } => {
                 let epochs = tables.into_iter().map(|table| (table, epoch)).collect();
                 let status = Box::pin(self.fence_tables(&epochs, &target)).await?;
-                Ok(RegionsAnswer::ReplicationStatus(Box::new(status)))
+                Ok(RegionsResponse::ReplicationStatus(Box::new(status)))
             }
             RegionsRequest::FenceEpochs { epochs, target } => {
                 let status = Box::pin(self.fence_tables(&epochs, &target)).await?;
-                Ok(RegionsAnswer::ReplicationStatus(Box::new(status)))
+                Ok(RegionsResponse::ReplicationStatus(Box::new(status)))
             }
-            RegionsRequest::Merged => {
-                Ok(RegionsAnswer::ReplicationStatus(Box::new(Box::pin(self.merged()).await?)))
-            }
-            RegionsRequest::Sleepers { known } => Ok(liveness_round::answer(self, known)),
+            RegionsRequest::Merged => Ok(RegionsResponse::ReplicationStatus(Box::new(
+                Box::pin(self.merged_status()).await?,
+            ))),
+            RegionsRequest::Sleepers { known } => Ok(liveness_round::respond(&self.node, known)),
             RegionsRequest::Roster { node, region, update } => {
                 let region = RegionId::from_u32(region);
                 self.regions.check_incarnation(region)?;
                 let paused = self.regions.pauses.paused_tables(region.number);
                 let left = self.regions.rosters.update(NodeId(node), region, update, &paused);
-                self.remember(left.ok_or("the preceding update did not arrive")?);
-                let renews = self.peers.protocol(NodeId(node)) >= Some(HANDOVERS)
+                self.keep_announcements(left.ok_or(RegionsError::MissingRosterUpdate)?);
+                let renews = self.node.peers.protocol(NodeId(node)) >= Some(HANDOVERS)
                     && !self.regions.withholds_renewal(region.number);
                 let paused = paused.iter().map(|table| table.0).collect();
                 Ok(if renews {
-                    RegionsAnswer::RosterAcknowledged { paused }
+                    RegionsResponse::RosterAcknowledged { paused }
                 } else {
-                    RegionsAnswer::Done
+                    RegionsResponse::Done
                 })
             }
-            RegionsRequest::Received { partition, received } => {
-                let received = Received::decode(&mut Decoder::new(&received));
-                self.note(PartitionId(partition), received.map_err(|e| e.to_string())?).await
+            RegionsRequest::Received { partition, received, may_wait } => {
+                let received = Announcement::decode(&mut Decoder::new(&received));
+                self.store_announcement(PartitionId(partition), received?, may_wait).await
             }
             RegionsRequest::Findings { partition, which, from } => {
                 // A rewind relies on these being complete.
                 if matches!(which, Findings::Missed) {
-                    let Some(hosted) = self.hosting.wake(PartitionId(partition)).await else {
-                        return Ok(RegionsAnswer::NotHere);
+                    let Some(hosted) = self.node.hosting.wake(PartitionId(partition)).await else {
+                        return Ok(RegionsResponse::NotHere);
                     };
                     let caught_up = hosted.group.catch_up(CATCH_UP_TIMEOUT).await;
-                    caught_up.ok_or("its replica cannot catch up with the leader")?;
+                    caught_up.ok_or(RegionsError::ReplicaBehind)?;
                 }
-                let Some(spec) = self.hosting.spec(PartitionId(partition)) else {
-                    return Ok(RegionsAnswer::NotHere);
+                let Some(spec) = self.node.hosting.spec(PartitionId(partition)) else {
+                    return Ok(RegionsResponse::NotHere);
                 };
-                found(self.engine.as_ref(), &spec, which, from).map_err(|e| e.to_string())
+                Ok(read_findings(self.node.engine.as_ref(), &spec, which, from)?)
             }
             RegionsRequest::Table { name } => Ok(self
-                .table_here(&name)
+                .local_table(&name)
                 .await
-                .map_or(RegionsAnswer::NotHere, RegionsAnswer::Table)),
+                .map_or(RegionsResponse::NotHere, RegionsResponse::Table)),
             RegionsRequest::TableNames { tables } => {
-                let names = tables.into_iter().map(|id| self.table_name(TableId(id)));
-                Ok(RegionsAnswer::TableNames(names.collect()))
+                let names = tables.into_iter().map(|id| self.node.table_name(TableId(id)));
+                Ok(RegionsResponse::TableNames(names.collect()))
             }
             RegionsRequest::WasRemoved { node } => {
-                let global = self.control.global_state();
+                let global = self.node.control.global_state();
                 let known = global.nodes().get(&NodeId(node));
-                Ok(RegionsAnswer::Removed(known.is_some_and(|known| known.state.is_removed())))
+                Ok(RegionsResponse::Removed(known.is_some_and(|known| known.state.is_removed())))
             }
             RegionsRequest::SealedMarks { partition } => {
-                let marks =
-                    self.hosting.marks(PartitionId(partition)).filter(|marks| marks.seal.is_some());
-                Ok(marks
-                    .map_or(RegionsAnswer::NotHere, |marks| RegionsAnswer::Marks(marks.encode())))
+                let marks = self
+                    .node
+                    .hosting
+                    .marks(PartitionId(partition))
+                    .filter(|marks| marks.seal.is_some());
+                Ok(marks.map_or(RegionsResponse::NotHere, |marks| {
+                    RegionsResponse::Marks(marks.encode())
+                }))
             }
             RegionsRequest::IsRegional { partition } => {
                 Ok(match self.is_regional_here(PartitionId(partition)).await {
-                    true => RegionsAnswer::Done,
-                    false => RegionsAnswer::NotHere,
+                    true => RegionsResponse::Done,
+                    false => RegionsResponse::NotHere,
                 })
             }
             RegionsRequest::Contents { partition } => {
-                let contents = self.hosting.current_contents(PartitionId(partition)).await;
-                Ok(contents.map_or(RegionsAnswer::NotHere, RegionsAnswer::Contents))
+                let contents = self.node.hosting.current_contents(PartitionId(partition)).await;
+                Ok(contents.map_or(RegionsResponse::NotHere, RegionsResponse::Contents))
             }
         }
     }
 
-    /// Notes an announcement. It wakes no replica: each that sleeps hears it, and has the next one asked.
-    async fn note(&self, id: PartitionId, received: Received) -> Result<RegionsAnswer, String> {
+    async fn confirm_leadership(&self, group: Option<Group>) -> Result<bool, RegionsError> {
+        let confirmed = self.node.confirms_leadership_of(group).await;
+        confirmed.map_err(|error| RegionsError::ConfirmLeadership(error.to_string()))
+    }
+
+    /// Stores an announcement without waking the replica. A sleeping replica keeps it in memory and responds `NotHere`,
+    /// so that the caller tries the next one.
+    async fn store_announcement(
+        &self,
+        id: PartitionId,
+        received: Announcement,
+        may_wait: bool,
+    ) -> Result<RegionsResponse, RegionsError> {
         let Some(hosted) =
-            self.hosting.partition(id).filter(|one| !one.sleep_state.is_falling_asleep())
+            self.node.hosting.partition(id).filter(|one| !one.sleep_state.is_falling_asleep())
         else {
-            if let Some(sleeping) = self.hosting.sleeping_partition(id) {
-                sleeping.hear(received);
+            if let Some(sleeping) = self.node.hosting.sleeping_partition(id) {
+                sleeping.record_announcement(received);
             }
-            return Ok(RegionsAnswer::NotHere);
+            return Ok(RegionsResponse::NotHere);
         };
-        match hosted.order(Order::Received(received)).await {
-            Ok(_) => Ok(RegionsAnswer::Done),
-            Err(Refused::NotLeader { .. }) => Ok(RegionsAnswer::NotHere),
-            Err(refused) => Err(refused.to_string()),
+        let note = InternalRequest::Received(received);
+        let accepted = if may_wait {
+            hosted.submit_note(note).await
+        } else {
+            hosted.execute_internal(note).await.map(drop)
+        };
+        match accepted {
+            Ok(()) => Ok(RegionsResponse::Done),
+            Err(Refused::NotLeader { .. }) => Ok(RegionsResponse::NotHere),
+            Err(refused) => Err(RegionsError::StoreAnnouncement(refused.to_string())),
         }
     }
 
     fn replication_status(&self, tables: &RangeInclusive<TableId>) -> ReplicationStatus {
-        let heard = self.regions.heard(tables).into_iter().map(|heard| {
+        let heard = self.regions.last_announcements(tables).into_iter().map(|heard| {
             let mut received = Vec::new();
             heard.received.encode(&mut received);
             let silent_ms = u64::try_from(heard.silent.as_millis()).unwrap_or(u64::MAX);
             ReceivedStatus { table: heard.table.0, received, silent_ms }
         });
-        let led = |id| match self.hosting.partition(id) {
+        let led = |id| match self.node.hosting.partition(id) {
             Some(hosted) => self
-                .led(&hosted)
+                .leader_status(&hosted)
                 .map(|led| LeaderStatus { relayed: self.drained_relays(&hosted), ..led }),
-            None => self.led_asleep(&*self.hosting.sleeping_partition(id)?),
+            None => self.published_status(&*self.node.hosting.sleeping_partition(id)?),
         };
         let partitions = self.partition_status(tables, led);
         ReplicationStatus {
@@ -309,15 +251,15 @@ impl Replication {
         }
     }
 
-    /// A status with only the partitions of this node's catalog, and what `led` reports for them.
+    /// A status that contains only the partitions of this node's catalog, and the reports that `led` returns for them.
     pub(crate) fn partition_status(
         &self,
         tables: &RangeInclusive<TableId>,
         mut led: impl FnMut(PartitionId) -> Option<LeaderStatus>,
     ) -> ReplicationStatus {
-        let state = self.control.region_state();
+        let state = self.node.control.region_state();
         // Each region fills its own global indexes, and no client depends on a scratch table.
-        let is_meant = |table: TableId| {
+        let is_selected = |table: TableId| {
             tables.contains(&table)
                 && state.table_by_id(table).is_none_or(|one| {
                     one.index_of.is_none()
@@ -325,7 +267,7 @@ impl Replication {
                         && (one.global.is_some() || !one.is_scratch())
                 })
         };
-        let partitions = || state.partitions().values().filter(|one| is_meant(one.table));
+        let partitions = || state.partitions().values().filter(|one| is_selected(one.table));
         let at_stage = |stages: &[Stage]| {
             partitions()
                 .filter(|one| stages.contains(&one.stage))
@@ -335,8 +277,11 @@ impl Replication {
         let deleting = state.tables().values().filter(|it| it.status == TableStatus::Deleting);
         ReplicationStatus {
             applied: state.applied().0,
-            followed: state.is_fenced().then(|| state.followed()),
-            deleting: deleting.filter(|_| state.is_fenced()).map(|it| it.id.0).collect(),
+            followed: state.has_conditional_commands().then(|| state.followed_revision()),
+            deleting: deleting
+                .filter(|_| state.has_conditional_commands())
+                .map(|it| it.id.0)
+                .collect(),
             partitions: at_stage(&[Stage::Active, Stage::Splitting]),
             retired: at_stage(&[Stage::Retired]),
             led: partitions().filter_map(|one| led(one.id)).collect(),
@@ -344,11 +289,14 @@ impl Replication {
         }
     }
 
-    pub(crate) fn led(&self, hosted: &HostedPartition) -> Option<LeaderStatus> {
+    pub(crate) fn leader_status(&self, hosted: &HostedPartition) -> Option<LeaderStatus> {
         let spec = &hosted.spec;
-        let term = hosted.group.leading()?;
-        // Before that it may lack what its predecessors acknowledged.
-        self.regions.replication_progress.begun(spec.partition).filter(|begun| *begun == term)?;
+        let term = hosted.group.leader_term()?;
+        // Until the leader has applied the earlier terms, it may lack writes that its predecessors acknowledged.
+        self.regions
+            .replication_progress
+            .leader_term(spec.partition)
+            .filter(|leader_term| *leader_term == term)?;
         let (header, marks) = hosted.replica.state();
         let mut acked = cursors(&marks);
         let progress = self.regions.replication_progress.progress_of(spec.partition);
@@ -356,10 +304,10 @@ impl Replication {
             let known = acked.entry(region).or_default();
             *known = (*known).max(progress.acked.0);
         }
-        // What is still being copied to a region is not there.
+        // A region has acknowledged no position until its backfill is complete.
         let mut backfilling = Vec::new();
-        for reader in marks.cursors.keys() {
-            if let Consumer::Copy(number) = reader {
+        for consumer in marks.cursors.keys() {
+            if let Consumer::Copy(number) = consumer {
                 acked.remove(number);
                 backfilling.push(*number);
             }
@@ -368,7 +316,7 @@ impl Replication {
             table: spec.table.0,
             partition: spec.partition.0,
             term,
-            node: self.id().0,
+            node: self.node.id().0,
             start: spec.range.start.clone(),
             end: spec.range.end.clone(),
             position: header.position.0,
@@ -389,29 +337,30 @@ impl Replication {
 
     /// If other regions follow a partition, only a liveness round proves that it has not advanced
     /// without this replica.
-    fn led_asleep(&self, sleeping: &SleepingPartition) -> Option<LeaderStatus> {
+    fn published_status(&self, sleeping: &SleepingPartition) -> Option<LeaderStatus> {
         let is_publisher = match cursors(&sleeping.marks()).is_empty() {
-            true => sleeping.status.leading.is_some(),
-            false => self.liveness_round.borrow().has(sleeping.spec.partition),
+            true => sleeping.status.leader_term.is_some(),
+            false => self.node.liveness_round.borrow().has(sleeping.spec.partition),
         };
-        is_publisher.then(|| self.sleeper_status(sleeping))
+        is_publisher.then(|| self.sleeping_status(sleeping))
     }
 
-    pub(crate) fn sleeper_status(&self, sleeping: &SleepingPartition) -> LeaderStatus {
-        let (spec, marks) = (&sleeping.spec, sleeping.marks());
+    pub(crate) fn sleeping_status(&self, sleeping: &SleepingPartition) -> LeaderStatus {
+        let spec = &sleeping.spec;
+        let marks = sleeping.marks();
         let acked = cursors(&marks);
         // The freeze of an earlier evacuation proves nothing: a leader may be about to end it.
         let freeze = marks
             .freeze
-            .filter(|_| !self.freeze_is_due(&self.control.global_state(), spec.table, &marks));
-        let mut lost = self.regions.lost(spec.table);
-        lost.retain(|lost| self.everywhere(spec, &marks, *lost) >= sleeping.newest);
+            .filter(|_| !self.freeze_is_due(&self.node.control.global_state(), spec.table, &marks));
+        let mut lost = self.regions.lost_regions(spec.table);
+        lost.retain(|lost| self.stable_timestamp_of(spec, &marks, *lost) >= sleeping.newest);
         let relayed = lost.iter().flat_map(|lost| acked.keys().map(|to| (*lost, *to))).collect();
         LeaderStatus {
             table: spec.table.0,
             partition: spec.partition.0,
             term: sleeping.status.term,
-            node: self.id().0,
+            node: self.node.id().0,
             start: spec.range.start.clone(),
             end: spec.range.end.clone(),
             position: sleeping.position.0,
@@ -425,48 +374,66 @@ impl Replication {
         }
     }
 
-    /// Asks every node of a region how it stands.
-    pub async fn standing_of(&self, region: &str) -> RegionReplicationStatus {
-        self.standing_in(region, ALL_TABLES).await
+    /// Collects the replication status from every node of a region.
+    pub async fn status_of_region(&self, region: &str) -> RegionReplicationStatus {
+        self.status_of_tables(region, ALL_TABLES).await
     }
 
-    /// The same, if the leader of its region group confirms that the list of partitions is current. A node that has
-    /// restarted or lost its disk lists too few, or none.
+    /// As [`Replication::status_of_region`], but `None` unless the leader of the region's group confirms that the list of
+    /// partitions is current. A node that has restarted or lost its disk lists too few partitions, or none.
     #[boxed]
-    pub async fn confirmed_standing_of(&self, region: &str) -> Option<RegionReplicationStatus> {
-        let global = self.control.global_state();
-        let nodes: Vec<NodeId> =
-            global.nodes_of(region).map(|(id, _)| id).filter(|id| self.answers(*id)).collect();
+    pub async fn confirmed_status_of_region(
+        &self,
+        region: &str,
+    ) -> Option<RegionReplicationStatus> {
+        let global = self.node.control.global_state();
+        let nodes: Vec<NodeId> = global
+            .nodes_of(region)
+            .map(|(id, _)| id)
+            .filter(|id| self.node.is_alive(*id))
+            .collect();
         let asked = nodes.into_iter().map(|id| async move {
             match self.ask_regions(id, &RegionsRequest::RegionIndex).await {
-                Ok(RegionsAnswer::Index(index)) => Some(index),
+                Ok(RegionsResponse::Index(index)) => Some(index),
                 // A node of release 0.1.0 does not support the request.
-                Err(_) if self.peers.protocol(id) == Some(1) => Some(0),
+                Err(_) if self.node.peers.protocol(id) == Some(1) => Some(0),
                 Ok(_) | Err(_) => None,
             }
         });
         let index = join_all(asked).await.into_iter().flatten().max()?;
-        let status = self.standing_of(region).await;
+        let status = self.status_of_region(region).await;
         (status.answered > 0 && status.applied >= index).then_some(status)
     }
 
-    /// As [`Replication::standing_of`], of some tables at least.
+    /// As [`Replication::status_of_region`], but the result may be limited to `tables`.
     #[boxed]
-    pub async fn standing_in(
+    pub async fn status_of_tables(
         &self,
         region: &str,
         tables: RangeInclusive<TableId>,
     ) -> RegionReplicationStatus {
-        let global = self.control.global_state();
-        let (first, last) = (tables.start().0, tables.end().0);
-        let asked = global.nodes_of(region).map(|(id, _)| async move {
-            let request = match id == self.id() || self.peers.protocol(id) >= Some(LIVENESS_ROUNDS)
+        let global = self.node.control.global_state();
+        let nodes = Vec::from_iter(global.nodes_of(region).map(|(id, _)| id));
+        self.status_of_nodes(nodes, tables).await
+    }
+
+    pub(crate) async fn status_of_nodes(
+        &self,
+        nodes: Vec<NodeId>,
+        tables: RangeInclusive<TableId>,
+    ) -> RegionReplicationStatus {
+        let global = self.node.control.global_state();
+        let first = tables.start().0;
+        let last = tables.end().0;
+        let asked = nodes.into_iter().map(|id| async move {
+            let request = match id == self.node.id()
+                || self.node.peers.protocol(id) >= Some(LIVENESS_ROUNDS)
             {
                 true => RegionsRequest::ReplicationStatusOf { first, last },
                 false => RegionsRequest::ReplicationStatus,
             };
             match self.ask_regions(id, &request).await {
-                Ok(RegionsAnswer::ReplicationStatus(replication_status)) => {
+                Ok(RegionsResponse::ReplicationStatus(replication_status)) => {
                     Some(*replication_status)
                 }
                 Ok(_) | Err(_) => None,
@@ -482,31 +449,32 @@ impl Replication {
     /// can be asked, they are reported by id.
     pub async fn table_names(&self, region: &str, tables: &[TableId]) -> Vec<String> {
         let request = RegionsRequest::TableNames { tables: tables.iter().map(|id| id.0).collect() };
-        let global = self.control.global_state();
+        let global = self.node.control.global_state();
         let nodes: Vec<NodeId> = global.nodes_of(region).map(|(id, _)| id).collect();
-        for node in nodes.into_iter().filter(|node| self.answers(*node)) {
-            if let Ok(RegionsAnswer::TableNames(names)) = self.ask_regions(node, &request).await {
+        for node in nodes.into_iter().filter(|node| self.node.is_alive(*node)) {
+            if let Ok(RegionsResponse::TableNames(names)) = self.ask_regions(node, &request).await {
                 return names;
             }
         }
-        tables.iter().map(|table| self.table_name(*table)).collect()
+        tables.iter().map(|table| self.node.table_name(*table)).collect()
     }
 
-    /// All records of a partition of any region; `holders` are asked in turn.
+    /// All findings of one kind in a partition of any region. `holders` are queried in turn until one returns them all.
     #[boxed]
     pub async fn findings(
         &self,
         partition: PartitionId,
         holders: &[NodeId],
         which: Findings,
-    ) -> Result<Vec<Vec<u8>>, String> {
-        let mut last = format!("partition {partition} has no replica");
+    ) -> Result<Vec<Vec<u8>>, FindingsError> {
+        let mut last = FindingsError::NoReplica(partition);
         'holders: for holder in holders {
-            let (mut all, mut from) = (Vec::new(), 0);
+            let mut all = Vec::new();
+            let mut from = 0;
             loop {
                 let request = RegionsRequest::Findings { partition: partition.0, which, from };
                 match self.ask_regions(*holder, &request).await {
-                    Ok(RegionsAnswer::Findings { records, next }) => {
+                    Ok(RegionsResponse::Findings { records, next }) => {
                         all.extend(records.into_iter().map(|(_, record)| record));
                         match next {
                             Some(next) => from = next,
@@ -514,8 +482,8 @@ impl Replication {
                         }
                     }
                     Ok(_) => continue 'holders,
-                    Err(why) => {
-                        last = format!("node {holder}: {why}");
+                    Err(source) => {
+                        last = FindingsError::Node { node: *holder, source };
                         continue 'holders;
                     }
                 }
@@ -527,7 +495,7 @@ impl Replication {
 
 /// The stored cursors of regions, by their numbers.
 fn cursors(marks: &Marks) -> BTreeMap<u16, u64> {
-    let cursors = marks.cursors.iter().filter_map(|(reader, position)| match reader {
+    let cursors = marks.cursors.iter().filter_map(|(consumer, position)| match consumer {
         Consumer::Region(number) => Some((*number, position.0)),
         Consumer::Stream
         | Consumer::Index(_)
@@ -539,12 +507,12 @@ fn cursors(marks: &Marks) -> BTreeMap<u16, u64> {
     cursors.collect()
 }
 
-fn found(
+fn read_findings(
     engine: &dyn Engine,
     spec: &PartitionSpec,
     which: Findings,
     from: u64,
-) -> Result<RegionsAnswer, PartitionError> {
+) -> Result<RegionsResponse, PartitionError> {
     let view = engine.view()?;
     let records: Vec<(u64, Vec<u8>)> = match which {
         Findings::Conflicts => {
@@ -562,5 +530,5 @@ fn found(
     };
     let is_full = records.len() == FINDINGS_MAX;
     let next = records.last().filter(|_| is_full).map(|(number, _)| number.saturating_add(1));
-    Ok(RegionsAnswer::Findings { records, next })
+    Ok(RegionsResponse::Findings { records, next })
 }

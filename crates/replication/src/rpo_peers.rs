@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - A waiver needs knowledge. A region that the global state does not list is expected to acknowledge, and a node
-//!   that may be replaying an old period of the global state grants none.
+//! - A waiver requires a current global state. A region that the state does not list is expected to acknowledge, and a
+//!   node that may be replaying old entries of the global group grants no waiver.
 //!
 //! Tested below.
 
@@ -19,19 +19,19 @@ use std::sync::atomic::Ordering;
 
 impl Regions {
     /// `cataloged` is the region's copy of the table's record. The result includes a waiver only once the global state
-    /// has been confirmed; the flag tells that a waiver is waiting for that.
+    /// has been confirmed. The flag is true if a waiver is waiting for that confirmation.
     pub(crate) fn rpo_peers(&self, table: TableId, cataloged: &GlobalSnapshot) -> (RpoPeers, bool) {
         let was_confirmed = self.was_confirmed.load(Ordering::Acquire);
         let global = self.global.borrow();
         let snapshot = global.table_by_id(table).map(|known| known.snapshot());
         let newer = snapshot.as_ref().filter(|known| known.version > cataloged.version);
-        let peers = peers(&global, self.own(), &newer.unwrap_or(cataloged).replicas);
+        let peers = peers(&global, self.own_name(), &newer.unwrap_or(cataloged).replicas);
         let is_withheld = peers.is_waived && !was_confirmed;
         (RpoPeers { is_waived: peers.is_waived && was_confirmed, ..peers }, is_withheld)
     }
 
-    /// Whether acknowledgements to a region are marked so that they do not count. This stops a Lost region that still
-    /// reaches the others but has not learned its status.
+    /// Whether acknowledgements to a region are marked so that they do not count towards its RPO limit. This stops the
+    /// writes of a Lost region that still reaches the others but has not learned its status.
     pub(crate) fn withholds_renewal(&self, origin: u16) -> bool {
         let global = self.global.borrow();
         let record = global.region_numbered(origin);
@@ -42,13 +42,16 @@ impl Regions {
 
 fn peers(global: &GlobalState, own: &str, replicas: &BTreeMap<String, ReplicaStatus>) -> RpoPeers {
     let serves = global.regions().get(own).is_some_and(|own| own.takes_traffic());
-    let mut peers = RpoPeers { is_waived: serves, ..RpoPeers::default() };
+    let mut peers = RpoPeers::default();
+    let mut roles = Vec::new();
     for (name, replica) in replicas.iter().filter(|(name, _)| *name != own) {
         let region = global.regions().get(name);
-        let RpoRole { counts, is_expected } = RpoRole::of(*replica, region.map(|it| &it.status));
-        peers.counted.extend(region.filter(|_| counts).map(|region| region.id.number));
-        peers.is_waived &= !is_expected || rt::is_planted(rt::Planted::RpoByStatus);
+        let role = RpoRole::of(*replica, region.map(|it| &it.status));
+        peers.counted.extend(region.filter(|_| role.counts).map(|region| region.id.number));
+        rt::planted!(RpoByStatus, continue);
+        roles.push(role);
     }
+    peers.is_waived = RpoRole::is_limit_waived(serves, &roles);
     peers
 }
 
@@ -72,7 +75,8 @@ mod tests {
         let init = Command::InitCluster { cluster: "c".to_owned(), regions, at_ms: 1 };
         global.apply(LogIndex(1), &init).unwrap();
         for (index, (region, to)) in (2..).zip(moves) {
-            let (expected_epoch, region) = (global.regions()[*region].epoch, (*region).to_owned());
+            let expected_epoch = global.regions()[*region].epoch;
+            let region = (*region).to_owned();
             let step = Command::SetRegionState { region, to: to.clone(), expected_epoch, at_ms: 2 };
             global.apply(LogIndex(index), &step).unwrap();
         }
@@ -109,7 +113,8 @@ mod tests {
             overrides: BTreeMap::new(),
             scaling: Vec::new(),
         };
-        let (name, at_ms) = (|| "t".to_owned(), 3);
+        let name = || "t".to_owned();
+        let at_ms = 3;
         let create = Command::CreateGlobalTable {
             name: name(),
             table: TABLE,

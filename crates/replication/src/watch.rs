@@ -4,6 +4,8 @@
 //!
 //! - Only a region's leader manages replicas.
 
+mod other_receivers;
+
 use crate::context::Replication;
 use crate::currency::assess;
 use crate::currency::failback::AutomaticFailback;
@@ -11,19 +13,19 @@ use crate::failover::{detection, evacuate, fences, handover};
 use crate::global_tables::replicas;
 use crate::global_tables::round_trips::RoundTrips;
 use crate::global_tables::settings::SettingsCopier;
-use crate::other_receivers::{HEARD_AGE_MAX, OtherReceivers};
-use crate::progress::{ALL_TABLES, Elsewhere, Heard, MOVED_AFTER};
+use crate::progress::{ALL_TABLES, DueAnnouncement, LastAnnouncement, MOVED_AFTER, OriginStatus};
 use crate::sleep::local_partitions;
 use async_trait::async_trait;
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
-use meridian_base::{Hlc, NodeId, Received, TableId};
+use meridian_base::{Announcement, Hlc, NodeId, TableId};
 use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_control::strong::Phase;
 use meridian_model::KeyRange;
-use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
-use meridian_replica::tasks::leader_tasks::Next;
-use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
+use meridian_replica::messages::regions::{RegionsRequest, RegionsResponse};
+use meridian_replica::tasks::leader_tasks::NextTick;
+use meridian_replica::tasks::region_tasks::{RegionTask, TickTrigger};
 use meridian_runtime as rt;
+use other_receivers::{HEARD_AGE_MAX, OtherReceivers};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,101 +33,130 @@ use std::time::Duration;
 
 /// Interval between checks of global table replicas while some are being created.
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
-/// The same otherwise; changes of the cluster's or the region's state are seen at once.
+/// The interval otherwise. A change of the cluster's or the region's state triggers a check immediately.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between rounds of recording and measuring what was received.
-const NOTE_INTERVAL: Duration = Duration::from_millis(500);
+const STORE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts the loops; they run until the node stops.
-pub fn start(node: &Arc<Replication>) {
-    node.spawn_region_task("global tables", node, GlobalTables::new);
-    node.spawn_region_task("round trips", node, RoundTrips::new);
-    node.spawn_region_task("settings copies", node, SettingsCopier::new);
-    node.spawn_restartable("replication lag", node, |node, _| watch_lag(node));
-    node.spawn_restartable("sleeping timestamps", node, |node, _| local_partitions::announce(node));
-    node.spawn_restartable("handover fences", node, |node, _| fences::cancel_abandoned(node));
-    node.spawn_restartable("currency", node, |node, _| assess::run(node));
-    node.spawn_region_task("automatic failback", node, AutomaticFailback::new);
+pub fn start(replication: &Arc<Replication>) {
+    let node = &replication.node;
+    node.spawn_region_task("global tables", replication, GlobalTables::new);
+    node.spawn_region_task("round trips", replication, RoundTrips::new);
+    node.spawn_region_task("settings copies", replication, SettingsCopier::new);
+    node.spawn_restartable("replication lag", replication, |replication, _| watch_lag(replication));
+    node.spawn_restartable("sleeping timestamps", replication, |replication, _| {
+        local_partitions::announce(replication)
+    });
+    node.spawn_restartable("handover fences", replication, |replication, _| {
+        fences::cancel_abandoned_handovers(replication)
+    });
+    node.spawn_restartable("currency", replication, |replication, _| assess::run(replication));
+    node.spawn_region_task("automatic failback", replication, AutomaticFailback::new);
     handover::register_metrics();
-    node.spawn_restartable("region failure detection", node, |node, _| detection::listen(node));
+    node.spawn_restartable("region failure detection", replication, |replication, _| {
+        detection::listen(replication)
+    });
 }
 
 struct GlobalTables {
-    node: Arc<Replication>,
-    suspicions: replicas::Suspicions,
+    replication: Arc<Replication>,
+    suspicions: replicas::SuspectedSources,
 }
 
 impl GlobalTables {
-    fn new(node: Arc<Replication>) -> Self {
-        GlobalTables { node, suspicions: BTreeMap::new() }
+    fn new(replication: Arc<Replication>) -> Self {
+        GlobalTables { replication, suspicions: BTreeMap::new() }
     }
 }
 
 #[async_trait]
 impl RegionTask for GlobalTables {
-    fn follows(&self) -> Follows {
-        Follows::RegionAndGlobal
+    fn follows(&self) -> TickTrigger {
+        TickTrigger::RegionAndGlobal
     }
 
-    async fn tick(&mut self, term: u64) -> Result<Next, String> {
-        evacuate::end_abandoned(&self.node).await;
-        replicas::replace_failed_sources(&self.node, &mut self.suspicions, term).await;
-        let is_busy = replicas::step(&self.node, term).await || is_pending(&self.node);
+    async fn tick(&mut self, term: u64) -> Result<NextTick, String> {
+        evacuate::end_abandoned_drain(&self.replication).await;
+        replicas::replace_failed_sources(&self.replication.node, &mut self.suspicions, term).await;
+        let is_busy =
+            replicas::step(&self.replication, term).await || is_pending(&self.replication);
         Ok(Some(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }))
     }
 }
 
-/// True while a replica here is on its way in or out.
-fn is_pending(node: &Replication) -> bool {
+/// Whether a replica in this region is being added or removed, or a strong table is returning to this region or
+/// stopping its expiry.
+fn is_pending(replication: &Replication) -> bool {
     use meridian_control::table::ReplicaStatus::{Active, Creating, CreationFailed, Deleting};
-    let global = node.control.global_state();
-    let mut own = global.tables_of(node.regions.own());
-    let keeps =
-        |phase: &Phase| matches!(phase, Phase::Ending { keeper } if keeper == node.regions.own());
-    global.strong_tables().any(|(_, _, strong)| keeps(&strong.phase))
+    let global = replication.node.control.global_state();
+    let mut own = global.tables_of(replication.regions.own_name());
+    let own_name = replication.regions.own_name();
+    let is_returning_here =
+        |phase: &Phase| matches!(phase, Phase::Ending { keeper } if keeper == own_name);
+    let state = replication.node.control.region_state();
+    let stops_expiry = |record: &meridian_control::global::GlobalTable| {
+        record.definition.ttl.is_none()
+            && state.table_by_id(record.table).is_some_and(|it| it.definition.ttl.is_some())
+    };
+    global
+        .strong_tables()
+        .any(|(_, record, strong)| is_returning_here(&strong.phase) || stops_expiry(record))
         || own.any(|(_, _, replica)| match replica.status {
             Creating | Deleting => true,
             CreationFailed | Active => false,
         })
 }
 
-async fn watch_lag(node: Arc<Replication>) {
+async fn watch_lag(replication: Arc<Replication>) {
     let others = OtherReceivers::default();
-    futures_util::future::join(others.poll(&node), note_received(Arc::clone(&node), &others)).await;
+    futures_util::future::join(
+        others.poll(&replication),
+        store_announcements(Arc::clone(&replication), &others),
+    )
+    .await;
 }
 
-/// Stores what was heard with the partitions that it concerns, and shows the lag.
-async fn note_received(node: Arc<Replication>, others: &OtherReceivers) {
-    let (mut region, mut shown) = (node.control.watch_region(), Shown::new());
-    let (mut show_at, mut before) = (rt::now(), node.catalog());
+/// Stores the received announcements in the partitions that they concern, and publishes the lag.
+async fn store_announcements(replication: Arc<Replication>, others: &OtherReceivers) {
+    let node = &replication.node;
+    let mut region = node.control.watch_region();
+    let mut gauges = LagGauges::new();
+    let mut publish_at = rt::now();
+    let mut before = node.catalog();
     loop {
-        // A table that is gone may come back under its id, and has heard nothing then.
+        // React to catalog changes immediately: a deleted table may return under its id, and must not inherit
+        // announcements.
         tokio::select! {
             biased;
-            () = rt::sleep_until(show_at) => {}
+            () = rt::sleep_until(publish_at) => {}
             _ = region.changed() => {}
         }
-        if rt::now() >= show_at {
-            show_at = rt::now() + NOTE_INTERVAL;
-            node.remember(node.regions.rosters.expire());
-            show_lag(&node, others, &mut shown);
+        if rt::now() >= publish_at {
+            publish_at = rt::now() + STORE_INTERVAL;
+            replication.keep_announcements(replication.regions.rosters.expire());
+            publish_lag(&replication, others, &mut gauges);
         }
         let catalog = node.catalog();
-        let replication_progress = &node.regions.replication_progress;
+        let replication_progress = &replication.regions.replication_progress;
         replication_progress.forget_origins(|heard| {
             // A node that is catching up can skip the states in which the origin had no replica.
             let is_replaced = generation(&before, heard)
                 .is_some_and(|it| Some(it) != generation(&catalog, heard));
-            if is_replaced { Elsewhere::Gone } else { elsewhere(&node, others, &catalog, heard) }
+            if is_replaced {
+                OriginStatus::Gone
+            } else {
+                origin_status(&replication, others, &catalog, heard)
+            }
         });
         before = Arc::clone(&catalog);
-        let due = replication_progress.to_store();
-        let notes = due.iter().map(|(table, received)| store(&node, &catalog, *table, received));
-        futures_util::future::join_all(notes).await;
+        let due = replication_progress.announcements_to_store();
+        let stores = due.iter().map(|due| store(&replication, &catalog, due));
+        futures_util::future::join_all(stores).await;
     }
 }
 
-fn generation(catalog: &Catalog, origin: &Heard) -> Option<u64> {
+fn generation(catalog: &Catalog, origin: &LastAnnouncement) -> Option<u64> {
     catalog
         .table_by_id(origin.table)?
         .global
@@ -135,73 +166,89 @@ fn generation(catalog: &Catalog, origin: &Heard) -> Option<u64> {
         .copied()
 }
 
-fn elsewhere(
-    node: &Replication,
+fn origin_status(
+    replication: &Replication,
     others: &OtherReceivers,
     catalog: &Catalog,
-    heard: &Heard,
-) -> Elsewhere {
-    let Received { region, partition, closed, .. } = heard.received;
+    heard: &LastAnnouncement,
+) -> OriginStatus {
+    let Announcement { region, partition, closed, .. } = heard.received;
     if catalog.table_by_id(heard.table).is_none()
-        || !node.regions.is_replica(heard.table, region.number)
-        || heard.silent >= MOVED_AFTER && (is_split(node, heard) || others.has_superseded(heard))
+        || !replication.regions.is_replica(heard.table, region.number)
+        || heard.silent >= MOVED_AFTER
+            && (is_split(replication, heard) || others.has_superseded(heard))
     {
-        Elsewhere::Gone
-    } else if heard.silent < MOVED_AFTER || newest(node, others, heard) == closed {
-        Elsewhere::NothingNewer
-    } else if node.regions.rosters.closed(heard.table, region, partition) > Some(closed) {
-        Elsewhere::Asleep
+        OriginStatus::Gone
+    } else if heard.silent < MOVED_AFTER || newest_closed(replication, others, heard) == closed {
+        OriginStatus::NothingNewer
+    } else if replication.regions.rosters.closed(heard.table, region, partition) > Some(closed) {
+        OriginStatus::Asleep
     } else {
-        newer(newest(node, others, heard), heard.silent, node.options.clock.now_ms())
+        classify_newer(
+            newest_closed(replication, others, heard),
+            heard.silent,
+            replication.node.options.clock.now_ms(),
+        )
     }
 }
 
-/// Interprets a closed timestamp that is newer than the one that this node heard `silent` ago. A former receiver must
-/// forget the partition: it sees only the stored timestamp, and would overstate the lag by the interval between saves.
-fn newer(closed: Hlc, silent: Duration, now_ms: u64) -> Elsewhere {
+/// Interprets a closed timestamp that is newer than the one that this node received `silent` ago. A former receiver
+/// must forget the partition: it sees only the stored timestamp, and would overstate the lag by the interval between
+/// saves.
+fn classify_newer(closed: Hlc, silent: Duration, now_ms: u64) -> OriginStatus {
     let age_ms = now_ms.saturating_add(CLOCK_AHEAD_MS_MAX).saturating_sub(closed.ms());
-    if Duration::from_millis(age_ms) < silent { Elsewhere::Moved } else { Elsewhere::Newer }
+    if Duration::from_millis(age_ms) < silent { OriginStatus::Moved } else { OriginStatus::Newer }
 }
 
-/// Whether a descendant of an origin partition has been heard by a replica here, or in a roster.
-fn is_split(node: &Replication, heard: &Heard) -> bool {
-    let sleeping = || node.regions.rosters.heard(&(heard.table..=heard.table));
-    node.marks_to_notify(heard).iter().any(|marks| marks.has_superseded(&heard.received))
+/// Whether a local replica or a roster has an announcement from a descendant of an origin partition.
+fn is_split(replication: &Replication, heard: &LastAnnouncement) -> bool {
+    let sleeping = || replication.regions.rosters.heard(&(heard.table..=heard.table));
+    replication.overlapping_marks(heard).iter().any(|marks| marks.has_superseded(&heard.received))
         || sleeping().iter().any(|one| one.received.supersedes(&heard.received))
 }
 
-/// The newest closed timestamp of an origin partition: it may have fallen asleep, or another node of the region may
-/// have heard more of it since.
-fn newest(node: &Replication, others: &OtherReceivers, heard: &Heard) -> Hlc {
-    let Received { region, partition, closed, .. } = heard.received;
-    let told = node.marks_to_notify(heard);
-    let stored =
-        told.iter().filter_map(|marks| Some(marks.received.get(&(region, partition))?.closed));
+/// The newest closed timestamp of an origin partition. The partition may have fallen asleep, or may now send to another
+/// node of the region.
+fn newest_closed(
+    replication: &Replication,
+    others: &OtherReceivers,
+    heard: &LastAnnouncement,
+) -> Hlc {
+    let Announcement { region, partition, closed, .. } = heard.received;
+    let replica_marks = replication.overlapping_marks(heard);
+    let stored = replica_marks
+        .iter()
+        .filter_map(|marks| Some(marks.received.get(&(region, partition))?.closed));
     stored
         .chain(others.closed(heard))
-        .chain(node.regions.rosters.closed(heard.table, region, partition))
+        .chain(replication.regions.rosters.closed(heard.table, region, partition))
         .fold(closed, Hlc::max)
 }
 
-async fn store(node: &Replication, catalog: &Catalog, table: TableId, received: &Received) {
+async fn store(replication: &Replication, catalog: &Catalog, due: &DueAnnouncement) {
+    let received = &due.received;
     let range = KeyRange { start: received.start.clone(), end: received.end.clone() };
     let mut bytes = Vec::new();
     received.encode(&mut bytes);
-    for partition in catalog.partitions_over(table, &range) {
-        let request =
-            RegionsRequest::Received { partition: partition.id.0, received: bytes.clone() };
-        for to in holders(node, &partition) {
-            match node.ask_regions(to, &request).await {
-                Ok(RegionsAnswer::NotHere) | Err(_) => {}
+    for partition in catalog.partitions_over(due.table, &range) {
+        let request = RegionsRequest::Received {
+            partition: partition.id.0,
+            received: bytes.clone(),
+            may_wait: due.may_wait,
+        };
+        for to in holders(replication, &partition) {
+            match replication.ask_regions(to, &request).await {
+                Ok(RegionsResponse::NotHere) | Err(_) => {}
                 Ok(_) => break,
             }
         }
     }
 }
 
-/// The nodes that hold a partition, the one that leads it first where that is known.
-pub fn holders(node: &Replication, partition: &PartitionRecord) -> Vec<NodeId> {
-    let leader = node.hosting.partition(partition.id).and_then(|hosted| hosted.group.leader());
+/// The voters of a partition, beginning with its leader if that is known.
+pub fn holders(replication: &Replication, partition: &PartitionRecord) -> Vec<NodeId> {
+    let leader =
+        replication.node.hosting.partition(partition.id).and_then(|hosted| hosted.group.leader());
     let others = partition.replicas.voters.iter().copied().filter(|id| Some(*id) != leader);
     leader.into_iter().chain(others).collect()
 }
@@ -213,42 +260,48 @@ pub fn lag_ms(closed: Hlc, now_ms: u64) -> u64 {
     now_ms.saturating_sub(closed.ms()).max(parked_ms)
 }
 
-/// The lags that are shown, by table and origin region.
-type Shown = BTreeMap<(TableId, u16), metrics::Gauge>;
+/// The gauges of the replication lag, by table and origin region.
+type LagGauges = BTreeMap<(TableId, u16), metrics::Gauge>;
 
-fn show_lag(node: &Replication, others: &OtherReceivers, shown: &mut Shown) {
+fn publish_lag(replication: &Replication, others: &OtherReceivers, gauges: &mut LagGauges) {
+    let node = &replication.node;
     let now_ms = node.options.clock.now_ms();
-    let asleep = node.regions.rosters.timestamps().into_iter();
+    let asleep = replication.regions.rosters.closed_timestamps().into_iter();
     let mut lags: Vec<_> = asleep.map(|(id, closed)| (id, Some(lag_ms(closed, now_ms)))).collect();
-    let awake = node.regions.replication_progress.heard(&ALL_TABLES);
+    let awake = replication.regions.replication_progress.last_announcements(&ALL_TABLES);
     for heard in awake.iter().filter(|heard| heard.received.closed.0 > 0) {
-        // Another node may hear it now, and only the partitions there are told.
-        let is_known = heard.silent <= HEARD_AGE_MAX || !node.marks_to_notify(heard).is_empty();
-        let lag = if is_known { Some(lag_ms(newest(node, others, heard), now_ms)) } else { None };
+        // The partition may now send to another node, which notifies only the replicas of its key range.
+        let is_known =
+            heard.silent <= HEARD_AGE_MAX || !replication.overlapping_marks(heard).is_empty();
+        let lag = if is_known {
+            Some(lag_ms(newest_closed(replication, others, heard), now_ms))
+        } else {
+            None
+        };
         lags.push(((heard.table, heard.received.region.number), lag));
     }
-    for parked in node.parked_here() {
+    for parked in replication.parked_here() {
         lags.push(((TableId(parked.table), parked.origin), Some(parked.delay_ms)));
     }
     node.performance
         .record_lags(lags.iter().filter_map(|((_, origin), lag)| Some((*origin, (*lag)?))));
-    // The first of a table and region is the one to show: an unknown lag, or else the greatest.
+    // For each table and region, publish an unknown lag if there is one, and otherwise the greatest.
     lags.sort_by_key(|(id, lag)| (*id, lag.map(Reverse)));
     lags.dedup_by_key(|(id, _)| *id);
-    shown.retain(|id, gauge| {
-        let stays = lags.binary_search_by_key(id, |(id, _)| *id).is_ok();
-        if !stays {
+    gauges.retain(|id, gauge| {
+        let is_current = lags.binary_search_by_key(id, |(id, _)| *id).is_ok();
+        if !is_current {
             gauge.set(f64::NAN);
         }
-        stays
+        is_current
     });
     for (id, lag_ms) in lags {
-        if !shown.contains_key(&id) && node.catalog().table_by_id(id.0).is_some() {
-            let (table, origin) = node.names(id.0, id.1);
+        if !gauges.contains_key(&id) && node.catalog().table_by_id(id.0).is_some() {
+            let (table, origin) = node.table_and_region_names(id.0, id.1);
             let gauge = metrics::gauge!("meridian_replication_lag_ms", "table" => table, "origin" => origin);
-            shown.insert(id, gauge);
+            gauges.insert(id, gauge);
         }
-        if let Some(gauge) = shown.get(&id) {
+        if let Some(gauge) = gauges.get(&id) {
             gauge.set(lag_ms.map_or(f64::NAN, |ms| ms as f64));
         }
     }
@@ -260,9 +313,13 @@ mod tests {
 
     #[test]
     fn a_timestamp_from_after_the_last_batch_proves_that_another_node_receives() {
-        let newer = |closed_ms| newer(Hlc::from_ms(closed_ms), Duration::from_secs(10), 100_000);
-        assert!(matches!(newer(95_000), Elsewhere::Moved));
-        assert!(matches!(newer(80_000), Elsewhere::Newer), "a backlog may be sent again");
-        assert!(matches!(newer(90_000 + CLOCK_AHEAD_MS_MAX), Elsewhere::Newer));
+        let classify_newer =
+            |closed_ms| classify_newer(Hlc::from_ms(closed_ms), Duration::from_secs(10), 100_000);
+        assert!(matches!(classify_newer(95_000), OriginStatus::Moved));
+        assert!(
+            matches!(classify_newer(80_000), OriginStatus::Newer),
+            "a backlog may be sent again"
+        );
+        assert!(matches!(classify_newer(90_000 + CLOCK_AHEAD_MS_MAX), OriginStatus::Newer));
     }
 }

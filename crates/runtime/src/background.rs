@@ -5,16 +5,16 @@ use std::sync::OnceLock;
 use std::thread::ScopedJoinHandle;
 use tokio::runtime::{Builder, Runtime};
 
-/// How nice its threads are: weight 110, where a thread that serves has 1,024.
+/// The nice value of background threads. Its scheduler weight is 110, against 1,024 for a serving thread.
 pub(super) const NICENESS: i32 = 10;
 
-/// The runtime, started by the first who needs it; it lives as long as the process.
+/// The background runtime, which starts on first use and lives as long as the process.
 pub(super) fn runtime() -> &'static Runtime {
     static BACKGROUND: OnceLock<Runtime> = OnceLock::new();
     BACKGROUND.get_or_init(|| {
         let built = Builder::new_multi_thread()
             .thread_name("aside")
-            .on_thread_start(give_way)
+            .on_thread_start(lower_priority)
             .enable_all()
             .build();
         built.expect("the system has threads for a second runtime")
@@ -33,10 +33,10 @@ pub(super) fn isolated_runtime() -> &'static Runtime {
 /// Blocks until a low-priority thread has done the work. If the system has no thread to spare, the caller does it.
 pub(super) fn run_on_new_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let mut work = Some(meridian_base::panics::inherit(work));
-    let mut run = || work.take().expect("it runs once")();
+    let mut run = || work.take().expect("the work runs only once")();
     let joined = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("aside".into()).spawn_scoped(scope, || {
-            give_way();
+            lower_priority();
             run()
         });
         thread.map(ScopedJoinHandle::join)
@@ -47,9 +47,9 @@ pub(super) fn run_on_new_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     }
 }
 
-/// Lowers the priority of this thread. If that is refused, the thread keeps its normal priority.
-fn give_way() {
-    // For Linux, "no process" is the calling thread: setpriority(2).
+/// Lowers the priority of this thread. If the kernel rejects the change, the thread keeps its normal priority.
+fn lower_priority() {
+    // On Linux, `None` selects the calling thread; see setpriority(2).
     let _ = rustix::process::setpriority_process(None, NICENESS);
 }
 

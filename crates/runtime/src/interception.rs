@@ -1,4 +1,4 @@
-//! The points at which a simulation can hold a task.
+//! The points at which a simulation can suspend a task.
 //!
 //! A build without debug assertions, such as a release, compiles them away.
 
@@ -19,7 +19,7 @@ pub enum Point<'a> {
     Apply(GroupId),
     /// A bulk put has confirmed its leadership, and is about to write a chunk.
     BulkPutConfirmed,
-    /// Work on data is between two of its chunks or steps. It has the name of the step, or of the worker's source file.
+    /// A long-running job is between two chunks or steps. The string names the step, or the worker's source file.
     Progress(&'static str),
 }
 
@@ -35,7 +35,7 @@ pub fn set_interceptor(interceptor: Interceptor) {
     INTERCEPTOR.set(Some(interceptor));
 }
 
-/// Returns at once outside of a simulation.
+/// Lets the simulation's interceptor suspend the caller at `point`. Does nothing outside of a simulation.
 pub async fn intercept(point: Point<'_>) {
     if cfg!(debug_assertions)
         && let Some(hold) = INTERCEPTOR.with_borrow_mut(|interceptor| interceptor.as_mut()?(point))

@@ -1,4 +1,4 @@
-//! What a simulation can change in the behaviour of production code: planted bugs and shortened
+//! The settings with which a simulation changes the behaviour of production code: planted bugs and reduced
 //! limits.
 //!
 //! A build without debug assertions, such as a release, compiles every use of a knob away. Other
@@ -10,11 +10,11 @@ use std::time::Duration;
 /// A deliberate bug, which shows that the simulation of a cluster detects its consequences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Planted {
-    /// A region that is catching up serves routed writes, and routers take it for current.
+    /// A region that is catching up serves routed writes, and routers treat it as current.
     StaleRegionServes,
-    /// A router leaves a region that serves its clients as soon as the `auto` policy marks it Lost.
+    /// A router fails over from a region that still serves clients as soon as the `auto` policy marks it Lost.
     RouterFollowsAutomaticLoss,
-    /// Jobs and time to live write in a region that is not current.
+    /// Jobs and TTL expiry write in a region that has not caught up.
     StaleBackgroundWrites,
     /// A replicator counts a batch as acknowledged when it sends it.
     EarlyCursor,
@@ -54,7 +54,7 @@ pub enum Planted {
     AbortAfterSeal,
     /// A retired parent is removed before it is drained.
     EarlyParentRemoval,
-    /// An RPO limit stops a region only once that region knows that it is Lost.
+    /// An RPO limit blocks a region's writes only after that region has learned that it is Lost.
     RpoByStatus,
     /// A new or woken leader assumes that the other regions have just acknowledged.
     RpoOpenAtStart,
@@ -72,8 +72,14 @@ pub enum Planted {
     StrongVotersReplaced,
     /// A conversion counts as undone before the groups have left the other regions.
     StrongEndedWithoutProof,
+    /// A table returns to one region without draining its transactions with other strong tables.
+    ReversalWithoutDrain,
+    /// Time to live is shown as disabled while a leader of a strong partition can still follow the old definition.
+    ExpiryUnderOldDefinition,
     /// The regions of a strong table share one cursor for their streams, and one for their archives.
     StrongSharedCursors,
+    /// A strong partition is sealed although only two of its three catalogs have recorded the children.
+    SealAfterTwoConfirmations,
     /// A starting node asks only its own region whether its data directory was rolled back.
     StrongRegionalRollbackCheck,
     /// Traffic returns to a region as soon as it has caught up, without a handover.
@@ -86,7 +92,7 @@ pub enum Planted {
     IncompleteReplicaServes,
     /// A backfilled replica takes over without waiting for the writes that it has forwarded.
     TakeoverWithoutProof,
-    /// A table that an Evacuated region has kept is never frozen.
+    /// A table that has its only replica in an Evacuated region is never frozen.
     KeptTableNeverFrozen,
     /// Partitions accept the writes of a job's earlier attempts.
     UnfencedJobWrites,
@@ -102,6 +108,8 @@ pub enum Planted {
     LeaseSurvivesTransfer,
     /// The clock of read leases stops while its process is paused.
     LeaseIgnoresPause,
+    /// A pipeline responds to a failed condition without confirming its leadership, or awaiting the writes that it read.
+    AnswersAtOnce,
 }
 
 /// The default changes nothing.
@@ -136,10 +144,10 @@ pub fn knobs() -> Knobs {
     if cfg!(debug_assertions) && super::simulating() { KNOBS.get() } else { Knobs::default() }
 }
 
-/// The size of a batch or window. A simulation reduces it, so that its small tables take many.
+/// The size of a batch or window. A simulation reduces it, so that its small tables need many batches.
 #[inline]
-pub fn batch_size(usual: usize) -> usize {
-    knobs().batch_size_max.map_or(usual, |max| usual.min(max))
+pub fn batch_size(default_size: usize) -> usize {
+    knobs().batch_size_max.map_or(default_size, |max| default_size.min(max))
 }
 
 #[inline]
@@ -147,16 +155,27 @@ pub fn is_planted(bug: Planted) -> bool {
     knobs().planted == Some(bug)
 }
 
+/// Executes a statement only if a simulation has planted the bug, as in
+/// `planted!(EarlyCursor, return)`. This keeps the bug out of the real conditions.
+#[macro_export]
+macro_rules! planted {
+    ($bug:ident, $effect:expr $(,)?) => {
+        if $crate::is_planted($crate::Planted::$bug) {
+            $effect;
+        }
+    };
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{simulate, stop_simulation};
+    use crate::{start_simulation, stop_simulation};
 
     #[test]
     fn a_bug_is_planted_only_during_a_simulation_with_debug_assertions() {
         set_knobs(Knobs { planted: Some(Planted::EarlyCursor), ..Knobs::default() });
         assert!(!is_planted(Planted::EarlyCursor));
-        simulate(1);
+        start_simulation(1);
         assert_eq!(is_planted(Planted::EarlyCursor), cfg!(debug_assertions));
         assert!(!is_planted(Planted::OnlyInitialPeers));
         stop_simulation();

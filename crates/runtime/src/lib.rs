@@ -1,12 +1,12 @@
-//! The runtime seam: tokio in a process; tokio on paused time, with a seeded scheduler and a seeded
-//! random source, in a simulation.
+//! Tasks, time and random numbers. A real process uses tokio directly. A simulation uses tokio with paused time, a
+//! seeded scheduler and a seeded random source.
 //!
-//! Nothing below `server` names `tokio::spawn`, `tokio::time` or a global random source: it calls
-//! the functions here. A simulation thread calls [`simulate`] first; from then on the seed decides
+//! Code below `server` calls the functions here instead of `tokio::spawn`, `tokio::time` or a global random
+//! source. A simulation thread calls [`start_simulation`] first; from then on the seed decides
 //! which of the ready tasks runs, and every random number comes from it. Virtual time is tokio's
 //! paused clock.
 //!
-//! Tested by the simulation's replay test: one seed, one history.
+//! Tested by the simulation's replay test, which checks that a seed always produces the same history.
 
 mod background;
 mod interception;
@@ -20,8 +20,8 @@ mod tick;
 pub use interception::{Interceptor, Point, intercept, set_interceptor};
 pub use knobs::{Knobs, Planted, batch_size, is_planted, knobs, set_knobs};
 pub use simulation::{
-    Panicked, Process, conduct, current_process, has_panicked, kill, pause, polls, resume,
-    simulate, simulating, stop_simulation, trace, trace_hash,
+    Panicked, Process, current_process, has_panicked, kill, pause, poll_count, resume,
+    run_scheduler, simulating, start_simulation, stop_simulation, trace, trace_hash,
 };
 pub use task_group::TaskGroup;
 pub use tick::{next_tick, tick};
@@ -42,19 +42,19 @@ pub fn random() -> u64 {
     simulation::random().unwrap_or_else(|| rand::rng().next_u64())
 }
 
-/// Fills a slice with random bytes, fit for keys and nonces outside of a simulation.
-pub fn fill(bytes: &mut [u8]) {
+/// Fills a slice with random bytes. Outside of a simulation they are suitable for keys and nonces.
+pub fn fill_random(bytes: &mut [u8]) {
     for part in bytes.chunks_mut(8) {
         part.copy_from_slice(&random().to_le_bytes()[..part.len()]);
     }
 }
 
-/// A random number in `0..bound`; 0 where `bound` is 0.
+/// A random number in `0..bound`, or 0 if `bound` is 0.
 pub fn random_below(bound: u64) -> u64 {
     if bound == 0 { 0 } else { random() % bound }
 }
 
-/// One call of [`preempt`] in so many sleeps, and three yield.
+/// Of this many calls of [`preempt`], on average one sleeps and three yield.
 const PREEMPT_ONE_IN: u64 = 32;
 /// Longest sleep of [`preempt`], ms.
 const PREEMPT_MS_MAX: u64 = 20;
@@ -67,7 +67,7 @@ where
     start(None, Box::pin(future), tokio::spawn)
 }
 
-/// As [`spawn`], for a task of each request: outside of a simulation it saves an allocation.
+/// Like [`spawn`], but saves an allocation outside of a simulation. It is meant for per-request tasks.
 pub fn spawn_unboxed(future: impl Future<Output = ()> + Send + 'static) {
     if simulating() {
         spawn(future);
@@ -95,7 +95,7 @@ where
     start(None, Box::pin(future), |future| background::isolated_runtime().spawn(future))
 }
 
-/// Starts a task of a simulated process; outside of a simulation there is only one.
+/// Starts a task in a simulated process. Outside of a simulation, `process` is ignored.
 pub fn spawn_in<F>(process: Process, future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -104,19 +104,19 @@ where
     start(Some(process), Box::pin(future), tokio::spawn)
 }
 
-/// What a task runs. Boxed, because tokio's part of a task is some forty functions, which would be
-/// compiled again for each future.
+/// The future of a task. It is boxed because tokio's task machinery has about forty generic functions, which would
+/// otherwise be compiled again for each type of future.
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Starts a task in the simulation of this thread, or `outside` where there is none.
+/// Starts a task in this thread's simulation, or with `spawn_unsimulated` if there is no simulation.
 fn start<T: Send + 'static>(
     process: Option<Process>,
     future: Boxed<T>,
-    outside: impl FnOnce(Boxed<T>) -> JoinHandle<T>,
+    spawn_unsimulated: impl FnOnce(Boxed<T>) -> JoinHandle<T>,
 ) -> JoinHandle<T> {
     match Gated::new(process, future) {
         Ok(gated) => tokio::spawn(gated),
-        Err(future) => outside(future),
+        Err(future) => spawn_unsimulated(future),
     }
 }
 
@@ -140,7 +140,7 @@ pub async fn timeout<F: Future>(duration: Duration, future: F) -> Result<F::Outp
     tokio::time::timeout(duration, future).await.map_err(|_| TimedOut)
 }
 
-/// Runs work that blocks: on a thread of its own, or in place in a simulation, which has one.
+/// Runs blocking work on a separate thread. A simulation has only one thread, so it runs the work inline.
 pub async fn blocking<T, F>(work: F) -> T
 where
     F: FnOnce() -> T + Send + 'static,
@@ -149,7 +149,7 @@ where
     blocking_at(Priority::Normal, work).await
 }
 
-/// As [`blocking`], at a priority.
+/// Like [`blocking`], but runs the work at the given priority.
 pub async fn blocking_at<T, F>(priority: Priority, work: F) -> T
 where
     F: FnOnce() -> T + Send + 'static,
@@ -194,8 +194,8 @@ pub async fn yield_now() {
     tokio::task::yield_now().await;
 }
 
-/// Lets a simulation put other tasks, or a little time, between two steps of the caller, as threads
-/// of their own would; does nothing outside of one.
+/// Lets a simulation run other tasks, or advance time slightly, between two steps of the caller, as preemptive
+/// threads would. Does nothing outside of a simulation.
 pub async fn preempt() {
     if !simulating() {
         return;

@@ -4,8 +4,8 @@
 //! The calling thread passes its other tasks to a new worker and then does the work itself, so the work may borrow.
 //! Other futures of the same task do not progress meanwhile.
 //!
-//! Work that must yield to point requests runs on a new thread instead, because only a privileged process could restore
-//! the priority of its own.
+//! Low-priority work runs on a new thread instead, because only a privileged process can raise the priority of a thread
+//! again after lowering it.
 //!
 //! # Invariants
 //!
@@ -20,27 +20,27 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The total size of the results that may wait to be encoded.
-const HELD_BYTES_MAX: u32 = 256 << 20;
+const RESULT_BYTES_MAX: u32 = 256 << 20;
 
-/// By [`Priority`], so that urgent work never waits for a thread that the kernel neglects.
+/// One semaphore for each [`Priority`], so that urgent work never waits for a low-priority thread.
 static CORES: LazyLock<[Semaphore; 2]> = LazyLock::new(|| {
     [std::thread::available_parallelism().map_or(1, usize::from); 2].map(Semaphore::new)
 });
-static HELD_BYTES: Semaphore = Semaphore::const_new(HELD_BYTES_MAX as usize);
+static RESULT_MEMORY: Semaphore = Semaphore::const_new(RESULT_BYTES_MAX as usize);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
     Normal,
-    /// The work may hold a lock that a write needs only for a lookup, and sees no task-local state.
+    /// Low-priority work cannot see task-local state. If writes need a lock, the work may hold it only for a lookup.
     Low,
 }
 
 /// Runs work whose input is small, or is charged to a memory limit.
 pub async fn run<T>(work: impl FnOnce() -> T) -> T {
-    on_core(Priority::Normal, work).await
+    run_on_core(Priority::Normal, work).await
 }
 
-/// As [`run`], at a priority. `prepare` runs first, at the caller's own priority, and returns the work.
+/// Like [`run`], but at the given priority. `prepare` runs first, at the caller's priority, and returns the work.
 pub async fn run_at<T: Send, W: FnOnce() -> T + Send>(
     priority: Priority,
     prepare: impl FnOnce() -> W,
@@ -49,10 +49,10 @@ pub async fn run_at<T: Send, W: FnOnce() -> T + Send>(
         Priority::Low if !simulating() => super::background::run_on_new_thread(prepare()),
         Priority::Low | Priority::Normal => prepare()(),
     };
-    on_core(priority, work).await
+    run_on_core(priority, work).await
 }
 
-async fn on_core<T>(priority: Priority, work: impl FnOnce() -> T) -> T {
+async fn run_on_core<T>(priority: Priority, work: impl FnOnce() -> T) -> T {
     if simulating() {
         preempt().await;
         return work();
@@ -66,21 +66,22 @@ async fn on_core<T>(priority: Priority, work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// The memory of a result that waits to be encoded.
-pub struct HeldBytes {
+/// A reservation of memory for a result that waits to be encoded. Dropping it frees the reservation.
+pub struct MemoryReservation {
     _permit: Option<SemaphorePermit<'static>>,
 }
 
-/// Charges a result to the memory limit; `None` if too many others are waiting.
-pub fn hold(bytes: usize) -> Option<HeldBytes> {
+/// Reserves memory for a result. Returns `None` if the reservation would exceed the limit.
+pub fn reserve_memory(bytes: usize) -> Option<MemoryReservation> {
     if simulating() {
-        return Some(HeldBytes { _permit: None });
+        return Some(MemoryReservation { _permit: None });
     }
-    let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(HELD_BYTES_MAX);
-    let permit = HELD_BYTES.try_acquire_many(bytes).map_err(|_| count_refusal()).ok()?;
-    Some(HeldBytes { _permit: Some(permit) })
+    let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(RESULT_BYTES_MAX);
+    let permit = RESULT_MEMORY.try_acquire_many(bytes).map_err(|_| count_refusal()).ok()?;
+    Some(MemoryReservation { _permit: Some(permit) })
 }
 
+/// Counts a request that was rejected because too much work or memory was waiting.
 pub fn count_refusal() {
     metrics::counter!("meridian_long_work_refused_total").increment(1);
 }
@@ -94,7 +95,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn the_only_worker_keeps_serving() {
-        let ((release, released), (began, has_begun)) = (mpsc::channel(), oneshot::channel());
+        let (release, released) = mpsc::channel();
+        let (began, has_begun) = oneshot::channel();
         let work = move || began.send(()).map(|()| released.recv_timeout(Duration::from_secs(120)));
         tokio::spawn(run(work));
         has_begun.await.unwrap();
@@ -120,9 +122,9 @@ mod tests {
 
     #[test]
     fn the_memory_of_waiting_results_is_bounded() {
-        let all = hold(usize::MAX).unwrap();
-        assert!(hold(1).is_none() && hold(0).is_some());
+        let all = reserve_memory(usize::MAX).unwrap();
+        assert!(reserve_memory(1).is_none() && reserve_memory(0).is_some());
         drop(all);
-        assert!(hold(1).is_some());
+        assert!(reserve_memory(1).is_some());
     }
 }

@@ -5,18 +5,18 @@
 //! tasks run depends on the seed alone, not on the order in which a channel or a timer woke them, and
 //! every order is possible. Virtual time, tokio's paused clock, moves only when nothing is ready.
 //!
-//! A gate usually picks the next task itself, so that a turn costs tokio one poll. The conductor does
-//! so when tokio must first start or drop tasks, or fire timers.
+//! A gate usually picks the next task itself, so that a turn costs tokio one poll. A separate task, the
+//! *scheduler*, picks instead when tokio must first start or drop tasks, or fire timers.
 //!
 //! Tasks belong to a process, by default to that of the task that spawned them. The tasks of a
-//! killed process are dropped where they stand; those of a paused one stay ready and do not run.
+//! killed process are dropped at their current await point; those of a paused one stay ready and do not run.
 //!
 //! # Invariants
 //!
 //! - At most one task runs between two decisions.
 //! - The set of ready tasks at a decision does not depend on the order in which they were woken.
 //!
-//! Tested below and by the simulation's replay test: one seed, one history.
+//! Tested below and by the simulation's replay test, which checks that a seed always produces the same history.
 
 use super::process_clock::ProcessClock;
 use rand::rngs::SmallRng;
@@ -32,7 +32,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Task turns at one virtual instant above which the tasks are taken to be in a busy loop, and panic.
+/// After this many turns at one virtual instant, the tasks are assumed to be in a busy loop, and panic.
 const TURNS_PER_INSTANT_MAX: u64 = 500_000;
 /// Turns between two readings of the clock for that check.
 const TURNS_PER_CLOCK_READING: u64 = 1024;
@@ -48,7 +48,7 @@ pub struct Process(pub u64);
 /// A panic of a simulated task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Panicked {
-    /// Whose task it was.
+    /// The process that the task belonged to.
     pub process: Process,
     pub message: String,
 }
@@ -62,10 +62,10 @@ struct Simulation {
     /// Tasks that may run, in an order that depends only on the seed.
     ready: Vec<Arc<Task>>,
     /// The task that runs, or runs next.
-    granted: Option<u64>,
-    /// A task was spawned or dropped since the conductor last checked.
-    is_unsettled: bool,
-    conductor: Option<Waker>,
+    running_task: Option<u64>,
+    /// Whether a task was spawned or dropped since the scheduler last checked.
+    has_task_changes: bool,
+    scheduler: Option<Waker>,
     /// All started tasks, so that those of a killed process can be dropped.
     tasks: BTreeMap<Process, BTreeMap<u64, Arc<Task>>>,
     killed: BTreeSet<Process>,
@@ -79,7 +79,7 @@ struct Simulation {
     /// The last reading of the virtual clock, and the turns since it first had that value.
     instant: Option<Instant>,
     turns: u64,
-    polls: u64,
+    poll_count: u64,
 }
 
 /// Receives wake-ups. A waker can be called while the simulation is borrowed, or after its end.
@@ -90,12 +90,12 @@ struct Inbox(Mutex<Wakeups>);
 struct Wakeups {
     tasks: Vec<Arc<Task>>,
     /// Set while no task is ready.
-    idle_conductor: Option<Waker>,
+    idle_scheduler: Option<Waker>,
 }
 
 impl Inbox {
     fn lock(&self) -> MutexGuard<'_, Wakeups> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -127,8 +127,8 @@ impl Wake for Task {
         }
         let mut wakeups = self.inbox.lock();
         wakeups.tasks.push(Arc::clone(self));
-        if let Some(conductor) = wakeups.idle_conductor.take() {
-            conductor.wake();
+        if let Some(scheduler) = wakeups.idle_scheduler.take() {
+            scheduler.wake();
         }
     }
 }
@@ -137,26 +137,26 @@ impl Wake for Task {
 enum Turn {
     Run { is_busy_loop: bool },
     Wait,
-    Dead,
+    Killed,
 }
 
-fn with<T>(f: impl FnOnce(&mut Simulation) -> T) -> Option<T> {
+fn with_simulation<T>(f: impl FnOnce(&mut Simulation) -> T) -> Option<T> {
     SIMULATION.try_with(|s| s.borrow_mut().as_mut().map(f)).ok().flatten()
 }
 
 /// Makes this thread a simulation: random numbers and the order of tasks come from `seed`.
 ///
-/// The runtime must be single-threaded, with paused time, and run [`conduct`] as its first task.
-pub fn simulate(seed: u64) {
+/// The runtime must be single-threaded, with paused time, and run [`run_scheduler`] as its first task.
+pub fn start_simulation(seed: u64) {
     let simulation = Simulation {
         rng: SmallRng::seed_from_u64(seed),
         next_task: 0,
         current: Process::default(),
         inbox: Arc::default(),
         ready: Vec::new(),
-        granted: None,
-        is_unsettled: false,
-        conductor: None,
+        running_task: None,
+        has_task_changes: false,
+        scheduler: None,
         tasks: BTreeMap::new(),
         killed: BTreeSet::new(),
         paused: BTreeMap::new(),
@@ -166,7 +166,7 @@ pub fn simulate(seed: u64) {
         trace: 0,
         instant: None,
         turns: 0,
-        polls: 0,
+        poll_count: 0,
     };
     SIMULATION.with(|s| *s.borrow_mut() = Some(simulation));
 }
@@ -181,52 +181,53 @@ pub fn stop_simulation() -> Vec<Panicked> {
 
 /// True once a task of this thread's simulation has panicked.
 pub fn has_panicked() -> bool {
-    with(|s| !s.panics.is_empty()).unwrap_or_default()
+    with_simulation(|s| !s.panics.is_empty()).unwrap_or_default()
 }
 
 /// True on a thread that simulates.
 pub fn simulating() -> bool {
-    with(|_| ()).is_some()
+    with_simulation(|_| ()).is_some()
 }
 
 /// The process of the task that runs.
 pub fn current_process() -> Process {
-    with(|s| s.current).unwrap_or_default()
+    with_simulation(|s| s.current).unwrap_or_default()
 }
 
 /// Adds an observation, such as the hash of a message, to [`trace_hash`].
 pub fn trace(value: u64) {
-    with(|s| s.record(value));
+    with_simulation(|s| s.record(value));
 }
 
 /// A hash of all scheduling decisions and observations so far. Two runs of a seed must agree on it.
 pub fn trace_hash() -> u64 {
-    with(|s| s.trace).unwrap_or_default()
+    with_simulation(|s| s.trace).unwrap_or_default()
 }
 
-/// How often the tasks of this thread's simulation have been polled.
-pub fn polls() -> u64 {
-    with(|s| s.polls).unwrap_or_default()
+/// The number of times that the tasks of this thread's simulation have been polled.
+pub fn poll_count() -> u64 {
+    with_simulation(|s| s.poll_count).unwrap_or_default()
 }
 
 /// The next random number of this thread's seed; none outside of a simulation.
 pub(super) fn random() -> Option<u64> {
-    with(|s| s.rng.next_u64())
+    with_simulation(|s| s.rng.next_u64())
 }
 
 /// The clock of the running process; none outside of a simulation.
 pub(super) fn uptime() -> Option<Duration> {
-    let counts_pauses = !super::is_planted(super::Planted::LeaseIgnoresPause);
-    with(|s| s.clock(s.current).read(counts_pauses))
+    let mut counts_pauses = true;
+    crate::planted!(LeaseIgnoresPause, counts_pauses = false);
+    with_simulation(|s| s.clock(s.current).read(counts_pauses))
 }
 
-/// Drops every task of a process where it stands. It cannot come back: a restarted node is another
-/// process.
+/// Drops every task of a process at its current await point. The process cannot be resumed: a restarted node is a
+/// new process.
 pub fn kill(process: Process) {
-    with(|s| {
+    with_simulation(|s| {
         s.killed.insert(process);
         s.paused.remove(&process);
-        s.is_unsettled = true;
+        s.has_task_changes = true;
         for task in s.tasks.remove(&process).unwrap_or_default().into_values() {
             task.has_ended.store(true, Relaxed);
             task.open_gate();
@@ -234,9 +235,9 @@ pub fn kill(process: Process) {
     });
 }
 
-/// Lets no task of a process run until [`resume`]; its timers go on.
+/// Suspends all tasks of a process until [`resume`]. Its timers keep running.
 pub fn pause(process: Process) {
-    with(|s| {
+    with_simulation(|s| {
         s.paused.entry(process).or_default();
         s.clock(process).pause();
     });
@@ -244,21 +245,21 @@ pub fn pause(process: Process) {
 
 /// Lets the tasks of a paused process run again.
 pub fn resume(process: Process) {
-    with(|s| {
+    with_simulation(|s| {
         s.ready.extend(s.paused.remove(&process).unwrap_or_default());
         s.clock(process).resume();
-        s.unsettle();
+        s.defer_decision();
     });
 }
 
-/// Decides which task runs, until the runtime ends. The first task of a simulated runtime, spawned
-/// past the gate.
-pub async fn conduct() {
+/// Schedules tasks until the runtime ends. This must be the first task of a simulated runtime, and must be spawned
+/// without a gate.
+pub async fn run_scheduler() {
     std::future::poll_fn(|cx| {
-        with(|s| {
-            s.conductor.get_or_insert_with(|| cx.waker().clone());
-            if s.granted.is_none() {
-                s.decide();
+        with_simulation(|s| {
+            s.scheduler.get_or_insert_with(|| cx.waker().clone());
+            if s.running_task.is_none() {
+                s.pick_next_task();
             }
         });
         Poll::<()>::Pending
@@ -277,7 +278,7 @@ impl Simulation {
 
     fn new_task(&mut self, process: Option<Process>) -> Arc<Task> {
         self.next_task += 1;
-        self.unsettle();
+        self.defer_decision();
         Arc::new(Task {
             id: self.next_task,
             process: process.unwrap_or(self.current),
@@ -288,49 +289,49 @@ impl Simulation {
         })
     }
 
-    fn wake_conductor(&self) {
-        self.conductor.iter().for_each(Waker::wake_by_ref);
+    fn wake_scheduler(&self) {
+        self.scheduler.iter().for_each(Waker::wake_by_ref);
     }
 
     /// Defers the next decision until tokio has done the work that it has queued.
-    fn unsettle(&mut self) {
-        self.is_unsettled = true;
-        if self.granted.is_none() {
-            self.wake_conductor();
+    fn defer_decision(&mut self) {
+        self.has_task_changes = true;
+        if self.running_task.is_none() {
+            self.wake_scheduler();
         }
     }
 
     /// Picks the next task.
-    fn decide(&mut self) {
-        if std::mem::take(&mut self.is_unsettled) {
-            return self.wake_conductor();
+    fn pick_next_task(&mut self) {
+        if std::mem::take(&mut self.has_task_changes) {
+            return self.wake_scheduler();
         }
         let mut wakeups = self.inbox.lock();
         wakeups.tasks.sort_unstable_by_key(|task| task.id);
         self.ready.extend(wakeups.tasks.drain(..).filter(|task| !task.has_ended.load(Relaxed)));
         while !self.ready.is_empty() {
-            let at = usize::try_from(self.rng.next_u64() % self.ready.len() as u64).unwrap_or(0);
-            let task = self.ready.swap_remove(at);
+            let index = usize::try_from(self.rng.next_u64() % self.ready.len() as u64).unwrap_or(0);
+            let task = self.ready.swap_remove(index);
             if let Some(waiting) = self.paused.get_mut(&task.process) {
                 waiting.push(task);
             } else if !task.has_ended.load(Relaxed) {
                 drop(wakeups);
-                self.granted = Some(task.id);
+                self.running_task = Some(task.id);
                 self.record(task.id);
                 return task.open_gate();
             }
         }
-        wakeups.idle_conductor.clone_from(&self.conductor);
+        wakeups.idle_scheduler.clone_from(&self.scheduler);
     }
 
     fn begin_turn(&mut self, task: &Arc<Task>, gate: &Waker) -> Turn {
-        if self.granted == Some(task.id) && !task.has_ended.load(Relaxed) {
+        if self.running_task == Some(task.id) && !task.has_ended.load(Relaxed) {
             task.is_ready.store(false, Relaxed);
             self.current = task.process;
             return Turn::Run { is_busy_loop: self.count_turn() > TURNS_PER_INSTANT_MAX };
         }
         if self.killed.contains(&task.process) {
-            return Turn::Dead;
+            return Turn::Killed;
         }
         if task.gate.set(gate.clone()).is_ok() {
             self.tasks.entry(task.process).or_default().insert(task.id, Arc::clone(task));
@@ -343,14 +344,14 @@ impl Simulation {
     fn end_turn(&mut self, is_pending: bool) {
         self.current = Process::default();
         if is_pending {
-            self.granted = None;
-            self.decide();
+            self.running_task = None;
+            self.pick_next_task();
         }
     }
 
     /// Counts a turn, and returns about how many there were since virtual time last advanced.
     fn count_turn(&mut self) -> u64 {
-        self.polls += 1;
+        self.poll_count += 1;
         self.turns += 1;
         if self.turns.is_multiple_of(TURNS_PER_CLOCK_READING) || self.turns > TURNS_PER_INSTANT_MAX
         {
@@ -362,16 +363,16 @@ impl Simulation {
         self.turns
     }
 
-    fn forget(&mut self, task: &Task) {
-        self.granted.take_if(|id| *id == task.id);
+    fn remove_task(&mut self, task: &Task) {
+        self.running_task.take_if(|id| *id == task.id);
         if let Some(tasks) = self.tasks.get_mut(&task.process) {
             tasks.remove(&task.id);
         }
-        self.unsettle();
+        self.defer_decision();
     }
 }
 
-/// Holds a task back until it is picked.
+/// A future that is polled only when the scheduler has picked its task.
 pub(super) struct Gated<F> {
     task: Arc<Task>,
     /// Marks the task ready.
@@ -380,10 +381,10 @@ pub(super) struct Gated<F> {
 }
 
 impl<F: Future> Gated<F> {
-    /// Gates a task of a process, by default of the one that spawns it; gives the future back
-    /// outside of a simulation.
+    /// Gates a task of `process`, which defaults to the caller's process. Outside of a simulation, returns the
+    /// future as the error.
     pub(super) fn new(process: Option<Process>, future: F) -> Result<Self, F> {
-        match with(|s| s.new_task(process)) {
+        match with_simulation(|s| s.new_task(process)) {
             Some(task) => Ok(Gated { waker: Arc::clone(&task).into(), task, inner: Some(future) }),
             None => Err(future),
         }
@@ -396,9 +397,9 @@ impl<F: Future + Unpin> Future for Gated<F> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.get_mut();
         let Some(inner) = this.inner.as_mut() else { return Poll::Pending };
-        match with(|s| s.begin_turn(&this.task, cx.waker())) {
+        match with_simulation(|s| s.begin_turn(&this.task, cx.waker())) {
             None | Some(Turn::Wait) => Poll::Pending,
-            Some(Turn::Dead) => {
+            Some(Turn::Killed) => {
                 this.end();
                 Poll::Pending
             }
@@ -407,10 +408,12 @@ impl<F: Future + Unpin> Future for Gated<F> {
                     assert!(!is_busy_loop, "a busy loop stops virtual time");
                     Pin::new(inner).poll(&mut Context::from_waker(&this.waker))
                 }));
-                with(|s| s.end_turn(matches!(polled, Ok(Poll::Pending))));
+                with_simulation(|s| s.end_turn(matches!(polled, Ok(Poll::Pending))));
                 polled.unwrap_or_else(|panic| {
                     let process = this.task.process;
-                    with(|s| s.panics.push(Panicked { process, message: message(&*panic) }));
+                    with_simulation(|s| {
+                        s.panics.push(Panicked { process, message: panic_message(&*panic) })
+                    });
                     resume_unwind(panic)
                 })
             }
@@ -419,15 +422,15 @@ impl<F: Future + Unpin> Future for Gated<F> {
 }
 
 impl<F> Gated<F> {
-    /// A task that a destructor spawns belongs to the process of the dropped task.
+    /// Drops the future. A task that its destructor spawns belongs to the same process.
     fn end(&mut self) {
         self.task.has_ended.store(true, Relaxed);
-        let before = with(|s| {
-            s.forget(&self.task);
+        let before = with_simulation(|s| {
+            s.remove_task(&self.task);
             std::mem::replace(&mut s.current, self.task.process)
         });
         self.inner = None;
-        with(|s| s.current = before.unwrap_or_default());
+        with_simulation(|s| s.current = before.unwrap_or_default());
     }
 }
 
@@ -437,7 +440,7 @@ impl<F> Drop for Gated<F> {
     }
 }
 
-fn message(panic: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "a panic".into())
 }
@@ -449,17 +452,18 @@ mod tests {
 
     /// Runs a simulation in which ten tasks of one process write down when they run, twice each.
     fn order(seed: u64, around: impl Fn(Process) + Send + 'static) -> Vec<u64> {
-        simulate(seed);
+        start_simulation(seed);
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let order = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&order);
         runtime.block_on(async {
-            tokio::spawn(conduct());
+            tokio::spawn(run_scheduler());
             let world = rt::spawn(async move {
                 let process = Process(7);
                 let (done, mut all_done) = tokio::sync::mpsc::channel::<()>(1);
                 for n in 0..10 {
-                    let (seen, done) = (Arc::clone(&seen), done.clone());
+                    let seen = Arc::clone(&seen);
+                    let done = done.clone();
                     rt::spawn_in(process, async move {
                         let _done = done;
                         for _ in 0..2 {
@@ -507,10 +511,10 @@ mod tests {
 
     #[test]
     fn a_panic_is_reported() {
-        simulate(1);
+        start_simulation(1);
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            tokio::spawn(conduct());
+            tokio::spawn(run_scheduler());
             let failed = rt::spawn_in(Process(3), async { panic!("of task {}", 5) }).await;
             assert!(failed.is_err());
         });

@@ -34,7 +34,7 @@ type Member = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 thread_local! {
     static CURRENT: Cell<Option<TaskGroup>> = const { Cell::new(None) };
-    /// The group whose members [`TaskGroup::wake_lazily`] is waking. It is only compared.
+    /// The group whose members [`TaskGroup::wake_lazily`] is waking. The pointer is never dereferenced.
     static LAZY: Cell<*const Shared> = const { Cell::new(std::ptr::null()) };
 }
 
@@ -51,14 +51,14 @@ struct Shared {
 
 #[derive(Default)]
 struct Inbox {
-    /// Each with whether it is polled last.
+    /// The new members, each with a flag that is true if the member is polled last.
     members: Vec<(Member, bool)>,
     has_executor: bool,
 }
 
 impl Shared {
     fn inbox(&self) -> MutexGuard<'_, Inbox> {
-        self.inbox.lock().expect("no holder panics")
+        self.inbox.lock().expect("the lock is not poisoned")
     }
 
     fn wake(&self, bit: u64) {
@@ -102,8 +102,8 @@ impl TaskGroup {
         }
     }
 
-    /// Creates a group from the tasks that `start` passes to [`TaskGroup::spawn_in_current`]. The last of them is polled
-    /// after the other ready members, so that it finds all their messages at once.
+    /// Creates a group from the tasks that `start` passes to [`TaskGroup::spawn_in_current`]. The last task is polled
+    /// after the other ready members, so that it receives all their messages in one poll.
     pub fn start(start: impl FnOnce()) -> TaskGroup {
         let group = TaskGroup::default();
         group.0.inbox().has_executor = true;
@@ -177,17 +177,17 @@ struct Members {
 
 impl Members {
     /// Moves the new members into slots, and returns their bits.
-    fn adopt(&mut self, shared: &Arc<Shared>) -> u64 {
+    fn add_spawned(&mut self, shared: &Arc<Shared>) -> u64 {
         let mut bits = 0;
         for (member, is_last) in shared.inbox().members.drain(..) {
             let free = self.slots.iter().position(|(member, _)| member.is_none());
-            let at = free.unwrap_or(self.slots.len());
-            let bit = 1 << (at % MEMBER_BITS);
+            let index = free.unwrap_or(self.slots.len());
+            let bit = 1 << (index % MEMBER_BITS);
             if free.is_none() {
                 let waker = Arc::new(MemberWaker { shared: Arc::clone(shared), bit });
                 self.slots.push((None, waker.into()));
             }
-            self.slots[at].0 = Some(member);
+            self.slots[index].0 = Some(member);
             self.count += 1;
             self.last |= if is_last { bit } else { 0 };
             bits |= bit;
@@ -210,13 +210,13 @@ impl Members {
     }
 
     /// Polls the ready members. Returns true if some are still ready.
-    fn turn(&mut self, shared: &Arc<Shared>) -> bool {
+    fn run_turn(&mut self, shared: &Arc<Shared>) -> bool {
         let is_simulated = super::simulating();
         let mut ready = 0;
         for pass in 0.. {
             ready |= shared.ready.swap(AWAKE, AcqRel) & !AWAKE;
             if ready & SPAWNED != 0 {
-                ready = ready & !SPAWNED | self.adopt(shared);
+                ready = ready & !SPAWNED | self.add_spawned(shared);
             }
             if ready == 0 {
                 return shared.ready.compare_exchange(AWAKE, 0, AcqRel, Acquire).is_err();
@@ -253,12 +253,13 @@ impl Future for Executor {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let Executor { group, members } = self.get_mut();
         group.0.executor.register(cx.waker());
-        if group.enter(|| members.turn(&group.0)) {
+        if group.enter(|| members.run_turn(&group.0)) {
             cx.waker().wake_by_ref();
         } else if members.count == 0 {
             let mut inbox = group.0.inbox();
             if inbox.members.is_empty() {
-                (inbox.has_executor, members.has_ended) = (false, true);
+                inbox.has_executor = false;
+                members.has_ended = true;
                 return Poll::Ready(());
             }
         }
@@ -267,7 +268,7 @@ impl Future for Executor {
 }
 
 impl Drop for Executor {
-    /// After a panic, or at the end of the runtime, the members in the inbox would keep their own group alive.
+    /// Drops the members in the inbox, which would otherwise keep the group alive after a panic or a runtime shutdown.
     fn drop(&mut self) {
         if self.members.has_ended {
             return;
@@ -296,7 +297,8 @@ mod tests {
             let (keep_open, kept_open) = oneshot::channel::<()>();
             group.spawn(Box::pin(async { drop(kept_open.await) }));
             for _ in 0..3 * MEMBER_BITS {
-                let (report, (wake, woken)) = (report.clone(), oneshot::channel());
+                let report = report.clone();
+                let (wake, woken) = oneshot::channel();
                 group.spawn(Box::pin(async move {
                     woken.await.unwrap();
                     let child = async move { report.try_send(tokio::task::id()).unwrap() };
@@ -328,7 +330,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_ends_all_members_and_the_group_stays_usable() {
-        let (group, (held, released)) = (TaskGroup::default(), oneshot::channel::<()>());
+        let group = TaskGroup::default();
+        let (held, released) = oneshot::channel::<()>();
         group.spawn(Box::pin(async move {
             let _held = held;
             std::future::pending().await
@@ -342,9 +345,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_member_that_is_woken_lazily_waits_for_another_event_or_a_flush() {
-        let (group, (report, mut reports)) = (TaskGroup::default(), mpsc::channel(8));
+        let group = TaskGroup::default();
+        let (report, mut reports) = mpsc::channel(8);
         let [first, second, third] = [1, 2, 3].map(|number| {
-            let (report, (wake, woken)) = (report.clone(), oneshot::channel::<()>());
+            let report = report.clone();
+            let (wake, woken) = oneshot::channel::<()>();
             group.spawn(Box::pin(async move {
                 let _ = woken.await;
                 report.try_send(number).unwrap();
@@ -366,11 +371,12 @@ mod tests {
     }
 
     fn order(seed: u64) -> Vec<u8> {
-        crate::simulate(seed);
+        crate::start_simulation(seed);
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        runtime.spawn(crate::conduct());
+        runtime.spawn(crate::run_scheduler());
         let world = async {
-            let (group, (report, mut reports)) = (TaskGroup::default(), mpsc::channel(8));
+            let group = TaskGroup::default();
+            let (report, mut reports) = mpsc::channel(8);
             for (number, report) in (0..8).zip(std::iter::repeat_n(report, 8)) {
                 group.spawn(Box::pin(async move { report.try_send(number).unwrap() }));
             }

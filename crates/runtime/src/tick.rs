@@ -8,16 +8,16 @@ use tokio::time::{Instant, Sleep};
 static ORIGIN: LazyLock<(Instant, Duration)> =
     LazyLock::new(|| (Instant::from_std(std::time::Instant::now()), super::uptime()));
 
-/// The first multiple of `interval` that is more than `gap` away. A simulation does not align, because its processes
-/// would then always act at the same instants.
-pub fn next_tick(interval: Duration, gap: Duration) -> Instant {
+/// The first multiple of `interval` that is more than `delay_min` away. A simulation does not align ticks, because its
+/// processes would then always act at the same instants.
+pub fn next_tick(interval: Duration, delay_min: Duration) -> Instant {
     let now = super::now();
     if super::simulating() {
         return now + interval;
     }
     let (origin, uptime) = *ORIGIN;
-    let phase = (uptime + (now - origin) + gap).as_nanos() % interval.as_nanos().max(1);
-    now + gap + interval - Duration::from_nanos(u64::try_from(phase).unwrap_or(0))
+    let phase = (uptime + (now - origin) + delay_min).as_nanos() % interval.as_nanos().max(1);
+    now + delay_min + interval - Duration::from_nanos(u64::try_from(phase).unwrap_or(0))
 }
 
 /// Waits for one period of a periodic task, which is between a half and one and a half times `interval`.
@@ -37,7 +37,8 @@ mod tests {
         let first = tick(ms(100)).deadline();
         for interval in [100, 500, 200, 1000].map(ms) {
             tokio::time::sleep(ms(37)).await;
-            let (now, next) = (Instant::now(), tick(interval).deadline());
+            let now = Instant::now();
+            let next = tick(interval).deadline();
             assert!((interval / 2..=interval * 3 / 2).contains(&(next - now)));
             assert_eq!((next - first).as_nanos() % ms(100).as_nanos(), 0);
         }

@@ -6,7 +6,7 @@
 //!   change nothing.
 //! - The metric for the remaining days refers to the certificate in effect.
 //!
-//! Tested by `config/tls_tests.rs`.
+//! Tested by `tls_tests.rs` of `meridian-config`.
 
 use meridian_client::tls::Tls;
 use std::time::{Duration, SystemTime};
@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 const DAY_SECONDS: f64 = 24.0 * 3600.0;
 
-/// Follows the files for ever.
+/// Polls the files forever.
 pub async fn follow(tls: Tls) {
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     let mut reported = None;
@@ -25,7 +25,7 @@ pub async fn follow(tls: Tls) {
     }
 }
 
-/// Reads the files once. A mistake is logged once, as long as it is the same.
+/// Reads the files once. An error is logged unless it equals the previous one.
 fn reload_files(tls: &Tls, reported: &mut Option<String>) {
     let problem = match tls.renew() {
         Ok(false) => None,

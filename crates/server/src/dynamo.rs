@@ -1,6 +1,6 @@
 //! The DynamoDB API behind the HTTP endpoint.
 
-use crate::http::{HttpAnswer, RequestHandler};
+use crate::http::{OperationResponse, RequestHandler};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::HeaderValue;
@@ -8,14 +8,15 @@ use meridian_admin::backend::AdminBackend;
 use meridian_api::leader_hint::LeaderHint;
 use meridian_api::timing::{FinishedRequest, RequestTiming};
 use meridian_api::trace::Span;
-use meridian_api::{Backend, RequestContext, Sender, fencing, replica_regions};
+use meridian_api::{Backend, RequestContext, RequestError, Sender, replica_regions};
 use meridian_base::NodeId;
 use meridian_control::health::ProbeHealth;
+use meridian_routing::fencing::Tokens;
 use meridian_wire::{ApiError, Operation};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Answers requests by the operations of `meridian_api` over a node.
+/// Handles requests with the operations of `meridian_api` on a node.
 ///
 /// Not generic: the operations would be compiled with the binary crate, which is optimised for
 /// size.
@@ -48,23 +49,36 @@ impl RequestHandler for ApiHandler {
         body: Bytes,
         sender: Option<Sender>,
         resources: Option<&mut BTreeSet<String>>,
-    ) -> HttpAnswer {
-        let (backend, sender) = (&*self.backend, sender.as_ref());
+        fencing_tokens: Option<&Tokens>,
+    ) -> OperationResponse {
+        let backend = &*self.backend;
+        let sender = sender.as_ref();
         let context = &self.context;
-        match meridian_api::handle(backend, context, sender, target, &body, resources).await {
-            Ok(answer) => HttpAnswer {
+        let result = meridian_api::handle_with_tokens(
+            backend,
+            context,
+            sender,
+            target,
+            &body,
+            resources,
+            fencing_tokens,
+        );
+        match result.await {
+            Ok(answer) => OperationResponse {
                 status: 200,
                 body: Bytes::from(answer),
                 error: None,
                 resend_to: None,
                 hold: None,
             },
-            Err(error @ (ApiError::RpoLimitReached(_) | ApiError::NoQuorum(_))) => {
-                HttpAnswer { resend_to: self.resend_to(target, &body), ..HttpAnswer::of(&error) }
-            }
-            Err(error) => {
-                let redirect = fencing::take_redirect().and_then(|it| it.to_string().parse().ok());
-                HttpAnswer { resend_to: redirect, ..HttpAnswer::of(&error) }
+            Err(RequestError { error, hold, redirect }) => {
+                let resend_to = match error {
+                    ApiError::RpoLimitReached(_) | ApiError::NoQuorum(_) => {
+                        self.resend_to(target, &body)
+                    }
+                    _ => redirect.and_then(|it| it.to_string().parse().ok()),
+                };
+                OperationResponse { resend_to, hold, ..OperationResponse::of(&error) }
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The HTTP server, admin API, metrics, configuration and router.
+//! The HTTP listeners for clients and operators, with their metrics, traces and audit log.
 //!
 //! # Invariants
 //!
@@ -9,24 +9,21 @@
 //! Tested beside the code over real sockets on free ports.
 
 pub mod admin;
-pub mod answers;
 pub mod audit;
 pub mod certificate_watch;
-pub mod config;
 pub mod credentials;
 mod dynamo;
 pub mod faults;
 pub mod http;
 pub mod listener;
 pub mod load_shedding;
-pub mod logging;
 pub mod metering;
 pub mod origin;
 pub mod panics;
 pub mod process;
-pub mod router;
+pub mod responses;
 pub mod shutdown_notice;
 pub mod traces;
-mod write_expiry;
+pub mod write_expiry;
 
 pub use dynamo::ApiHandler;

@@ -14,34 +14,33 @@
 
 use crate::process;
 use bytes::Bytes;
+use meridian_config::REQUEST_MEMORY_BYTES_MIN;
 use metrics::{Counter, counter};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Least memory that a node works with: seven eighths of it are enough for the largest request beside others.
-pub const REQUEST_MEMORY_BYTES_MIN: usize = 64 << 20;
-/// Most memory that a process gives them if nobody says how much.
-const UNASKED_BYTES_MAX: usize = 2 << 30;
-/// A request is small up to this size, bytes.
+/// The upper bound of the default memory limit.
+const DEFAULT_BYTES_MAX: usize = 2 << 30;
+/// A request up to this size counts as small.
 const SMALL_BYTES_MAX: usize = 64 << 10;
-/// How often the body of a request is in memory while it is carried out: as text, as values, in the log.
+/// The number of copies of a request's body in memory during execution: as text, as values, and in the log.
 const COPIES: usize = 3;
 /// The memory of one decoded attribute value, whose JSON object may be 11 bytes. Maps and sets need the most.
 const VALUE_BYTES: usize = 256;
 
-/// What all requests of a process may use; clones share it.
+/// The memory budget of all requests of a process. Clones share it.
 #[derive(Clone)]
 pub struct RequestMemory(Arc<Shared>);
 
 struct Shared {
     bytes_max: usize,
-    used: Mutex<Used>,
+    used: Mutex<MemoryUsage>,
     refused: Counter,
 }
 
 #[derive(Default)]
-struct Used {
+struct MemoryUsage {
     all: usize,
     /// Memory used by bodies of unauthenticated requests, in total and per address.
     unauthenticated: usize,
@@ -50,12 +49,12 @@ struct Used {
 
 /// There is no memory for a request now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Exhausted;
+pub struct MemoryExhausted;
 
-/// What fits the machine, bytes: an eighth of its memory.
-pub fn fitting() -> usize {
+/// The default limit in bytes: an eighth of the machine's memory.
+pub fn default_limit() -> usize {
     let eighth = usize::try_from(process::memory_bytes() / 8).unwrap_or(usize::MAX);
-    eighth.clamp(REQUEST_MEMORY_BYTES_MIN, UNASKED_BYTES_MAX)
+    eighth.clamp(REQUEST_MEMORY_BYTES_MIN, DEFAULT_BYTES_MAX)
 }
 
 impl RequestMemory {
@@ -64,36 +63,37 @@ impl RequestMemory {
         RequestMemory(Arc::new(Shared { bytes_max, used: Mutex::default(), refused }))
     }
 
-    /// Begins a request without any memory; `unauthenticated_from` is where it comes from while nobody has proven who sent it.
-    pub(crate) fn begin(&self, unauthenticated_from: Option<IpAddr>) -> Share {
-        Share { memory: self.clone(), bytes: 0, unauthenticated_from }
+    /// Starts an empty reservation. `unauthenticated_from` is the client's address if the client has not authenticated.
+    pub fn begin(&self, unauthenticated_from: Option<IpAddr>) -> Reservation {
+        Reservation { memory: self.clone(), bytes: 0, unauthenticated_from }
     }
 
-    /// Counts an answer until the last copy of it is dropped.
-    pub(crate) fn answer(&self, body: Bytes) -> Bytes {
+    /// Charges a response body until its last copy is dropped.
+    pub fn charge_response(&self, body: Bytes) -> Bytes {
         self.used().all += body.len();
-        Share { memory: self.clone(), bytes: body.len(), unauthenticated_from: None }.held_by(body)
+        Reservation { memory: self.clone(), bytes: body.len(), unauthenticated_from: None }
+            .attach_to(body)
     }
 
-    fn used(&self) -> MutexGuard<'_, Used> {
+    fn used(&self) -> MutexGuard<'_, MemoryUsage> {
         self.0.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What one request uses; dropping it gives it back.
-pub(crate) struct Share {
+/// The memory that one request has reserved. Dropping it releases the memory.
+pub struct Reservation {
     memory: RequestMemory,
     bytes: usize,
     unauthenticated_from: Option<IpAddr>,
 }
 
-impl Share {
-    /// Takes more for its body, if there is so much for a request like this one.
-    pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), Exhausted> {
+impl Reservation {
+    /// Reserves more memory for the body, if the limits for this kind of request allow it.
+    pub fn grow(&mut self, bytes: usize) -> Result<(), MemoryExhausted> {
         self.take(bytes, self.bytes + bytes <= SMALL_BYTES_MAX)
     }
 
-    fn take(&mut self, bytes: usize, is_small: bool) -> Result<(), Exhausted> {
+    fn take(&mut self, bytes: usize, is_small: bool) -> Result<(), MemoryExhausted> {
         let eighth = self.memory.0.bytes_max / 8;
         let spare = if is_small { eighth } else { 0 };
         let mut used = self.memory.used();
@@ -105,7 +105,7 @@ impl Share {
         }
         if !fits {
             self.memory.0.refused.increment(1);
-            return Err(Exhausted);
+            return Err(MemoryExhausted);
         }
         used.all += bytes;
         if let Some(address) = self.unauthenticated_from {
@@ -116,21 +116,21 @@ impl Share {
         Ok(())
     }
 
-    /// Takes what it needs to carry out a request that was received whole, from somebody who may make it.
-    pub(crate) fn carry_out(&mut self, body: &[u8]) -> Result<(), Exhausted> {
-        self.become_known();
+    /// Reserves the memory to execute a request that has been received completely and authenticated.
+    pub(crate) fn reserve_execution(&mut self, body: &[u8]) -> Result<(), MemoryExhausted> {
+        self.mark_authenticated();
         let values = memchr::memchr_iter(b'{', body).count() * VALUE_BYTES;
         // Every request must fit on an otherwise idle node.
         let values = values.min((self.memory.0.bytes_max / 4 * 3).saturating_sub(self.bytes));
         self.take(values.max(self.bytes * (COPIES - 1)), self.bytes <= SMALL_BYTES_MAX)
     }
 
-    /// The same bytes, which keep this until the last copy of them is dropped.
-    pub(crate) fn held_by(self, body: Bytes) -> Bytes {
-        Bytes::from_owner(Held { body, _share: self })
+    /// Returns the same bytes, which keep this reservation until their last copy is dropped.
+    pub fn attach_to(self, body: Bytes) -> Bytes {
+        Bytes::from_owner(ReservedBytes { body, _reservation: self })
     }
 
-    fn become_known(&mut self) {
+    fn mark_authenticated(&mut self) {
         let Some(address) = self.unauthenticated_from.take() else { return };
         let mut used = self.memory.used();
         used.unauthenticated -= self.bytes;
@@ -143,19 +143,19 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.become_known();
+        self.mark_authenticated();
         self.memory.used().all -= self.bytes;
     }
 }
 
-struct Held {
+struct ReservedBytes {
     body: Bytes,
-    _share: Share,
+    _reservation: Reservation,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.body
     }
@@ -172,13 +172,13 @@ mod tests {
         let memory = RequestMemory::new(64 * MB);
         let mut large = memory.begin(None);
         large.grow(16 * MB).unwrap();
-        large.carry_out(b"").unwrap();
+        large.reserve_execution(b"").unwrap();
         let mut other = memory.begin(None);
-        assert_eq!(other.grow(9 * MB), Err(Exhausted));
+        assert_eq!(other.grow(9 * MB), Err(MemoryExhausted));
         assert_eq!(other.grow(8 * MB), Ok(()));
-        assert_eq!(memory.begin(None).grow(MB), Err(Exhausted));
+        assert_eq!(memory.begin(None).grow(MB), Err(MemoryExhausted));
         let mut small = memory.begin(None);
-        assert_eq!(small.grow(SMALL_BYTES_MAX).and_then(|()| small.carry_out(b"")), Ok(()));
+        assert_eq!(small.grow(SMALL_BYTES_MAX).and_then(|()| small.reserve_execution(b"")), Ok(()));
         drop((large, small));
         assert_eq!(other.grow(MB), Ok(()));
         drop(other);
@@ -190,7 +190,10 @@ mod tests {
         let memory = RequestMemory::new(64 * MB);
         let admit = |body: &str| {
             let mut share = memory.begin(None);
-            share.grow(body.len()).and_then(|()| share.carry_out(body.as_bytes())).map(|()| share)
+            share
+                .grow(body.len())
+                .and_then(|()| share.reserve_execution(body.as_bytes()))
+                .map(|()| share)
         };
         let nested = r#"{"M":{"a":{"N":"1"}}},"#.repeat(100_000);
         let first = admit(&nested).unwrap();
@@ -202,10 +205,10 @@ mod tests {
     #[test]
     fn an_answer_counts_until_it_is_sent_and_is_never_refused() {
         let memory = RequestMemory::new(64 * MB);
-        let answer = memory.answer(Bytes::from(vec![7; 65 * MB]));
+        let answer = memory.charge_response(Bytes::from(vec![7; 65 * MB]));
         let rest = answer.slice(MB..2 * MB);
         drop(answer);
-        assert_eq!(memory.begin(None).grow(1), Err(Exhausted));
+        assert_eq!(memory.begin(None).grow(1), Err(MemoryExhausted));
         assert_eq!(rest[0], 7);
         drop(rest);
         assert_eq!(memory.begin(None).grow(1), Ok(()));
@@ -221,12 +224,12 @@ mod tests {
             assert_eq!(share.grow(8 * MB), Ok(()));
             shares.push(share);
         }
-        assert_eq!(from(1).grow(MB), Err(Exhausted));
-        assert_eq!(from(3).grow(MB), Err(Exhausted), "unauthenticated requests share half");
+        assert_eq!(from(1).grow(MB), Err(MemoryExhausted));
+        assert_eq!(from(3).grow(MB), Err(MemoryExhausted), "unauthenticated requests share half");
         assert_eq!(from(1).grow(1000), Ok(()), "small ones have their own part");
         assert_eq!(memory.begin(None).grow(MB), Ok(()));
         // Once authenticated, a request no longer counts against the unauthenticated quota.
-        shares[0].become_known();
+        shares[0].mark_authenticated();
         assert_eq!(from(1).grow(MB), Ok(()));
         drop(shares);
         let used = memory.used();

@@ -1,4 +1,4 @@
-//! The metrics of the process as Prometheus reads them.
+//! The metrics of the process, in the Prometheus text format.
 
 use meridian_client::prometheus::Registry;
 use metrics::Key;

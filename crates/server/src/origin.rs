@@ -4,9 +4,9 @@
 //!
 //! - A claimed origin is trusted only from a caller whose certificate has the router role in this
 //!   cluster. The claim is removed from all other requests.
-//! - `Host` and whatever else a client may have signed stays as it is.
+//! - `Host` and all other headers that a client may have signed are left unchanged.
 //!
-//! Tested below and by `router/tls_tests.rs`.
+//! Tested below and by `tls_tests.rs` of `meridian-router`.
 
 use crate::listener::Caller;
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
@@ -20,7 +20,7 @@ static IS_ENCRYPTED: HeaderName = HeaderName::from_static("x-meridian-client-tls
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Origin {
     pub address: IpAddr,
-    /// Whether nobody between the client and this cluster could read it.
+    /// Whether the client's connection to the cluster was encrypted.
     pub is_encrypted: bool,
 }
 
@@ -31,8 +31,8 @@ impl From<Caller> for Origin {
 }
 
 impl Origin {
-    /// Finds out where a request comes from, and takes the headers that say so off it.
-    pub(crate) fn settle<B>(request: &mut Request<B>, caller: Caller) -> Origin {
+    /// Determines the origin of a request, and removes the headers that claim one.
+    pub fn resolve<B>(request: &mut Request<B>, caller: Caller) -> Origin {
         let headers = request.headers_mut();
         let named = (headers.remove(&ADDRESS), headers.remove(&IS_ENCRYPTED));
         let is_router = caller.role == Some(Role::Router);
@@ -43,8 +43,8 @@ impl Origin {
         origin.unwrap_or_else(|| caller.into())
     }
 
-    /// Says it to a node, in place of whatever the client said.
-    pub(crate) fn announce(self, headers: &mut HeaderMap) {
+    /// Sets the headers that report this origin to a node, replacing any that the client sent.
+    pub fn announce(self, headers: &mut HeaderMap) {
         let address = HeaderValue::from_str(&self.address.to_string());
         headers.insert(ADDRESS.clone(), address.expect("an IP address is ASCII"));
         let encrypted = if self.is_encrypted { "true" } else { "false" };
@@ -70,7 +70,7 @@ mod tests {
             let mut request = Request::new(());
             request.headers_mut().insert("host", HeaderValue::from_static("db"));
             client.announce(request.headers_mut());
-            let origin = Origin::settle(&mut request, caller);
+            let origin = Origin::resolve(&mut request, caller);
             assert_eq!(request.headers().len(), 1, "only the host is left");
             origin
         };

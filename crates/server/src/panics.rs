@@ -7,7 +7,8 @@
 //!
 //! - While a [`FailFast`] exists, a panic that nothing catches aborts the process. Acknowledged writes survive that as
 //!   they survive any crash.
-//! - So does a panic over a poisoned lock, even if it is caught: only a restart repairs the state behind the lock.
+//! - A panic caused by a poisoned lock also aborts the process, even if it is caught: only a restart repairs the state
+//!   behind the lock.
 //!
 //! Tested below, in child processes.
 
@@ -56,7 +57,8 @@ pub(crate) fn count() -> u64 {
 
 fn on_panic(panic: &PanicHookInfo<'_>) {
     COUNT.fetch_add(1, Ordering::Relaxed);
-    let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+    let thread = std::thread::current();
+    let backtrace = Backtrace::capture();
     let thread = thread.name().unwrap_or("<unnamed>");
     stderr::line(format_args!("thread '{thread}' {panic}"));
     if backtrace.status() == BacktraceStatus::Captured {
@@ -79,8 +81,8 @@ fn on_panic(panic: &PanicHookInfo<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::LogFormat;
     use crate::metering::MetricsPage;
+    use meridian_config::LogFormat;
     use rustix::process::{Resource, Rlimit, Signal, setrlimit};
     use std::os::unix::process::ExitStatusExt;
     use std::process::Command;
@@ -93,7 +95,7 @@ mod tests {
     fn expect_in_child(aborts: bool, scenario: impl AsyncFnOnce(FailFast)) {
         if std::env::var_os(CHILD).is_some() {
             setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }).unwrap();
-            crate::logging::start(LogFormat::Text, "error");
+            meridian_config::logging::start(LogFormat::Text, "error");
             install_hook();
             return tokio::runtime::Runtime::new().unwrap().block_on(scenario(FailFast::enable()));
         }
@@ -127,7 +129,7 @@ mod tests {
             let lock = Mutex::new(());
             for _ in 0..2 {
                 let _ = panics::catch(|| {
-                    let _held = lock.lock().expect("no holder panics");
+                    let _held = lock.lock().expect("the lock is not poisoned");
                     fail();
                 });
             }

@@ -1,11 +1,11 @@
 //! How a node announces a graceful shutdown, so that a router can tell it from a crash.
 //!
-//! A router's probe asks for a lease: the node's promise not to close its client port voluntarily for that long. A
-//! node that is shutting down grants none, says so, and waits for the leases that it has granted. A port that refuses
-//! connections during a lease therefore belongs to a process that died. A router that misses the announcement, because
-//! it was paused or the network is slow, holds no lease by then and concludes nothing.
+//! A router's probe asks for a lease: the node's promise not to close its client port voluntarily for that long. A node
+//! that is shutting down grants no new lease, announces the shutdown, and waits until its leases have expired. A port
+//! that refuses connections during a lease therefore belongs to a process that died. A router that misses the
+//! announcement, because it was paused or the network is slow, holds no lease by then and does not assume a crash.
 //!
-//! Tested below and by `router/tests/fast_failover.rs`.
+//! Tested below and by `tests/fast_failover.rs` of `meridian-router`.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,9 +13,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// In a probe, the lease that is requested; in its response, the lease that is granted. Milliseconds.
-pub(crate) static LEASE: HeaderName = HeaderName::from_static("x-meridian-lease-ms");
+pub static LEASE: HeaderName = HeaderName::from_static("x-meridian-lease-ms");
 /// In the response to a probe: the node is shutting down.
-pub(crate) static STOPPING: HeaderName = HeaderName::from_static("x-meridian-stopping");
+pub static STOPPING: HeaderName = HeaderName::from_static("x-meridian-stopping");
 
 /// Longest lease, and so the longest time by which callers, who are not authenticated, can delay a shutdown.
 const LEASE_MAX: Duration = Duration::from_secs(2);
@@ -44,7 +44,7 @@ impl ShutdownNotice {
     }
 
     /// Adds the announcement, or the lease that `request` asks for, to the response to a probe.
-    pub(crate) fn respond(&self, request: &HeaderMap, response: &mut HeaderMap) {
+    pub fn respond(&self, request: &HeaderMap, response: &mut HeaderMap) {
         let mut state = self.state();
         if state.is_stopping {
             response.insert(STOPPING.clone(), HeaderValue::from_static("true"));
@@ -60,11 +60,11 @@ impl ShutdownNotice {
     }
 }
 
-pub(crate) fn lease(headers: &HeaderMap) -> Option<Duration> {
+pub fn lease(headers: &HeaderMap) -> Option<Duration> {
     headers.get(&LEASE)?.to_str().ok()?.parse().ok().map(Duration::from_millis)
 }
 
-pub(crate) fn set_lease(headers: &mut HeaderMap, lease: Duration) {
+pub fn set_lease(headers: &mut HeaderMap, lease: Duration) {
     headers.insert(LEASE.clone(), u64::try_from(lease.as_millis()).unwrap_or(u64::MAX).into());
 }
 
@@ -82,7 +82,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_shutdown_waits_for_leases_and_grants_no_more() {
-        let (notice, begin) = (ShutdownNotice::default(), Instant::now());
+        let notice = ShutdownNotice::default();
+        let begin = Instant::now();
         assert_eq!(lease(&probe(&notice, "40")), Some(Duration::from_millis(40)));
         probe(&notice, "1");
         notice.announce().await;

@@ -3,7 +3,8 @@
 //! A request can wait in a socket buffer for as long as its node is paused or cut off. It gets its version when it is
 //! evaluated, so it would then overwrite everything that another region has written to the item since the failover.
 //!
-//! A node reports its monotonic clock to probes, and a router states each write's expiry on that clock.
+//! A node reports its monotonic clock to probes, and a router states each write's expiry on that clock. A read expires
+//! too, but only when the router stops waiting for it.
 //!
 //! # Invariants
 //!
@@ -16,27 +17,27 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// In the response to a probe: the node's [`Reading`].
+/// In the response to a probe: the node's [`ClockReading`].
 static CLOCK: HeaderName = HeaderName::from_static("x-meridian-clock");
-/// In a request: the [`Reading`] by which its headers must have reached the node.
-pub(crate) static EXPIRES: HeaderName = HeaderName::from_static("x-meridian-expires");
+/// In a request: the [`ClockReading`] by which its headers must have reached the node.
+pub static EXPIRES: HeaderName = HeaderName::from_static("x-meridian-expires");
 /// Marks the response to a request that had expired, and had no effect.
-pub(crate) static EXPIRED: HeaderName = HeaderName::from_static("x-meridian-expired");
+pub static EXPIRED: HeaderName = HeaderName::from_static("x-meridian-expired");
 /// The additional time for a body, at 1 Mbit/s.
 const TIME_PER_BYTE: Duration = Duration::from_micros(8);
 
 /// A time on the clock of one process. The text form is `PROCESS.MILLISECONDS`.
 #[derive(Debug, Clone, Copy)]
-struct Reading {
+struct ClockReading {
     process: u32,
     time: Duration,
 }
 
-impl Reading {
-    fn parse(header: &HeaderValue) -> Option<Reading> {
+impl ClockReading {
+    fn parse(header: &HeaderValue) -> Option<ClockReading> {
         let (process, ms) = header.to_str().ok()?.split_once('.')?;
         let time = Duration::from_millis(ms.parse().ok()?);
-        Some(Reading { process: process.parse().ok()?, time })
+        Some(ClockReading { process: process.parse().ok()?, time })
     }
 
     fn header(self) -> HeaderValue {
@@ -58,37 +59,37 @@ impl NodeClock {
 
     /// Adds the current time to the response to a probe.
     pub(crate) fn report(&self, response: &mut HeaderMap) {
-        let now = Reading { process: self.process, time: self.started.elapsed() };
+        let now = ClockReading { process: self.process, time: self.started.elapsed() };
         response.insert(CLOCK.clone(), now.header());
     }
 
-    /// Whether it is too late for a request of which `body_bytes` have arrived.
+    /// Whether a request has expired, with an allowance for the `body_bytes` that have arrived.
     pub(crate) fn has_expired(&self, request: &HeaderMap, body_bytes: usize) -> bool {
         let allowance = TIME_PER_BYTE * u32::try_from(body_bytes).unwrap_or(u32::MAX);
-        let expiry = request.get(&EXPIRES).and_then(Reading::parse);
-        expiry.is_some_and(|at| {
-            at.process == self.process && at.time + allowance < self.started.elapsed()
+        let expiry = request.get(&EXPIRES).and_then(ClockReading::parse);
+        expiry.is_some_and(|deadline| {
+            deadline.process == self.process && deadline.time + allowance < self.started.elapsed()
         })
     }
 }
 
 /// A node's clock as a router knows it. The router's times are durations since its start.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ProbedClock {
-    reading: Reading,
+pub struct ProbedClock {
+    reading: ClockReading,
     probe_sent: Duration,
 }
 
 impl ProbedClock {
     /// `None` for a node of a release before 0.4.0.
-    pub(crate) fn of(response: &HeaderMap, probe_sent: Duration) -> Option<ProbedClock> {
-        Some(ProbedClock { reading: Reading::parse(response.get(&CLOCK)?)?, probe_sent })
+    pub fn of(response: &HeaderMap, probe_sent: Duration) -> Option<ProbedClock> {
+        Some(ProbedClock { reading: ClockReading::parse(response.get(&CLOCK)?)?, probe_sent })
     }
 
-    /// The value of [`EXPIRES`] for the router's time `at`, plus the time that the probe took to reach the node.
-    pub(crate) fn expiry(self, at: Duration) -> HeaderValue {
-        let time = self.reading.time.saturating_add(at.saturating_sub(self.probe_sent));
-        Reading { time, ..self.reading }.header()
+    /// The value of [`EXPIRES`] for the router's time `deadline`, plus the time that the probe took to reach the node.
+    pub fn expiry(self, deadline: Duration) -> HeaderValue {
+        let time = self.reading.time.saturating_add(deadline.saturating_sub(self.probe_sent));
+        ClockReading { time, ..self.reading }.header()
     }
 }
 
@@ -99,7 +100,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_write_expires_only_on_the_probed_process() {
-        let (node, mut response) = (NodeClock::start(), HeaderMap::new());
+        let node = NodeClock::start();
+        let mut response = HeaderMap::new();
         let other = NodeClock { process: node.process.wrapping_add(1), ..node };
         advance(Duration::from_secs(70)).await;
         node.report(&mut response);

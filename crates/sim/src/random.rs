@@ -9,24 +9,24 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 use xxhash_rust::xxh64::xxh64;
 
-/// Seeded dice.
+/// A seeded random number generator.
 #[derive(Clone)]
-pub struct Dice(SmallRng);
+pub struct Random(SmallRng);
 
-impl Dice {
-    /// Dice of a seed for one part of the world.
-    pub fn new(seed: u64, part: u64) -> Dice {
-        Dice(SmallRng::seed_from_u64(seed ^ part.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+impl Random {
+    /// Creates the random stream that a seed has for one numbered component of the simulation.
+    pub fn new(seed: u64, part: u64) -> Random {
+        Random(SmallRng::seed_from_u64(seed ^ part.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
     }
 
-    /// Dice of a seed for the part of the world that has this name.
-    pub fn of(seed: u64, name: &str) -> Dice {
-        Dice::new(seed, xxh64(name.as_bytes(), 0))
+    /// Creates the random stream that a seed has for the component with this name.
+    pub fn of(seed: u64, name: &str) -> Random {
+        Random::new(seed, xxh64(name.as_bytes(), 0))
     }
 
-    /// Dice for one of several instances. It draws nothing from these.
-    pub fn fork(&self, instance: u64) -> Dice {
-        Dice::new(self.clone().any(), instance)
+    /// Derives the stream of one of several instances, without advancing this stream.
+    pub fn fork(&self, instance: u64) -> Random {
+        Random::new(self.clone().any(), instance)
     }
 
     pub fn within(&mut self, range: RangeInclusive<u64>) -> u64 {
@@ -57,17 +57,17 @@ impl Dice {
         Duration::from_millis(self.between(low, high))
     }
 
-    /// True so many times of a thousand.
+    /// Returns true with a probability of `permille` / 1000.
     pub fn chance(&mut self, permille: u64) -> bool {
         self.below(1000) < permille
     }
 
-    /// A position in a list of `len`; 0 for an empty one.
-    pub fn place(&mut self, len: usize) -> usize {
+    /// A random index into a list of length `len`; 0 for an empty list.
+    pub fn index(&mut self, len: usize) -> usize {
         usize::try_from(self.below(len as u64)).unwrap_or(0)
     }
 
     pub fn pick<T: Clone>(&mut self, of: &[T]) -> Option<T> {
-        of.get(self.place(of.len())).cloned()
+        of.get(self.index(of.len())).cloned()
     }
 }

@@ -26,20 +26,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Length of a data key.
 pub const KEY_BYTES: usize = 32;
-/// By how much an encrypted text is longer than its content.
-pub const AROUND_BYTES: usize = TAG_BYTES + NONCE_BYTES + NUMBER_BYTES;
+/// The number of bytes by which a ciphertext is longer than its plaintext.
+pub const OVERHEAD_BYTES: usize = TAG_BYTES + NONCE_BYTES + NUMBER_BYTES;
 
 const TAG_BYTES: usize = 16;
 const NONCE_BYTES: usize = 24;
 const NUMBER_BYTES: usize = 4;
 
-/// Fills a slice with bytes that nobody can foresee.
+/// Fills a slice with cryptographically secure random bytes.
 pub type Random = fn(&mut [u8]);
 
 /// A data key of 32 random bytes.
 #[derive(Clone)]
 pub struct DataKey {
-    /// Names it in what it encrypted; random too, so that no two nodes use the same.
+    /// Identifies the key in its ciphertexts. The number is random too, so that no two nodes use the same one.
     pub number: u32,
     pub secret: [u8; KEY_BYTES],
 }
@@ -50,16 +50,15 @@ impl fmt::Debug for DataKey {
     }
 }
 
-/// Why a text cannot be decrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Undecrypted {
-    /// None of the keys has encrypted it.
+pub enum DecryptError {
+    /// The ciphertext names a key that the cipher does not have.
     UnknownKey,
-    /// It was changed, or belongs to another place.
-    Changed,
+    /// The ciphertext was modified, or its associated data differs.
+    Modified,
 }
 
-/// Encrypts with one data key, and decrypts with all. Clones share the keys, and the choice among them.
+/// Encrypts with one data key, and decrypts with any of its keys. Clones share the keys and the [`KeyChoice`].
 #[derive(Clone)]
 pub struct Cipher {
     keys: Arc<Keys>,
@@ -68,9 +67,9 @@ pub struct Cipher {
 }
 
 struct Keys {
-    /// The key of everything for which no other is chosen.
-    own: u32,
-    /// None where there is nothing to choose.
+    /// The default key, which encrypts all data for which no other key is chosen.
+    default: u32,
+    /// `None` if there is only one key.
     choice: Option<Mutex<Arc<KeyChoice>>>,
     all: BTreeMap<u32, Key>,
     random: Random,
@@ -83,12 +82,13 @@ impl fmt::Debug for Cipher {
 }
 
 impl Cipher {
-    /// Encrypts with `current`; `others` decrypt, and encrypt what they are chosen for.
+    /// `current` is the default key. The `others` decrypt, and encrypt the data for which they are chosen.
     pub fn new(current: &DataKey, others: &[DataKey], random: Random) -> Cipher {
         let all = others.iter().chain([current]);
         let all = all.map(|key| (key.number, Key::new(&key.secret))).collect();
-        let (own, choice) = (current.number, (!others.is_empty()).then(Mutex::default));
-        Cipher { keys: Arc::new(Keys { own, choice, all, random }), current: own }
+        let default = current.number;
+        let choice = (!others.is_empty()).then(Mutex::default);
+        Cipher { keys: Arc::new(Keys { default, choice, all, random }), current: default }
     }
 
     /// The number of the key that encrypts.
@@ -96,7 +96,7 @@ impl Cipher {
         self.current
     }
 
-    /// What is chosen now; none where there is only one key.
+    /// The current choice of keys, or `None` if there is only one key.
     pub fn choice(&self) -> Option<Arc<KeyChoice>> {
         let choice = self.keys.choice.as_ref()?;
         Some(Arc::clone(&choice.lock().unwrap_or_else(PoisonError::into_inner)))
@@ -113,59 +113,61 @@ impl Cipher {
     /// The cipher that encrypts with the key of a group.
     #[must_use]
     pub fn of_group(&self, group: u64) -> Cipher {
-        self.with(self.choice().and_then(|choice| choice.groups.get(&group).copied()))
+        self.with_key(self.choice().and_then(|choice| choice.groups.get(&group).copied()))
     }
 
-    /// The cipher that encrypts with a chosen key, or with its own.
-    pub(crate) fn with(&self, chosen: Option<u32>) -> Cipher {
-        Cipher { keys: Arc::clone(&self.keys), current: chosen.unwrap_or(self.keys.own) }
+    /// The cipher that encrypts with the chosen key, or else with the default key.
+    pub(crate) fn with_key(&self, chosen: Option<u32>) -> Cipher {
+        Cipher { keys: Arc::clone(&self.keys), current: chosen.unwrap_or(self.keys.default) }
     }
 
-    /// Whether this is the number of one of its keys, and not of its own.
-    pub(crate) fn is_other(&self, number: u32) -> bool {
-        number != self.keys.own && self.keys.all.contains_key(&number)
+    /// Whether the cipher has a key with this number, other than the default key.
+    pub(crate) fn is_non_default(&self, number: u32) -> bool {
+        number != self.keys.default && self.keys.all.contains_key(&number)
     }
 
-    /// Encrypts what `text` holds from `start` on. It is decrypted only with the same `bound`.
-    pub fn encrypt(&self, text: &mut Vec<u8>, start: usize, bound: &[u8]) {
+    /// Encrypts `text[start..]` in place. Decryption requires the same `associated_data`.
+    pub fn encrypt(&self, text: &mut Vec<u8>, start: usize, associated_data: &[u8]) {
         let mut nonce = [0; NONCE_BYTES];
         (self.keys.random)(&mut nonce);
-        let key = self.keys.all.get(&self.current).expect("only its keys are chosen");
-        let tag = key.encrypt(&nonce, &mut text[start..], bound);
+        let key =
+            self.keys.all.get(&self.current).expect("only the cipher's own keys can be chosen");
+        let tag = key.encrypt(&nonce, &mut text[start..], associated_data);
         text.extend_from_slice(tag.as_ref());
         text.extend_from_slice(&nonce);
         text.extend_from_slice(&self.current.to_be_bytes());
     }
 
-    /// Puts the content in place of an encrypted text.
-    pub fn decrypt(&self, text: &mut Vec<u8>, bound: &[u8]) -> Result<(), Undecrypted> {
+    /// Decrypts a ciphertext in place.
+    pub fn decrypt(&self, text: &mut Vec<u8>, associated_data: &[u8]) -> Result<(), DecryptError> {
         let (key, rest) = self.key_of(text)?;
-        let (rest, nonce) = rest.split_last_chunk().ok_or(Undecrypted::Changed)?;
-        let ((key, nonce), length) = (key.of(nonce), rest.len());
-        let content = key.open_in_place(nonce, Aad::from(bound), &mut text[..length]);
-        let length = content.map_err(|_| Undecrypted::Changed)?.len();
+        let (rest, nonce) = rest.split_last_chunk().ok_or(DecryptError::Modified)?;
+        let (key, nonce) = key.derive(nonce);
+        let length = rest.len();
+        let content = key.open_in_place(nonce, Aad::from(associated_data), &mut text[..length]);
+        let length = content.map_err(|_| DecryptError::Modified)?.len();
         text.truncate(length);
         Ok(())
     }
 
     /// Whether the key of an encrypted text is known.
-    pub fn knows(&self, text: &[u8]) -> bool {
+    pub fn has_key_for(&self, text: &[u8]) -> bool {
         self.key_of(text).is_ok()
     }
 
-    fn key_of<'t>(&self, text: &'t [u8]) -> Result<(&Key, &'t [u8]), Undecrypted> {
-        let (rest, number) = text.split_last_chunk().ok_or(Undecrypted::Changed)?;
+    fn key_of<'t>(&self, text: &'t [u8]) -> Result<(&Key, &'t [u8]), DecryptError> {
+        let (rest, number) = text.split_last_chunk().ok_or(DecryptError::Modified)?;
         let key = self.keys.all.get(&u32::from_be_bytes(*number));
-        key.map(|key| (key, rest)).ok_or(Undecrypted::UnknownKey)
+        key.map(|key| (key, rest)).ok_or(DecryptError::UnknownKey)
     }
 }
 
 /// The number of the data key of an encrypted text.
-pub(crate) fn number_of(text: &[u8]) -> Option<u32> {
+pub(crate) fn data_key_number(text: &[u8]) -> Option<u32> {
     text.last_chunk().copied().map(u32::from_be_bytes)
 }
 
-/// A data key, and what the key of each text is made with.
+/// A data key, from which the key of each message is derived.
 struct Key {
     aes: Aes256,
     /// The first subkey of CMAC.
@@ -175,9 +177,9 @@ struct Key {
 impl Key {
     fn new(secret: &[u8; KEY_BYTES]) -> Key {
         let mut key = Key { aes: Aes256::new(secret.into()), subkey: 0 };
-        let of_zeros = u128::from_be_bytes(key.block(0));
-        let carry = if of_zeros >> 127 == 1 { 0b1000_0111 } else { 0 };
-        key.subkey = of_zeros << 1 ^ carry;
+        let encrypted_zeros = u128::from_be_bytes(key.block(0));
+        let carry = if encrypted_zeros >> 127 == 1 { 0b1000_0111 } else { 0 };
+        key.subkey = encrypted_zeros << 1 ^ carry;
         key
     }
 
@@ -187,8 +189,8 @@ impl Key {
         block.into()
     }
 
-    /// The key of one text, and its nonce.
-    fn of(&self, nonce: &[u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
+    /// Derives the AES-GCM key and nonce of one message.
+    fn derive(&self, nonce: &[u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
         let (first, second) = nonce.split_at(NONCE_BYTES / 2);
         let mut secret = [0; KEY_BYTES];
         for (half, count) in secret.chunks_exact_mut(16).zip(1..) {
@@ -196,14 +198,15 @@ impl Key {
             block[4..].copy_from_slice(first);
             half.copy_from_slice(&self.block(u128::from_be_bytes(block) ^ self.subkey));
         }
-        let key = UnboundKey::new(&AES_256_GCM, &secret).expect("it has 32 bytes");
-        let nonce = Nonce::try_assume_unique_for_key(second).expect("it has 12 bytes");
+        let key = UnboundKey::new(&AES_256_GCM, &secret).expect("the derived key has 32 bytes");
+        let nonce =
+            Nonce::try_assume_unique_for_key(second).expect("half of the nonce has 12 bytes");
         (LessSafeKey::new(key), nonce)
     }
 
-    fn encrypt(&self, nonce: &[u8; NONCE_BYTES], text: &mut [u8], bound: &[u8]) -> Tag {
-        let (key, nonce) = self.of(nonce);
-        let tag = key.seal_in_place_separate_tag(nonce, Aad::from(bound), text);
+    fn encrypt(&self, nonce: &[u8; NONCE_BYTES], text: &mut [u8], associated_data: &[u8]) -> Tag {
+        let (key, nonce) = self.derive(nonce);
+        let tag = key.seal_in_place_separate_tag(nonce, Aad::from(associated_data), text);
         tag.expect("AES-GCM refuses only 64 GiB and more")
     }
 }
@@ -239,7 +242,7 @@ pub(crate) mod tests {
     #[test]
     fn texts_are_encrypted_as_the_specification_says() {
         let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
-        for (byte, bound, expected) in [
+        for (byte, associated_data, expected) in [
             (1, "", "ce546ef63c9cc60765923609b33a9a1974e96e52daf2fcf7075e2271"),
             (
                 3,
@@ -249,7 +252,8 @@ pub(crate) mod tests {
         ] {
             let key = Key::new(&[byte; 32]);
             let mut text = b"XAES-256-GCM".to_vec();
-            let tag = key.encrypt(b"ABCDEFGHIJKLMNOPQRSTUVWX", &mut text, bound.as_bytes());
+            let tag =
+                key.encrypt(b"ABCDEFGHIJKLMNOPQRSTUVWX", &mut text, associated_data.as_bytes());
             assert_eq!(hex(&text) + &hex(tag.as_ref()), expected);
         }
     }
@@ -260,17 +264,18 @@ pub(crate) mod tests {
         let mut text = b"before and secret".to_vec();
         cipher.encrypt(&mut text, 7, b"here");
         let text = text.split_off(7);
-        assert_eq!(text.len(), 10 + AROUND_BYTES);
-        let decrypt =
-            |mut text: Vec<u8>, bound: &[u8]| cipher.decrypt(&mut text, bound).map(|()| text);
+        assert_eq!(text.len(), 10 + OVERHEAD_BYTES);
+        let decrypt = |mut text: Vec<u8>, associated_data: &[u8]| {
+            cipher.decrypt(&mut text, associated_data).map(|()| text)
+        };
         assert_eq!(decrypt(text.clone(), b"here").unwrap(), b"and secret");
-        assert_eq!(decrypt(text.clone(), b"there"), Err(Undecrypted::Changed));
+        assert_eq!(decrypt(text.clone(), b"there"), Err(DecryptError::Modified));
         for at in 0..text.len() {
             let mut changed = text.clone();
             changed[at] ^= 1;
             let is_number = at >= text.len() - NUMBER_BYTES;
-            let why = if is_number { Undecrypted::UnknownKey } else { Undecrypted::Changed };
-            assert_eq!(decrypt(changed, b"here"), Err(why), "{at}");
+            let error = if is_number { DecryptError::UnknownKey } else { DecryptError::Modified };
+            assert_eq!(decrypt(changed, b"here"), Err(error), "{at}");
             assert!(decrypt(text[..at].to_vec(), b"here").is_err());
         }
     }
@@ -288,15 +293,15 @@ pub(crate) mod tests {
 
     #[test]
     fn an_older_key_decrypts_what_it_encrypted() {
-        let (old, new) =
-            (DataKey { number: 1, secret: [1; 32] }, DataKey { number: 2, secret: [2; 32] });
+        let old = DataKey { number: 1, secret: [1; 32] };
+        let new = DataKey { number: 2, secret: [2; 32] };
         let random: Random = |bytes| bytes.fill(3);
         let mut text = b"text".to_vec();
         Cipher::new(&old, &[], random).encrypt(&mut text, 0, b"");
         let both = Cipher::new(&new, std::slice::from_ref(&old), random);
         let only_new = Cipher::new(&new, &[], random);
-        assert!(both.knows(&text) && !only_new.knows(&text));
-        assert_eq!(only_new.decrypt(&mut text.clone(), b""), Err(Undecrypted::UnknownKey));
+        assert!(both.has_key_for(&text) && !only_new.has_key_for(&text));
+        assert_eq!(only_new.decrypt(&mut text.clone(), b""), Err(DecryptError::UnknownKey));
         both.decrypt(&mut text, b"").unwrap();
         assert_eq!(text, b"text");
         assert!(!format!("{both:?} {old:?}").contains("1, 1"));

@@ -15,16 +15,16 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
-/// A file system that discards freed blocks delays other syncs meanwhile, by about 1 ms for this many.
+/// A file system that discards freed blocks delays other syncs meanwhile, by about 1 ms for this many bytes.
 const TRUNCATION_STEP_BYTES: u64 = 1024 * 1024;
 
 /// A directory of log files.
 pub trait Disk: Send + Sync + 'static {
-    /// Where it is, for error texts.
+    /// The path of the directory, for error messages.
     fn path(&self) -> &Path;
     /// The names of all files, in any order.
     fn list(&self) -> io::Result<Vec<String>>;
-    /// Makes an empty file. It is an error when there is one.
+    /// Creates an empty file. Fails if the file exists.
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// Opens a file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
@@ -39,17 +39,16 @@ pub trait Disk: Send + Sync + 'static {
 
 /// One file of a [`Disk`].
 pub trait DiskFile: Send + Sync + 'static {
-    /// Its length in bytes.
+    /// The length of the file in bytes.
     fn len(&self) -> io::Result<u64>;
-    /// True when it holds nothing.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Writes all of `bytes` at `offset`. A failure may leave a part of them.
+    /// Writes all of `bytes` at `offset`. A failure may leave a partial write.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Fills `buffer` from `offset`; an end of file within is an error.
+    /// Fills `buffer` from `offset`. Fails if the file ends first.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
-    /// Cuts or extends with zeros.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Makes contents and length durable.
     fn sync(&self) -> io::Result<()>;
@@ -65,11 +64,11 @@ pub struct RealDisk {
 pub(crate) const LOCK_NAME: &str = "lock";
 
 impl RealDisk {
-    /// Opens `dir`, making it when there is none.
+    /// Opens `dir`, and creates it if it does not exist.
     ///
     /// # Errors
     ///
-    /// [`StorageError::Locked`] when another process has it.
+    /// [`StorageError::Locked`] if another process has locked the directory.
     pub fn open(dir: &Path) -> Result<Self, StorageError> {
         ensure_dir(dir)?;
         Ok(RealDisk { dir: dir.into(), _lock: lock_dir(dir)? })
@@ -114,7 +113,7 @@ pub fn ensure_dir(dir: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Takes the lock file of a directory; the lock ends with the handle.
+/// Locks a directory until the returned handle is dropped.
 pub(crate) fn lock_dir(dir: &Path) -> Result<File, StorageError> {
     let path = dir.join(LOCK_NAME);
     let lock = OpenOptions::new()
@@ -165,7 +164,7 @@ impl Disk for RealDisk {
     fn remove_gradually(&self, name: &str) -> io::Result<()> {
         let file = OpenOptions::new().write(true).open(self.dir.join(name));
         self.remove(name)?;
-        // After a failure, closing the file frees the remaining blocks at once.
+        // After a failure, closing the file frees the remaining blocks in one step.
         let _ = file.and_then(|file| truncate_if_unlinked(&file));
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// The directory may be a mount point with foreign entries.
+/// The name is distinctive, because the directory may be a mount point with other programs' files.
 const NAME: &str = ".meridian-probe";
 /// One page, so that a write needs no read.
 const BLOCK: [u8; 4096] = [1; 4096];

@@ -1,11 +1,10 @@
 //! Storage errors.
 
-use crate::cipher::Undecrypted;
+use crate::cipher::DecryptError;
 use rustix::io::Errno;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why stored bytes could not be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// Stored bytes were read and failed a check, or do not exist: the owner must be rebuilt from its peers.
@@ -14,63 +13,51 @@ pub enum StorageError {
     Corrupt {
         /// The damaged file, or the directory when the library does not name the file.
         file: PathBuf,
-        /// Where in the file; 0 when the library does not say.
+        /// The offset in the file, or 0 if the library does not report one.
         offset: u64,
         why: String,
     },
-    /// No room: nothing was written, and the same call may succeed when there is room.
+    /// The disk is full. Nothing was written, and the same call may succeed once there is free space.
     #[error("no space left for {}: the disk is full or its quota is exceeded; free space or enlarge the volume", path.display())]
-    Full {
-        /// What was to be written.
-        path: PathBuf,
-    },
-    /// The operating system refused, which says nothing about the stored bytes.
+    Full { path: PathBuf },
+    /// An operating system call failed, which says nothing about the stored bytes.
     #[error("cannot {action} {}: {cause}{}", path.display(), remedy(cause))]
     Io {
-        /// What was tried, as a verb.
+        /// The attempted operation, as a verb.
         action: &'static str,
         path: PathBuf,
         cause: io::Error,
     },
-    /// An earlier write or sync failed, so that it is unknown what the disk holds.
-    /// Holds that failure if it occurred in the background, where no caller has received it.
+    /// An earlier write or sync failed, so the state on disk is unknown. The variant holds the earlier failure if that
+    /// occurred in the background, where no caller has received it.
     #[error("an earlier write failed, so the state on disk is unknown{}", .0.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default())]
     Poisoned(Option<String>),
     /// Another process uses the directory.
     #[error("{} is in use by another process", dir.display())]
     Locked { dir: PathBuf },
-    /// The directory was made by another engine.
+    /// The directory was created by another engine.
     #[error("{} holds data of another engine", dir.display())]
     OtherEngine { dir: PathBuf },
-    /// What an older release left cannot be converted; nothing of it is lost.
+    /// The data of an older release cannot be converted. None of it is lost.
     #[error("{} of an older release cannot be converted: {why}", dir.display())]
-    Conversion {
-        dir: PathBuf,
-        /// What is missing or wrong.
-        why: String,
-    },
-    /// It is encrypted, and the keys that were given do not decrypt it. It is not damaged.
+    Conversion { dir: PathBuf, why: String },
+    /// The file is encrypted with a key that was not provided. The file is not damaged.
     #[error("{} is encrypted with a key that is not available", file.display())]
     NoKey { file: PathBuf },
-    /// It is to be encrypted, which its engine cannot do.
+    /// Encryption is configured, but the engine does not support it.
     #[error("sled cannot encrypt {}; the engine lsm can", dir.display())]
     NotEncrypted { dir: PathBuf },
     /// The directory was written by a newer release.
     #[error("{} has format {found}; this release reads up to {known}", file.display())]
     NewerFormat {
-        /// The file that says so.
         file: PathBuf,
         found: u32,
-        /// The newest format known here.
+        /// The newest format that this release reads.
         known: u32,
     },
-    /// A record, or an engine's key, is larger than what is accepted.
+    /// A log record or an engine key exceeds its size limit.
     #[error("{bytes} bytes exceed the limit of {limit}")]
-    TooLarge {
-        /// Its bytes.
-        bytes: usize,
-        limit: usize,
-    },
+    TooLarge { bytes: usize, limit: usize },
     /// An entry does not follow the last one of its group.
     #[error("group {group}: entry {index} does not follow {last}")]
     Gap {
@@ -80,7 +67,7 @@ pub enum StorageError {
         /// The last log index held.
         last: u64,
     },
-    /// The segment was removed because nothing in it was alive.
+    /// The segment was removed because it had no live record.
     #[error("segment {segment} was removed")]
     Removed { segment: u64 },
 }
@@ -90,17 +77,17 @@ impl StorageError {
         StorageError::Corrupt { file: file.into(), offset, why: why.into() }
     }
 
-    /// Why something at a place of a file cannot be decrypted.
-    pub(crate) fn undecrypted(file: &Path, offset: u64, why: Undecrypted) -> Self {
+    /// Adds the file and the offset to a decryption error.
+    pub(crate) fn decrypt_error(file: &Path, offset: u64, why: DecryptError) -> Self {
         match why {
-            Undecrypted::UnknownKey => StorageError::NoKey { file: file.into() },
-            Undecrypted::Changed => {
+            DecryptError::UnknownKey => StorageError::NoKey { file: file.into() },
+            DecryptError::Modified => {
                 StorageError::corrupt(file, offset, "the encrypted data was modified or moved")
             }
         }
     }
 
-    /// Sorts an operating system error: a full disk is told apart from everything else.
+    /// Classifies an operating system error as either a full disk or a general I/O error.
     pub fn io(action: &'static str, path: &Path, cause: io::Error) -> Self {
         match cause.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {

@@ -15,29 +15,29 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Whether any disk is made full.
-static ANY: AtomicBool = AtomicBool::new(false);
+/// Whether any disk is simulated as full.
+static ANY_FULL: AtomicBool = AtomicBool::new(false);
 static FULL: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// Makes the disk full for what is below a directory, or ends that.
+/// Starts or stops simulating a full disk for all paths below a directory.
 pub fn set_full(dir: &Path, full: bool) {
     let mut dirs = FULL.lock().unwrap_or_else(PoisonError::into_inner);
     dirs.retain(|known| known != dir);
     if full {
         dirs.push(dir.to_path_buf());
     }
-    ANY.store(!dirs.is_empty(), Ordering::Relaxed);
+    ANY_FULL.store(!dirs.is_empty(), Ordering::Relaxed);
 }
 
-/// Whether it is made full there.
+/// Whether the disk of a path is simulated as full.
 pub(crate) fn is_full(path: &Path) -> bool {
-    ANY.load(Ordering::Relaxed) && {
+    ANY_FULL.load(Ordering::Relaxed) && {
         let dirs = FULL.lock().unwrap_or_else(PoisonError::into_inner);
         dirs.iter().any(|dir| path.starts_with(dir))
     }
 }
 
-/// Fails while it is.
+/// Fails while the disk of a path is simulated as full.
 pub(crate) fn check(path: &Path) -> Result<(), StorageError> {
     if is_full(path) { Err(StorageError::Full { path: path.to_path_buf() }) } else { Ok(()) }
 }
@@ -45,7 +45,7 @@ pub(crate) fn check(path: &Path) -> Result<(), StorageError> {
 static ANY_UNREADABLE: AtomicBool = AtomicBool::new(false);
 static UNREADABLE: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// Makes every read below a directory fail as a bad sector does, or ends that.
+/// Starts or stops failing every read below a directory, as a bad sector would.
 pub fn set_unreadable(dir: &Path, is_unreadable: bool) {
     let mut dirs = UNREADABLE.lock().unwrap_or_else(PoisonError::into_inner);
     dirs.retain(|known| known != dir);
@@ -112,10 +112,12 @@ mod tests {
 
     #[test]
     fn a_sync_waits_for_the_delays_the_deadline_or_the_end_of_the_fault() {
-        let (dir, ms) = (tempfile::TempDir::new().unwrap(), Duration::from_millis);
+        let dir = tempfile::TempDir::new().unwrap();
+        let ms = Duration::from_millis;
         let file = RealDisk::open(&dir.path().join("log")).unwrap().create("f").unwrap();
         let slowdown = |delay, lasts| Slowdown { delay, deadline: Instant::now() + lasts };
-        let (began, hour) = (Instant::now(), ms(3_600_000));
+        let began = Instant::now();
+        let hour = ms(3_600_000);
         set_slow(dir.path(), vec![slowdown(Some(ms(30)), hour); 2]);
         file.sync().unwrap();
         assert!(began.elapsed() >= ms(60));

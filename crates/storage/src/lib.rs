@@ -15,7 +15,8 @@
 //! of the log over [`sim_disk::SimDisk`], and by flipping every byte of small directories.
 
 pub mod cipher;
-pub mod disk;
+pub mod data_dir;
+mod disk;
 mod disk_probe;
 pub mod engine;
 mod error;
@@ -27,11 +28,12 @@ pub mod sim_disk;
 mod store_dir;
 
 pub use cipher::{Cipher, DataKey};
+pub use data_dir::{Inodes, OpenDataDir};
 pub use disk::{Disk, DiskFile, RealDisk, ensure_dir, exists, free_bytes};
 pub use disk_probe::DiskProbe;
 pub use engine::{
     Batch, Control, Engine, EngineKind, EngineOptions, Load, MemoryEngine, Op, Range, Replacement,
-    View, convert_engine, engine_data_keys, is_old_engine, lsm_tree, open_engine,
+    View, convert_engine, engine_data_keys, is_old_engine, lsm, open_engine,
 };
 pub use error::StorageError;
 pub use key_choice::KeyChoice;

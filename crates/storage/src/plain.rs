@@ -6,18 +6,19 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
-/// Segments of the log, and tables and manifests of the tree, begin with one of these and their format (4).
+/// Log segments, table files and manifests begin with one of these magic numbers, followed by a 4-byte format.
 const MAGICS: [&[u8; 8]; 2] = [b"MERIDLOG", b"MERITABL"];
-/// From this format on what follows is encrypted.
+/// The lowest format in which a file is encrypted.
 const ENCRYPTED: u32 = 2;
-/// Files of an engine and of a log that hold nothing of what was written to them.
+/// The files of an engine and of a log that contain no user data.
 const WITHOUT_CONTENT: [&str; 4] = ["lock", "persisted", "persisted.next", "damaged"];
 
 /// Bytes of the files below a folder that are not known to be encrypted.
 pub fn plain_bytes(dir: &Path) -> u64 {
     let mut bytes = 0;
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let (path, name) = (entry.path(), entry.file_name());
+        let path = entry.path();
+        let name = entry.file_name();
         match entry.metadata() {
             Ok(meta) if meta.is_dir() => bytes += plain_bytes(&path),
             Ok(_) if WITHOUT_CONTENT.iter().any(|known| name == *known) => {}
@@ -49,7 +50,7 @@ mod tests {
     fn what_is_not_encrypted_counts() {
         for cipher in [None, Some(cipher(1))] {
             let dir = tempfile::tempdir().unwrap();
-            let is_plain = cipher.is_none();
+            let needs_encryption = cipher.is_none();
             let options = EngineOptions { cipher: cipher.clone(), ..EngineOptions::default() };
             let engine =
                 open_engine(EngineKind::Lsm, &dir.path().join("engine"), &options).unwrap();
@@ -58,10 +59,10 @@ mod tests {
             engine.write(batch).unwrap();
             engine.persist().unwrap();
             let of_engine = plain_bytes(dir.path());
-            assert_eq!(of_engine > 0, is_plain);
+            assert_eq!(of_engine > 0, needs_encryption);
             let disk = Arc::new(RealDisk::open(&dir.path().join("log")).unwrap());
             drop(SegmentedLog::open(disk, LogOptions { cipher, ..LogOptions::default() }).unwrap());
-            assert_eq!(plain_bytes(dir.path()) > of_engine, is_plain);
+            assert_eq!(plain_bytes(dir.path()) > of_engine, needs_encryption);
         }
     }
 }

@@ -27,13 +27,13 @@ pub const SECTOR_BYTES: usize = 512;
 pub struct SimDisk {
     path: PathBuf,
     state: Arc<Mutex<State>>,
-    /// The crash that this handle has not outlived.
-    life: u64,
+    /// The handle is valid only while this equals the state's generation, which every crash increments.
+    generation: u64,
 }
 
 #[derive(Default)]
 struct State {
-    life: u64,
+    generation: u64,
     files: BTreeMap<u64, FileState>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
@@ -101,30 +101,30 @@ impl Default for SimDisk {
 }
 
 impl SimDisk {
-    /// An empty directory; `path` is for error texts only.
+    /// Creates an empty directory. `path` is used only in error messages.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        SimDisk { path: path.into(), state: Arc::default(), life: 0 }
+        SimDisk { path: path.into(), state: Arc::default(), generation: 0 }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no code panics while it holds this lock")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
-    fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn lock_if_alive(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.lock();
-        if state.life == self.life {
+        if state.generation == self.generation {
             Ok(state)
         } else {
             Err(io::Error::other("the process of this handle crashed"))
         }
     }
 
-    /// Loses what was not synced, except for what `keep` leaves, and returns the handle of the
-    /// next life.
+    /// Simulates a crash, which loses the unsynced data that `keep` does not select. Returns the handle for the
+    /// restarted process.
     ///
-    /// `keep` is asked once for each file with unsynced bytes, in the order of their making, and
-    /// answers how many of them survive: the first ones written, the last of these writes torn in
-    /// the middle. It is asked with 1 for each name that was made or removed and not synced.
+    /// `keep` is called once for each file with unsynced bytes, in the order of the files' creation. It receives the
+    /// number of those bytes and returns how many survive. The earliest writes survive, and the last of them may be torn.
+    /// It is also called with 1 for each unsynced creation or removal of a file.
     pub fn crash(&self, mut keep: impl FnMut(usize) -> usize) -> SimDisk {
         self.crash_with(|file| {
             let total = file.pending.iter().map(Pending::weight).sum();
@@ -138,8 +138,8 @@ impl SimDisk {
     }
 
     /// As [`SimDisk::crash`], but unsynced bytes survive or are lost by sector, in no order among
-    /// sectors. `keep` is asked for each sector how many of the changes that touched it survive,
-    /// the first ones, and with 1 for each change of a length and each unsynced name.
+    /// sectors. For each sector, `keep` receives the number of unsynced writes and returns how many of the earliest
+    /// survive. It is also called with 1 for each unsynced change of a length or a directory entry.
     pub fn crash_by_sector(&self, mut keep: impl FnMut(usize) -> usize) -> SimDisk {
         self.crash_with(|file| {
             let mut touched: BTreeMap<usize, Vec<(usize, Vec<u8>)>> = BTreeMap::new();
@@ -165,19 +165,27 @@ impl SimDisk {
     /// Ends the process but not the machine: nothing is lost, and old handles fail.
     pub fn kill(&self) -> SimDisk {
         let mut state = self.lock();
-        state.life += 1;
-        SimDisk { path: self.path.clone(), state: Arc::clone(&self.state), life: state.life }
+        state.generation += 1;
+        SimDisk {
+            path: self.path.clone(),
+            state: Arc::clone(&self.state),
+            generation: state.generation,
+        }
     }
 
     fn crash_with(&self, mut settle: impl FnMut(&mut FileState)) -> SimDisk {
         let mut state = self.lock();
-        state.life += 1;
+        state.generation += 1;
         for file in state.files.values_mut() {
             settle(file);
             file.pending.clear();
             file.current = file.durable.clone();
         }
-        SimDisk { path: self.path.clone(), state: Arc::clone(&self.state), life: state.life }
+        SimDisk {
+            path: self.path.clone(),
+            state: Arc::clone(&self.state),
+            generation: state.generation,
+        }
     }
 
     fn finish_names(self, mut keep: impl FnMut(usize) -> usize) -> SimDisk {
@@ -185,7 +193,8 @@ impl SimDisk {
         let State { names, durable_names, files, .. } = &mut *state;
         let all: Vec<String> = names.keys().chain(durable_names.keys()).cloned().collect();
         for name in all {
-            let (now, durable) = (names.get(&name).copied(), durable_names.get(&name).copied());
+            let now = names.get(&name).copied();
+            let durable = durable_names.get(&name).copied();
             if now != durable && keep(1) > 0 {
                 match now {
                     Some(file) => durable_names.insert(name, file),
@@ -203,7 +212,7 @@ impl SimDisk {
         self
     }
 
-    /// Total bytes that fit; `None` for no limit.
+    /// Sets the size of the disk in bytes. `None` means no limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.lock().capacity = bytes;
     }
@@ -245,7 +254,7 @@ impl SimDisk {
         state.files.get(file).map(|f| f.current.clone())
     }
 
-    /// Replaces the contents of a file, durably, making it when there is none: damage on purpose.
+    /// Durably replaces the contents of a file, or creates it. Tests use this to inject damage.
     pub fn set_contents(&self, name: &str, bytes: Vec<u8>) {
         let mut state = self.lock();
         let file = state.name(name);
@@ -254,7 +263,7 @@ impl SimDisk {
         state.files.insert(file, contents);
     }
 
-    /// Flips one bit of a file, durably. False when the file is shorter.
+    /// Durably flips one bit of a file. Returns false if the file has no such byte.
     pub fn flip_bit(&self, name: &str, byte: usize, bit: u8) -> bool {
         let mut state = self.lock();
         let Some(file) = state.names.get(name).copied() else { return false };
@@ -290,7 +299,7 @@ fn sectors(offset: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> 
 }
 
 impl State {
-    fn may_sync(&mut self) -> io::Result<()> {
+    fn consume_sync(&mut self) -> io::Result<()> {
         match &mut self.syncs_left {
             Some(0) => Err(io::Error::other("a simulated sync failure")),
             Some(left) => {
@@ -308,8 +317,8 @@ impl State {
         file
     }
 
-    /// Bytes that may be added to a file of `len` to make it `wanted` long.
-    fn room(&self, len: usize, wanted: usize) -> usize {
+    /// The number of bytes that the capacity allows to be added when a file grows from `len` towards `wanted`.
+    fn allowed_growth_bytes(&self, len: usize, wanted: usize) -> usize {
         let more = wanted.saturating_sub(len);
         let used: usize = self.files.values().map(|f| f.current.len()).sum();
         let free = self.capacity.map(|c| usize::try_from(c).unwrap_or(usize::MAX));
@@ -323,11 +332,11 @@ impl Disk for SimDisk {
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.alive()?.names.keys().cloned().collect())
+        Ok(self.lock_if_alive()?.names.keys().cloned().collect())
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         if state.names.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -337,18 +346,18 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let state = self.alive()?;
+        let state = self.lock_if_alive()?;
         let file = *state.names.get(name).ok_or(io::ErrorKind::NotFound)?;
         Ok(Arc::new(SimFile { disk: self.clone(), file }))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.alive()?.names.remove(name).map(drop).ok_or(io::ErrorKind::NotFound.into())
+        self.lock_if_alive()?.names.remove(name).map(drop).ok_or(io::ErrorKind::NotFound.into())
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        let mut state = self.alive()?;
-        state.may_sync()?;
+        let mut state = self.lock_if_alive()?;
+        state.consume_sync()?;
         let State { names, durable_names, files, .. } = &mut *state;
         durable_names.clone_from(names);
         drop_unnamed(files, names);
@@ -363,7 +372,7 @@ struct SimFile {
 
 impl SimFile {
     fn with<T>(&self, f: impl FnOnce(&mut FileState) -> io::Result<T>) -> io::Result<T> {
-        let mut state = self.disk.alive()?;
+        let mut state = self.disk.lock_if_alive()?;
         f(state.files.get_mut(&self.file).ok_or(io::ErrorKind::NotFound)?)
     }
 }
@@ -379,13 +388,14 @@ impl DiskFile for SimFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let offset = offset_usize(offset)?;
-        let mut state = self.disk.alive()?;
+        let mut state = self.disk.lock_if_alive()?;
         if state.fail_writes {
             return Err(io::Error::other("a simulated write failure"));
         }
         let len = state.files.get(&self.file).map_or(0, |f| f.current.len());
         let wanted = offset + bytes.len();
-        let end = len.saturating_add(state.room(len, wanted)).min(wanted).max(offset);
+        let end =
+            len.saturating_add(state.allowed_growth_bytes(len, wanted)).min(wanted).max(offset);
         let fits = &bytes[..end - offset];
         let fits = if end < wanted && len < offset { &[][..] } else { fits };
         let file = state.files.get_mut(&self.file).ok_or(io::ErrorKind::NotFound)?;
@@ -417,8 +427,8 @@ impl DiskFile for SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut state = self.disk.alive()?;
-        state.may_sync()?;
+        let mut state = self.disk.lock_if_alive()?;
+        state.consume_sync()?;
         state.syncs += 1;
         let file = state.files.get_mut(&self.file).ok_or(io::ErrorKind::NotFound)?;
         for change in std::mem::take(&mut file.pending) {

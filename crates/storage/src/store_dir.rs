@@ -41,19 +41,20 @@ impl Store {
         data_dir.join(self.name())
     }
 
-    /// The position of an entry in the order of a quarantine; none if it is not ours. The oldest segment goes first,
-    /// because the newest one records where the log begins.
+    /// The position of an entry in the order of a quarantine, or `None` for a foreign entry. The oldest segment goes
+    /// first, because the newest one records where the log begins.
     fn rank(self, name: &str) -> Option<u64> {
         match self {
             Store::Log if name == LOCK_NAME => Some(u64::MAX),
             Store::Log => log::parse_file_name(name),
-            Store::Engine => {
-                (0..).zip(engine::ENTRIES).find(|(_, own)| *own == name).map(|(at, _)| at)
-            }
+            Store::Engine => (0..)
+                .zip(engine::ENTRIES)
+                .find(|(_, store_entries)| *store_entries == name)
+                .map(|(at, _)| at),
         }
     }
 
-    /// The names of our entries in its directory, in the order in which they can be moved away safely.
+    /// The names of the store's entries, in the order in which they can be moved away safely.
     pub fn entries(self, data_dir: &Path) -> Result<Vec<String>, StorageError> {
         let mut names = list(&self.dir(data_dir))?;
         names.retain(|name| self.rank(name).is_some());
@@ -73,32 +74,33 @@ impl Store {
     /// Moves the store to `NAME.damaged-TIME`, and returns that path; none if the store has no files. The quarantine
     /// is beside the directory if that can be renamed as a whole, and otherwise inside it.
     pub fn quarantine(self, data_dir: &Path, now_ms: u64) -> Result<Option<PathBuf>, StorageError> {
-        let (dir, name) = (self.dir(data_dir), format!("{}.damaged-{now_ms}", self.name()));
-        let own = self.entries(data_dir)?;
-        if own.is_empty() {
+        let dir = self.dir(data_dir);
+        let name = format!("{}.damaged-{now_ms}", self.name());
+        let store_entries = self.entries(data_dir)?;
+        if store_entries.is_empty() {
             return Ok(None);
         }
-        let failed = |e| StorageError::io("quarantine", &dir, e);
-        let is_link = fs::symlink_metadata(&dir).map_err(failed)?.is_symlink();
-        if !is_link && list(&dir)?.len() == own.len() {
+        let quarantine_error = |e| StorageError::io("quarantine", &dir, e);
+        let is_link = fs::symlink_metadata(&dir).map_err(quarantine_error)?.is_symlink();
+        if !is_link && list(&dir)?.len() == store_entries.len() {
             let beside = data_dir.join(&name);
             match fs::rename(&dir, &beside) {
-                // A mount point.
+                // The directory is a mount point, which cannot be renamed.
                 Err(e) if e.kind() == ErrorKind::ResourceBusy => {}
                 renamed => {
                     return renamed
                         .and_then(|()| sync(data_dir))
                         .map(|()| Some(beside))
-                        .map_err(failed);
+                        .map_err(quarantine_error);
                 }
             }
         }
         let inside = dir.join(name);
-        fs::create_dir(&inside).map_err(failed)?;
-        for entry in own {
-            fs::rename(dir.join(&entry), inside.join(&entry)).map_err(failed)?;
+        fs::create_dir(&inside).map_err(quarantine_error)?;
+        for entry in store_entries {
+            fs::rename(dir.join(&entry), inside.join(&entry)).map_err(quarantine_error)?;
         }
-        sync(&inside).and_then(|()| sync(&dir)).map_err(failed)?;
+        sync(&inside).and_then(|()| sync(&dir)).map_err(quarantine_error)?;
         Ok(Some(inside))
     }
 
@@ -175,7 +177,8 @@ mod tests {
     fn a_quarantine_takes_all_of_our_entries_and_no_others() {
         for kind in [EngineKind::Lsm, EngineKind::Sled] {
             let data = tempfile::tempdir().unwrap();
-            let (data, dir) = (data.path(), Store::Engine.dir(data.path()));
+            let data = data.path();
+            let dir = Store::Engine.dir(data);
             assert_eq!(Store::Engine.quarantine(data, 1).unwrap(), None);
             assert!(!had_key(kind, data));
             let beside = Store::Engine.quarantine(data, 2).unwrap().unwrap();
@@ -195,7 +198,8 @@ mod tests {
 
     #[test]
     fn a_link_to_another_volume_stays() {
-        let (data, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let data = tempfile::tempdir().unwrap();
+        let volume = tempfile::tempdir().unwrap();
         symlink(volume.path(), Store::Engine.dir(data.path())).unwrap();
         assert!(!had_key(EngineKind::Lsm, data.path()));
         Store::Engine.quarantine(data.path(), 1).unwrap();

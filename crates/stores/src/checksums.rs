@@ -7,6 +7,7 @@
 //!
 //! Tested below, against a server on loopback.
 
+use crate::proxies::Proxies;
 use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -16,18 +17,18 @@ use object_store::ClientOptions;
 use object_store::azure::{AzureAuthorizer, AzureCredentialProvider};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-    ReqwestConnector,
 };
 
 #[derive(Debug, Clone)]
 pub struct Checksums {
+    pub proxies: Proxies,
     /// The credentials with which an upload to Azure is signed again.
     pub azure: Option<AzureCredentialProvider>,
 }
 
 impl HttpConnector for Checksums {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let inner = ReqwestConnector::default().connect(options)?;
+        let inner = self.proxies.connect(options)?;
         Ok(HttpClient::new(Client { inner, checksums: self.clone() }))
     }
 }
@@ -35,7 +36,10 @@ impl HttpConnector for Checksums {
 impl Checksums {
     /// Replaces a Shared Key signature. Tokens and shared access signatures do not depend on the headers.
     async fn sign(&self, request: &mut HttpRequest) -> object_store::Result<()> {
-        let (Some(credentials), Some(account)) = (&self.azure, signing_account(request)) else {
+        let Some(credentials) = &self.azure else {
+            return Ok(());
+        };
+        let Some(account) = signing_account(request) else {
             return Ok(());
         };
         let credential = credentials.get_credential().await?;
@@ -74,7 +78,7 @@ impl HttpService for Client {
 mod tests {
     use super::*;
     use meridian_backup::store::is_denied;
-    use meridian_server::config::{StoreConfig, UrlStore};
+    use meridian_config::{StoreConfig, UrlStore};
     use object_store::path::Path;
     use object_store::{ObjectStore, ObjectStoreExt, PutMode};
     use ring::hmac;
@@ -94,7 +98,8 @@ mod tests {
         while let Some(line) = lines.next_line().await.unwrap().filter(|line| !line.is_empty()) {
             headers.extend(line.split_once(": ").map(|(k, v)| (k.to_lowercase(), v.to_owned())));
         }
-        let (mut stream, length) = (lines.into_inner(), &headers["content-length"]);
+        let mut stream = lines.into_inner();
+        let length = &headers["content-length"];
         stream.read_exact(&mut vec![0; length.parse().unwrap()]).await.unwrap();
         let response = response.replacen("\r\n", "\r\nConnection: close\r\n", 1);
         stream.write_all(format!("HTTP/1.1 {response}").as_bytes()).await.unwrap();
@@ -107,14 +112,14 @@ mod tests {
         crate::open_vault(&StoreConfig::Url(store)).unwrap()
     }
 
-    async fn azure(credential: (&str, &str)) -> (TcpListener, Arc<dyn ObjectStore>) {
+    async fn azure(option: &str, credential: &str) -> (TcpListener, Arc<dyn ObjectStore>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let options = [
             ("azure_storage_account_name", "account"),
             ("azure_storage_endpoint", &endpoint),
             ("azure_allow_http", "true"),
-            credential,
+            (option, credential),
         ];
         (listener, open("az://vault", &options))
     }
@@ -123,7 +128,7 @@ mod tests {
     async fn the_shared_key_signature_of_an_upload_covers_its_checksum() {
         let key = b"the key of the account";
         let (listener, store) =
-            azure(("azure_storage_account_key", &BASE64_STANDARD.encode(key))).await;
+            azure("azure_storage_account_key", &BASE64_STANDARD.encode(key)).await;
         let path = Path::from("a/b");
         let put = store.put_opts(&path, "abc".into(), PutMode::Create.into());
         let (headers, put) = tokio::join!(respond(&listener, CREATED), put);
@@ -144,7 +149,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_upload_with_a_token_has_a_checksum_and_keeps_the_token() {
-        let (listener, azure) = azure(("azure_storage_token", "token")).await;
+        let (listener, azure) = azure("azure_storage_token", "token").await;
         let account = format!(
             r#"{{"gcs_base_url": "http://{}", "disable_oauth": true, "client_email": "",
                 "private_key": "", "private_key_id": ""}}"#,
@@ -163,7 +168,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_deletion_that_azure_refuses_within_a_batch_is_a_denial() {
-        let (listener, store) = azure(("azure_storage_token", "token")).await;
+        let (listener, store) = azure("azure_storage_token", "token").await;
         let path = Path::from("a");
         for (status, expected) in [
             ("409 This operation is not permitted as the blob is immutable due to a policy.", true),

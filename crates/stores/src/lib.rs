@@ -5,60 +5,68 @@
 //! - Opening a store makes no network request, so a node starts without its store and catches up
 //!   once it is available.
 //! - Options of the configuration override those of the environment, which vaults do not use.
+//! - The proxy variables and the keys of AWS roles come from `client`, as those of destinations do.
 //! - Every upload to a cloud store carries a checksum, unless an option of S3 disables it.
 //! - A request has no overall timeout unless an option sets one: `backup::store` times out on lack of progress.
 //!
 //! Tested below and, against a server that speaks S3, by `tests/operations/backup/test_object_store.py`.
 
 mod checksums;
+mod proxies;
 mod reloading;
+mod roles;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use checksums::Checksums;
 use meridian_backup::buckets::open_folder;
-use meridian_server::config::{StoreConfig, StoreKinds, UrlStore};
+use meridian_config::{StoreConfig, StoreKinds, UrlStore};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::path::Path as StorePath;
 use object_store::prefix::PrefixStore;
 use object_store::{BackoffConfig, ClientOptions, ObjectStore, ObjectStoreScheme, RetryConfig};
+use proxies::Proxies;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 use url::Url;
 
-/// After so long a request that failed is not sent again within one call.
+/// The time after which a failed request is no longer retried within one call.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a request that failed is sent again within one call.
+/// The maximum number of retries of a failed request within one call.
 const RETRIES_MAX: usize = 3;
 /// The maximum backoff before a retry.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// The stores that can be opened.
+/// The supported kinds of object stores.
 pub struct Stores;
 
 impl StoreKinds for Stores {
-    fn takes(&self, url: &str, option: &str) -> bool {
-        // What is wrong with the URL is said by `check`.
-        Kind::of(url)
-            .is_ok_and(|(kind, _, _)| kind.takes(option) || file_of(kind, option).is_some())
+    fn accepts_option(&self, url: &str, option: &str) -> bool {
+        // `check` reports an invalid URL.
+        Kind::of(url).is_ok_and(|(kind, _, _)| {
+            kind.accepts_option(option) || option_read_from_file(kind, option).is_some()
+        })
     }
 
     fn check(&self, store: &UrlStore) -> Result<(), String> {
-        open_url(store, true).map(drop).map_err(|why| format!("{why:#}"))
+        open_url(store, Environment::Use).map(drop).map_err(|error| format!("{error:#}"))
     }
 
     fn unreadable_file(&self, store: &UrlStore) -> Option<PathBuf> {
-        files(store).into_iter().find(|file| meridian_client::operator_file::read(file).is_err())
+        credential_files(store)
+            .into_iter()
+            .find(|file| meridian_client::operator_file::read(file).is_err())
     }
 }
 
 /// The files that are read when a store is opened.
-fn files(store: &UrlStore) -> Vec<PathBuf> {
+fn credential_files(store: &UrlStore) -> Vec<PathBuf> {
     let Ok((kind, _, _)) = Kind::of(&store.url) else { return Vec::new() };
-    let is_file = |option: &str| file_of(kind, option).is_some() || kind.reads_file(option);
+    let is_file =
+        |option: &str| option_read_from_file(kind, option).is_some() || kind.reads_file(option);
     store
         .options
         .iter()
@@ -69,15 +77,15 @@ fn files(store: &UrlStore) -> Vec<PathBuf> {
 
 /// Opens a store. A folder is neither created nor accessed, and its requests fail while it is missing.
 pub fn open(config: &StoreConfig) -> anyhow::Result<Arc<dyn ObjectStore>> {
-    open_with(config, true)
+    open_with(config, Environment::Use)
 }
 
-/// The same without the environment, whose credentials and endpoint are meant for the archive.
+/// Like [`open`], but ignores the environment, whose credentials and endpoint are meant for the archive.
 pub fn open_vault(config: &StoreConfig) -> anyhow::Result<Arc<dyn ObjectStore>> {
-    open_with(config, false)
+    open_with(config, Environment::Ignore)
 }
 
-/// The folder of a store that is one.
+/// The folder of a store; `None` for a cloud store.
 pub fn folder_of(config: &StoreConfig) -> Option<PathBuf> {
     match config {
         StoreConfig::Folder(folder) => Some(folder.clone()),
@@ -88,16 +96,26 @@ pub fn folder_of(config: &StoreConfig) -> Option<PathBuf> {
     }
 }
 
-fn open_with(config: &StoreConfig, uses_environment: bool) -> anyhow::Result<Arc<dyn ObjectStore>> {
+/// Whether environment variables supply options to a store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Environment {
+    Use,
+    Ignore,
+}
+
+fn open_with(
+    config: &StoreConfig,
+    environment: Environment,
+) -> anyhow::Result<Arc<dyn ObjectStore>> {
     let store = match config {
         StoreConfig::Folder(folder) => return Ok(open_folder(folder)),
         StoreConfig::Url(store) => store.clone(),
     };
-    match files(&store) {
-        files if files.is_empty() => open_url(&store, uses_environment),
-        files => reloading::open(files, reloading::POLL_INTERVAL, move || {
-            open_url(&store, uses_environment)
-        }),
+    match credential_files(&store) {
+        files if files.is_empty() => open_url(&store, environment),
+        files => {
+            reloading::open(files, reloading::POLL_INTERVAL, move || open_url(&store, environment))
+        }
     }
 }
 
@@ -130,7 +148,7 @@ impl Kind {
         Ok((kind, parsed, path))
     }
 
-    fn takes(self, option: &str) -> bool {
+    fn accepts_option(self, option: &str) -> bool {
         match self {
             Kind::Folder => false,
             Kind::S3 => AmazonS3ConfigKey::from_str(option).is_ok(),
@@ -147,49 +165,55 @@ impl Kind {
     }
 }
 
-/// The option whose value is in the file that this one names.
-fn file_of(kind: Kind, option: &str) -> Option<&str> {
-    option.strip_suffix("_file").filter(|named| !kind.takes(option) && kind.takes(named))
+/// For an option `NAME_file`, returns `NAME`: the option whose value is read from that file.
+fn option_read_from_file(kind: Kind, option: &str) -> Option<&str> {
+    option
+        .strip_suffix("_file")
+        .filter(|target_option| !kind.accepts_option(option) && kind.accepts_option(target_option))
 }
 
 fn folder(url: &Url) -> anyhow::Result<PathBuf> {
     url.to_file_path().map_err(|()| anyhow!("{url} is not a valid directory path"))
 }
 
-/// Options and their values, those of files read.
+/// The store's options and their values, with each `NAME_file` replaced by `NAME` and the file's contents.
 fn options(kind: Kind, store: &UrlStore) -> anyhow::Result<Vec<(String, String)>> {
-    let value = |(option, value): (&String, &String)| match file_of(kind, option) {
+    let value = |(option, value): (&String, &String)| match option_read_from_file(kind, option) {
         None => Ok((option.clone(), value.clone())),
-        Some(named) => {
+        Some(target_option) => {
             let read = meridian_client::operator_file::read(value);
             let text = read.with_context(|| format!("{option}: {value} cannot be read"))?;
-            Ok((named.to_owned(), text.trim_end_matches(['\n', '\r']).to_owned()))
+            Ok((target_option.to_owned(), text.trim_end_matches(['\n', '\r']).to_owned()))
         }
     };
     store.options.iter().map(value).collect()
 }
 
-fn retry() -> RetryConfig {
+fn retry_config() -> RetryConfig {
     let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
     RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT }
 }
 
-fn open_url(store: &UrlStore, uses_environment: bool) -> anyhow::Result<Arc<dyn ObjectStore>> {
-    // Once is enough; that it is there already is no error.
+fn open_url(store: &UrlStore, environment: Environment) -> anyhow::Result<Arc<dyn ObjectStore>> {
+    // This fails only if a provider is already installed, which is harmless.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let (kind, url, path) = Kind::of(&store.url)?;
     let options = options(kind, store)?;
-    let environment = |prefix| environment(prefix).filter(move |_| uses_environment);
+    let variables = |prefix| variables(prefix).filter(move |_| environment == Environment::Use);
     let client = ClientOptions::new().with_timeout_disabled();
+    let proxies = Proxies::read(|name| std::env::var(name).ok());
     let opened: Arc<dyn ObjectStore> = match kind {
         Kind::Folder => return Ok(open_folder(&folder(&url)?)),
         Kind::S3 => {
-            let mut builder = AmazonS3Builder::new().with_client_options(client);
+            let mut builder = AmazonS3Builder::new();
+            let mut client = client;
             // A bucket with Object Lock refuses uploads without a checksum.
             let mut checksum = "sha256".to_owned();
-            for (option, value) in environment("AWS_").chain(options) {
+            for (option, value) in variables("AWS_").chain(options) {
                 if let Ok(AmazonS3ConfigKey::Checksum) = option.parse() {
                     checksum = value;
+                } else if let Ok(AmazonS3ConfigKey::Client(key)) = option.parse() {
+                    client = client.with_config(key, value);
                 } else if let Ok(key) = option.parse() {
                     ensure!(
                         key != AmazonS3ConfigKey::ConditionalPut || value != "disabled",
@@ -201,38 +225,43 @@ fn open_url(store: &UrlStore, uses_environment: bool) -> anyhow::Result<Arc<dyn 
             if checksum != "none" {
                 builder = builder.with_config(AmazonS3ConfigKey::Checksum, checksum);
             }
-            Arc::new(builder.with_url(url.to_string()).with_retry(retry()).build()?)
+            if let Some(role) = roles::configured_role(&builder, &url)? {
+                builder = builder.with_credentials(roles::provider(role, &client, &proxies)?);
+            }
+            let builder = builder.with_url(url.to_string()).with_retry(retry_config());
+            Arc::new(builder.with_client_options(client).with_http_connector(proxies).build()?)
         }
         Kind::Gcs => {
-            // The default of this builder.
+            // Preserve the builder's default, which the client options would otherwise override.
             let client = client.with_allow_http(true);
             let mut builder = GoogleCloudStorageBuilder::new().with_client_options(client);
-            for (option, value) in environment("GOOGLE_").chain(options) {
+            for (option, value) in variables("GOOGLE_").chain(options) {
                 if let Ok(key) = option.parse() {
                     builder = builder.with_config(key, value);
                 }
             }
-            let builder = builder.with_url(url.to_string()).with_retry(retry());
-            Arc::new(builder.with_http_connector(Checksums { azure: None }).build()?)
+            let builder = builder.with_url(url.to_string()).with_retry(retry_config());
+            Arc::new(builder.with_http_connector(Checksums { proxies, azure: None }).build()?)
         }
         Kind::Azure => {
             let mut builder = MicrosoftAzureBuilder::new().with_client_options(client);
-            for (option, value) in environment("AZURE_").chain(options) {
+            for (option, value) in variables("AZURE_").chain(options) {
                 if let Ok(key) = option.parse() {
                     builder = builder.with_config(key, value);
                 }
             }
-            let builder = builder.with_url(url.to_string()).with_retry(retry());
+            let builder = builder.with_url(url.to_string()).with_retry(retry_config());
             // Only a store that has been built shows which credentials its options select.
-            let azure = Some(Arc::clone(builder.clone().build()?.credentials()));
-            Arc::new(builder.with_http_connector(Checksums { azure }).build()?)
+            let plain = builder.clone().with_http_connector(proxies.clone()).build()?;
+            let azure = Some(Arc::clone(plain.credentials()));
+            Arc::new(builder.with_http_connector(Checksums { proxies, azure }).build()?)
         }
     };
     Ok(if path.is_root() { opened } else { Arc::new(PrefixStore::new(opened, path)) })
 }
 
-/// Variables of the environment, as options.
-fn environment(prefix: &'static str) -> impl Iterator<Item = (String, String)> {
+/// The environment variables with this prefix, as options.
+fn variables(prefix: &'static str) -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(move |(name, value)| {
         let name = name.into_string().ok().filter(|name| name.starts_with(prefix))?;
         Some((name.to_ascii_lowercase(), value.into_string().ok()?))
@@ -305,20 +334,26 @@ mod tests {
 
     #[test]
     fn options_belong_to_their_store_and_may_stand_in_files() {
-        assert!(Stores.takes("s3://b", "aws_region") && Stores.takes("s3://b", "timeout"));
         assert!(
-            !Stores.takes("s3://b", "aws_regoin")
-                && !Stores.takes("s3://b", "azure_storage_account_name")
+            Stores.accepts_option("s3://b", "aws_region")
+                && Stores.accepts_option("s3://b", "timeout")
         );
-        assert!(!Stores.takes("gs://b", "aws_region") && !Stores.takes("file:///b", "timeout"));
-        assert!(Stores.takes("s3://b", "aws_secret_access_key_file"));
+        assert!(
+            !Stores.accepts_option("s3://b", "aws_regoin")
+                && !Stores.accepts_option("s3://b", "azure_storage_account_name")
+        );
+        assert!(
+            !Stores.accepts_option("gs://b", "aws_region")
+                && !Stores.accepts_option("file:///b", "timeout")
+        );
+        assert!(Stores.accepts_option("s3://b", "aws_secret_access_key_file"));
         // Its own, which is not the file of a `token`.
-        assert!(Stores.takes("s3://b", "aws_web_identity_token_file"));
+        assert!(Stores.accepts_option("s3://b", "aws_web_identity_token_file"));
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("secret");
         std::fs::write(&file, "the secret\n").unwrap();
-        let named = file.display().to_string();
-        let store = store("s3://b", &[("aws_secret_access_key_file", &named)]);
+        let target_option = file.display().to_string();
+        let store = store("s3://b", &[("aws_secret_access_key_file", &target_option)]);
         let read = options(Kind::S3, &store).unwrap();
         assert_eq!(read, [("aws_secret_access_key".to_owned(), "the secret".to_owned())]);
     }

@@ -40,14 +40,15 @@ pub fn open(
     let watched: Weak<ReloadingStore> = Arc::downgrade(&store);
     let watch = move || loop {
         std::thread::sleep(interval);
-        let (Some(store), current) = (watched.upgrade(), contents(&files)) else { return };
+        let Some(store) = watched.upgrade() else { return };
+        let current = contents(&files);
         if current == known {
             continue;
         }
         known = current;
         match open() {
             Ok(opened) => {
-                *store.0.lock().expect("no holder panics") = opened;
+                *store.0.lock().expect("the lock is not poisoned") = opened;
                 tracing::info!(?files, "the credentials of an object store were reloaded");
             }
             Err(error) => {
@@ -64,7 +65,7 @@ pub fn open(
 
 impl ReloadingStore {
     fn current(&self) -> Arc<dyn ObjectStore> {
-        Arc::clone(&self.0.lock().expect("no holder panics"))
+        Arc::clone(&self.0.lock().expect("the lock is not poisoned"))
     }
 }
 
@@ -78,23 +79,23 @@ impl fmt::Display for ReloadingStore {
 impl ObjectStore for ReloadingStore {
     async fn put_opts(
         &self,
-        at: &Path,
+        path: &Path,
         payload: PutPayload,
         options: PutOptions,
     ) -> Result<PutResult> {
-        self.current().put_opts(at, payload, options).await
+        self.current().put_opts(path, payload, options).await
     }
 
     async fn put_multipart_opts(
         &self,
-        at: &Path,
+        path: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        self.current().put_multipart_opts(at, options).await
+        self.current().put_multipart_opts(path, options).await
     }
 
-    async fn get_opts(&self, at: &Path, options: GetOptions) -> Result<GetResult> {
-        self.current().get_opts(at, options).await
+    async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
+        self.current().get_opts(path, options).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
@@ -137,7 +138,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("secret");
         std::fs::write(&file, "old").unwrap();
-        let (read, (failures, failed)) = (file.clone(), std::sync::mpsc::channel());
+        let read = file.clone();
+        let (failures, failed) = std::sync::mpsc::channel();
         let store = open(vec![file.clone()], Duration::from_millis(5), move || {
             let text =
                 std::fs::read_to_string(&read).inspect_err(|_| failures.send(()).unwrap())?;

@@ -9,7 +9,7 @@
 //!
 //! Tested by `cluster_tests/tables/transact.rs` of `meridian-node`.
 
-use super::Failure;
+use super::{Failure, participant_for_key};
 use crate::Coordinator;
 use futures_util::future::join_all;
 use meridian_api::backend::BackendError;
@@ -18,54 +18,61 @@ use meridian_base::TableId;
 use meridian_base::boxed;
 use meridian_control::region::TableRecord;
 use meridian_model::Key;
-use meridian_partition::read::Stamped;
-use meridian_partition::transact::Place;
-use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
+use meridian_partition::read::StampedItem;
+use meridian_partition::transact::Participant;
+use meridian_replica::messages::items::{ItemRequest, ItemResponse};
+use meridian_routing::fencing::Tokens;
 use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often both rounds are made at most.
+/// The maximum number of attempts, each of which has both rounds.
 const ATTEMPTS_MAX: u32 = 8;
-/// Before the next attempt; grows with each.
+/// The delay before the next attempt, which is multiplied by the number of attempts.
 const BACKOFF: Duration = Duration::from_millis(5);
 
-/// The keys on one partition, with their numbers in the request.
-type Parts = BTreeMap<Place, Vec<(usize, Key)>>;
+/// The keys by partition, each with its index in the request.
+type Parts = BTreeMap<Participant, Vec<(usize, Key)>>;
 
 impl Coordinator {
-    /// Reads items as they were at one moment.
+    /// Reads a consistent snapshot of items.
     #[boxed]
-    pub async fn read_together(
+    pub async fn read_snapshot(
         &self,
         tables: &[Arc<TableRecord>],
         reads: Vec<(TableId, Key)>,
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<TransactGetOutcome, BackendError> {
         // Stamps of different partitions are not comparable, so both rounds are repeated after a split.
-        self.across_moves(tables, || self.read_in_rounds(&reads)).await
+        self.retry_while_rerouted(tables, fencing_tokens, |_| {
+            self.read_in_rounds(&reads, fencing_tokens)
+        })
+        .await
     }
 
     async fn read_in_rounds(
         &self,
         reads: &[(TableId, Key)],
+        fencing_tokens: Option<&Tokens>,
     ) -> Result<TransactGetOutcome, Failure> {
         let count = reads.len();
         let mut parts = Parts::new();
-        for (number, (table, key)) in reads.iter().enumerate() {
+        for (index, (table, key)) in reads.iter().enumerate() {
             let encoded = key.encode().into_bytes();
-            let place = self.place_of(*table, &encoded).ok_or(BackendError::ResourceNotFound)?;
-            parts.entry(place).or_default().push((number, key.clone()));
+            let participant = participant_for_key(&self.node, *table, &encoded)
+                .ok_or(BackendError::ResourceNotFound)?;
+            parts.entry(participant).or_default().push((index, key.clone()));
         }
         let mut conflicts = Vec::new();
         for attempt in 1..=ATTEMPTS_MAX {
-            let first = self.round(&parts, count).await?;
-            // One partition is read in one view.
+            let first = self.read_round(&parts, count, fencing_tokens).await?;
+            // A single partition is read from one snapshot, so it needs no second round.
             let second = match parts.len() {
                 1 => first.clone(),
-                _ => self.round(&parts, count).await?,
+                _ => self.read_round(&parts, count, fencing_tokens).await?,
             };
-            conflicts = changed(&first, &second);
+            conflicts = find_conflicts(&first, &second);
             if conflicts.iter().all(Option::is_none) {
                 let items = second.into_iter().map(|one| one.found).collect();
                 return Ok(TransactGetOutcome::Items(items));
@@ -75,29 +82,49 @@ impl Coordinator {
         Ok(TransactGetOutcome::Cancelled(conflicts))
     }
 
-    async fn round(&self, parts: &Parts, count: usize) -> Result<Vec<Stamped>, Failure> {
-        let asked = parts.iter().map(|(place, keys)| async move {
+    async fn read_round(
+        &self,
+        parts: &Parts,
+        count: usize,
+        fencing_tokens: Option<&Tokens>,
+    ) -> Result<Vec<StampedItem>, Failure> {
+        let requests = parts.iter().map(|(participant, keys)| async move {
             let wanted = keys.iter().map(|(_, key)| key.clone()).collect();
             let request = ItemRequest::Stamped(wanted);
-            let answer = self.items.at_partition(place.table, place.partition, &request).await;
-            (keys, answer)
+            let response = self
+                .node
+                .items
+                .send_to_partition_with_tokens(
+                    participant.table,
+                    participant.partition,
+                    &request,
+                    fencing_tokens,
+                )
+                .await;
+            (keys, response)
         });
-        let mut found: Vec<Option<Stamped>> = vec![None; count];
-        for (keys, answer) in join_all(asked).await {
-            let ItemAnswer::Stamped(list) = answer? else {
+        let mut found: Vec<Option<StampedItem>> = vec![None; count];
+        let responses = join_all(requests).await;
+        let hold = responses.iter().rev().find_map(|(_, response)| response.as_ref().err()?.hold());
+        for (keys, response) in responses {
+            let response = response.map_err(|error| match Failure::from(error) {
+                Failure::Final(error) => Failure::Final(error.or_hold(hold)),
+                failure => failure,
+            });
+            let ItemResponse::Stamped(list) = response? else {
                 return Err(BackendError::Internal.into());
             };
-            for ((number, _), stamped) in keys.iter().zip(list) {
-                found[*number] = Some(stamped);
+            for ((index, _), stamped) in keys.iter().zip(list) {
+                found[*index] = Some(stamped);
             }
         }
         found.into_iter().map(|one| one.ok_or(BackendError::Internal.into())).collect()
     }
 }
 
-/// Which items were held, or changed between two rounds.
-fn changed(first: &[Stamped], second: &[Stamped]) -> Vec<Option<CancelReason>> {
-    let of = |(one, two): (&Stamped, &Stamped)| {
+/// Reports a conflict for each item that had an intent, or that changed between the two rounds.
+fn find_conflicts(first: &[StampedItem], second: &[StampedItem]) -> Vec<Option<CancelReason>> {
+    let of = |(one, two): (&StampedItem, &StampedItem)| {
         let is_in_conflict = one.held || two.held || one.stamp != two.stamp;
         is_in_conflict.then_some(CancelReason::Conflict)
     };

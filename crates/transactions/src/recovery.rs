@@ -10,20 +10,23 @@
 //!
 //! Tested by `cluster_tests/tables/transact.rs` of `meridian-node`.
 
-use super::answer_to_step;
+use super::recovery_error::RecoveryError;
+use super::step_response;
 use super::token_expiry::{Remaining, TokenExpiry};
 use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use meridian_control::feature_level::Feature;
 use meridian_partition::layout;
 use meridian_partition::transact::{
-    Decision, Place, Transact, TransactAnswer, TransactRef, Unfinished,
+    Decision, Participant, Transact, TransactRef, TransactResponse, Unfinished,
 };
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::items::ItemRequest;
 use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_replica::partitions::strong::abandoned_after;
 use meridian_replica::refused::ItemError;
-use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
+use meridian_replica::tasks::leader_tasks::{LeaderTask, NextTick};
 use meridian_runtime as rt;
 use meridian_storage::{Control, Range};
 use std::ops::Bound;
@@ -34,20 +37,21 @@ use tokio::sync::watch;
 /// Polling interval.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long a coordinator has before other nodes finish its work, in ms. This exceeds its timeout
-/// for preparing the items.
+/// for preparing the items. Strong tables use [`abandoned_after`].
 const COORDINATOR_TIMEOUT_MS: u64 = 3_500;
-/// The same of a transaction that is committed: nothing can go wrong with it any more.
+/// How long a coordinator has to resolve a committed transaction, in ms. This is shorter than
+/// `COORDINATOR_TIMEOUT_MS`, because recovery can no longer change the outcome.
 const COMMITTED_TIMEOUT_MS: u64 = 1_500;
 /// How long after a step the partition is scanned for work that the coordinator left unfinished.
 /// This exceeds every coordinator timeout.
-const BUSY: Duration = Duration::from_secs(6);
+const SCAN_PERIOD: Duration = Duration::from_secs(6);
 /// Interval between searches for decisions to forget.
 const FORGET_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum decisions scanned in one search, and forgotten in one step.
 const SEARCH_MAX: usize = 20_000;
 const FORGET_MAX: usize = 1_000;
 
-/// Finishes what coordinators left behind in a partition.
+/// Completes the transactions that coordinators have abandoned in a partition.
 pub struct Recovery {
     node: Arc<NodeContext>,
     hosted: Arc<HostedPartition>,
@@ -55,18 +59,18 @@ pub struct Recovery {
     term: Option<u64>,
     busy_until: rt::Instant,
     forget_at: rt::Instant,
-    /// Where the search for decisions to forget goes on.
+    /// The key after which the search for expired decisions continues.
     after: Option<Vec<u8>>,
-    /// Whether there may be decisions.
+    /// Whether the partition may still store decisions, which must be removed when they expire.
     has_decisions: bool,
-    /// Whether a step arrived since the last search, which may therefore miss what the step stores.
+    /// Whether a transaction step arrived since the last search for expired decisions. That search
+    /// may have missed the step's decision.
     has_new_steps: bool,
     token_expiry: TokenExpiry,
     token_records: Remaining,
 }
 
 impl Recovery {
-    /// Finishes what coordinators left behind in a partition.
     pub fn new(node: &Arc<NodeContext>, hosted: &Arc<HostedPartition>) -> Self {
         Recovery {
             node: Arc::clone(node),
@@ -83,28 +87,40 @@ impl Recovery {
         }
     }
 
-    /// Does what is due; true when something is left.
-    async fn finish_all(&mut self) -> Result<bool, String> {
+    /// Completes overdue transactions and removes expired records. Returns whether any transaction was unfinished.
+    async fn finish_all(&mut self) -> Result<bool, RecoveryError> {
         let now_ms = self.node.options.clock.now_ms();
-        // Whatever is held keeps this awake, also what a wrong clock dated in the future.
-        let left = self.hosted.abandoned(u64::MAX).await.map_err(|e| e.to_string())?;
-        let is_left = !left.unfinished.is_empty() || !left.held.is_empty();
-        // A deletion waits for these, including those that a wrong clock dated in the future.
-        let is_closing =
-            self.node.catalog().table_by_id(self.hosted.spec.table).is_some_and(|it| it.is_closing);
+        // Any intent keeps this task polling, including one that a wrong clock has dated in the future.
+        let abandoned = self.hosted.abandoned_transactions(u64::MAX).await?;
+        let has_unfinished = !abandoned.unfinished.is_empty() || !abandoned.held.is_empty();
+        // The deletion of a table waits for its committed transactions, including those dated in the future.
+        let table = self.node.catalog().table_by_id(self.hosted.spec.table).cloned();
+        let is_closing = table.as_ref().is_some_and(|it| it.is_closing);
         let before =
             if is_closing { u64::MAX } else { now_ms.saturating_sub(COMMITTED_TIMEOUT_MS) };
         let mut attempts = Vec::new();
-        for unfinished in left.unfinished.iter().filter(|one| one.at_ms < before) {
+        for unfinished in abandoned.unfinished.iter().filter(|one| one.at_ms < before) {
             attempts.push(self.finish(unfinished).boxed());
         }
-        let before = now_ms.saturating_sub(COORDINATOR_TIMEOUT_MS);
-        for head in left.held.iter().filter(|head| head.began_ms < before) {
-            attempts.push(self.settle(*head).boxed());
+        let timeout_ms = match table.as_ref().and_then(|table| table.strong()) {
+            Some(strong) => {
+                let timeout = abandoned_after(Duration::from_millis(strong.round_trip_ms));
+                u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)
+            }
+            None => COORDINATOR_TIMEOUT_MS,
+        };
+        let before = now_ms.saturating_sub(timeout_ms);
+        for transaction in abandoned.held.iter().filter(|transaction| transaction.began_ms < before)
+        {
+            attempts.push(self.resolve_intents(*transaction).boxed());
         }
         // An intent holds back the closed timestamp, so an unreachable partition must not delay other transactions.
-        join_all(attempts).await.into_iter().collect::<Result<(), String>>()?;
-        if self.has_expiring() && rt::now() >= self.forget_at {
+        join_all(attempts).await.into_iter().collect::<Result<(), RecoveryError>>()?;
+        // The step wakes this task, and cannot succeed before the partition is drained.
+        if !has_unfinished {
+            self.end_obsolete_placement().await?;
+        }
+        if self.has_expiring_records() && rt::now() >= self.forget_at {
             self.forget_at = rt::now() + FORGET_INTERVAL;
             let has_backlog = self.forget(now_ms).await?;
             self.has_decisions |= std::mem::take(&mut self.has_new_steps);
@@ -114,56 +130,89 @@ impl Recovery {
                 self.forget_at = rt::now();
             }
         }
-        Ok(is_left)
+        Ok(has_unfinished)
+    }
+
+    /// Returns a partition to its region's transactions if its table's reversal has not done so, because it ended just
+    /// as the cluster was finalized.
+    async fn end_obsolete_placement(&self) -> Result<(), RecoveryError> {
+        let placement = self.hosted.replica.marks().placement;
+        let is_regional = || {
+            let catalog = self.node.catalog();
+            catalog.table_by_id(self.hosted.spec.table).is_some_and(|it| it.strong().is_none())
+        };
+        if placement.is_shared
+            && is_regional()
+            && self.node.control.confirm_catalog().await
+            && is_regional()
+        {
+            self.hosted.transact(Transact::Place(placement.to_regional())).await?;
+        }
+        Ok(())
     }
 
     /// Whether there may be decisions or token records.
-    fn has_expiring(&self) -> bool {
+    fn has_expiring_records(&self) -> bool {
         self.has_decisions || self.token_records != Remaining::Nothing
     }
 
     /// Sends a step to a partition that another node has named, and that this node's catalog may not show yet.
-    async fn send(&self, to: Place, step: Transact) -> Result<TransactAnswer, ItemError> {
+    async fn send(&self, to: Participant, step: Transact) -> Result<TransactResponse, ItemError> {
         let request = ItemRequest::Transact(Box::new(step));
-        answer_to_step(
-            self.node.items.at_partition_confirmed(to.table, to.partition, &request).await?,
-        )
+        let table = self.node.catalog().table_by_id(self.hosted.spec.table).cloned();
+        let shared = table.as_ref().and_then(|table| table.strong().and(table.global.as_ref()));
+        // The marks show that the cluster is finalized even if this node's global state lags.
+        let may_relay = self.node.feature_level().allows(Feature::StrongTransactions)
+            || self.hosted.replica.marks().placement.is_shared;
+        let items = &self.node.items;
+        let response = match shared {
+            Some(shared) if may_relay => items.send_through_any_region(shared, to, &request).await,
+            Some(_) | None => {
+                items.send_to_partition_confirmed(to.table, to.partition, &request).await
+            }
+        };
+        step_response(response?)
     }
 
     /// Resolves the intents of a transaction that was committed here.
-    async fn finish(&self, committed: &Unfinished) -> Result<(), String> {
+    async fn finish(&self, committed: &Unfinished) -> Result<(), RecoveryError> {
         let id = committed.id;
-        for place in &committed.places {
-            let step = Transact::Resolve(id, Some(committed.at_ms));
-            match self.send(*place, step).await {
+        let resolve =
+            |to: &Participant| self.send(*to, Transact::Resolve(id, Some(committed.at_ms)));
+        let steps = Vec::from_iter(committed.participants.iter().map(resolve));
+        for response in join_all(steps).await {
+            match response {
                 Ok(_) | Err(ItemError::NoTable | ItemError::Moved) => {}
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(error.into()),
             }
         }
-        let finished = self.hosted.transact(Transact::Finish(id)).await;
-        finished.map(|_| ()).map_err(|e| e.to_string())
+        self.hosted.transact(Transact::Finish(id)).await?;
+        Ok(())
     }
 
     /// Resolves this partition's intents as the home partition has decided. An undecided transaction is aborted.
-    async fn settle(&self, head: TransactRef) -> Result<(), String> {
-        let committed_ms = match self.send(head.home, Transact::Abort(head)).await {
-            Ok(TransactAnswer::Committed(at_ms)) => Some(at_ms),
-            Ok(TransactAnswer::Aborted) => None,
-            Ok(other) => return Err(format!("no decision: {other:?}")),
-            // Parents are removed only after their committed transactions are resolved everywhere. From feature
-            // level 3 so are tables, unless an operator forces their deletion.
+    async fn resolve_intents(&self, transaction: TransactRef) -> Result<(), RecoveryError> {
+        let committed_ms = match self.send(transaction.home, Transact::Abort(transaction)).await {
+            Ok(TransactResponse::Committed(at_ms)) => Some(at_ms),
+            Ok(TransactResponse::Aborted) => None,
+            Ok(other) => return Err(RecoveryError::NoDecision(Box::new(other))),
+            // The home partition no longer exists, so the transaction counts as aborted. A parent
+            // partition is removed only after its committed transactions are resolved everywhere.
+            // From feature level 3, the same holds for a table, unless an operator forces its
+            // deletion, and for a strong table that leaves its regions.
             Err(ItemError::NoTable | ItemError::Moved) => None,
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.into()),
         };
         tracing::info!(partition = %self.hosted.spec.partition, committed_ms,
             event = "transaction_recovered", "resolving an abandoned transaction");
-        let resolved = self.hosted.transact(Transact::Resolve(head.id, committed_ms)).await;
-        resolved.map(|_| ()).map_err(|e| e.to_string())
+        self.hosted.transact(Transact::Resolve(transaction.id, committed_ms)).await?;
+        Ok(())
     }
 
-    /// Forgets some decisions that nobody can ask for any more; true when it reached the limit of one step.
-    async fn forget(&mut self, now_ms: u64) -> Result<bool, String> {
-        let (engine, partition) = (Arc::clone(&self.hosted.engine), self.hosted.spec.partition);
+    /// Removes some of the decisions that have expired. Returns true if it reached the limit of one step.
+    async fn forget(&mut self, now_ms: u64) -> Result<bool, RecoveryError> {
+        let engine = Arc::clone(&self.hosted.engine);
+        let partition = self.hosted.spec.partition;
         let after = self.after.clone();
         let searched = rt::blocking(move || {
             let whole = layout::decisions(partition);
@@ -171,13 +220,15 @@ impl Recovery {
                 None => whole,
                 Some(after) => Range { start: Bound::Excluded(after), ..whole },
             };
-            let (mut old, mut next, mut read) = (Vec::new(), None, 0usize);
+            let mut old = Vec::new();
+            let mut next = None;
+            let mut read = 0usize;
             let scanned = engine.scan(range, &mut |key, value| {
-                // What cannot be read stays; the evaluator tells of it.
+                // A decision that cannot be decoded is kept; the evaluator reports it.
                 if let Ok(decision) = Decision::decode(value)
-                    && decision.is_old(now_ms)
+                    && decision.is_removable(now_ms)
                 {
-                    old.extend(layout::decided_of(key));
+                    old.extend(layout::transaction_id_of(key));
                 }
                 read += 1;
                 if read < SEARCH_MAX && old.len() < FORGET_MAX {
@@ -186,17 +237,16 @@ impl Recovery {
                 next = Some(key.to_vec());
                 Control::Break(())
             });
-            scanned.map(|()| (old, next, read)).map_err(|e| e.to_string())
+            scanned.map(|()| (old, next, read))
         });
         let began_at_first = self.after.is_none();
         let (old, next, read) = searched.await?;
-        // What is decided from now on wakes this.
+        // If a decision is stored later, its step wakes this task.
         self.has_decisions = !began_at_first || next.is_some() || read > 0;
         self.after = next;
         let is_full = old.len() >= FORGET_MAX;
         if !old.is_empty() {
-            let forgotten = self.hosted.transact(Transact::Forget(old)).await;
-            forgotten.map_err(|e| e.to_string())?;
+            self.hosted.transact(Transact::Forget(old)).await?;
         }
         Ok(is_full)
     }
@@ -212,28 +262,32 @@ impl LeaderTask for Recovery {
         false
     }
 
-    async fn tick(&mut self, term: Option<u64>) -> Result<Next, String> {
+    async fn tick(&mut self, term: Option<u64>) -> Result<NextTick, String> {
         let has_stepped = self.steps.has_changed().unwrap_or(false);
         self.has_new_steps |= has_stepped;
         if has_stepped || term != self.term {
             self.steps.mark_unchanged();
             self.term = term;
-            self.busy_until = rt::now() + BUSY;
+            self.busy_until = rt::now() + SCAN_PERIOD;
             self.has_decisions = true;
         }
         if term.is_none() {
             return Ok(None);
         }
-        let is_left = self.finish_all().await?;
-        let is_busy = is_left || rt::now() < self.busy_until;
-        Ok(if is_busy { Some(INTERVAL) } else { self.has_expiring().then_some(FORGET_INTERVAL) })
+        let has_unfinished = self.finish_all().await.map_err(|error| error.to_string())?;
+        let is_busy = has_unfinished || rt::now() < self.busy_until;
+        Ok(if is_busy {
+            Some(INTERVAL)
+        } else {
+            self.has_expiring_records().then_some(FORGET_INTERVAL)
+        })
     }
 
     async fn woken(&mut self) {
         if self.steps.changed().await.is_err() {
             std::future::pending().await
         }
-        // The next scan sees the change.
+        // `changed` consumed the notification, so restore it for the next `tick`.
         self.steps.mark_changed();
     }
 }

@@ -1,5 +1,6 @@
 //! Removes expired token records, on the leader of their partition.
 
+use crate::recovery_error::RecoveryError;
 use meridian_base::Position;
 use meridian_partition::transact::Transact;
 use meridian_partition::{ReadLimits, layout, read_token_log};
@@ -10,7 +11,7 @@ use std::sync::Arc;
 /// How many records one step removes.
 const STEP: ReadLimits = ReadLimits { records: 1_000, bytes: 256 * 1024 };
 
-/// What a step left in the token log.
+/// What remains in the token log after a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Remaining {
     Nothing,
@@ -21,7 +22,8 @@ pub enum Remaining {
 
 #[derive(Default)]
 pub struct TokenExpiry {
-    /// The log is empty up to here. Starting after it avoids scanning the engine's deletion markers.
+    /// The token log has no records up to this position. Starting after it avoids scanning the
+    /// engine's tombstones.
     after: Position,
 }
 
@@ -31,16 +33,16 @@ impl TokenExpiry {
         &mut self,
         hosted: &HostedPartition,
         now_ms: u64,
-    ) -> Result<Remaining, String> {
+    ) -> Result<Remaining, RecoveryError> {
         let engine = Arc::clone(&hosted.engine);
         let range = layout::token_log(hosted.spec.partition, self.after, Position(u64::MAX));
-        let page = rt::blocking(move || read_token_log(engine.as_ref(), range, STEP)).await;
-        let page = page.map_err(|e| e.to_string())?;
+        let page = rt::blocking(move || read_token_log(engine.as_ref(), range, STEP)).await?;
         let read = page.entries.len();
         let expired = page.entries.into_iter().take_while(|(_, record)| record.is_expired(now_ms));
         let expired: Vec<_> = expired.collect();
         if let Some((first, _)) = expired.first() {
-            // Only this read has shown that the earlier steps removed everything before it.
+            // The scan start advances only here, because this read proves that all earlier records
+            // were removed.
             self.after = Position(first.0.saturating_sub(1));
         }
         let remaining = match expired.len() {
@@ -49,8 +51,7 @@ impl TokenExpiry {
             _ => Remaining::Unexpired,
         };
         if !expired.is_empty() {
-            let dropped = hosted.transact(Transact::DropTokenRecords(expired)).await;
-            dropped.map_err(|e| e.to_string())?;
+            hosted.transact(Transact::DropTokenRecords(expired)).await?;
         }
         Ok(remaining)
     }

@@ -44,17 +44,17 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// What a node says of itself.
+/// What a node states about itself in a handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeInfo {
-    /// 0: not known yet.
+    /// 0 while the id is unknown.
     pub(crate) node: NodeId,
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) region: String,
     pub(crate) protocols: Protocols,
 }
 
-/// Who this node is, shared by everything that speaks for it.
+/// This node's identity, shared by all its connections.
 #[derive(Clone)]
 pub struct Identity {
     info: Arc<watch::Sender<NodeInfo>>,
@@ -63,19 +63,20 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// A node of a region; `NodeId(0)` when its id is not known yet.
+    /// Creates the identity of a node. `node` is `NodeId(0)` if the id is not known yet.
     pub fn new(node: NodeId, region: impl Into<String>) -> Identity {
-        let (region, protocols) = (region.into(), Protocols::OURS);
+        let region = region.into();
+        let protocols = Protocols::SUPPORTED;
         let info = watch::Sender::new(NodeInfo { node, cluster: None, region, protocols });
         Identity { info: Arc::new(info), incarnations: Arc::default(), starts: Arc::default() }
     }
 
-    /// Sets the id once it is known; existing sessions are dialled again under it.
+    /// Sets the node id once it is known. Existing sessions reconnect with the new id.
     pub fn set_node(&self, node: NodeId) {
-        self.info.send_if_modified(|who| {
-            let unknown = who.node == NodeId(0) && node != NodeId(0);
+        self.info.send_if_modified(|info| {
+            let unknown = info.node == NodeId(0) && node != NodeId(0);
             if unknown {
-                who.node = node;
+                info.node = node;
             }
             unknown
         });
@@ -83,10 +84,10 @@ impl Identity {
 
     /// Sets the cluster once it is known; from then on nodes of other clusters are refused.
     pub fn set_cluster(&self, cluster: ClusterId) {
-        self.info.send_if_modified(|who| {
-            let unknown = who.cluster.is_none();
+        self.info.send_if_modified(|info| {
+            let unknown = info.cluster.is_none();
             if unknown {
-                who.cluster = Some(cluster);
+                info.cluster = Some(cluster);
             }
             unknown
         });
@@ -109,19 +110,19 @@ impl Identity {
     /// Refuses connections from peers that support only protocol versions below this one. Existing
     /// connections stay open.
     pub fn require_protocol(&self, oldest: u32) {
-        self.info.send_if_modified(|who| {
-            who.protocols.oldest = who.protocols.oldest.max(oldest);
+        self.info.send_if_modified(|info| {
+            info.protocols.oldest = info.protocols.oldest.max(oldest);
             false
         });
     }
 
-    /// Makes this a node of another release.
+    /// Overrides the supported protocol versions, to imitate another release.
     #[cfg(test)]
-    pub(crate) fn speak(&self, oldest: u32, newest: u32) {
-        self.info.send_modify(|who| who.protocols = Protocols { oldest, newest });
+    pub(crate) fn set_protocols(&self, oldest: u32, newest: u32) {
+        self.info.send_modify(|info| info.protocols = Protocols { oldest, newest });
     }
 
-    pub(crate) fn who(&self) -> NodeInfo {
+    pub(crate) fn info(&self) -> NodeInfo {
         self.info.borrow().clone()
     }
 
@@ -134,7 +135,7 @@ impl Identity {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Delays {
     pub to: BTreeMap<String, Duration>,
-    /// To every other region that is not this node's own.
+    /// The delay to any other region that `to` does not list.
     pub others: Duration,
 }
 
@@ -154,12 +155,12 @@ impl Delays {
     }
 }
 
-/// How long transport waits for what. The defaults are for real clusters.
+/// The transport's timeouts and intervals. The defaults suit real clusters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
     /// The interval between the keepalives of an idle session.
     pub keepalive: Duration,
-    /// A session that heard nothing for so long is given up.
+    /// A session that receives nothing for this long is closed.
     pub silence_max: Duration,
     /// How long a call waits for a connection, or for room in the queue.
     pub connect_grace: Duration,
@@ -167,9 +168,9 @@ pub struct Timing {
     pub connect_max: Duration,
     /// Timeout for the handshake.
     pub handshake_timeout: Duration,
-    /// How much longer the last two and `silence_max` are for a peer of another region: round trips of
-    /// 600 ms, and a lost packet that is sent again, twice.
-    pub far: Duration,
+    /// Added to `connect_max`, `handshake_timeout` and `silence_max` for a peer in another region. It allows for round
+    /// trips of 600 ms and two retransmissions of a lost packet.
+    pub cross_region_allowance: Duration,
     /// Backoff after the first failed connection attempt. It doubles with each failure.
     pub backoff_min: Duration,
     /// Maximum backoff between attempts.
@@ -184,33 +185,32 @@ impl Default for Timing {
             connect_grace: Duration::from_millis(200),
             connect_max: Duration::from_secs(1),
             handshake_timeout: Duration::from_secs(2),
-            far: Duration::from_secs(3),
+            cross_region_allowance: Duration::from_secs(3),
             backoff_min: Duration::from_millis(50),
             backoff_max: Duration::from_millis(500),
         }
     }
 }
 
-/// What [`crate::Peers`] and [`crate::serve`] of one node share.
+/// The configuration that a node's [`crate::Peers`] and [`crate::serve`] share.
 #[derive(Clone, ThreadSafe)]
 pub struct PeerConfig {
-    /// Who this node is.
     pub identity: Identity,
-    /// The cluster's secret; without one only loopback peers are spoken to.
+    /// The cluster's secret. Without one, the node communicates only with loopback peers.
     pub secret: Option<Secret>,
     /// Delay added to what is sent to other regions.
     pub delays: Delays,
     /// The black-hole switch of this node.
     pub switch: Switch,
     pub timing: Timing,
-    /// The certificate to show, and whether peers have to show theirs; none where nothing is encrypted.
+    /// This node's certificate, and whether TLS is required. `None` disables TLS.
     pub encryption: Option<Encryption>,
-    /// Dials peers in a simulation; none uses sockets.
+    /// The network of a simulation. If it is `None`, peers are dialled over TCP.
     pub simulated: Option<Arc<dyn SimulatedNetwork>>,
 }
 
 impl PeerConfig {
-    /// A node without secret, delay, switch or certificate of its own.
+    /// Creates a configuration with default timeouts, and without a secret, delays or TLS.
     pub fn new(identity: Identity) -> PeerConfig {
         PeerConfig {
             identity,
@@ -228,19 +228,18 @@ impl PeerConfig {
         self.delays.one_way(&self.identity.info.borrow().region, region)
     }
 
-    /// For how long a peer of a region may say nothing.
+    /// How long a peer in the given region may send nothing before its session is closed.
     pub(crate) fn silence_max(&self, region: &str) -> Duration {
         self.timing.silence_max + self.extra_timeout_for(region)
     }
 
-    /// How much longer than within a region this node waits for a peer of a region; an empty one is not
-    /// known.
+    /// The additional timeout for a peer in another region. An empty `region` is unknown, and counts as another one.
     pub(crate) fn extra_timeout_for(&self, region: &str) -> Duration {
         if region == self.identity.info.borrow().region {
             return Duration::ZERO;
         }
         // The handshake takes two round trips, and the delay may be known to the peer only.
         let longest = self.delays.to.values().copied().fold(self.delays.others, Duration::max);
-        self.timing.far + longest * 4
+        self.timing.cross_region_allowance + longest * 4
     }
 }

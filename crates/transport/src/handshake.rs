@@ -23,9 +23,9 @@ use thiserror::Error;
 use tokio::sync::mpsc;
 
 use crate::config::NodeInfo;
-use crate::connection::encryption::{Shown, check};
+use crate::connection::encryption::{PeerCertificate, check};
 use crate::connection::frame_reader::Inbound;
-use crate::incarnations::Fence;
+use crate::incarnations::IncarnationCheck;
 use crate::injection::faults::{Party, Path};
 use crate::proto::greeting::Step;
 use crate::proto::{Challenge, Frame, Greeting, Hello, Proof, Refusal, Welcome};
@@ -37,26 +37,26 @@ const ACCEPTOR: &[u8] = b"meridian peer acceptor";
 /// Older releases neither send nor read `Refusal::same_id` and rely on this text, so it must not change.
 const SAME_ID_SUFFIX: &str = "is this node; another one uses its id";
 
-/// Who is at the other end.
+/// The authenticated node at the other end of a connection.
 pub(crate) struct Peer {
-    /// 0: it does not know its id yet.
+    /// 0 if the peer does not know its id yet.
     pub(crate) node: NodeId,
     pub(crate) region: String,
-    /// The version of the peer protocol that this connection speaks.
+    /// The negotiated version of the peer protocol.
     pub(crate) protocol: u32,
-    pub(crate) fence: Fence,
+    pub(crate) incarnation_check: IncarnationCheck,
 }
 
 /// Why a handshake failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(crate) enum HandshakeError {
-    /// One side refused the other, and says why.
+    /// One side refused the other, for this reason.
     #[error("{0}")]
     Refused(String),
     /// The peer refused this node because both have the same id.
     #[error("{0}")]
     SameId(String),
-    /// The connection ended or made no sense.
+    /// The connection ended, or the peer violated the protocol.
     #[error("the connection ended during the handshake: {0}")]
     Broken(String),
 }
@@ -70,21 +70,22 @@ impl From<String> for Refusal {
 /// Performs the dialling side of the handshake.
 pub(crate) async fn introduce(
     config: &PeerConfig,
-    (to, shown): (NodeId, &Shown),
+    to: NodeId,
+    certificate: &PeerCertificate,
     path: &Path,
     sender: &mpsc::Sender<Frame>,
     inbound: &mut Inbound,
 ) -> Result<Peer, HandshakeError> {
-    let who = config.identity.who();
-    let hello = hello(&who, to);
+    let info = config.identity.info();
+    let hello = hello(&info, to);
     send(sender, Step::Hello(hello.clone())).await?;
     let challenge = match receive(inbound).await? {
         Step::Challenge(challenge) => challenge,
-        step => return Err(unexpected(step)),
+        step => return Err(unexpected_step_error(step)),
     };
     path.identify(Party::Peer(NodeId(challenge.node), challenge.region.clone()));
-    let protocol = check_challenge(config, &who, &hello, &challenge)
-        .and_then(|agreed| check(config, shown, NodeId(challenge.node)).map(|()| agreed));
+    let protocol = check_challenge(config, &info, &hello, &challenge)
+        .and_then(|agreed| check(config, certificate, NodeId(challenge.node)).map(|()| agreed));
     let protocol = match protocol {
         Ok(protocol) => protocol,
         Err(reason) => {
@@ -93,88 +94,98 @@ pub(crate) async fn introduce(
             return Err(HandshakeError::Refused(reason));
         }
     };
-    // Of two secrets the one that the acceptor has too.
+    // While the secret is being rotated, use the one that the acceptor has proved.
     let accepted = transcript(ACCEPTOR, &hello, &challenge);
     let secret = config.secret.as_ref();
-    let secret = secret.and_then(|known| secret::proved(known, &accepted, &challenge.proof));
+    let secret = secret.and_then(|known| secret::verify_proof(known, &accepted, &challenge.proof));
     let proof = prove(secret, DIALLER, &hello, &challenge);
     let identity = &config.identity;
-    let mut fence = Fence::new(identity, (challenge.node, challenge.cluster), &hello, &challenge);
-    send_with(sender, Step::Proof(Proof { proof }), fence.introduction()).await?;
+    let mut incarnation_check =
+        IncarnationCheck::new(identity, challenge.node, challenge.cluster, &hello, &challenge);
+    send_with(sender, Step::Proof(Proof { proof }), incarnation_check.handshake_announcement())
+        .await?;
     let (step, mut announced) = receive_with(inbound).await?;
-    // A refusal carries the incarnations too: that is how a superseded process learns it.
-    let checked = fence.check(&mut announced);
+    // A refusal carries the incarnations too, so that a superseded process learns that it was replaced.
+    let checked = incarnation_check.check(&mut announced);
     match step {
         Step::Welcome(Welcome {}) => {
             checked.map_err(HandshakeError::Refused)?;
-            Ok(Peer { node: NodeId(challenge.node), region: challenge.region, protocol, fence })
+            Ok(Peer {
+                node: NodeId(challenge.node),
+                region: challenge.region,
+                protocol,
+                incarnation_check,
+            })
         }
-        step => Err(unexpected(step)),
+        step => Err(unexpected_step_error(step)),
     }
 }
 
 /// Performs the accepting side of the handshake.
 pub(crate) async fn admit(
     config: &PeerConfig,
-    (remote, shown): (IpAddr, &Shown),
+    remote: IpAddr,
+    certificate: &PeerCertificate,
     path: &Path,
     sender: &mpsc::Sender<Frame>,
     inbound: &mut Inbound,
 ) -> Result<Peer, HandshakeError> {
     let hello = match receive(inbound).await? {
         Step::Hello(hello) => hello,
-        step => return Err(unexpected(step)),
+        step => return Err(unexpected_step_error(step)),
     };
-    // Before any response, so that a peer which is cut off gets none.
+    // Identify the peer before responding, so that an injected network fault also blocks the
+    // response.
     path.identify(Party::Peer(NodeId(hello.from), hello.region.clone()));
-    let who = config.identity.who();
-    let protocol = check_hello(config, &who, remote, &hello).and_then(|agreed| {
-        check(config, shown, NodeId(hello.from)).map(|()| agreed).map_err(Refusal::from)
+    let info = config.identity.info();
+    let protocol = check_hello(config, &info, remote, &hello).and_then(|agreed| {
+        check(config, certificate, NodeId(hello.from)).map(|()| agreed).map_err(Refusal::from)
     });
     let protocol = match protocol {
         Ok(protocol) => protocol,
         Err(refusal) => return refuse(sender, refusal).await,
     };
-    let challenge = challenge(config, who, &hello);
+    let challenge = challenge(config, info, &hello);
     send(sender, Step::Challenge(challenge.clone())).await?;
     let (proof, mut announced) = match receive_with(inbound).await? {
         (Step::Proof(proof), announced) => (proof.proof, announced),
-        (step, _) => return Err(unexpected(step)),
+        (step, _) => return Err(unexpected_step_error(step)),
     };
     if let Some(secret) = &config.secret
-        && secret::proved(secret, &transcript(DIALLER, &hello, &challenge), &proof).is_none()
+        && secret::verify_proof(secret, &transcript(DIALLER, &hello, &challenge), &proof).is_none()
     {
         return refuse(sender, "the cluster secret is wrong or missing".to_owned().into()).await;
     }
-    let mut fence = Fence::new(&config.identity, (hello.from, hello.cluster), &hello, &challenge);
-    let checked = fence.check(&mut announced);
+    let mut incarnation_check =
+        IncarnationCheck::new(&config.identity, hello.from, hello.cluster, &hello, &challenge);
+    let checked = incarnation_check.check(&mut announced);
     let step = match checked.clone() {
         Ok(()) => Step::Welcome(Welcome {}),
         Err(reason) => Step::Refusal(reason.into()),
     };
-    send_with(sender, step, fence.introduction()).await?;
+    send_with(sender, step, incarnation_check.handshake_announcement()).await?;
     checked.map_err(HandshakeError::Refused)?;
-    Ok(Peer { node: NodeId(hello.from), region: hello.region, protocol, fence })
+    Ok(Peer { node: NodeId(hello.from), region: hello.region, protocol, incarnation_check })
 }
 
-fn hello(who: &NodeInfo, to: NodeId) -> Hello {
+fn hello(info: &NodeInfo, to: NodeId) -> Hello {
     Hello {
-        protocol: who.protocols.oldest,
-        from: who.node.0,
+        protocol: info.protocols.oldest,
+        from: info.node.0,
         to: to.0,
-        cluster: who.cluster.map_or(0, |cluster| cluster.0),
-        region: who.region.clone(),
-        nonce: who.protocols.nonce(),
+        cluster: info.cluster.map_or(0, |cluster| cluster.0),
+        region: info.region.clone(),
+        nonce: info.protocols.nonce(),
     }
 }
 
-fn challenge(config: &PeerConfig, who: NodeInfo, hello: &Hello) -> Challenge {
+fn challenge(config: &PeerConfig, info: NodeInfo, hello: &Hello) -> Challenge {
     let mut challenge = Challenge {
-        protocol: who.protocols.oldest,
-        node: who.node.0,
-        cluster: who.cluster.map_or(0, |cluster| cluster.0),
-        region: who.region,
-        nonce: who.protocols.nonce(),
+        protocol: info.protocols.oldest,
+        node: info.node.0,
+        cluster: info.cluster.map_or(0, |cluster| cluster.0),
+        region: info.region,
+        nonce: info.protocols.nonce(),
         proof: Bytes::new(),
     };
     let secret = config.secret.as_ref().map(Secret::reveal);
@@ -182,26 +193,26 @@ fn challenge(config: &PeerConfig, who: NodeInfo, hello: &Hello) -> Challenge {
     challenge
 }
 
-/// Gives the version to speak, or the reason to refuse.
+/// Returns the negotiated protocol version, or the reason to refuse.
 fn check_hello(
     config: &PeerConfig,
-    who: &NodeInfo,
+    info: &NodeInfo,
     remote: IpAddr,
     hello: &Hello,
 ) -> Result<u32, Refusal> {
-    let theirs = Protocols::said(hello.protocol, &hello.nonce);
-    let protocol = agree(who, NodeId(hello.from), theirs)?;
-    check_cluster(who, hello.cluster)?;
+    let theirs = Protocols::advertised(hello.protocol, &hello.nonce);
+    let protocol = negotiate(info, NodeId(hello.from), theirs)?;
+    check_cluster(info, hello.cluster)?;
     if hello.nonce.len() != NONCE_BYTES {
         return Err(format!("a nonce has {NONCE_BYTES} bytes, not {}", hello.nonce.len()).into());
     }
-    if hello.to != 0 && who.node != NodeId(0) && hello.to != who.node.0 {
+    if hello.to != 0 && info.node != NodeId(0) && hello.to != info.node.0 {
         return Err(
-            format!("node {} responds at this address, not node {}", who.node, hello.to).into()
+            format!("node {} responds at this address, not node {}", info.node, hello.to).into()
         );
     }
-    if hello.from != 0 && hello.from == who.node.0 {
-        let reason = format!("node {} {SAME_ID_SUFFIX}", who.node);
+    if hello.from != 0 && hello.from == info.node.0 {
+        let reason = format!("node {} {SAME_ID_SUFFIX}", info.node);
         return Err(Refusal { reason, same_id: Some(true) });
     }
     if config.secret.is_none() && !is_loopback(remote) {
@@ -211,22 +222,22 @@ fn check_hello(
     Ok(protocol)
 }
 
-/// Gives the version to speak, or the reason to refuse.
+/// Returns the negotiated protocol version, or the reason to refuse.
 fn check_challenge(
     config: &PeerConfig,
-    who: &NodeInfo,
+    info: &NodeInfo,
     hello: &Hello,
     challenge: &Challenge,
 ) -> Result<u32, String> {
-    let theirs = Protocols::said(challenge.protocol, &challenge.nonce);
-    let protocol = agree(who, NodeId(challenge.node), theirs)?;
-    check_cluster(who, challenge.cluster)?;
+    let theirs = Protocols::advertised(challenge.protocol, &challenge.nonce);
+    let protocol = negotiate(info, NodeId(challenge.node), theirs)?;
+    check_cluster(info, challenge.cluster)?;
     if let Some(secret) = &config.secret {
         if challenge.proof.is_empty() {
             return Err("the peer has no cluster secret, and this node has one".to_owned());
         }
-        let said = transcript(ACCEPTOR, hello, challenge);
-        if secret::proved(secret, &said, &challenge.proof).is_none() {
+        let signed = transcript(ACCEPTOR, hello, challenge);
+        if secret::verify_proof(secret, &signed, &challenge.proof).is_none() {
             return Err("the cluster secret is wrong: the peer has another one".to_owned());
         }
     }
@@ -239,16 +250,17 @@ fn check_challenge(
     Ok(protocol)
 }
 
-/// The reason to refuse is read on both sides, so it calls each node by its name.
-fn agree(who: &NodeInfo, peer: NodeId, theirs: Protocols) -> Result<u32, String> {
-    let ours = who.protocols;
-    ours.agree(theirs).ok_or_else(|| {
+/// Negotiates the protocol version. Both sides read the error, so it refers to each node by its id.
+fn negotiate(info: &NodeInfo, peer: NodeId, theirs: Protocols) -> Result<u32, String> {
+    let ours = info.protocols;
+    ours.negotiate(theirs).ok_or_else(|| {
         let (old, newest, new, oldest) = if theirs.newest < ours.oldest {
-            (peer, theirs.newest, who.node, ours.oldest)
+            (peer, theirs.newest, info.node, ours.oldest)
         } else {
-            (who.node, ours.newest, peer, theirs.oldest)
+            (info.node, ours.newest, peer, theirs.oldest)
         };
-        let (old, new) = (name(old), name(new));
+        let old = name(old);
+        let new = name(new);
         format!(
             "{old} has to be upgraded: it speaks the peer protocol up to version {newest}, and \
              {new} speaks it from version {oldest} on"
@@ -260,8 +272,8 @@ fn name(node: NodeId) -> String {
     if node == NodeId(0) { "the node without an id".to_owned() } else { format!("node {node}") }
 }
 
-fn check_cluster(who: &NodeInfo, theirs: u64) -> Result<(), String> {
-    match who.cluster {
+fn check_cluster(info: &NodeInfo, theirs: u64) -> Result<(), String> {
+    match info.cluster {
         Some(ours) if theirs != 0 && theirs != ours.0 => {
             Err(format!("this node belongs to cluster {ours}, the peer to {theirs:016x}"))
         }
@@ -269,7 +281,7 @@ fn check_cluster(who: &NodeInfo, theirs: u64) -> Result<(), String> {
     }
 }
 
-/// Whether an address is of this machine only; an IPv4 address in IPv6 clothes too.
+/// Whether an address is a loopback address, including an IPv4-mapped one.
 pub(crate) fn is_loopback(address: IpAddr) -> bool {
     address.to_canonical().is_loopback()
 }
@@ -314,7 +326,10 @@ async fn send_with(
 ) -> Result<(), HandshakeError> {
     let greeting = Some(Greeting { step: Some(step) });
     let frame = Frame { greeting, ..announced };
-    sender.send(frame).await.map_err(|_| HandshakeError::Broken("nobody sends".to_owned()))
+    sender
+        .send(frame)
+        .await
+        .map_err(|_| HandshakeError::Broken("the outgoing stream is closed".to_owned()))
 }
 
 async fn refuse<T>(sender: &mpsc::Sender<Frame>, refusal: Refusal) -> Result<T, HandshakeError> {
@@ -334,7 +349,7 @@ async fn receive_with(inbound: &mut Inbound) -> Result<(Step, Frame), HandshakeE
     }
 }
 
-fn unexpected(step: Step) -> HandshakeError {
+fn unexpected_step_error(step: Step) -> HandshakeError {
     match step {
         Step::Refusal(refusal) => {
             let reason = format!("the peer refused the connection: {}", refusal.reason);
@@ -357,13 +372,13 @@ mod tests {
     const RIGHT: &str = "0123456789abcdef";
 
     fn nonce() -> Bytes {
-        Protocols::OURS.nonce()
+        Protocols::SUPPORTED.nonce()
     }
 
     /// A node with a secret that speaks these versions.
     fn speaking(node: u64, oldest: u32, newest: u32) -> PeerConfig {
         let identity = crate::Identity::new(NodeId(node), "a");
-        identity.speak(oldest, newest);
+        identity.set_protocols(oldest, newest);
         PeerConfig { secret: Some(Secret::new(RIGHT)), ..PeerConfig::new(identity) }
     }
 
@@ -373,18 +388,20 @@ mod tests {
         two: &PeerConfig,
         change: impl Fn(&mut Hello),
     ) -> (Result<u32, Refusal>, Result<u32, String>) {
-        let (dialler, acceptor) = (one.identity.who(), two.identity.who());
-        let said = hello(&dialler, NodeId(2));
-        let mut heard = said.clone();
-        change(&mut heard);
-        let admitted = check_hello(two, &acceptor, "127.0.0.1".parse().unwrap(), &heard);
-        let answer = challenge(two, acceptor, &heard);
-        (admitted, check_challenge(one, &dialler, &said, &answer))
+        let dialler = one.identity.info();
+        let acceptor = two.identity.info();
+        let signed = hello(&dialler, NodeId(2));
+        let mut activity = signed.clone();
+        change(&mut activity);
+        let admitted = check_hello(two, &acceptor, "127.0.0.1".parse().unwrap(), &activity);
+        let answer = challenge(two, acceptor, &activity);
+        (admitted, check_challenge(one, &dialler, &signed, &answer))
     }
 
     #[test]
     fn nobody_in_the_middle_talks_two_nodes_down() {
-        let (one, two) = (speaking(1, 1, 3), speaking(2, 1, 2));
+        let one = speaking(1, 1, 3);
+        let two = speaking(2, 1, 2);
         assert_eq!(exchange(&one, &two, |_| {}), (Ok(2), Ok(2)));
         let (admitted, introduced) = exchange(&one, &two, |hello| {
             hello.nonce = Bytes::from_static(&[7; NONCE_BYTES]);
@@ -400,28 +417,28 @@ mod tests {
     fn a_node_of_the_first_release_is_spoken_to_in_version_1() {
         let random = Bytes::from_static(&[7; NONCE_BYTES]);
         let new = speaking(2, 1, 3);
-        let who = new.identity.who();
+        let info = new.identity.info();
         let its_hello =
             Hello { protocol: 1, from: 1, to: 2, nonce: random.clone(), ..Hello::default() };
         let loopback = "127.0.0.1".parse().unwrap();
-        assert_eq!(check_hello(&new, &who, loopback, &its_hello), Ok(1));
-        let ours = challenge(&new, who.clone(), &its_hello);
+        assert_eq!(check_hello(&new, &info, loopback, &its_hello), Ok(1));
+        let ours = challenge(&new, info.clone(), &its_hello);
         assert_eq!((ours.protocol, ours.nonce.len()), (1, 32));
 
-        let our_hello = hello(&who, NodeId(1));
+        let our_hello = hello(&info, NodeId(1));
         assert_eq!((our_hello.protocol, our_hello.nonce.len()), (1, 32));
         let mut its_challenge =
             Challenge { protocol: 1, node: 1, nonce: random, ..Challenge::default() };
         let secret = new.secret.as_ref().map(Secret::reveal);
         its_challenge.proof = prove(secret, ACCEPTOR, &our_hello, &its_challenge);
-        assert_eq!(check_challenge(&new, &who, &our_hello, &its_challenge), Ok(1));
+        assert_eq!(check_challenge(&new, &info, &our_hello, &its_challenge), Ok(1));
     }
 
     #[test]
     fn the_text_of_a_refusal_counts_only_without_the_flag() {
         let is_same_id = |reason: &str, same_id| {
             let refusal = Refusal { reason: reason.to_owned(), same_id };
-            matches!(unexpected(Step::Refusal(refusal)), HandshakeError::SameId(_))
+            matches!(unexpected_step_error(Step::Refusal(refusal)), HandshakeError::SameId(_))
         };
         let released = "node 3 is this node; another one uses its id";
         assert!(is_same_id(released, None));
@@ -469,10 +486,10 @@ mod tests {
     #[test]
     fn without_a_secret_a_peer_from_elsewhere_is_refused() {
         let config = PeerConfig::new(crate::Identity::new(NodeId(2), "a"));
-        let who = config.identity.who();
+        let info = config.identity.info();
         let hello = Hello { protocol: 1, from: 1, nonce: nonce(), ..Hello::default() };
         let check = |config: &PeerConfig, remote: &str, hello: &Hello| {
-            check_hello(config, &who, remote.parse().unwrap(), hello)
+            check_hello(config, &info, remote.parse().unwrap(), hello)
                 .err()
                 .unwrap_or_default()
                 .reason

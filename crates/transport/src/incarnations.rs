@@ -28,7 +28,7 @@ use crate::poison::lock;
 use crate::proto::{self, Frame};
 use crate::{ClusterId, Identity};
 
-/// For how long the last frame of a cluster's member shows that the cluster still exists.
+/// How long after its last frame a cluster member still counts as dialling this process.
 const CONTACT_AGE_MAX: Duration = Duration::from_secs(15);
 
 /// The latest incarnation of each node that has had several, by node id.
@@ -52,7 +52,7 @@ pub struct Superseded {
 }
 
 #[derive(Default)]
-struct Known {
+struct IncarnationState {
     own: u64,
     latest: IncarnationTable,
 }
@@ -60,53 +60,56 @@ struct Known {
 /// What a node knows about incarnations.
 #[derive(Default)]
 pub(crate) struct Incarnations {
-    known: RwLock<Known>,
-    /// Counts the changes of `known`.
+    state: RwLock<IncarnationState>,
+    /// The number of changes to `state`.
     version: AtomicU64,
-    /// Locked for the whole of a change.
+    /// The function that makes the table durable. The lock is held for the duration of a change.
     store: Mutex<Option<Store>>,
-    /// The last member of a cluster that dialled this process by its id while it had no cluster.
+    /// The last cluster member that dialled this process by its id while this process had no
+    /// cluster, with that member's cluster and the time.
     contact: Mutex<Option<(NodeId, ClusterId, Instant)>>,
-    /// True if such members are refused.
+    /// Whether cluster members that dial this process by its id are refused while it has no
+    /// cluster.
     refuses_members: AtomicBool,
 }
 
 impl Incarnations {
-    fn known(&self) -> RwLockReadGuard<'_, Known> {
-        self.known.read().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> RwLockReadGuard<'_, IncarnationState> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn change(&self, change: impl FnOnce(&mut Known)) {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        change(&mut known);
+    fn change(&self, change: impl FnOnce(&mut IncarnationState)) {
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        change(&mut state);
         self.version.fetch_add(1, Ordering::SeqCst);
     }
 }
 
 impl Identity {
-    /// Sets what the data directory holds, and how later changes are stored. Call it before [`Identity::set_cluster`].
+    /// Sets the incarnations from the data directory, and the function that stores later changes. Call it before
+    /// [`Identity::set_cluster`].
     pub fn load_incarnations(
         &self,
         own: u64,
         latest: IncarnationTable,
         store: impl Fn(&IncarnationTable) -> Result<(), String> + Send + Sync + 'static,
     ) {
-        let mut stored_by = lock(&self.incarnations.store);
-        *stored_by = Some(Box::new(store));
-        self.incarnations.change(|known| *known = Known { own, latest });
+        let mut current_store = lock(&self.incarnations.store);
+        *current_store = Some(Box::new(store));
+        self.incarnations.change(|state| *state = IncarnationState { own, latest });
     }
 
     /// The incarnation of this process.
     pub fn incarnation(&self) -> u64 {
-        self.incarnations.known().own
+        self.incarnations.state().own
     }
 
     /// The latest known incarnation of a node.
     pub fn latest_incarnation(&self, node: NodeId) -> u64 {
-        self.incarnations.known().latest.get(&node.0).copied().unwrap_or(0)
+        self.incarnations.state().latest.get(&node.0).copied().unwrap_or(0)
     }
 
-    /// Refuses everything before these incarnations from now on, on open connections too.
+    /// Refuses all earlier incarnations of these nodes from now on, even on open connections.
     ///
     /// # Errors
     ///
@@ -121,86 +124,94 @@ impl Identity {
             return Ok(());
         }
         let store = lock(&self.incarnations.store);
-        let mut latest = self.incarnations.known().latest.clone();
+        let mut latest = self.incarnations.state().latest.clone();
         for (node, number) in newer {
-            let known = latest.entry(node.0).or_default();
-            *known = number.max(*known);
+            let stored = latest.entry(node.0).or_default();
+            *stored = number.max(*stored);
         }
         store.as_ref().map_or(Ok(()), |store| store(&latest))?;
-        self.incarnations.change(|known| known.latest = latest);
+        self.incarnations.change(|state| state.latest = latest);
         Ok(())
     }
 
     /// Fails once a later incarnation of this node is known.
     pub fn check_incarnation(&self) -> Result<(), Superseded> {
         let node = self.node();
-        let known = self.incarnations.known();
-        match known.latest.get(&node.0) {
-            Some(&latest) if latest > known.own => Err(Superseded { node, latest }),
+        let state = self.incarnations.state();
+        match state.latest.get(&node.0) {
+            Some(&latest) if latest > state.own => Err(Superseded { node, latest }),
             Some(_) | None => Ok(()),
         }
     }
 
-    /// For a process without a cluster: a node that currently connects to it as to a member, and that node's cluster.
-    pub fn expected_by(&self) -> Option<(NodeId, ClusterId)> {
+    /// While this process has no cluster, returns a cluster member that recently dialled it by its
+    /// node id, and that member's cluster.
+    pub fn dialling_member(&self) -> Option<(NodeId, ClusterId)> {
         let (node, cluster, at) = (*lock(&self.incarnations.contact))?;
         (self.cluster().is_none() && at.elapsed() <= CONTACT_AGE_MAX).then_some((node, cluster))
     }
 
-    /// Until this process has a cluster, refuses the members that dial it by its id. They would otherwise take the
-    /// node for alive, and never recreate its replicas.
+    /// Until this process has a cluster, refuses the members that dial it by its id. They would otherwise consider the
+    /// node alive, and never recreate its replicas.
     pub fn refuse_members(&self) {
         self.incarnations.refuses_members.store(true, Ordering::Relaxed);
     }
 
-    /// What peers are told; none while no node has had several incarnations.
+    /// The table to send to peers; `None` while no node has had several incarnations.
     pub(crate) fn announcement(&self) -> Option<proto::Incarnations> {
         let cluster = self.cluster()?.0;
-        let known = self.incarnations.known();
+        let state = self.incarnations.state();
         let latest =
-            known.latest.iter().map(|(&node, &number)| proto::Incarnation { node, number });
+            state.latest.iter().map(|(&node, &number)| proto::Incarnation { node, number });
         let latest: Vec<_> = latest.collect();
-        (!latest.is_empty()).then_some(proto::Incarnations { cluster, own: known.own, latest })
+        (!latest.is_empty()).then_some(proto::Incarnations { cluster, own: state.own, latest })
     }
 }
 
-/// Decides whether the frames of one connection are accepted.
+/// Rejects a connection's frames if either end is a superseded incarnation, or if this node's data
+/// directory was rolled back.
 #[derive(Clone)]
-pub(crate) struct Fence {
+pub(crate) struct IncarnationCheck {
     identity: Identity,
     peer: NodeId,
     /// The peer's cluster at the time of the handshake.
     cluster: Option<ClusterId>,
+    /// Whether incarnations are not checked, because the call is by address and one side has no
+    /// cluster.
     is_exempt: bool,
+    /// Whether the connection was dialled by address rather than by node id.
     is_by_address: bool,
     /// The peer's incarnation.
     incarnation: u64,
-    /// The peer's table. A process without a cluster keeps it until it has one.
-    unlearned: Option<proto::Incarnations>,
+    /// The peer's incarnation table, which is kept here until this process has joined a cluster.
+    pending_table: Option<proto::Incarnations>,
 }
 
-impl Fence {
-    /// The fence of a connection with `peer` that began with these handshake steps.
+impl IncarnationCheck {
+    /// Creates the check for a connection from the peer's node and cluster ids and the handshake
+    /// steps.
     pub(crate) fn new(
         identity: &Identity,
-        (peer, cluster): (u64, u64),
+        peer: u64,
+        cluster: u64,
         hello: &proto::Hello,
         challenge: &proto::Challenge,
-    ) -> Fence {
-        Fence {
+    ) -> IncarnationCheck {
+        IncarnationCheck {
             identity: identity.clone(),
             peer: NodeId(peer),
             cluster: (cluster != 0).then_some(ClusterId(cluster)),
             is_exempt: hello.to == 0 && (hello.cluster == 0 || challenge.cluster == 0),
             is_by_address: hello.to == 0,
             incarnation: 0,
-            unlearned: None,
+            pending_table: None,
         }
     }
 
     /// Adds this node's table to the first frame that it sends, and to the first frame after each change.
     pub(crate) fn announcer(&self) -> impl FnMut(Frame) -> Frame + Send + Unpin + use<> {
-        let (identity, mut sent) = (self.identity.clone(), None);
+        let identity = self.identity.clone();
+        let mut sent = None;
         move |mut frame| {
             let version = Some(identity.incarnations.version.load(Ordering::SeqCst));
             if version != sent && identity.cluster().is_some() {
@@ -211,20 +222,22 @@ impl Fence {
         }
     }
 
-    /// Learns what a frame of the authenticated peer announces, and returns the reason to refuse the frame.
+    /// Processes the incarnations and the start mark in a frame of the authenticated peer. The
+    /// error is the reason to refuse the frame.
     pub(crate) fn check(&mut self, frame: &mut Frame) -> Result<(), String> {
         self.check_incarnations(frame.incarnations.take())?;
         if let Some(mark) = frame.remembered.take() {
-            self.identity.compare(self.peer, mark)?;
+            self.identity.check_start_mark(self.peer, mark)?;
         }
         if self.is_by_address { Ok(()) } else { self.identity.check_rollback() }
     }
 
-    /// What this node announces with its last step of the handshake.
-    pub(crate) fn introduction(&self) -> Frame {
+    /// The incarnations and the start mark that this node sends with its last step of the
+    /// handshake.
+    pub(crate) fn handshake_announcement(&self) -> Frame {
         Frame {
             incarnations: self.identity.announcement(),
-            remembered: self.identity.remembered(self.peer),
+            remembered: self.identity.last_start_mark(self.peer),
             ..Frame::default()
         }
     }
@@ -235,7 +248,7 @@ impl Fence {
         }
         if let Some(announced) = announced {
             self.incarnation = announced.own;
-            self.unlearned = Some(announced);
+            self.pending_table = Some(announced);
         }
         let Some(own) = self.identity.cluster() else {
             if let Some(cluster) = self.cluster {
@@ -251,24 +264,25 @@ impl Fence {
             return Ok(());
         };
         // The handshake could not compare the clusters if one side had none yet.
-        let theirs = self.unlearned.as_ref().map(|announced| ClusterId(announced.cluster));
+        let theirs = self.pending_table.as_ref().map(|announced| ClusterId(announced.cluster));
         if let Some(cluster) = theirs.or(self.cluster).filter(|cluster| *cluster != own) {
             return Err(format!("node {} belongs to cluster {cluster}", self.peer));
         }
-        if let Some(proto::Incarnations { latest, .. }) = &self.unlearned {
-            let latest = latest.iter().map(|one| (NodeId(one.node), one.number));
+        if let Some(proto::Incarnations { latest, .. }) = &self.pending_table {
+            let latest =
+                latest.iter().map(|incarnation| (NodeId(incarnation.node), incarnation.number));
             self.identity.learn_incarnations(latest)?;
-            self.unlearned = None;
+            self.pending_table = None;
         }
         if let Err(Superseded { node, latest }) = self.identity.check_incarnation() {
-            return Err(not_latest(node, latest));
+            return Err(superseded_reason(node, latest));
         }
         let latest = self.identity.latest_incarnation(self.peer);
-        if latest > self.incarnation { Err(not_latest(self.peer, latest)) } else { Ok(()) }
+        if latest > self.incarnation { Err(superseded_reason(self.peer, latest)) } else { Ok(()) }
     }
 }
 
-/// Both sides read it, so it calls the node by its id.
-fn not_latest(node: NodeId, latest: u64) -> String {
+/// The reason to refuse a superseded process. Both sides read it, so it refers to the node by its id.
+fn superseded_reason(node: NodeId, latest: u64) -> String {
     format!("node {node} is at incarnation {latest}, and the process with its id is not")
 }

@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-/// What a payload holds; its owner crate encodes and decodes it.
+/// The kind of a payload. The crate that owns a kind encodes and decodes its payloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// Raft messages and, as a transfer, snapshots.
@@ -19,7 +19,7 @@ impl Kind {
     /// Every kind, in wire order.
     pub const ALL: [Kind; 4] = [Kind::Raft, Kind::Item, Kind::Replicate, Kind::Control];
 
-    /// The number on the wire. 5 was given out before, and stays reserved.
+    /// The number on the wire. The number 5 was used earlier, and stays reserved.
     pub fn to_wire(self) -> u32 {
         match self {
             Kind::Raft => 1,
@@ -45,16 +45,16 @@ impl Kind {
     }
 }
 
-/// How a call ends without an answer.
+/// The reason why a call has no response.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum CallError {
-    /// It never left this node: it may be tried again anywhere.
+    /// The request never left this node, so it is safe to retry.
     #[error("not sent: no connection to the peer, or its queue is full")]
     NotSent,
-    /// It was sent and nothing came back in time, or the connection broke: it may have been done.
+    /// The request was sent, but timed out or its connection broke. It may have been executed.
     #[error("no response: the peer may or may not have received the call")]
     Unknown,
-    /// The peer (or, for a message beyond the size limit, this node) refused it, and says why.
+    /// The peer refused the request, or this node did because it exceeds the size limit.
     #[error("refused: {0}")]
     Refused(String),
 }

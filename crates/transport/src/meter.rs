@@ -22,7 +22,7 @@ struct Handles {
     round_trip: [Histogram; Kind::ALL.len()],
 }
 
-/// Messages and bytes by kind; answers count under the last place, as `answer`.
+/// Messages and bytes by kind. The last element counts responses, under the label `answer`.
 struct PerKind {
     messages: [Counter; Kind::ALL.len() + 1],
     bytes: [Counter; Kind::ALL.len() + 1],
@@ -30,35 +30,36 @@ struct PerKind {
 
 impl PerKind {
     fn new(direction: &'static str) -> PerKind {
-        let label = |place: usize| Kind::ALL.get(place).map_or("answer", |kind| kind.name());
+        let label =
+            |kind_index: usize| Kind::ALL.get(kind_index).map_or("answer", |kind| kind.name());
         PerKind {
             messages: std::array::from_fn(
-                |place| counter!("meridian_transport_messages_total", "direction" => direction, "kind" => label(place)),
+                |kind_index| counter!("meridian_transport_messages_total", "direction" => direction, "kind" => label(kind_index)),
             ),
             bytes: std::array::from_fn(
-                |place| counter!("meridian_transport_bytes_total", "direction" => direction, "kind" => label(place)),
+                |kind_index| counter!("meridian_transport_bytes_total", "direction" => direction, "kind" => label(kind_index)),
             ),
         }
     }
 
-    /// Counts a frame's messages: one step per kind that occurs, not per message.
+    /// Counts a frame's messages, with one counter update per kind rather than per message.
     fn count(&self, messages: &[Message]) {
         let mut counts = [(0u64, 0u64); Kind::ALL.len() + 1];
         for message in messages {
-            let place = Kind::from_wire(message.kind).map_or(Kind::ALL.len(), place);
-            counts[place].0 += 1;
-            counts[place].1 += message.payload.len() as u64;
+            let kind_index = Kind::from_wire(message.kind).map_or(Kind::ALL.len(), kind_index);
+            counts[kind_index].0 += 1;
+            counts[kind_index].1 += message.payload.len() as u64;
         }
-        for (place, (messages, bytes)) in counts.into_iter().enumerate() {
+        for (kind_index, (messages, bytes)) in counts.into_iter().enumerate() {
             if messages > 0 {
-                self.messages[place].increment(messages);
-                self.bytes[place].increment(bytes);
+                self.messages[kind_index].increment(messages);
+                self.bytes[kind_index].increment(bytes);
             }
         }
     }
 }
 
-fn place(kind: Kind) -> usize {
+fn kind_index(kind: Kind) -> usize {
     match kind {
         Kind::Raft => 0,
         Kind::Item => 1,
@@ -84,14 +85,14 @@ impl Meter {
         self.0.sent.count(messages);
     }
 
-    /// Counts messages that came in.
+    /// Counts received messages.
     pub(crate) fn received(&self, messages: &[Message]) {
         self.0.received.count(messages);
     }
 
-    /// Records the time from a call to its answer.
+    /// Records the time from a call to its response.
     pub(crate) fn round_trip(&self, kind: Kind, took: Duration) {
-        self.0.round_trip[place(kind)].record(took.as_secs_f64());
+        self.0.round_trip[kind_index(kind)].record(took.as_secs_f64());
     }
 
     /// Counts the bytes of a transfer's chunk.
@@ -100,11 +101,10 @@ impl Meter {
             Direction::Sent => &self.0.sent,
             Direction::Received => &self.0.received,
         };
-        per_kind.bytes[place(kind)].increment(bytes as u64);
+        per_kind.bytes[kind_index(kind)].increment(bytes as u64);
     }
 }
 
-/// Which way bytes went.
 #[derive(Clone, Copy)]
 pub(crate) enum Direction {
     Sent,
@@ -129,12 +129,12 @@ impl PeerMeter {
         }
     }
 
-    /// Says whether the peer is connected.
+    /// Records whether the peer is connected.
     pub(crate) fn connected(&self, connected: bool) {
         self.connected.set(if connected { 1.0 } else { 0.0 });
     }
 
-    /// Says whether what is sent to the peer is encrypted.
+    /// Records whether the connection to the peer is encrypted.
     pub(crate) fn encrypted(&self, encrypted: bool) {
         self.encrypted.set(if encrypted { 1.0 } else { 0.0 });
     }
@@ -146,7 +146,7 @@ impl PeerMeter {
 }
 
 impl Drop for PeerMeter {
-    /// Of a node that was removed nothing is told: it would count as a lost one.
+    /// Sets the gauges to NaN, because 0 would make a removed peer look disconnected.
     fn drop(&mut self) {
         self.connected.set(f64::NAN);
         self.encrypted.set(f64::NAN);

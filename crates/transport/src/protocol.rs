@@ -3,9 +3,8 @@
 //! In the handshake a node states which protocol versions it supports, and the connection uses the
 //! newest common one. Release 0.1.0 supports only version 1: it accepts only a `protocol` of 1, and
 //! its proofs cover only the fields that it knows. `protocol` is therefore the oldest version that
-//! the sender supports, and the newest is carried in the nonce after a mark. If it had its own
-//! field, an attacker in the middle could strip it in both directions, and each side would take the
-//! other for 0.1.0.
+//! the sender supports, and the newest is carried in the nonce after a prefix. If it had its own field, an attacker in
+//! the middle could strip it in both directions, and each side would mistake the other for 0.1.0.
 //!
 //! # Invariants
 //!
@@ -23,17 +22,17 @@ use meridian_runtime as rt;
 pub(crate) const NONCE_BYTES: usize = 32;
 /// The prefix of a nonce that carries a version. A nonce from release 0.1.0 is random, and has this
 /// prefix with a probability of 1 in 2^64.
-const MARK: &[u8; 8] = b"speaks<=";
-/// What is left of a nonce for chance.
-const RANDOM_BYTES: usize = NONCE_BYTES - MARK.len() - size_of::<u32>();
+const VERSION_PREFIX: &[u8; 8] = b"speaks<=";
+/// The length of a nonce's random part.
+const RANDOM_BYTES: usize = NONCE_BYTES - VERSION_PREFIX.len() - size_of::<u32>();
 
-/// From this version on nodes close replicas that nobody uses.
+/// From this version on nodes close idle replicas.
 pub const SLEEPING_PARTITIONS: u32 = 2;
 /// From this version on nodes know the identities that the global group keeps.
 pub const IDENTITIES: u32 = 2;
 /// From this version on nodes know that the global group may have been replaced by another.
 pub const GLOBAL_GROUP_REPLACED: u32 = 2;
-/// From this version on partitions sleep that other regions or the archive follow.
+/// From this version on a partition can sleep even if other regions or the archive consume its change log.
 pub const LIVENESS_ROUNDS: u32 = 3;
 /// From this version on nodes support feature level 2, and report which level they support.
 pub const FEATURE_LEVELS: u32 = 4;
@@ -49,12 +48,12 @@ pub const REQUEST_TIMING: u32 = 5;
 pub const SHARED_OBSERVATIONS: u32 = 5;
 /// From this version on nodes support feature level 4.
 pub const TAKEOVERS: u32 = 6;
-/// From this version on an unused connection can do without keepalives.
+/// From this version on an idle connection can suspend its keepalives.
 pub(crate) const DORMANT_SESSIONS: u32 = 6;
 /// From this version on nodes support feature level 5, and report whether their region is current.
 pub const CURRENCY_REPORTS: u32 = 7;
 
-/// The versions of `proto/peer.proto` that a node speaks.
+/// The versions of `proto/peer.proto` that a node supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Protocols {
     pub(crate) oldest: u32,
@@ -64,39 +63,41 @@ pub(crate) struct Protocols {
 impl Protocols {
     /// The versions that this release supports. All include the messages of version 1; the
     /// constants above describe the additions.
-    pub(crate) const OURS: Protocols = Protocols { oldest: 1, newest: CURRENCY_REPORTS };
+    pub(crate) const SUPPORTED: Protocols = Protocols { oldest: 1, newest: CURRENCY_REPORTS };
 
-    /// Those that a peer says it speaks.
-    pub(crate) fn said(protocol: u32, nonce: &[u8]) -> Protocols {
-        let said = nonce.strip_prefix(MARK).and_then(|rest| rest.first_chunk());
-        Protocols { oldest: protocol, newest: said.map_or(protocol, |at| u32::from_be_bytes(*at)) }
+    /// Reads the versions that a peer advertises in its handshake.
+    pub(crate) fn advertised(protocol: u32, nonce: &[u8]) -> Protocols {
+        let advertised = nonce.strip_prefix(VERSION_PREFIX).and_then(|rest| rest.first_chunk());
+        Protocols {
+            oldest: protocol,
+            newest: advertised.map_or(protocol, |bytes| u32::from_be_bytes(*bytes)),
+        }
     }
 
-    /// A new nonce that says the newest version.
+    /// Creates a nonce that carries the newest supported version.
     pub(crate) fn nonce(self) -> Bytes {
         let mut nonce = BytesMut::with_capacity(NONCE_BYTES);
-        nonce.put_slice(MARK);
+        nonce.put_slice(VERSION_PREFIX);
         nonce.put_u32(self.newest);
         let mut random = [0; RANDOM_BYTES];
-        rt::fill(&mut random);
+        rt::fill_random(&mut random);
         nonce.put_slice(&random);
         nonce.freeze()
     }
 
-    /// The newest version that both speak.
-    pub(crate) fn agree(self, other: Protocols) -> Option<u32> {
+    /// The newest version that both sides support.
+    pub(crate) fn negotiate(self, other: Protocols) -> Option<u32> {
         let newest = self.newest.min(other.newest);
         (newest >= self.oldest.max(other.oldest)).then_some(newest)
     }
 }
 
-/// What is sent to a peer: bytes, or a function that makes them for the version of the peer
-/// protocol that the connection speaks.
+/// The payload of a call: bytes, or a function that encodes them for the connection's version of the peer protocol.
 pub trait Payload: Send {
-    /// Makes the bytes.
+    /// Encodes the payload for a version of the peer protocol.
     fn encode(self, protocol: u32) -> Bytes;
 
-    /// How many bytes there will be, where that is known beforehand.
+    /// The encoded size if it is known in advance, and otherwise 0.
     fn known_bytes(&self) -> usize {
         0
     }
@@ -157,8 +158,8 @@ mod tests {
         ];
         for (one, two, agreed) in cases {
             let [one, two] = [one, two].map(|(oldest, newest)| Protocols { oldest, newest });
-            assert_eq!(one.agree(two), agreed, "{one:?} {two:?}");
-            assert_eq!(two.agree(one), agreed, "{two:?} {one:?}");
+            assert_eq!(one.negotiate(two), agreed, "{one:?} {two:?}");
+            assert_eq!(two.negotiate(one), agreed, "{two:?} {one:?}");
         }
     }
 
@@ -167,10 +168,10 @@ mod tests {
         let protocols = Protocols { oldest: 2, newest: 70_000 };
         let nonce = protocols.nonce();
         assert_eq!(nonce.len(), NONCE_BYTES);
-        assert_eq!(Protocols::said(2, &nonce), protocols);
+        assert_eq!(Protocols::advertised(2, &nonce), protocols);
         assert_ne!(protocols.nonce(), nonce);
-        for unmarked in [&[7; NONCE_BYTES][..], MARK, b""] {
-            assert_eq!(Protocols::said(1, unmarked), Protocols { oldest: 1, newest: 1 });
+        for unmarked in [&[7; NONCE_BYTES][..], VERSION_PREFIX, b""] {
+            assert_eq!(Protocols::advertised(1, unmarked), Protocols { oldest: 1, newest: 1 });
         }
     }
 }

@@ -9,9 +9,14 @@ pub(crate) fn prove(secret: &str, transcript: &[u8]) -> Vec<u8> {
     mac(secret, transcript).finalize().into_bytes().to_vec()
 }
 
-/// The accepted secret that a proof of the transcript was made with; takes the same time for every wrong proof.
-pub(crate) fn proved<'s>(secret: &'s Secret, transcript: &[u8], proof: &[u8]) -> Option<&'s str> {
-    secret.accepted().find(|one| mac(one, transcript).verify_slice(proof).is_ok())
+/// Returns the accepted secret with which a proof of the transcript was computed. It takes the same time for every
+/// wrong proof.
+pub(crate) fn verify_proof<'s>(
+    secret: &'s Secret,
+    transcript: &[u8],
+    proof: &[u8],
+) -> Option<&'s str> {
+    secret.accepted().find(|candidate| mac(candidate, transcript).verify_slice(proof).is_ok())
 }
 
 fn mac(secret: &str, transcript: &[u8]) -> Hmac<Sha256> {
@@ -30,9 +35,9 @@ mod tests {
         let secret = Secret::new("0123456789abcdef");
         let other = Secret::new("0123456789abcdeF");
         let proof = prove(secret.reveal(), b"one");
-        assert_eq!(proved(&secret, b"one", &proof), Some(secret.reveal()));
-        assert!(proved(&secret, b"two", &proof).is_none());
-        assert!(proved(&other, b"one", &proof).is_none());
-        assert!(proved(&secret, b"one", &proof[..31]).is_none());
+        assert_eq!(verify_proof(&secret, b"one", &proof), Some(secret.reveal()));
+        assert!(verify_proof(&secret, b"two", &proof).is_none());
+        assert!(verify_proof(&other, b"one", &proof).is_none());
+        assert!(verify_proof(&secret, b"one", &proof[..31]).is_none());
     }
 }

@@ -1,7 +1,7 @@
-//! The seam for a simulated network, which replaces sockets, TLS and HTTP/2.
+//! The interface of a simulated network, which replaces sockets, TLS and HTTP/2.
 //!
-//! A simulated connection carries encoded frames. Everything above that is the production code:
-//! the handshake, incarnations, lanes, keepalives, reconnection and the outcomes of calls. The
+//! A simulated connection carries encoded frames. Everything above that is the production code: the
+//! handshake, incarnations, lanes, keepalives, reconnection and the outcomes of calls. The
 //! dialler's first message names the purpose of the connection, as the gRPC method does otherwise.
 //!
 //! Tested by every seed of the cluster simulation.

@@ -1,7 +1,7 @@
 //! Keeps a node whose data directory was rolled back from exchanging Raft messages.
 //!
-//! In every handshake, each side says what it remembers of the other, which compares that with its own history. The
-//! reverse would not work: a history can be outdated by the time it arrives.
+//! In every handshake, each side sends the last start mark that it remembers of the other, which compares the mark with
+//! its own history. The reverse would not work, because a history can be outdated by the time it arrives.
 //!
 //! # Invariants
 //!
@@ -28,29 +28,35 @@ pub struct StartMark {
 /// What a node knows about its own starts and those of its peers.
 pub trait Starts: Send + Sync {
     /// The latest mark that a peer has reported.
-    fn remembered(&self, peer: NodeId) -> Option<StartMark>;
+    fn last_start_mark(&self, peer: NodeId) -> Option<StartMark>;
 
-    /// Compares this node's history with what a peer remembers of it. An error ends the handshake.
-    fn compare(&self, peer: NodeId, mark: StartMark) -> Result<(), String>;
+    /// Checks the last start mark that a peer has of this node against this node's own history. An
+    /// error ends the handshake.
+    fn check_start_mark(&self, peer: NodeId, mark: StartMark) -> Result<(), String>;
 
-    /// Called for every frame.
+    /// Whether this node has detected a rollback of its data directory. This is called for every
+    /// frame.
     fn is_rolled_back(&self) -> bool;
 }
 
 impl Identity {
-    /// Call it once, before the first connection.
+    /// Sets the start history. Call it once, before the first connection.
     pub fn set_starts(&self, starts: Arc<dyn Starts>) {
         self.starts.get_or_init(|| starts);
     }
 
-    pub(crate) fn remembered(&self, peer: NodeId) -> Option<proto::StartMark> {
-        let StartMark { counter, start } = self.starts.get()?.remembered(peer)?;
+    pub(crate) fn last_start_mark(&self, peer: NodeId) -> Option<proto::StartMark> {
+        let StartMark { counter, start } = self.starts.get()?.last_start_mark(peer)?;
         Some(proto::StartMark { counter, start })
     }
 
-    pub(crate) fn compare(&self, peer: NodeId, mark: proto::StartMark) -> Result<(), String> {
+    pub(crate) fn check_start_mark(
+        &self,
+        peer: NodeId,
+        mark: proto::StartMark,
+    ) -> Result<(), String> {
         let mark = StartMark { counter: mark.counter, start: mark.start };
-        self.starts.get().map_or(Ok(()), |starts| starts.compare(peer, mark))
+        self.starts.get().map_or(Ok(()), |starts| starts.check_start_mark(peer, mark))
     }
 
     pub(crate) fn check_rollback(&self) -> Result<(), String> {

@@ -27,7 +27,7 @@ use crate::{CallError, Kind, Payload, Timing};
 /// Why the chunks of a transfer ended early.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TransferError {
-    /// The sender gave up, and says why.
+    /// The sender aborted the transfer, for this reason.
     #[error("the sender aborted the transfer: {0}")]
     Aborted(String),
     /// The connection broke, or the sender was silent for too long.
@@ -41,7 +41,7 @@ pub(crate) fn part(step: PartStep, kind: Option<Kind>, payload: Bytes) -> Frame 
     Frame { part: Some(Part { step: step.into(), kind, payload }), ..Frame::default() }
 }
 
-/// Sends a transfer and waits for its answer.
+/// Sends a transfer and waits for its response.
 pub(crate) async fn send<S>(
     dialled: Dialled,
     kind: Kind,
@@ -60,14 +60,20 @@ where
         return Err(CallError::Unknown);
     }
     let frames = frames(kind, header, chunks, meter);
-    let keepalives = Keepalives::new(timing.keepalive, dialled.ear.heard());
-    let body = outbound::body(frames, keepalives, dialled.delay, dialled.path, &dialled.peer.fence);
-    // If nobody takes it the connection is broken, which reading finds out.
+    let keepalives = Keepalives::new(timing.keepalive, dialled.frame_reader.activity());
+    let body = outbound::body(
+        frames,
+        keepalives,
+        dialled.delay,
+        dialled.path,
+        &dialled.peer.incarnation_check,
+    );
+    // If the receiver is gone, the connection is broken, which the next read detects.
     let _ = dialled.body.send(body);
-    let mut ear = dialled.ear;
-    let _line = dialled.line;
+    let mut frame_reader = dialled.frame_reader;
+    let _guard = dialled.guard;
     loop {
-        match ear.next().await {
+        match frame_reader.next().await {
             Ok(frame) => {
                 if let Some(result) = frame.part.and_then(outcome) {
                     return result;
@@ -78,7 +84,7 @@ where
     }
 }
 
-/// What the receiver says of the whole transfer.
+/// Returns the result of the transfer, if this part is the receiver's response.
 fn outcome(part: Part) -> Option<Result<Bytes, CallError>> {
     match part.step() {
         PartStep::Answer => Some(Ok(part.payload)),
@@ -94,7 +100,7 @@ fn outcome(part: Part) -> Option<Result<Bytes, CallError>> {
     }
 }
 
-/// The frames of a transfer: start, chunks, and how they ended.
+/// The frames of a transfer: its start, its chunks, and an end or abort.
 fn frames<S>(
     kind: Kind,
     header: Bytes,
@@ -106,35 +112,36 @@ where
 {
     let start = stream::iter([part(PartStep::Start, Some(kind), header)]);
     let end = stream::iter([Ok(None)]);
-    let rest = chunks.map(|chunk| chunk.map(Some)).chain(end).scan(false, move |over, chunk| {
-        let frame = (!*over).then(|| match chunk {
-            Ok(Some(chunk)) if chunk.len() <= PAYLOAD_BYTES_MAX => {
-                meter.chunk(kind, Direction::Sent, chunk.len());
-                part(PartStep::Chunk, None, chunk)
-            }
-            Ok(None) => part(PartStep::End, None, Bytes::new()),
-            Ok(Some(chunk)) => {
-                *over = true;
-                let reason = format!(
-                    "a chunk of {} bytes exceeds the limit of {PAYLOAD_BYTES_MAX}",
-                    chunk.len()
-                );
-                part(PartStep::Abort, None, Bytes::from(reason))
-            }
-            Err(reason) => {
-                *over = true;
-                part(PartStep::Abort, None, Bytes::from(reason))
-            }
+    let rest =
+        chunks.map(|chunk| chunk.map(Some)).chain(end).scan(false, move |is_aborted, chunk| {
+            let frame = (!*is_aborted).then(|| match chunk {
+                Ok(Some(chunk)) if chunk.len() <= PAYLOAD_BYTES_MAX => {
+                    meter.chunk(kind, Direction::Sent, chunk.len());
+                    part(PartStep::Chunk, None, chunk)
+                }
+                Ok(None) => part(PartStep::End, None, Bytes::new()),
+                Ok(Some(chunk)) => {
+                    *is_aborted = true;
+                    let reason = format!(
+                        "a chunk of {} bytes exceeds the limit of {PAYLOAD_BYTES_MAX}",
+                        chunk.len()
+                    );
+                    part(PartStep::Abort, None, Bytes::from(reason))
+                }
+                Err(reason) => {
+                    *is_aborted = true;
+                    part(PartStep::Abort, None, Bytes::from(reason))
+                }
+            });
+            std::future::ready(frame)
         });
-        std::future::ready(frame)
-    });
     Box::pin(start.chain(rest))
 }
 
 /// The chunks of a transfer as its receiver reads them. Reading slowly slows the sender down.
 pub struct Chunks {
     /// `None` once the end or an error was seen.
-    ear: Option<FrameReader>,
+    frame_reader: Option<FrameReader>,
     kind: Kind,
     meter: Meter,
 }
@@ -142,14 +149,14 @@ pub struct Chunks {
 impl Chunks {
     /// Reads the start of a transfer: its kind, its header and what follows.
     pub(crate) async fn start(
-        mut ear: FrameReader,
+        mut frame_reader: FrameReader,
         meter: Meter,
     ) -> Result<(Bytes, Chunks), TransferError> {
-        let part = next_part(&mut ear).await?;
+        let part = next_part(&mut frame_reader).await?;
         let kind = Kind::from_wire(part.kind);
         match (part.step(), kind) {
             (PartStep::Start, Some(kind)) => {
-                Ok((part.payload, Chunks { ear: Some(ear), kind, meter }))
+                Ok((part.payload, Chunks { frame_reader: Some(frame_reader), kind, meter }))
             }
             (PartStep::Start, None) => {
                 Err(TransferError::Broken(format!("unknown kind {}", part.kind)))
@@ -158,15 +165,14 @@ impl Chunks {
         }
     }
 
-    /// What the transfer is.
     pub(crate) fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// The next chunk; `None` after the last one, if all of them came.
+    /// Returns the next chunk, or `None` once all chunks have been received.
     pub async fn next(&mut self) -> Option<Result<Bytes, TransferError>> {
-        let ear = self.ear.as_mut()?;
-        let next = match next_part(ear).await {
+        let frame_reader = self.frame_reader.as_mut()?;
+        let next = match next_part(frame_reader).await {
             Ok(part) => match part.step() {
                 PartStep::Chunk => {
                     self.meter.chunk(self.kind, Direction::Received, part.payload.len());
@@ -185,15 +191,15 @@ impl Chunks {
             },
             Err(error) => Some(Err(error)),
         };
-        self.ear = None;
+        self.frame_reader = None;
         next
     }
 }
 
-/// The next frame with a part; signs of life are passed over.
-async fn next_part(ear: &mut FrameReader) -> Result<Part, TransferError> {
+/// Returns the next part of a transfer, skipping keepalives.
+async fn next_part(frame_reader: &mut FrameReader) -> Result<Part, TransferError> {
     loop {
-        match ear.next().await {
+        match frame_reader.next().await {
             Ok(Frame { part: Some(part), .. }) => return Ok(part),
             Ok(_) => {}
             Err(reason) => return Err(TransferError::Broken(reason)),

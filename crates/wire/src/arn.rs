@@ -10,7 +10,7 @@ pub fn table_arn(region: &str, table: &str) -> String {
     ["arn:aws:dynamodb:", region, ":", ACCOUNT_ID, ":table/", table].concat()
 }
 
-/// Returns the ARN of a global table of 2017: it is of no region.
+/// Returns the ARN of a global table of version 2017.11.29, which names no region.
 pub fn global_table_arn(table: &str) -> String {
     format!("arn:aws:dynamodb::{ACCOUNT_ID}:global-table/{table}")
 }
@@ -25,7 +25,7 @@ pub fn index_arn(region: &str, table: &str, index: &str) -> String {
     format!("{}/index/{index}", table_arn(region, table))
 }
 
-/// Returns the ARN of an encryption key, by its id or as it is given.
+/// Returns the ARN of an encryption key, given its id or its ARN.
 pub fn key_arn(region: &str, key: &str) -> String {
     if key.starts_with("arn:") {
         return key.to_owned();
@@ -38,7 +38,7 @@ pub fn table_name(name_or_arn: &str) -> &str {
     Arn::parse(name_or_arn).and_then(Arn::table_resource).unwrap_or(name_or_arn)
 }
 
-/// The ARN of the role that scales tables where no other is named.
+/// The ARN of the default role for auto scaling.
 pub fn scaling_role_arn() -> String {
     format!(
         "arn:aws:iam::{ACCOUNT_ID}:role/aws-service-role/\
@@ -49,52 +49,54 @@ pub fn scaling_role_arn() -> String {
 
 /// Returns the region of an ARN of this service.
 pub fn arn_region(text: &str) -> Option<&str> {
-    Arn::of_service(text).map(|parts| parts.region)
+    Arn::parse_dynamodb(text).map(|parts| parts.region)
 }
 
-/// Tells whether a text is an ARN of this service in an account other than the one here.
+/// Whether a string is a DynamoDB ARN of an account other than [`ACCOUNT_ID`].
 pub fn is_of_other_account(text: &str) -> bool {
-    Arn::of_service(text).is_some_and(|parts| parts.account != ACCOUNT_ID)
+    Arn::parse_dynamodb(text).is_some_and(|parts| parts.account != ACCOUNT_ID)
 }
 
-/// Says what is wrong with the partition or the kind of resource of an ARN that stands for a
-/// table's name; what is no ARN of this service is a name.
-pub fn table_arn_fault(text: &str) -> Option<String> {
-    let Arn { partition, resource, .. } = Arn::of_service(text)?;
+/// Returns the error message for a table ARN with an invalid AWS partition or resource type. A string that is not a
+/// DynamoDB ARN counts as a table name, and has no such error.
+pub fn table_arn_error(text: &str) -> Option<String> {
+    let Arn { partition, resource, .. } = Arn::parse_dynamodb(text)?;
     if partition != "aws" {
         return Some(format!("Invalid AWS partition in '{text}'"));
     }
     (!resource.starts_with("table/")).then(|| format!("Invalid resource type in '{text}'"))
 }
 
-/// What an ARN is made of.
+/// The components of an ARN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Arn<'a> {
-    /// `aws`.
+    /// For example, `aws`.
     pub partition: &'a str,
-    /// `dynamodb`.
+    /// For example, `dynamodb`.
     pub service: &'a str,
     pub region: &'a str,
     pub account: &'a str,
-    /// What it names there.
+    /// For example, `table/Orders`.
     pub resource: &'a str,
 }
 
 impl<'a> Arn<'a> {
-    /// Splits an ARN; none for what is none.
+    /// Splits an ARN into its components. Returns `None` if the string is not an ARN.
     pub fn parse(text: &'a str) -> Option<Self> {
         let mut parts = text.strip_prefix("arn:")?.splitn(5, ':');
-        let (partition, service) = (parts.next()?, parts.next()?);
-        let (region, account) = (parts.next()?, parts.next()?);
+        let partition = parts.next()?;
+        let service = parts.next()?;
+        let region = parts.next()?;
+        let account = parts.next()?;
         Some(Arn { partition, service, region, account, resource: parts.next()? })
     }
 
-    /// The same of this service only.
-    fn of_service(text: &'a str) -> Option<Self> {
+    /// Like [`Arn::parse`], but accepts only DynamoDB ARNs.
+    fn parse_dynamodb(text: &'a str) -> Option<Self> {
         Arn::parse(text).filter(|arn| arn.service == "dynamodb")
     }
 
-    /// What follows `table/`, of this service in the partition `aws`.
+    /// The part after `table/`, if this is a DynamoDB ARN in the partition `aws`.
     pub fn table_resource(self) -> Option<&'a str> {
         let is_ours = self.partition == "aws" && self.service == "dynamodb";
         self.resource.strip_prefix("table/").filter(|_| is_ours)
@@ -116,7 +118,7 @@ mod tests {
         assert_eq!(key("arn:aws:kms:y:1:key/a"), "arn:aws:kms:y:1:key/a");
         assert_eq!(arn_region(&table_arn("eu-west-1", "music")), Some("eu-west-1"));
         for none in ["music", "arn:aws:s3:::bucket", "arn:aws:dynamodb:x"] {
-            assert_eq!((arn_region(none), table_arn_fault(none)), (None, None));
+            assert_eq!((arn_region(none), table_arn_error(none)), (None, None));
         }
         let stream = stream_arn("eu-west-1", "music", "2026-01-01T00:00:00.000");
         assert!(stream.ends_with(":table/music/stream/2026-01-01T00:00:00.000"), "{stream}");

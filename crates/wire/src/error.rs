@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - No status code and no header here: `Fault` is what `server` maps to one.
-//! - `row` is the one table; a variant without a row does not compile.
+//! - This module knows no status codes or headers. `server` maps a `Fault` to a status code.
+//! - `row` defines the properties of every error, so a variant without a row does not compile.
 //!
 //! Source: the public service model for names and message members, the developer guide's
 //! "Error handling" page for faults and retries. Tested below and by the golden transcripts.
@@ -13,7 +13,7 @@ use meridian_model::Item;
 use crate::json::{Array, Object};
 use crate::value::write_item;
 
-/// An answer other than success.
+/// An error response.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ApiError {
     /// The request has the correct types but invalid content.
@@ -24,25 +24,25 @@ pub enum ApiError {
     Serialization(Option<String>),
     /// The target names no operation.
     UnknownOperation,
-    /// The caller may not.
+    /// The caller lacks permission.
     AccessDenied(String),
     /// There is no signature.
     MissingAuthenticationToken,
     /// The signature lacks parts.
     IncompleteSignature(String),
-    /// The signature does not match, or is out of time.
+    /// The signature does not match, or its time is outside the allowed window.
     InvalidSignature(String),
     /// The access key is not known.
     UnrecognizedClient(String),
     /// The session token has expired.
     ExpiredToken(String),
-    /// A condition was false; with the item where the caller asked for it.
+    /// A condition was false. The item is included if the caller requested it.
     ConditionalCheckFailed(Option<Item>),
     /// A table, stream or index does not exist.
     ResourceNotFound(String),
     /// A table exists already, or is in a state that forbids the change.
     ResourceInUse(String),
-    /// Too many of something at once.
+    /// A quota was exceeded.
     LimitExceeded(String),
     /// The table's throughput is used up.
     ProvisionedThroughputExceeded(String, Vec<ThrottlingReason>),
@@ -54,11 +54,11 @@ pub enum ApiError {
     ItemCollectionSizeLimitExceeded(String),
     /// A transaction was cancelled; one reason per action.
     TransactionCanceled(Vec<CancellationReason>),
-    /// A write met a transaction.
+    /// A write conflicted with a transaction.
     TransactionConflict(String),
     /// A transaction with this token is under way.
     TransactionInProgress(String),
-    /// The token came before with other parameters.
+    /// The token was already used with other parameters.
     IdempotentParameterMismatch(String),
     /// The item is being written in another region (strong global tables).
     ReplicatedWriteConflict(String),
@@ -94,25 +94,25 @@ pub enum ApiError {
     InvalidExportTime(String),
     /// There is no such export.
     ExportNotFound(String),
-    /// The export's token came before with other parameters.
+    /// The export's token was already used with other parameters.
     ExportConflict(String),
     /// There is no such import.
     ImportNotFound(String),
-    /// The import's token came before with other parameters.
+    /// The import's token was already used with other parameters.
     ImportConflict(String),
     /// There is no such resource policy.
     PolicyNotFound(String),
-    /// A stream position is older than the stream keeps.
+    /// A stream position is older than the stream's retention period.
     TrimmedDataAccess(String),
     /// A shard iterator is too old.
     ExpiredIterator(String),
-    /// It failed here; a write may or may not have been applied.
+    /// The server failed. A write may or may not have been applied.
     InternalServerError,
-    /// It cannot be served now; nothing was applied.
+    /// The request cannot be served now, and nothing was applied.
     ServiceUnavailable(String),
     /// [`ApiError::ServiceUnavailable`] for a write that would exceed a table's RPO limit. Another region may accept it.
     RpoLimitReached(String),
-    /// The same for a request to a strong table in a region that reaches no majority of its replicas.
+    /// [`ApiError::ServiceUnavailable`] for a strong table in a region that cannot reach a majority of its replicas.
     NoQuorum(String),
 }
 
@@ -121,9 +121,9 @@ pub enum ApiError {
 pub struct CancellationReason {
     /// `None`, `ConditionalCheckFailed`, `TransactionConflict`, ...
     pub code: &'static str,
-    /// The text, except for `None`.
+    /// The message, which is absent for the code `None`.
     pub message: Option<String>,
-    /// The item, where the caller asked for it.
+    /// The item, if the caller requested it.
     pub item: Option<Item>,
 }
 
@@ -136,31 +136,31 @@ pub struct ThrottlingReason {
     pub resource: String,
 }
 
-/// Whose fault an error is; `server` maps it to a status.
+/// The side that caused an error. `server` maps it to an HTTP status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     Client,
     Server,
-    /// The service's, for now.
+    /// The server is temporarily unavailable.
     ServerUnavailable,
 }
 
 /// What a client should do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retry {
-    /// Not send the same request again.
+    /// The client should not repeat the request.
     Never,
-    /// Send it again, after a while.
+    /// The client may retry after a backoff.
     Later,
-    /// Send it again only where that does no harm: it may have been applied.
+    /// The request may have been applied, so the client should retry only if it is idempotent.
     Unknown,
 }
 
-/// One row of the error table.
+/// The name, namespace, fault and retry advice of an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Row {
     pub name: &'static str,
-    /// What stands before `#` in `__type`.
+    /// The part of `__type` before `#`.
     pub namespace: &'static str,
     /// The member that holds the message.
     pub message_key: &'static str,
@@ -177,28 +177,28 @@ const fn row(namespace: &'static str, name: &'static str, fault: Fault, retry: R
     Row { name, namespace, message_key: "message", fault, retry }
 }
 
-/// A modelled error of the client that is not to be retried.
-const fn refusal(name: &'static str) -> Row {
+/// A client error from the service model that should not be retried.
+const fn client_error(name: &'static str) -> Row {
     row(DYNAMODB, name, Fault::Client, Retry::Never)
 }
 
-/// A modelled error of the client that may pass when repeated.
-const fn later(name: &'static str) -> Row {
+/// A client error from the service model that may succeed on a retry.
+const fn retryable_error(name: &'static str) -> Row {
     row(DYNAMODB, name, Fault::Client, Retry::Later)
 }
 
 /// An error of the common service framework.
-const fn framework(name: &'static str) -> Row {
+const fn framework_error(name: &'static str) -> Row {
     row(CORAL, name, Fault::Client, Retry::Never)
 }
 
-const fn capital(row: Row) -> Row {
+const fn with_capitalized_message_key(row: Row) -> Row {
     Row { message_key: "Message", ..row }
 }
 
 impl ApiError {
-    /// A refused signature, with at most so many characters of text: it repeats what the request said.
-    pub fn with_short_text(self, characters_max: usize) -> Self {
+    /// Truncates the message of a signature error, because it echoes parts of the request.
+    pub fn with_truncated_message(self, characters_max: usize) -> Self {
         let short = |text: String| text.chars().take(characters_max).collect();
         match self {
             Self::IncompleteSignature(text) => Self::IncompleteSignature(short(text)),
@@ -207,67 +207,77 @@ impl ApiError {
         }
     }
 
-    /// Returns the row of the error table.
+    /// Returns the error's name, namespace, fault and retry advice.
     pub fn row(&self) -> Row {
         match self {
             Self::Validation(_) | Self::IndexNotReadable(_) => {
                 row(VALIDATE, "ValidationException", Fault::Client, Retry::Never)
             }
-            Self::Serialization(_) => capital(framework("SerializationException")),
-            Self::UnknownOperation => framework("UnknownOperationException"),
-            Self::AccessDenied(_) => capital(framework("AccessDeniedException")),
-            Self::MissingAuthenticationToken => framework("MissingAuthenticationTokenException"),
-            Self::IncompleteSignature(_) => framework("IncompleteSignatureException"),
-            Self::InvalidSignature(_) => framework("InvalidSignatureException"),
-            Self::UnrecognizedClient(_) => framework("UnrecognizedClientException"),
-            Self::ExpiredToken(_) => framework("ExpiredTokenException"),
-            Self::ConditionalCheckFailed(_) => refusal("ConditionalCheckFailedException"),
-            Self::ResourceNotFound(_) => refusal("ResourceNotFoundException"),
-            Self::ResourceInUse(_) => refusal("ResourceInUseException"),
-            Self::LimitExceeded(_) => later("LimitExceededException"),
-            Self::ProvisionedThroughputExceeded(..) => {
-                later("ProvisionedThroughputExceededException")
+            Self::Serialization(_) => {
+                with_capitalized_message_key(framework_error("SerializationException"))
             }
-            Self::RequestLimitExceeded(_) => later("RequestLimitExceeded"),
+            Self::UnknownOperation => framework_error("UnknownOperationException"),
+            Self::AccessDenied(_) => {
+                with_capitalized_message_key(framework_error("AccessDeniedException"))
+            }
+            Self::MissingAuthenticationToken => {
+                framework_error("MissingAuthenticationTokenException")
+            }
+            Self::IncompleteSignature(_) => framework_error("IncompleteSignatureException"),
+            Self::InvalidSignature(_) => framework_error("InvalidSignatureException"),
+            Self::UnrecognizedClient(_) => framework_error("UnrecognizedClientException"),
+            Self::ExpiredToken(_) => framework_error("ExpiredTokenException"),
+            Self::ConditionalCheckFailed(_) => client_error("ConditionalCheckFailedException"),
+            Self::ResourceNotFound(_) => client_error("ResourceNotFoundException"),
+            Self::ResourceInUse(_) => client_error("ResourceInUseException"),
+            Self::LimitExceeded(_) => retryable_error("LimitExceededException"),
+            Self::ProvisionedThroughputExceeded(..) => {
+                retryable_error("ProvisionedThroughputExceededException")
+            }
+            Self::RequestLimitExceeded(_) => retryable_error("RequestLimitExceeded"),
             Self::Throttling(..) => {
                 row(AVAILABILITY, "ThrottlingException", Fault::Client, Retry::Later)
             }
             Self::ItemCollectionSizeLimitExceeded(_) => {
-                refusal("ItemCollectionSizeLimitExceededException")
+                client_error("ItemCollectionSizeLimitExceededException")
             }
-            Self::TransactionCanceled(_) => capital(refusal("TransactionCanceledException")),
-            Self::TransactionConflict(_) => later("TransactionConflictException"),
-            Self::TransactionInProgress(_) => capital(later("TransactionInProgressException")),
+            Self::TransactionCanceled(_) => {
+                with_capitalized_message_key(client_error("TransactionCanceledException"))
+            }
+            Self::TransactionConflict(_) => retryable_error("TransactionConflictException"),
+            Self::TransactionInProgress(_) => {
+                with_capitalized_message_key(retryable_error("TransactionInProgressException"))
+            }
             Self::IdempotentParameterMismatch(_) => {
-                capital(refusal("IdempotentParameterMismatchException"))
+                with_capitalized_message_key(client_error("IdempotentParameterMismatchException"))
             }
-            Self::ReplicatedWriteConflict(_) => later("ReplicatedWriteConflictException"),
-            Self::DuplicateItem(_) => refusal("DuplicateItemException"),
-            Self::TableNotFound(_) => refusal("TableNotFoundException"),
-            Self::TableAlreadyExists(_) => refusal("TableAlreadyExistsException"),
-            Self::TableInUse(_) => refusal("TableInUseException"),
-            Self::IndexNotFound(_) => refusal("IndexNotFoundException"),
-            Self::GlobalTableNotFound(_) => refusal("GlobalTableNotFoundException"),
-            Self::GlobalTableAlreadyExists(_) => refusal("GlobalTableAlreadyExistsException"),
-            Self::ReplicaNotFound(_) => refusal("ReplicaNotFoundException"),
-            Self::ReplicaAlreadyExists(_) => refusal("ReplicaAlreadyExistsException"),
-            Self::BackupNotFound(_) => refusal("BackupNotFoundException"),
-            Self::BackupInUse(_) => refusal("BackupInUseException"),
+            Self::ReplicatedWriteConflict(_) => retryable_error("ReplicatedWriteConflictException"),
+            Self::DuplicateItem(_) => client_error("DuplicateItemException"),
+            Self::TableNotFound(_) => client_error("TableNotFoundException"),
+            Self::TableAlreadyExists(_) => client_error("TableAlreadyExistsException"),
+            Self::TableInUse(_) => client_error("TableInUseException"),
+            Self::IndexNotFound(_) => client_error("IndexNotFoundException"),
+            Self::GlobalTableNotFound(_) => client_error("GlobalTableNotFoundException"),
+            Self::GlobalTableAlreadyExists(_) => client_error("GlobalTableAlreadyExistsException"),
+            Self::ReplicaNotFound(_) => client_error("ReplicaNotFoundException"),
+            Self::ReplicaAlreadyExists(_) => client_error("ReplicaAlreadyExistsException"),
+            Self::BackupNotFound(_) => client_error("BackupNotFoundException"),
+            Self::BackupInUse(_) => client_error("BackupInUseException"),
             Self::ContinuousBackupsUnavailable(_) => {
-                refusal("ContinuousBackupsUnavailableException")
+                client_error("ContinuousBackupsUnavailableException")
             }
             Self::PointInTimeRecoveryUnavailable(_) => {
-                refusal("PointInTimeRecoveryUnavailableException")
+                client_error("PointInTimeRecoveryUnavailableException")
             }
-            Self::InvalidRestoreTime(_) => refusal("InvalidRestoreTimeException"),
-            Self::InvalidExportTime(_) => refusal("InvalidExportTimeException"),
-            Self::ExportNotFound(_) => refusal("ExportNotFoundException"),
-            Self::ExportConflict(_) => refusal("ExportConflictException"),
-            Self::ImportNotFound(_) => refusal("ImportNotFoundException"),
-            Self::ImportConflict(_) => refusal("ImportConflictException"),
-            Self::PolicyNotFound(_) => refusal("PolicyNotFoundException"),
-            Self::TrimmedDataAccess(_) => refusal("TrimmedDataAccessException"),
-            Self::ExpiredIterator(_) => refusal("ExpiredIteratorException"),
+            Self::InvalidRestoreTime(_) => client_error("InvalidRestoreTimeException"),
+            Self::InvalidExportTime(_) => client_error("InvalidExportTimeException"),
+            Self::ExportNotFound(_) => client_error("ExportNotFoundException"),
+            Self::ExportConflict(_) => client_error("ExportConflictException"),
+            Self::ImportNotFound(_) => client_error("ImportNotFoundException"),
+            Self::ImportConflict(_) => client_error("ImportConflictException"),
+            Self::PolicyNotFound(_) => client_error("PolicyNotFoundException"),
+            Self::TrimmedDataAccess(_) => client_error("TrimmedDataAccessException"),
+            Self::ExpiredIterator(_) => client_error("ExpiredIteratorException"),
             Self::InternalServerError => {
                 row(DYNAMODB, "InternalServerError", Fault::Server, Retry::Unknown)
             }
@@ -344,7 +354,7 @@ impl ApiError {
         }
     }
 
-    /// Returns the body of the answer.
+    /// Returns the body of the response.
     pub fn body(&self) -> Vec<u8> {
         let row = self.row();
         let mut out = Vec::with_capacity(128);
@@ -378,9 +388,9 @@ impl ApiError {
 fn write_reasons(out: &mut Vec<u8>, reasons: &[ThrottlingReason]) {
     let mut array = Array::open(out);
     for reason in reasons {
-        let mut one = Object::open(array.element());
-        one.text("reason", &reason.reason).text("resource", &reason.resource);
-        one.close();
+        let mut object = Object::open(array.element());
+        object.text("reason", &reason.reason).text("resource", &reason.resource);
+        object.close();
     }
     array.close();
 }

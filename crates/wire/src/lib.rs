@@ -6,7 +6,7 @@
 //!   strings, and errors identify a fault.
 //! - Client input never causes a panic or unbounded recursion.
 //!
-//! Tested beside the code; every golden transcript goes through here.
+//! Tested beside the code, and by every golden transcript.
 
 pub mod arn;
 pub mod error;
@@ -31,7 +31,7 @@ impl From<shape::ReadError> for ApiError {
     }
 }
 
-/// Reads the body of an operation and holds it to the operation's constraints.
+/// Parses the body of a request, and validates it against the operation's constraints.
 pub fn read_request(operation: Operation, body: &[u8]) -> Result<Fields, ApiError> {
     let fields = shape::read_input(operation, body)?;
     shape::check(&fields)?;

@@ -71,7 +71,7 @@ pub enum Operation {
     GetRecords,
     GetShardIterator,
     ListStreams,
-    /// Only Meridian has it.
+    /// An extension that only Meridian supports.
     ProbeTable,
 }
 
@@ -242,7 +242,7 @@ impl Operation {
 
     /// Tells whether the operation reads or writes items, or is routed as if it did. Every other one is about tables,
     /// backups and settings.
-    pub fn is_about_items(self) -> bool {
+    pub fn is_data_plane(self) -> bool {
         matches!(
             self,
             Operation::BatchExecuteStatement

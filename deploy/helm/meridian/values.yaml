@@ -119,7 +119,8 @@ drill:
   schedule: "0 10 * * 2"
   # The text of a scenario file. Without one, the drill evacuates this region. Faults need node.settings.allow_faults.
   scenario: ""
-  # More options of `meridian drill`, such as --rto-max=5s or --allow-unavailable=scratch-*.
+  # More options of `meridian drill`, such as --rto-max=5s or --allow-unavailable=scratch-*. A scenario that takes a
+  # region down also needs --allow-lost-updates.
   options: []
   # An existing Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, of a key that may use the tables drill-* and
   # describe all others.

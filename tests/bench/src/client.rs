@@ -45,7 +45,8 @@ impl Client {
     /// Sends a request; gives the answer's body. Anything but status 200 is an error.
     pub fn call(&mut self, request: &[u8]) -> Result<&[u8]> {
         self.stream.write_all(request)?;
-        let (mut filled, mut body) = (0, None);
+        let mut filled = 0;
+        let mut body = None;
         loop {
             if self.buffer.len() == filled {
                 self.buffer.resize(filled * 2, 0);
@@ -92,16 +93,39 @@ pub fn load(
     duration: Duration,
     make: impl Fn(u64) -> Vec<u8> + Sync,
 ) -> Result<Counted> {
+    load_over(Client::connect, addresses, connections, duration, make)
+}
+
+/// A connection of either protocol.
+pub trait Connection {
+    /// Sends a request, and waits for its successful response.
+    fn send(&mut self, request: &[u8]) -> Result<()>;
+}
+
+impl Connection for Client {
+    fn send(&mut self, request: &[u8]) -> Result<()> {
+        self.call(request).map(drop)
+    }
+}
+
+/// As [`load`], over the connections that `connect` opens.
+pub fn load_over<C: Connection>(
+    connect: impl Fn(SocketAddr) -> Result<C> + Sync,
+    addresses: &[SocketAddr],
+    connections: usize,
+    duration: Duration,
+    make: impl Fn(u64) -> Vec<u8> + Sync,
+) -> Result<Counted> {
     let end = Instant::now() + duration;
     let work = |number: usize| -> Result<Vec<Duration>> {
-        let mut client = Client::connect(addresses[number % addresses.len()])?;
+        let mut client = connect(addresses[number % addresses.len()])?;
         let mut latencies = Vec::new();
         let mut next = number as u64;
         while Instant::now() < end {
             let request = make(next);
             next += connections as u64;
             let began = Instant::now();
-            client.call(&request)?;
+            client.send(&request)?;
             latencies.push(began.elapsed());
         }
         Ok(latencies)
@@ -124,8 +148,10 @@ pub fn paced(
     duration: Duration,
     make: fn(u64) -> Vec<u8>,
 ) -> Result<u64> {
-    let (connections, interval) = (4 * addresses.len(), Duration::from_secs(1) / rate);
-    let (began, requests) = (Instant::now(), rate * u32::try_from(duration.as_secs())?);
+    let connections = 4 * addresses.len();
+    let interval = Duration::from_secs(1) / rate;
+    let began = Instant::now();
+    let requests = rate * u32::try_from(duration.as_secs())?;
     let work = |first: u32| -> Result<()> {
         let mut client = Client::connect(addresses[first as usize % addresses.len()])?;
         for number in (first..requests).step_by(connections) {

@@ -1,14 +1,14 @@
 //! Measures clusters in the shapes that users run: many partitions, a router, and moderate rates.
 
-use crate::client::{Client, load, paced, post, request};
+use crate::client::{Client, Connection, load, load_over, paced, request};
+use crate::grpc::{Channel, field};
 use crate::server::Server;
-use crate::{ITEMS, create_table, fill, get, median, put};
-use anyhow::{Context, Result, ensure};
+use crate::{ITEMS, create_table, fill, get, median, put, value};
+use anyhow::{Result, ensure};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const CONNECTIONS: usize = 128;
@@ -26,9 +26,18 @@ type Rows = Vec<(String, f64)>;
 
 /// Requests per second.
 fn throughput(addresses: &[SocketAddr], make: Make) -> Result<f64> {
-    let first = load(addresses, CONNECTIONS, WARM_UP, make)?.requests;
+    rate_over(Client::connect, addresses, make)
+}
+
+fn rate_over<C: Connection>(
+    connect: impl Fn(SocketAddr) -> Result<C> + Sync + Copy,
+    addresses: &[SocketAddr],
+    make: Make,
+) -> Result<f64> {
+    let first = load_over(connect, addresses, CONNECTIONS, WARM_UP, make)?.requests;
     let began = Instant::now();
-    let requests = load(addresses, CONNECTIONS, MEASURED, |n| make(first + n))?.requests;
+    let later = |n: u64| make(first + n);
+    let requests = load_over(connect, addresses, CONNECTIONS, MEASURED, later)?.requests;
     Ok(requests as f64 / began.elapsed().as_secs_f64())
 }
 
@@ -62,7 +71,8 @@ fn work_per_put(server: &Server, rows: &mut Rows) -> Result<()> {
 fn split(program: &Path) -> Result<Rows> {
     let server = Server::playground(program, 3, "--regions a --partitions 256")?;
     fill(&server)?;
-    let (router, mut rows) = ([server.router()?], Rows::new());
+    let router = [server.router()?];
+    let mut rows = Rows::new();
     for (partitions, splits) in [(256, 0), (2048, 3)] {
         (0..splits).try_for_each(|_| server.admin(program, "partition split items"))?;
         let row = format!("puts/s, {partitions} partitions, at the router");
@@ -98,7 +108,8 @@ fn add_replica(client: &mut Client, region: &str) -> Result<()> {
     let update =
         json!({"TableName": "items", "ReplicaUpdates": [{"Create": {"RegionName": region}}]});
     client.call(&request("UpdateTable", &update.to_string()))?;
-    let (describe, began) = (request("DescribeTable", r#"{"TableName":"items"}"#), Instant::now());
+    let describe = request("DescribeTable", r#"{"TableName":"items"}"#);
+    let began = Instant::now();
     loop {
         let table = String::from_utf8_lossy(client.call(&describe)?);
         if table.contains(&format!("\"{region}\"")) && !table.contains("ATING\"") {
@@ -124,52 +135,30 @@ fn nine_nodes(program: &Path, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-/// Calls etcd's gRPC interface for one key with `h2load`, and returns the requests per second.
-fn over_grpc(server: &Server, method: &str, message: &[u8]) -> Result<f64> {
-    let body = tempfile::NamedTempFile::new()?;
-    std::fs::write(
-        &body,
-        [&[0][..], &u32::try_from(message.len())?.to_be_bytes(), message].concat(),
-    )?;
-    let start = |address: &SocketAddr| {
-        let connections = CONNECTIONS.div_ceil(server.addresses.len());
-        let options = format!(
-            "-c{connections} -D{} --warm-up-time={} -Hcontent-type:application/grpc -Hte:trailers",
-            MEASURED.as_secs(),
-            WARM_UP.as_secs()
-        );
-        let mut command = Command::new("h2load");
-        command.args(options.split(' ')).arg("-d").arg(body.path()).stdout(Stdio::piped());
-        command.arg(format!("http://{address}/etcdserverpb.KV/{method}")).spawn()
-    };
-    let mut requests = 0.0;
-    for client in server.addresses.iter().map(start).collect::<Result<Vec<_>, _>>()? {
-        let report = String::from_utf8(client.wait_with_output()?.stdout)?;
-        let succeeded = report.split_once(" succeeded").and_then(|(it, _)| it.rsplit(' ').next());
-        requests += succeeded.context(report.clone())?.parse::<f64>()?;
-    }
-    Ok(requests / MEASURED.as_secs_f64())
+/// The `PutRequest` of etcd for an item of `fill`.
+fn etcd_put(n: u64) -> Vec<u8> {
+    [etcd_key(n), field(0x12, value().as_bytes())].concat()
 }
 
-/// The gateway expects Base64, which any run of four digits is.
+/// A request with only a key, which is a linearizable `RangeRequest`.
+fn etcd_key(n: u64) -> Vec<u8> {
+    field(0x0a, format!("k{}", n % ITEMS).as_bytes())
+}
+
+/// Measures etcd with as many keys, value bytes and connections as Meridian.
 fn etcd(program: &Path, rows: &mut Rows) -> Result<()> {
     let server = Server::etcd(program)?;
-    let put: Make =
-        |n| post("/v3/kv/put", &format!(r#"{{"key":"{:012}","value":"{n:0136}"}}"#, n % ITEMS));
-    let get: Make = |n| post("/v3/kv/range", &format!(r#"{{"key":"{:012}"}}"#, n * 7919 % ITEMS));
-    for (name, make) in [("puts", put), ("strong gets", get)] {
-        let row = format!("{name}/s, 256 partitions, at the nodes");
-        rows.push((row, throughput(&server.addresses, make)?));
+    let mut transactions = Channel::connect(server.addresses[0], "Txn")?;
+    for first in (0..ITEMS).step_by(100) {
+        // Field 2 of a transaction is an operation, and field 2 of an operation is a put.
+        let puts = (first..first + 100).flat_map(|n| field(0x12, &field(0x12, &etcd_put(n))));
+        transactions.send(&Vec::from_iter(puts))?;
     }
-    if Command::new("h2load").arg("--version").output().is_err() {
-        eprintln!("etcd is not measured over gRPC, which requires h2load");
-        return Ok(());
+    let get: Make = |n| etcd_key(n.wrapping_mul(7919));
+    for (name, method, make) in [("puts", "Put", etcd_put as Make), ("strong gets", "Range", get)] {
+        let connect = |address: SocketAddr| Channel::connect(address, method);
+        rows.push((format!("{name}/s, over gRPC"), rate_over(connect, &server.addresses, make)?));
     }
-    // Field 1 is the key, and field 2 of a put is its value.
-    let (key, value) = (b"\x0a\x03key", [&b"\x12\x64"[..], &[b'x'; 100]].concat());
-    let puts = over_grpc(&server, "Put", &[&key[..], &value].concat())?;
-    rows.push(("puts/s, over gRPC".to_owned(), puts));
-    rows.push(("strong gets/s, over gRPC".to_owned(), over_grpc(&server, "Range", key)?));
     Ok(())
 }
 
@@ -178,8 +167,9 @@ fn measure(program: &Path) -> Result<Rows> {
     if program.ends_with("etcd") {
         etcd(program, &mut rows)?;
     } else {
-        three_nodes(program, 4, &mut rows)?;
-        three_nodes(program, 256, &mut rows)?;
+        for partitions in [4, 16, 256] {
+            three_nodes(program, partitions, &mut rows)?;
+        }
         nine_nodes(program, &mut rows)?;
     }
     Ok(rows)

@@ -3,6 +3,7 @@
 mod bare;
 mod client;
 mod cluster;
+mod grpc;
 mod server;
 
 use anyhow::{Context, Result, ensure};
@@ -94,7 +95,8 @@ fn create_table(server: &Server) -> Result<Client> {
         "KeySchema": [{"AttributeName": "pk", "KeyType": "HASH"},
             {"AttributeName": "sk", "KeyType": "RANGE"}]});
     let create = request("CreateTable", &table.to_string());
-    let (describe, until) = (request("DescribeTable", r#"{"TableName":"items"}"#), Instant::now());
+    let describe = request("DescribeTable", r#"{"TableName":"items"}"#);
+    let until = Instant::now();
     // Nodes answer before their region has a leader.
     while let Err(refused) = client.call(&create).map(drop) {
         let is_early = refused.to_string().starts_with("HTTP/1.1 503");
@@ -138,7 +140,8 @@ fn cost(servers: &[Server], make: fn(u64) -> Vec<u8>) -> Result<Vec<f64>> {
         load(&server.addresses, CONNECTIONS, WARM_UP, make)?;
     }
     let times = || servers.iter().map(Server::processor_time).collect::<Result<Vec<_>>>();
-    let (before, mut requests) = (times()?, vec![0; servers.len()]);
+    let before = times()?;
+    let mut requests = vec![0; servers.len()];
     for at in turns(servers.len()) {
         let first = requests[at];
         requests[at] +=
@@ -233,7 +236,8 @@ fn main() -> Result<()> {
         let name = program.file_name().context("a program is a file")?.to_string_lossy();
         columns.extend([format!("{name}, one node"), format!("{name}, three nodes")]);
     }
-    let (mut figures, mut syncs) = (Figures::new(), Vec::new());
+    let mut figures = Figures::new();
+    let mut syncs = Vec::new();
     for round in 1..=ROUNDS {
         eprintln!("round {round} of {ROUNDS}");
         let bare = [Server::bare()?];
@@ -243,7 +247,8 @@ fn main() -> Result<()> {
         drop(bare);
         syncs.push(sync()?);
         for (offset, nodes) in [(1, 1), (2, 3)] {
-            let (mut servers, mut columns) = (Vec::new(), Vec::new());
+            let mut servers = Vec::new();
+            let mut columns = Vec::new();
             for (number, program) in programs.iter().enumerate() {
                 if let Some(server) = Server::of(program, nodes)? {
                     servers.push(server);

@@ -39,7 +39,8 @@ fn free_port() -> Result<u16> {
 impl Server {
     /// The server that answers a constant.
     pub fn bare() -> Result<Server> {
-        let (port, program) = (free_port()?, std::env::current_exe()?);
+        let port = free_port()?;
+        let program = std::env::current_exe()?;
         Self::new(port, 1)?.start(&program, &[format!("bare-server {port}")], &list_tables())
     }
 
@@ -79,7 +80,9 @@ impl Server {
         let url = |offset: u16| format!("http://{}", local(port + offset));
         let members = [0, 1, 2].map(|n| format!("m{n}={}", url(100 + n))).join(",");
         let arguments = [0, 1, 2].map(|n| {
-            let (client, peer, folder) = (url(n), url(100 + n), server.folder(&format!("m{n}")));
+            let client = url(n);
+            let peer = url(100 + n);
+            let folder = server.folder(&format!("m{n}"));
             format!(
                 "--name m{n} --data-dir {folder} --initial-cluster {members} --listen-client-urls {client} \
                  --advertise-client-urls {client} --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
@@ -101,7 +104,7 @@ impl Server {
     fn start(mut self, program: &Path, lines: &[String], probe: &[u8]) -> Result<Server> {
         for line in lines {
             let mut command = Command::new(program);
-            command.args(line.split(' '));
+            command.args(line.split(' ')).env("MERIDIAN_EXPLICIT_CLUSTER", "1");
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
             self.processes.push(command.spawn().with_context(|| program.display().to_string())?);
         }

@@ -204,7 +204,8 @@ def test_a_new_cluster_restores_every_table_from_a_locked_vault(program, folder)
         cold = region.run(*rebuild, "--table", "tagged")
         assert cold.returncode == 1 and "are in cold storage" in cold.stdout, cold
         store.is_cold = False
-        print(region.admin(*rebuild))
+        # No plan has copied `other`, so a rebuild that included it would be incomplete.
+        print(region.admin(*rebuild, "--exclude", "other"))
         for table in TABLES:
             assert (
                 until("it serves", lambda table=table: digest(region, table, ConsistentRead=True))

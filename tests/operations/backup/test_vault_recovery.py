@@ -237,17 +237,24 @@ def test_the_copies_of_an_earlier_release_are_recovered_into_another_region(prog
         expiry = {"Enabled": True, "AttributeName": "ends"}
         insist(lost.endpoint, "UpdateTimeToLive", {"TableName": "orders", "TimeToLiveSpecification": expiry})
         copy(lost, "r", "orders")
+        # Feature level 4, which release 0.5.0 introduced, writes descriptions to a vault.
+        is_described = lost.admin("status").get("feature_level", 0) >= 4
+        if is_described:
+            until("the vault has a description", lambda: list(folder.glob("vault/*/r/tables/0/meta/*[0-9]")))
         lose(lost)
 
         new = Region(program, folder / "new", held, vault, regions=("x",))
         homeless = recover(new, status=1)
         assert ["--map-region r=REGION" in row["why"] for row in homeless["failed"]] == [True, True]
+        early = recover(new, "--map-region", "r=x", "--resume", status=1)
+        assert ["has not been recovered" in row["why"] for row in early["failed"]] == [True, True]
         create_table(new.endpoint, "users")
         taken = recover(new, "--map-region", "r=x", status=1)
         assert states(taken, "tables", "table") == {"orders": "recovered"}
         assert ["another table of this name" in row["why"] for row in taken["failed"]] == [True]
         warnings = " ".join(row["warning"] for row in taken["warnings"])
-        assert "no description" in warnings and "attribute ends" in warnings
+        assert ("the vault has no description" not in warnings) == is_described
+        assert "attribute ends" in warnings
         insist(new.endpoint, "DeleteTable", {"TableName": "users"})
         until("it is gone", lambda: len(new.admin("tables")["tables"]) == 1)
         recover(new, "--map-region", "r=x")

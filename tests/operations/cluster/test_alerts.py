@@ -33,6 +33,8 @@ GAUGES = {
     "MeridianRegionNotCurrent": ('meridian_region_currency{state="may-be-stale"}', 1, 0),
     "MeridianDiskFillsUp": ("meridian_disk_free_bytes", 1e9, 1e12),
     "MeridianDiskFull": ("meridian_disk_short", 1, 0),
+    "MeridianDiskLost": ("meridian_disk_lost", 1, 0),
+    "MeridianDiskUnchecked": ("meridian_disk_check_failed", 1, 0),
     "MeridianReplicasBehind": ("meridian_replicas_behind", 2, 0),
     "MeridianCertificateExpires": ("meridian_tls_certificate_days_left", 3, 300),
     "MeridianAccessKeysUnusable": ("meridian_identities_usable", 0, 1),

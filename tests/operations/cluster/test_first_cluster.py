@@ -194,7 +194,7 @@ def lose_regions(shell, folder, trials):
     again = shlex.join(["env", f"PYTHONPATH={ROOT}/tests", sys.executable, __file__, str(folder)])
     words = shlex.join(["--trials", str(trials), "--report", f"{folder}/report", "--start-node", again])
     cluster = "--cluster $MERIDIAN_CLUSTER --cluster-secret-file $MERIDIAN_ADMIN_SECRET_FILE"
-    print(shell.run(f"meridian drill region-loss --rate 100 {cluster} {words}"), flush=True)
+    print(shell.run(f"meridian drill region-loss --yes --rate 100 {cluster} {words}"), flush=True)
 
 
 @pytest.mark.soak(minutes=6)

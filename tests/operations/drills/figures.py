@@ -5,6 +5,9 @@ The drills run at 100 writes, 100 reads and 20 updates of counters a second, whi
 headroom. Beside them, an independent client writes 50 times a second through the router; its figure is the
 longest gaps between two successful writes, as many as there are trials. A drill that does not pass ends its
 row, and makes the exit status 1.
+
+With `--load`, the rate is a fraction of the highest that the cluster serves to a global table through its
+router, with as many strong reads as writes. The drill's own client needs CPU time too.
 """
 
 import copy
@@ -14,6 +17,7 @@ import json
 import pathlib
 import shlex
 import statistics
+import subprocess
 import sys
 import time
 from typing import Any
@@ -24,7 +28,7 @@ from support.drills.client import Load
 from support.drills.deployment import argument_parser, deployed, enter_namespaces, recreate
 from support.drills.drill import Drill
 from support.drills.handle import TABLE, Cluster
-from support.meridian import ROOT
+from support.meridian import ROOT, until
 
 
 @dataclasses.dataclass
@@ -65,7 +69,9 @@ ROWS = {
 }
 # Every trial compares the whole table, so long drills slow down.
 TRIALS_PER_DRILL = 5
-OPTIONS = "--rate 100 --update-rate 20 --warmup 2s --cooldown 1s"
+RATE = 100
+OPTIONS = "--update-rate 20 --warmup 2s --cooldown 1s"
+PEAK_TABLE = "peak"
 # The columns with a median and a maximum, and those with a total over all trials.
 DISTRIBUTIONS = {
     "rto_ms": "RTO, ms",
@@ -90,6 +96,27 @@ def cluster_options(cluster: Cluster, row: str) -> list[str]:
             node["pid"] = cluster.pid(node["id"])
     file.write_text(json.dumps(layout))
     return ["--cluster", str(file), "--cluster-secret-file", str(cluster.secret_file)]
+
+
+def peak_rate(cluster: Cluster) -> float:
+    """The most writes a second, beside as many reads. It leaves a table behind."""
+
+    def bench(seconds: int) -> float:
+        command = [cluster.program, "bench", "--endpoint", cluster.layout["router"], "--output", "json"]
+        command += ["--table", PEAK_TABLE, "--closed", "--clients", "128", "--duration", f"{seconds}s"]
+        return json.loads(subprocess.check_output(command, env=cluster.environment))["ok"] / seconds / 2
+
+    def is_global() -> bool:
+        replicas = cluster.client().call("DescribeTable", table)["Table"].get("Replicas", [])
+        return {it["RegionName"] for it in replicas if it["ReplicaStatus"] == "ACTIVE"} >= set(others)
+
+    # The first run creates the table.
+    bench(1)
+    table, others = {"TableName": PEAK_TABLE}, cluster.regions[1:]
+    updates = [{"Create": {"RegionName": region}} for region in others]
+    cluster.client().call("UpdateTable", table | {"ReplicaUpdates": updates})
+    until(f"the replicas of {PEAK_TABLE} are active", is_global, 120)
+    return statistics.median(bench(3) for _ in range(3))
 
 
 def run_drill(cluster: Cluster, row: str, count: int, more: list[str]) -> list[dict[str, Any]]:
@@ -125,8 +152,13 @@ def main() -> None:
     defaults = [f"{name}={row.trials}" for name, row in ROWS.items()]
     parser.add_argument("rows", nargs="*", metavar="ROW[=TRIALS]", help=f"default: {' '.join(defaults)}")
     parser.add_argument("--options", default=OPTIONS, help=f"for each drill (default: {OPTIONS})")
+    rates = parser.add_mutually_exclusive_group()
+    rates.add_argument("--rate", type=int, default=RATE, help=f"writes a second (default: {RATE})")
+    rates.add_argument("--load", type=float, metavar="FRACTION", help="of the peak rate, such as 0.5")
     parser.add_argument("--json", type=pathlib.Path, metavar="FILE", help="also write the trials of each row")
     arguments = parser.parse_args()
+    if arguments.load is not None and not 0 < arguments.load <= 1:
+        parser.error("--load must be above 0 and at most 1")
     counts = {}
     for word in arguments.rows or defaults:
         row, _, count = word.partition("=")
@@ -137,7 +169,12 @@ def main() -> None:
         results: dict[str, list[dict[str, Any]]] = {}
         # The state to which a drill must return the cluster; None while the cluster is new.
         before, is_spent = None, False
-        options, failed = shlex.split(arguments.options), []
+        rate = arguments.rate
+        if arguments.load:
+            peak = peak_rate(cluster)
+            rate, is_spent = max(1, round(arguments.load * peak)), True
+            print(f"The drills send {rate} writes and reads a second each, of a peak of {peak:.0f}.\n")
+        options, failed = ["--rate", str(rate), *shlex.split(arguments.options)], []
         try:
             for row, count in counts.items():
                 size = 1 if ROWS[row].needs_new_cluster else TRIALS_PER_DRILL

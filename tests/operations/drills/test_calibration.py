@@ -23,7 +23,7 @@ def test_the_drill_of_the_readme_passes_with_any_build(program, folder):
     assert "measuring the load" in done.stderr
     assert re.search(r"^\[ *\d+ s\] trial 1/1: warming up$", done.stderr, re.M)
     assert len(done.stderr.splitlines()) < 60
-    rate = re.search(r"(\d+) writes/s and", done.stdout)[1]
+    rate = re.search(r"(\d+)\swrites/s\sand", done.stdout)[1]
     said = f"the load is lowered from 300 to {rate} writes/s"
     assert (said in done.stderr) == (rate != "300")
     assert any(said in warning for warning in read_report(folder)["warnings"]) == (rate != "300")

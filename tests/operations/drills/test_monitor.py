@@ -4,6 +4,7 @@ outage in its metrics.
 """
 
 import contextlib
+import json
 import os
 import pathlib
 import signal
@@ -35,6 +36,15 @@ class Monitor:
 
     def outages(self) -> set[pathlib.Path]:
         return {file.parent for file in self.reports.glob("*/report.json")}
+
+    def losses_of(self, region: str) -> list[pathlib.Path]:
+        """The reports in which the region was silent, oldest first. A busy machine causes others too."""
+
+        def is_loss(folder: pathlib.Path) -> bool:
+            warnings = json.loads((folder / "report.json").read_text())["warnings"]
+            return any(region in warning for warning in warnings)
+
+        return sorted(filter(is_loss, self.outages()))
 
     def wait_for(self, what: str, holds: Callable[[dict[str, float]], bool]) -> dict[str, float]:
         """Waits for a condition on the metrics, which are named without their prefix, and returns them."""
@@ -88,20 +98,21 @@ def kill_region(cluster: Cluster, monitor: Monitor, tolerance_ms: float) -> path
     pids = [cluster.pid(node["id"]) for node in cluster.nodes(home)]
     with Load(cluster.client(), TABLE) as load:
         load.wait_for_writes(4)
-        reported = monitor.wait_until_quiet()["outages_total"]
-        earlier, killed = monitor.outages(), time.monotonic()
+        monitor.wait_until_quiet()
+        earlier, killed = set(monitor.losses_of(home)), time.monotonic()
         for pid in pids:
             os.kill(pid, signal.SIGKILL)
-        metrics = monitor.wait_for("the outage is reported", lambda now: now["outages_total"] > reported)
-    gap_ms, outages = load.longest_gap_ms(since=killed), monitor.outages() - earlier
+        monitor.wait_for("the outage is reported", lambda _: set(monitor.losses_of(home)) > earlier)
+        metrics = monitor.wait_for("the router serves clients", lambda now: now["available"] == 1)
+    gap_ms, outages = load.longest_gap_ms(since=killed), set(monitor.losses_of(home)) - earlier
     check(len(outages) == 1, f"{len(outages)} reports of one outage")
     (folder,) = outages
     (trial,) = read_report(folder)["trials"]
     rto_ms, silence_ms = trial["rto_ms"], trial["measures"]["outage_ms"]
     print(f"no response for {gap_ms:.0f} ms; the monitor: {silence_ms:.0f} ms, and an RTO of {rto_ms:.0f} ms")
     check(abs(rto_ms - gap_ms) <= tolerance_ms, f"the figures differ by more than {tolerance_ms:g} ms")
-    check(metrics["available"] == 1, "the router serves clients, but the metrics say otherwise")
-    monitor.wait_for("the metrics have the report's RTO", lambda now: abs(now["last_rto_ms"] - rto_ms) < 1)
+    check(metrics["outages_total"] > 0, "the metrics do not count the outage")
+    check(abs(metrics["last_rto_ms"] - rto_ms) < 1, "the metrics do not have the report's RTO")
     monitor.wait_for(f"{home} is down", lambda now: now[f'region_up{{region="{home}"}}'] == 0)
     return folder
 

@@ -10,14 +10,14 @@ import pytest
 
 from operations.drills.test_monitor import kill_region, restore_region, running_monitor
 from support.drills.deployment import small_playground
-from support.drills.drill import SHORT, Drill, clean_up
+from support.drills.drill import LIGHT, Drill, clean_up
 from support.drills.handle import TABLE, Cluster
 from support.meridian import until
 
 LEASE_S = 10
 EVACUATION = '[[step]]\naction = "evacuate"\n[[step]]\nat = "900s"\naction = "failback"\n'
 CRASH = '[[step]]\nfault = "crash"\nfor = "500s"\n'
-LENIENT = ["--trials", 1, *SHORT, "--p99-limit", "5s"]
+LENIENT = ["--trials", 1, *LIGHT, "--p99-limit", "5s"]
 # The capacity of a busy machine can make the cluster unready for a while.
 ATTEMPTS = 5
 
@@ -61,7 +61,7 @@ def scenario(cluster: Cluster, steps: str) -> list[object]:
 def begun(cluster: Cluster, words: list[object], has_begun: Callable[[], object] = lambda: False) -> Drill:
     """An unattended drill that meets the condition, or has ended although the cluster was ready."""
     for _ in range(ATTEMPTS):
-        drill = Drill(cluster, *words, "--unattended", *LENIENT)
+        drill = Drill(cluster, *words, "--unattended", "--allow-lost-updates", "*", *LENIENT)
         until("the drill begins", lambda drill=drill: drill.process.poll() is not None or has_begun(), 600)
         if drill.process.poll() != 4 or "not ready for" not in drill.finish("skipped")["error"]:
             return drill

@@ -22,6 +22,7 @@ from support.generated_clusters import (
     marker,
 )
 from support.meridian import Failed, call, get, insist, put, until
+from support.servers import add_replica
 
 # Until then, a table can still be within its RPO limit.
 SETTLE_S = RPO_LIMIT_S + 3
@@ -166,3 +167,53 @@ def test_readiness_and_status_name_what_stops_with_a_region(program, folder, hel
 
     status = until("the status names everything that has stopped", reported)
     assert status["problems"][0].endswith("meridian admin region fail a"), status["problems"]
+
+
+def require_keys(cluster, program, region_in_arn):
+    """Restarts the nodes with one access key, whose policy names this region."""
+    statement = {"Effect": "Allow", "Action": "dynamodb:*"}
+    statement["Resource"] = f"arn:aws:dynamodb:{region_in_arn}:000000000000:table/*"
+    (cluster.folder / "shop.json").write_text(json.dumps({"Version": "2012-10-17", "Statement": statement}))
+    keys = cluster.folder / "keys.toml"
+    keys.touch(0o600)
+    keys.write_text(
+        '[[credential]]\naccess_key_id = "shop"\nsecret_access_key = "hush"\npolicy_files = ["shop.json"]\n'
+    )
+    for node in cluster.nodes:
+        config = cluster.folder / f"node-{node['id']}.toml"
+        if "credentials_file" not in config.read_text():
+            config.write_text(f'credentials_file = "{keys}"\n{config.read_text()}')
+        node["server"].replace(program)
+
+
+@pytest.mark.soak(minutes=2)
+def test_the_strict_check_passes_only_if_the_application_would_work(program, folder, held):
+    tables = [Table("orders", ["a", "b"]), Table("stock", ["a", "c"]), Table("local", ["a"])]
+    shape = Shape(dict.fromkeys("abc", 1), "manual", tables, [Router(list("abc"), leave_after_ms=600_000)])
+    cluster = Cluster(program, folder / "cluster", held, shape)
+
+    def concerns():
+        return str(cluster.admin("readiness", "a")["regions"][0]["concerns"])
+
+    def conditions():
+        return {one["table"]: one["condition"] for one in cluster.admin("readiness")["assessments"]}
+
+    def is_strictly_ready():
+        return cluster.run("readiness", "a", "--check", "--strict").returncode == 0
+
+    expected = {"local": "single_copy", "orders": "protected", "stock": "protected"}
+    until("the tables are assessed", lambda: conditions() == expected)
+    step = cluster.admin("readiness")["assessments"][0]["next_step"]
+    assert step == "meridian protect local --regions all"
+    assert "a batch or transaction that uses both would fail" in concerns()
+
+    for table in "local", "stock":
+        add_replica(cluster.endpoint("a"), "b", table)
+    until("the loss of a is harmless", is_strictly_ready)
+
+    require_keys(cluster, program, "a")
+    until("the policy is reported", lambda: "b would not allow BatchGetItem" in concerns())
+    assert not is_strictly_ready()
+    until("the tables are at risk", lambda: set(conditions().values()) == {"at_risk"})
+    require_keys(cluster, program, "*")
+    until("a policy for every region passes", is_strictly_ready)

@@ -2,10 +2,16 @@
 
 import contextlib
 import json
+import threading
+import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from support.drills.client import Load
+from support.drills.deployment import small_playground
+from support.drills.handle import TABLE
 from support.links import DirectLinks, Nodes
 from support.meridian import Failed, call, create_table, get, insist, put, until
 
@@ -97,3 +103,35 @@ def test_a_region_can_wait_for_an_operator_instead(nodes):
         until("the operator gives it up", lambda: nodes.command(1, *fail))
         assert increment(router) == 1
         assert currency(nodes, 1) == "current"
+
+
+@pytest.mark.soak(minutes=1)
+def test_reads_from_a_socket_buffer_do_not_show_that_a_region_kept_serving(program, folder, readers=32):
+    with small_playground(program, folder) as cluster, ThreadPoolExecutor(readers) as pool:
+        cluster.create_table()
+        home, client = cluster.regions[0], cluster.client()
+        (node,) = cluster.nodes(home)
+        read = {"TableName": TABLE, "Key": {"id": {"S": "any"}}, "ConsistentRead": True}
+        stopped = threading.Event()
+
+        def keep_reading():
+            while not stopped.wait(0.2):
+                with contextlib.suppress(Failed, OSError):
+                    client.call("GetItem", read)
+
+        def state():
+            regions = json.loads(cluster.get(f"{cluster.nodes()[-1]['admin']}/admin/regions"))["regions"]
+            return next(region["state"] for region in regions if region["name"] == home)
+
+        with contextlib.ExitStack() as held:
+            held.callback(stopped.set)
+            for _ in range(readers):
+                pool.submit(keep_reading)
+            held.enter_context(Load(client, TABLE, 10))
+            cluster.admin("fault", "start", "blackhole", "--node", node["id"], "--for", "20s")
+            # The client port returns before the links to the other regions.
+            cluster.admin("fault", "start", "isolate", "--region", home, "--for", "23s")
+            until("the region is marked Lost", lambda: state() == "Lost")
+            until("the fault has ended", lambda: not cluster.faults(home))
+            time.sleep(10)
+            assert state() == "Lost", "the region has failed itself back"

@@ -6,16 +6,14 @@ The drill checks linearizability across regions, and its objective for the RPO i
 import contextlib
 import dataclasses
 import json
-import statistics
 import subprocess
-import time
 import urllib.parse
 
 import pytest
 
 from support.drills.deployment import small_playground
 from support.drills.drill import SHORT, Drill
-from support.figures import Figures
+from support.figures import Figures, median_ms
 from support.meridian import call, create_table, free_ports, has, insist, put, until
 
 ROUND_TRIP_MS = 60
@@ -142,15 +140,6 @@ def test_loss_of_the_leaders_region(program, folder, fault, trials=0, mode="stro
             led = [trial["measures"]["leaders_in_region_percent"] for trial in report["trials"]]
             assert set(led) == {100}
             figures.check("longest RTO", max(one["rto_ms"] for one in report["trials"]), RTO_MS_MAX, "ms")
-
-
-def median_ms(request, count):
-    times = []
-    for number in range(count):
-        began = time.monotonic()
-        request(f"key-{number}")
-        times.append(1000 * (time.monotonic() - began))
-    return statistics.median(times)
 
 
 @pytest.mark.soak(minutes=2)

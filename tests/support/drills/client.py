@@ -21,6 +21,8 @@ IDLE_S_MAX = 2
 REQUESTS_IN_FLIGHT_MAX = 200
 # The number of items that the load overwrites in turn.
 KEYS = 1000
+# A slower write was held by the router, or delayed by a busy machine.
+PROMPT_S = 0.3
 
 
 class Client:
@@ -61,8 +63,13 @@ class Client:
             raise Failed(status, response.decode())
         return json.loads(response)
 
-    def create_table(self, name: str, other_regions: list[str]) -> None:
-        """Creates a table with replicas in other regions, and waits until all of them are active."""
+    def create_table(
+        self, name: str, other_regions: list[str], more: dict | None = None, replication: dict | None = None
+    ) -> None:
+        """Creates a table with replicas in other regions, and waits until all of them are active.
+
+        `more` has further parameters of the table, and `replication` those of its replicas.
+        """
         table = {"TableName": name}
         schema = {
             "BillingMode": "PAY_PER_REQUEST",
@@ -75,12 +82,12 @@ class Client:
             states = {one["RegionName"]: one["ReplicaStatus"] for one in found.get("Replicas", [])}
             return found["TableStatus"] == "ACTIVE" and all(states.get(one) == "ACTIVE" for one in regions)
 
-        self.call("CreateTable", table | schema)
+        self.call("CreateTable", table | schema | (more or {}))
         until(f"{name} is active", lambda: is_active([]))
         if not other_regions:
             return
         updates = [{"Create": {"RegionName": region}} for region in other_regions]
-        self.call("UpdateTable", table | {"ReplicaUpdates": updates})
+        self.call("UpdateTable", table | {"ReplicaUpdates": updates} | (replication or {}))
         until(f"the replicas of {name} are active", lambda: is_active(other_regions), 120)
 
 
@@ -90,6 +97,8 @@ class Load:
     def __init__(self, client: Client, table: str, rate: int = 50) -> None:
         self.client, self.table, self.rate = client, table, rate
         self.completed: list[float] = []
+        # The times of those writes that completed promptly.
+        self.prompt: list[float] = []
         self.errors: list[str] = []
         self.stopped = threading.Event()
         self.thread = threading.Thread(target=self.run, daemon=True)
@@ -117,9 +126,13 @@ class Load:
                     pool.submit(self.write, number).add_done_callback(lambda _: slots.release())
 
     def write(self, number: int) -> None:
+        sent = time.monotonic()
         try:
             self.client.call("PutItem", {"TableName": self.table, "Item": {"id": {"S": str(number % KEYS)}}})
-            self.completed.append(time.monotonic())
+            ended = time.monotonic()
+            self.completed.append(ended)
+            if ended - sent < PROMPT_S:
+                self.prompt.append(ended)
         except (Failed, OSError) as error:
             self.errors.append(str(error))
 

@@ -126,10 +126,13 @@ def has_ended(pid: int) -> bool:
 
 
 @contextlib.contextmanager
-def small_playground(program: str, folder: pathlib.Path, nodes_per_region: int = 1) -> Iterator[Cluster]:
+def small_playground(
+    program: str, folder: pathlib.Path, nodes_per_region: int = 1, *options: object
+) -> Iterator[Cluster]:
     """A playground with three regions, which does not require root."""
     program = os.path.realpath(program)
-    with playground(program, folder / "data", "--nodes-per-region", nodes_per_region, "--partitions", 2):
+    size = ["--nodes-per-region", nodes_per_region, "--partitions", 2]
+    with playground(program, folder / "data", *size, *options):
         file = folder / "data/cluster.json"
         find = (
             "import json, sys; regions = json.load(open(sys.argv[1]))['regions'];"

@@ -16,7 +16,10 @@ from support.meridian import Failed
 
 EXIT_STATUS = {"passed": 0, "failed": 1, "objective_missed": 3, "skipped": 4, "interrupted": 130}
 # Shorter than the defaults, for tests that do not measure.
-SHORT = ["--rate", "50", "--window", "3s", "--warmup", "1s", "--warmup-jitter", "1s", "--cooldown", "1s"]
+SHORT_TIMES = ["--window", "3s", "--warmup", "1s", "--warmup-jitter", "1s", "--cooldown", "1s"]
+SHORT = ["--rate", "50", *SHORT_TIMES]
+# For tests that fail if the load makes a healthy region stall on a busy machine.
+LIGHT = ["--rate", "10", "--clients", "4", *SHORT_TIMES]
 TIMEOUT_S = 30 * 60
 
 

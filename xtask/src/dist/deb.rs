@@ -23,7 +23,8 @@ pub fn build(payload: &Payload, work: &Path) -> Result<PathBuf> {
     lay_out(payload, &tree)?;
     let mut date = Command::new("date");
     date.args(["--utc", "--rfc-email"]).arg(format!("--date=@{}", payload.timestamp));
-    let (version, architecture) = (&payload.binary.version, binary::architecture()?);
+    let version = &payload.binary.version;
+    let architecture = binary::architecture()?;
     let values = [
         ("@VERSION@", version.clone()),
         ("@ARCHITECTURE@", architecture.to_owned()),

@@ -41,7 +41,8 @@ pub struct Payload {
 impl Payload {
     pub fn assemble(binary: Binary, prefix: &Path) -> Result<Self> {
         let payload = Self { binary, prefix: prefix.to_owned(), timestamp: timestamp()? };
-        let (version, own_version) = (&payload.binary.version, env!("CARGO_PKG_VERSION"));
+        let version = &payload.binary.version;
+        let own_version = env!("CARGO_PKG_VERSION");
         if version != own_version {
             eprintln!(
                 "warning: the binary has version {version}, but the license list, the units and \
@@ -109,7 +110,8 @@ fn copy_from_checkout(name: &str, to: &Path) -> Result<()> {
     };
     for file in tracked.split_terminator('\0') {
         let relative = Path::new(file).strip_prefix(name)?;
-        let (from, to) = (from.join(relative), to.join(relative));
+        let from = from.join(relative);
+        let to = to.join(relative);
         // Git tracks a link to a directory as one file.
         if from.is_dir() { files::copy_tree(&from, &to) } else { files::copy(&from, &to) }?;
     }

@@ -49,8 +49,9 @@ impl Journal {
     pub fn attempt(&mut self, test: &Test, run: impl FnOnce() -> Result<Run>) -> Result<Run> {
         self.append(&json!({"test": test.id}))?;
         let run = run()?;
-        let (outcome, seconds, log) =
-            (run.outcome.name(), run.took.as_secs(), run.output.to_string_lossy());
+        let outcome = run.outcome.name();
+        let seconds = run.took.as_secs();
+        let log = run.output.to_string_lossy();
         self.append(&json!({"test": test.id, "outcome": outcome, "seconds": seconds, "log": log}))?;
         Ok(run)
     }
@@ -86,9 +87,12 @@ impl Journal {
 
     /// Lists every test that did not pass at once, and returns whether all have passed or were skipped.
     pub fn report(&self, tests: &[Test], out: &mut impl Write) -> Result<bool> {
-        let (mut passed, mut skipped, mut remaining) = (0, 0, Vec::new());
+        let mut passed = 0;
+        let mut skipped = 0;
+        let mut remaining = Vec::new();
         for test in tests {
-            let (History { attempts, failures, outcome, log }, id) = (self.history(test), &test.id);
+            let History { attempts, failures, outcome, log } = self.history(test);
+            let id = &test.id;
             match (outcome, &test.skip_reason) {
                 (Some(Outcome::Passed), _) => {
                     passed += 1;

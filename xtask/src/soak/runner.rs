@@ -76,7 +76,8 @@ impl Runner {
     }
 
     pub fn test(&mut self, test: &Test) -> Result<Run> {
-        let (mut pytest, junit) = (self.pytest()?, self.folder.join("junit.xml"));
+        let mut pytest = self.pytest()?;
+        let junit = self.folder.join("junit.xml");
         pytest.args(["--capture=no", &test.id, "--junit-xml"]).arg(&junit);
         let name = test.id.rsplit_once("/test_").map_or(test.id.as_str(), |(_, name)| name);
         let mut run = self.execute(name, &mut pytest, test.usual)?;
@@ -154,7 +155,8 @@ fn tail(path: &Path, count: usize) -> Result<Vec<String>> {
 /// Prints a line for each run, then the end of each failed run's output.
 pub fn report(runs: &[Run]) -> Result<()> {
     for run in runs {
-        let (minutes, last) = (run.took.as_secs_f64() / 60.0, tail(&run.output, 1)?.concat());
+        let minutes = run.took.as_secs_f64() / 60.0;
+        let last = tail(&run.output, 1)?.concat();
         println!("{:<7}{minutes:>5.1} min  {}: {last}", run.outcome.name(), run.name);
     }
     for run in runs.iter().filter(|run| run.outcome == Outcome::Failed) {

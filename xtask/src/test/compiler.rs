@@ -42,7 +42,8 @@ pub struct Compiler {
 
 impl Compiler {
     pub fn start(with_lints: bool) -> Result<Self> {
-        let ((sender, events), current) = (sync_channel(BINARIES_MAX), Current::default());
+        let (sender, events) = sync_channel(BINARIES_MAX);
+        let current = Current::default();
         let mut worker = Worker { sender, current: Arc::clone(&current), sent: BTreeSet::new() };
         std::thread::Builder::new().spawn(move || {
             if let Err(error) = worker.run(with_lints) {
@@ -77,7 +78,7 @@ impl Compiler {
 
 impl Drop for Compiler {
     fn drop(&mut self) {
-        let mut current = self.current.lock().expect("no holder panics");
+        let mut current = self.current.lock().expect("the lock is not poisoned");
         current.1 = true;
         if let Some(child) = &mut current.0 {
             // Both calls do nothing if the command has ended.
@@ -110,7 +111,7 @@ impl Worker {
 
     fn execute(&mut self, command: &Command) -> Result<()> {
         let output = {
-            let mut current = self.current.lock().expect("no holder panics");
+            let mut current = self.current.lock().expect("the lock is not poisoned");
             if current.1 {
                 bail!("cancelled");
             }
@@ -123,7 +124,7 @@ impl Worker {
                 self.sender.send(Event::Test(binary))?;
             }
         }
-        let mut current = self.current.lock().expect("no holder panics");
+        let mut current = self.current.lock().expect("the lock is not poisoned");
         if !current.0.as_mut().context("the command has started")?.wait()?.success() {
             bail!("{command:?} failed");
         }

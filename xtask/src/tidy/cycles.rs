@@ -8,7 +8,7 @@ use super::Findings;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Cycles that stay: the crate, one of its modules, and why.
-const ACCEPTED: [(&str, &str, &str); 12] = [
+const ACCEPTED: [(&str, &str, &str); 11] = [
     (
         "api",
         "backend",
@@ -29,7 +29,6 @@ const ACCEPTED: [(&str, &str, &str); 12] = [
     ("interchange", "source", "a source picks its decoder, which reads from it"),
     ("model", "key", "a schema says what a key looks like, and a key is checked against it"),
     ("partition", "command", "a header holds what the last command left, and a command changes it"),
-    ("server", "config", "how to log is a setting, and mistakes in settings are logged"),
     ("sim", "partition::cluster", "a simulated node knows its cluster"),
     ("transport", "client::link", "a link has lanes, which tell it that they broke"),
     ("wire", "value", "shapes have values, values have shapes, and both have errors"),
@@ -169,7 +168,9 @@ fn expand(mut prefix: ModulePath, code: &str, paths: &mut Vec<ModulePath>) {
 
 /// The members of a group; `group` starts after its opening brace.
 fn members(group: &str) -> Vec<&str> {
-    let (mut members, mut depth, mut start) = (Vec::new(), 0, 0);
+    let mut members = Vec::new();
+    let mut depth = 0;
+    let mut start = 0;
     for (at, c) in group.char_indices() {
         match c {
             '{' => depth += 1,
@@ -191,7 +192,8 @@ fn members(group: &str) -> Vec<&str> {
 /// The sets of modules each of which needs, by way of others, all the rest of its set.
 fn cycles<'a>(needs: &'a BTreeMap<String, BTreeSet<String>>) -> Vec<BTreeSet<&'a str>> {
     let reached = |from: &str| -> BTreeSet<&'a str> {
-        let (mut found, mut next) = (BTreeSet::new(), vec![from.to_owned()]);
+        let mut found = BTreeSet::new();
+        let mut next = vec![from.to_owned()];
         while let Some(module) = next.pop() {
             for other in needs.get(&module).into_iter().flatten() {
                 if *other != module && needs.contains_key(other) && found.insert(other.as_str()) {

@@ -3,7 +3,7 @@
 use super::Findings;
 use super::sources::is_test;
 
-const SIMULATED: [&str; 13] = [
+const SIMULATED: [&str; 14] = [
     "raft",
     "transport",
     "replica",
@@ -12,6 +12,7 @@ const SIMULATED: [&str; 13] = [
     "monitors",
     "transactions",
     "delivery",
+    "router",
     "placement",
     "comparison",
     "membership",
@@ -24,8 +25,8 @@ const EXEMPT: [&str; 2] =
 
 /// Checks one file; `path` is from the root.
 pub fn check(path: &str, text: &str, findings: &mut Findings) {
-    let is_simulated = path.starts_with("crates/server/src/router/")
-        || SIMULATED.iter().any(|name| path.starts_with(&format!("crates/{name}/src/")));
+    let is_simulated =
+        SIMULATED.iter().any(|name| path.starts_with(&format!("crates/{name}/src/")));
     if !is_simulated || is_test(path) || EXEMPT.iter().any(|exempt| path.starts_with(exempt)) {
         return;
     }

@@ -106,7 +106,13 @@ mod tests {
     fn the_architecture_names_every_crate() {
         let folder = PathBuf::from("/house/crates/geo");
         let name = "meridian-geo".to_owned();
-        let crates = [Crate { name, folder, layer: Some(3), dependencies: Vec::new() }];
+        let crates = [Crate {
+            name,
+            folder,
+            layer: Some(3),
+            is_declared_pure: false,
+            dependencies: Vec::new(),
+        }];
         for (text, failures) in [("`geo` decides", 0), ("in crates/geo", 0), ("geology", 1)] {
             let mut findings = Findings::default();
             check_architecture(text, &crates, &mut findings);

@@ -7,7 +7,8 @@ use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 
 pub fn check(findings: &mut Findings) -> Result<()> {
-    let (plain, tested) = (packages(&["--edges=no-dev"])?, packages(&["--workspace"])?);
+    let plain = packages(&["--edges=no-dev"])?;
+    let tested = packages(&["--workspace"])?;
     for package in plain.difference(&tested) {
         findings.fail(format!(
             "tests add features to {package}: enable them in the workspace's manifest"

@@ -1,7 +1,9 @@
 //! Crates: their layers, names and manifests.
 //!
 //! A crate names its layer in `[package.metadata.house]` and depends, for tests too, only on crates
-//! of strictly lower layers. `xtask` and `tests` stand outside.
+//! of strictly lower layers. `xtask` and `tests` stand outside. A crate above the pure layers can declare
+//! `pure = true`, and may then depend only on pure crates.
+//! A crate below `tests` that names a layer follows the same rules.
 
 use super::Findings;
 use anyhow::{Context, Result};
@@ -13,6 +15,8 @@ use std::path::PathBuf;
 const CRATES_MAX: usize = 40;
 /// The highest layer without clocks, threads and sockets.
 const PURE_LAYER_MAX: u64 = 3;
+/// Libraries of async code and randomness.
+const IMPURE_LIBRARIES: [&str; 4] = ["async-trait", "futures-util", "rand", "tokio"];
 
 /// A member of the workspace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +25,8 @@ pub struct Crate {
     pub folder: PathBuf,
     /// Its layer, where it names one.
     pub layer: Option<u64>,
+    /// Whether its manifest declares it pure, whatever its layer is.
+    pub is_declared_pure: bool,
     /// Names of the packages that it depends on, for whatever.
     pub dependencies: Vec<String>,
 }
@@ -37,7 +43,7 @@ impl Crate {
     }
 
     fn is_pure(&self) -> bool {
-        self.layer.is_some_and(|layer| layer <= PURE_LAYER_MAX)
+        self.is_declared_pure || self.layer.is_some_and(|layer| layer <= PURE_LAYER_MAX)
     }
 }
 
@@ -56,6 +62,7 @@ fn read_one(package: &Value) -> Result<Crate> {
         name: text(&package["name"])?,
         folder: manifest.parent().context("a manifest has a folder")?.to_path_buf(),
         layer: package["metadata"]["house"]["layer"].as_u64(),
+        is_declared_pure: package["metadata"]["house"]["pure"] == true,
         dependencies: dependencies?,
     })
 }
@@ -68,8 +75,9 @@ pub fn check(crates: &[Crate], findings: &mut Findings) {
     }
     let layers: BTreeMap<&str, Option<u64>> =
         crates.iter().map(|member| (member.name.as_str(), member.layer)).collect();
-    for member in layered {
-        let (name, folder) = (&member.name, member.folder_name());
+    for member in crates.iter().filter(|member| member.is_layered() || member.layer.is_some()) {
+        let name = &member.name;
+        let folder = member.folder_name();
         if *name != folder && *name != format!("meridian-{folder}") {
             findings.fail(format!("crates/{folder} holds the package {name}"));
         }
@@ -78,6 +86,11 @@ pub fn check(crates: &[Crate], findings: &mut Findings) {
             continue;
         };
         for dependency in &member.dependencies {
+            let is_impure = IMPURE_LIBRARIES.contains(&dependency.as_str())
+                || crates.iter().any(|other| other.name == *dependency && !other.is_pure());
+            if member.is_declared_pure && is_impure {
+                findings.fail(format!("{name} is pure and depends on {dependency}, which is not"));
+            }
             match layers.get(dependency.as_str()) {
                 Some(Some(below)) if *below < layer => {}
                 Some(Some(other)) => findings.fail(format!(
@@ -118,7 +131,7 @@ mod tests {
     fn member(name: &str, folder: &str, layer: Option<u64>, on: &[&str]) -> Crate {
         let dependencies = on.iter().map(|name| (*name).to_owned()).collect();
         let folder = PathBuf::from("/house/crates").join(folder);
-        Crate { name: name.to_owned(), folder, layer, dependencies }
+        Crate { name: name.to_owned(), folder, layer, is_declared_pure: false, dependencies }
     }
 
     fn failures(crates: &[Crate]) -> Vec<String> {
@@ -137,6 +150,14 @@ mod tests {
         assert_eq!(found, ["meridian-wire (layer 1) depends on meridian-model (layer 1)"]);
         let lost = member("meridian-lost", "lost", None, &[]);
         assert_eq!(failures(&[base, lost]).len(), 1);
+    }
+
+    #[test]
+    fn a_crate_that_is_declared_pure_has_only_pure_dependencies() {
+        let runtime = member("meridian-runtime", "runtime", Some(4), &[]);
+        let on = ["meridian-runtime", "serde", "tokio"];
+        let pure = Crate { is_declared_pure: true, ..member("meridian-a", "a", Some(5), &on) };
+        assert_eq!(failures(&[runtime, pure]).len(), 2);
     }
 
     #[test]

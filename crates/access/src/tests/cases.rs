@@ -9,7 +9,7 @@
 use std::path::Path;
 
 use super::*;
-use crate::Why;
+use crate::DenialReason;
 
 const FEWEST: usize = 150;
 
@@ -77,7 +77,10 @@ impl Group {
     fn verdict(&self, case: &str) -> (String, &'static str) {
         let mut words = case.split_whitespace();
         let mut next = || words.next().unwrap_or_else(|| panic!("{case}: a word is missing"));
-        let (wanted, name, action, resource) = (next(), next(), next(), next());
+        let wanted = next();
+        let name = next();
+        let action = next();
+        let resource = next();
         let resource = match resource {
             "*" => resource.to_owned(),
             arn if arn.starts_with("arn:") => resource.to_owned(),
@@ -92,13 +95,19 @@ impl Group {
             context.set(key, values);
         }
         let of_resource = self.resource.as_ref().map(|text| Policy::of_resource(text).unwrap());
-        let request = (action, resource.as_str(), &context);
-        let found = match decide(&self.identity(name), request, of_resource.as_ref()) {
+
+        let found = match decide(
+            &self.identity(name),
+            action,
+            resource.as_str(),
+            &context,
+            of_resource.as_ref(),
+        ) {
             Ok(()) => "allowed",
             Err(refusal) => match refusal.why {
-                Why::NotAllowed(_) => "refused",
-                Why::DeniedToIdentity => "denied",
-                Why::DeniedByResource => "denied-by-resource",
+                DenialReason::NotAllowed(_) => "refused",
+                DenialReason::DeniedToIdentity => "denied",
+                DenialReason::DeniedByResource => "denied-by-resource",
             },
         };
         (wanted.to_owned(), found)
@@ -108,7 +117,8 @@ impl Group {
 #[test]
 fn every_case_has_its_verdict() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("cases");
-    let (mut count, mut wrong) = (0, String::new());
+    let mut count = 0;
+    let mut wrong = String::new();
     for file in std::fs::read_dir(folder).unwrap() {
         let path = file.unwrap().path();
         for group in groups(&std::fs::read_to_string(&path).unwrap()) {

@@ -27,8 +27,7 @@ fn a_statement_that_cannot_match_dynamodb_or_s3_is_skipped() {
         let policy = parse(&members).expect(&members);
         assert_eq!(policy.extended_statements(), [1], "{members}");
         let identity = Identity { user: user("a", &[]), policies: Some(vec![Arc::new(policy)]) };
-        let is_allowed =
-            |action| decide(&identity, (action, "*", &Context::default()), None).is_ok();
+        let is_allowed = |action| decide(&identity, action, "*", &Context::default(), None).is_ok();
         assert!(is_allowed("GetItem") && !is_allowed("PutItem"), "{members}");
     }
 }
@@ -60,7 +59,7 @@ fn a_skipped_statement_must_be_well_formed() {
         (UNSUPPORTED, "Resource is missing"),
         (r#""Resource":"role""#, "is neither an ARN"),
         (r#""Resource":"*","Condition":{"Bool":true}"#, "a condition must be an object"),
-        (r#""Resource":"*","action":"dynamodb:*""#, "\"action\" is no element"),
+        (r#""Resource":"*","action":"dynamodb:*""#, "\"action\" is not a policy element"),
     ] {
         let error = parse(&format!(r#""Action":"iam:*",{members}"#)).expect_err(members);
         assert!(error.contains(what), "{members}: {error}");

@@ -36,7 +36,8 @@ fn statement() -> impl Strategy<Value = String> {
                 actions.iter().map(|one| format!("\"dynamodb:{one}\"")).collect();
             let resources: Vec<String> =
                 resources.iter().map(|one| format!("\"arn:aws:dynamodb:*:*:{one}\"")).collect();
-            let (actions, resources) = (json(&actions), json(&resources));
+            let actions = json(&actions);
+            let resources = json(&resources);
             format!(r#""{a}Action":{actions},"{r}Resource":{resources},"Condition":{condition}"#)
         },
     )
@@ -70,8 +71,8 @@ fn allowed(identity: &[String], resource: &[String]) -> Vec<bool> {
                 let mut context = Context::default();
                 context.set(Key::LeadingKeys, keys.iter().map(|key| (*key).to_owned()).collect());
                 let arn = format!("arn:aws:dynamodb:us-west-2:{ACCOUNT}:table/{table}");
-                let request = (*action, arn.as_str(), &context);
-                verdicts.push(decide(&identity, request, Some(&of_resource)).is_ok());
+                verdicts
+                    .push(decide(&identity, action, &arn, &context, Some(&of_resource)).is_ok());
             }
         }
     }
@@ -91,8 +92,8 @@ proptest! {
         text.replace_range(at..at + cut, &put);
         if let Ok(policy) = Policy::of_identity(&text) {
             let identity = Identity { user: user("a", &[]), policies: Some(vec![Arc::new(policy)]) };
-            let request = ("GetItem", "arn:aws:dynamodb:a:b:table/red", &Context::default());
-            drop(decide(&identity, request, None));
+            let arn = "arn:aws:dynamodb:a:b:table/red";
+            drop(decide(&identity, "GetItem", arn, &Context::default(), None));
         }
     }
 
@@ -105,7 +106,8 @@ proptest! {
     ) {
         let before = allowed(&identity, &resource);
         for (effect, may_change_to) in [("Deny", false), ("Allow", true)] {
-            let (mut identity, mut resource) = (identity.clone(), resource.clone());
+            let mut identity = identity.clone();
+            let mut resource = resource.clone();
             let changed = if to_resource { &mut resource } else { &mut identity };
             changed.push(with_effect(effect, &more));
             let after = allowed(&identity, &resource);

@@ -19,25 +19,28 @@ fn what_is_not_understood_is_refused_by_name() {
         (r#"{"Version":"2020-01-01"}"#.to_owned(), "the Version \"2020-01-01\" is not supported"),
         (
             statement(all).replace("}]}", "}],\"Statements\":1}"),
-            "\"Statements\" is no element of a policy",
+            "\"Statements\" is not a policy element",
         ),
         (statement(all).replace("Allow", "allow"), "Statement 1: the Effect \"allow\" is neither"),
         (statement(all).replace("\"Effect\":\"Allow\",", ""), "Statement 1: Effect is missing"),
         (
             statement(&format!(r#"{all},"Effect":"Deny""#)),
-            "it is not JSON: the member \"Effect\" stands twice",
+            "it is not JSON: the member \"Effect\" appears twice",
         ),
         (statement(r#""Resource":"*""#), "Statement 1: Action is missing"),
         (statement(r#""Action":"*""#), "Statement 1: Resource is missing"),
         (statement(r#""Action":[],"Resource":"*""#), "Statement 1: Action must not be empty"),
-        (statement(r#""Action":7,"Resource":"*""#), "Statement 1: Action must be a text or a list"),
+        (
+            statement(r#""Action":7,"Resource":"*""#),
+            "Statement 1: Action must be a string or a list",
+        ),
         (
             statement(&format!(r#"{all},"NotAction":"dynamodb:GetItem""#)),
-            "Statement 1: Action and NotAction cannot stand together",
+            "Statement 1: Action and NotAction cannot be combined",
         ),
         (
             statement(r#""Action":"dynamodb:GetItems","Resource":"*""#),
-            "Statement 1: \"dynamodb:GetItems\" is no action of DynamoDB",
+            "Statement 1: \"dynamodb:GetItems\" is not a DynamoDB action",
         ),
         (
             statement(r#""Action":"GetItem","Resource":"*""#),
@@ -45,7 +48,7 @@ fn what_is_not_understood_is_refused_by_name() {
         ),
         (
             statement(r#""Action":"dynamodb:TransactWriteItems","Resource":"*""#),
-            "Statement 1: \"dynamodb:TransactWriteItems\" is no action of a policy: name those of its parts, \
+            "Statement 1: \"dynamodb:TransactWriteItems\" is not a policy action: name the actions of its parts, \
              such as \"dynamodb:PutItem\"",
         ),
         (
@@ -58,7 +61,7 @@ fn what_is_not_understood_is_refused_by_name() {
         ),
         (
             statement(&format!(r#"{all},"Conditions":{{}}"#)),
-            "Statement 1: \"Conditions\" is no element of a policy",
+            "Statement 1: \"Conditions\" is not a policy element",
         ),
         (
             condition(r#""BinaryEquals":{"aws:username":"YQ=="}"#),
@@ -95,18 +98,24 @@ fn what_is_not_understood_is_refused_by_name() {
         ),
         (
             condition(r#""StringEquals":{"aws:username":[]}"#),
-            "Condition StringEquals: no value is stated",
+            "Condition StringEquals: no value is specified",
         ),
-        (condition(r#""StringEquals":{"aws:username":{}}"#), "a value must be a text, a number or"),
-        (condition(r#""Bool":{"aws:SecureTransport":"yes"}"#), "\"yes\" is no truth value"),
+        (
+            condition(r#""StringEquals":{"aws:username":{}}"#),
+            "a value must be a string, a number or",
+        ),
+        (condition(r#""Bool":{"aws:SecureTransport":"yes"}"#), "\"yes\" is not a valid Boolean"),
         (condition(r#""Null":{"aws:username":["true","false"]}"#), "Null takes one value"),
         (
             condition(r#""IpAddress":{"aws:SourceIp":"10.0.0.0/33"}"#),
-            "\"10.0.0.0/33\" is no IP address",
+            "\"10.0.0.0/33\" is not a valid IP address",
         ),
-        (condition(r#""DateLessThan":{"aws:CurrentTime":"soon"}"#), "\"soon\" is no date"),
-        (condition(r#""NumericEquals":{"aws:EpochTime":"x"}"#), "\"x\" is no number"),
-        (condition(r#""ArnLike":{"aws:PrincipalArn":"arn:aws:iam::user/a"}"#), "is no ARN"),
+        (condition(r#""DateLessThan":{"aws:CurrentTime":"soon"}"#), "\"soon\" is not a valid date"),
+        (condition(r#""NumericEquals":{"aws:EpochTime":"x"}"#), "\"x\" is not a valid number"),
+        (
+            condition(r#""ArnLike":{"aws:PrincipalArn":"arn:aws:iam::user/a"}"#),
+            "is not a valid ARN",
+        ),
         (
             statement(r#""Action":"*","Resource":"arn:aws:dynamodb:*:*:table/${aws:username}""#)
                 .replace("2012", "2008"),
@@ -128,9 +137,12 @@ fn the_policy_of_a_resource_names_principals() {
     assert!(policy(r#","Principal":{"AWS":"arn:aws:iam::123456789012:user/a"}"#).is_ok());
     for (principal, what) in [
         ("", "Principal is missing"),
-        (r#","Principal":"a""#, "\"a\" is no principal"),
-        (r#","Principal":{"AWS":"arn:aws:iam::123456789012:user/*"}"#, "user/*\" is no principal"),
-        (r#","Principal":{"Aws":"*"}"#, "\"Aws\" is no kind of principal"),
+        (r#","Principal":"a""#, "\"a\" is not a valid principal"),
+        (
+            r#","Principal":{"AWS":"arn:aws:iam::123456789012:user/*"}"#,
+            "user/*\" is not a valid principal",
+        ),
+        (r#","Principal":{"Aws":"*"}"#, "\"Aws\" is not a principal type"),
     ] {
         let error = policy(principal).expect_err(principal).to_string();
         assert!(error.contains(what), "{principal}: {error}");

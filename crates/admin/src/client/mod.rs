@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
-use meridian_client::http::{Endpoint, NoAnswer};
+use meridian_client::http::{Endpoint, NoResponse};
 use meridian_client::tls::Trust;
 use meridian_client::{ADMIN_CALLS, AccessKey, Secret};
 use serde_json::Value;
@@ -36,27 +36,26 @@ pub const NONCE_REQUEST: &str = "request";
 /// send each request to a different node.
 pub const NONCE_WAIVER: &str = "none";
 
-/// Why an admin call has no result.
+/// How a client port responds to a request that is not a DynamoDB call.
+const CLIENT_PORT_RESPONSE: &[u8] = b"<UnknownOperationException";
+
+/// The error of an admin call.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// Nobody there took the request: it was not sent.
+    /// The connection failed, so the request was not sent.
     #[error("cannot connect to {address}")]
-    Unreachable {
-        address: String,
-        /// Why not.
-        source: io::Error,
-    },
-    /// The connection broke, or the answer made no sense.
+    Unreachable { address: String, source: io::Error },
+    /// The connection broke, or the response is not JSON.
     #[error("the connection to {address} was lost")]
     Broken { address: String },
-    /// No answer in time.
+    /// No response arrived in time.
     #[error("{address} did not respond within {time:?}")]
     TimedOut {
         address: String,
-        /// How long it was waited for.
+        /// The timeout.
         time: Duration,
     },
-    /// It answered that it did not do it.
+    /// The listener responded with an error.
     #[error("{text}")]
     Refused {
         status: u16,
@@ -70,28 +69,35 @@ pub enum CallError {
     Undecodable { address: String, reason: InvalidBody },
 }
 
-/// Talks to one admin listener.
+impl CallError {
+    /// Whether the server refused the caller's credentials.
+    pub fn is_denied(&self) -> bool {
+        matches!(self, CallError::Refused { status: 401 | 403, .. })
+    }
+}
+
+/// A client of one admin listener.
 pub struct AdminClient {
     endpoint: Endpoint,
     secret: Option<Secret>,
     key: Option<AccessKey>,
-    time: Duration,
+    timeout: Duration,
 }
 
 impl AdminClient {
-    /// Talks to `url` (or `host:port`), waiting at most `time` for each answer.
-    pub fn new(url: &str, secret: Option<Secret>, time: Duration) -> Self {
-        AdminClient { endpoint: Endpoint::new(address_of(url)), secret, key: None, time }
+    /// `url` may also be `host:port`. `timeout` applies to each call.
+    pub fn new(url: &str, secret: Option<Secret>, timeout: Duration) -> Self {
+        AdminClient { endpoint: Endpoint::new(address_of(url)), secret, key: None, timeout }
     }
 
-    /// Signs its calls with an access key, and sends no secret.
-    pub fn signing(self, key: AccessKey) -> Self {
+    /// Signs calls with an access key instead of sending the cluster secret.
+    pub fn with_access_key(self, key: AccessKey) -> Self {
         AdminClient { key: Some(key), secret: None, ..self }
     }
 
-    /// Trusts others than the whole process does.
-    pub fn trusting(self, trust: Trust) -> Self {
-        AdminClient { endpoint: self.endpoint.trusting(trust), ..self }
+    /// Uses these CAs instead of the default of the process.
+    pub fn with_trust(self, trust: Trust) -> Self {
+        AdminClient { endpoint: self.endpoint.with_trust(trust), ..self }
     }
 
     /// `host:port`.
@@ -105,16 +111,16 @@ impl AdminClient {
     }
 
     pub async fn send<R: Body>(&self, call: &Call<R>) -> Result<R, CallError> {
-        self.send_within(call, self.time).await
+        self.send_within(call, self.timeout).await
     }
 
     /// Sends a call with a timeout of its own.
     pub async fn send_within<R: Body>(
         &self,
         call: &Call<R>,
-        time: Duration,
+        timeout: Duration,
     ) -> Result<R, CallError> {
-        let json = self.send_raw(&call.request, time).await?;
+        let json = self.send_raw(&call.request, timeout).await?;
         R::from_json(&json)
             .map_err(|reason| CallError::Undecodable { address: self.address().to_owned(), reason })
     }
@@ -123,52 +129,52 @@ impl AdminClient {
     fn send_raw<'a>(
         &'a self,
         call: &'a RawCall,
-        time: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'a, Result<Value, CallError>> {
         let body = call.body.as_ref().map(Value::to_string).unwrap_or_default();
-        Box::pin(self.value(call.method.clone(), &call.path, body.into(), time))
+        Box::pin(self.call_json(call.method.clone(), &call.path, body.into(), timeout))
     }
 
     /// Requests any path, and leaves the response as JSON.
     pub async fn get(&self, path: &str) -> Result<Value, CallError> {
-        self.value(Method::GET, path, Bytes::new(), self.time).await
+        self.call_json(Method::GET, path, Bytes::new(), self.timeout).await
     }
 
     pub async fn post(&self, path: &str, body: &Value) -> Result<Value, CallError> {
-        self.value(Method::POST, path, Bytes::from(body.to_string()), self.time).await
+        self.call_json(Method::POST, path, Bytes::from(body.to_string()), self.timeout).await
     }
 
-    /// Whether `path` answers with success, whatever it says.
-    pub async fn answers(&self, path: &str) -> bool {
-        let answer = self.call(Method::GET, path, Bytes::new(), self.time).await;
-        answer.is_ok_and(|answer| answer.status().is_success())
+    /// Whether a GET request for `path` succeeds. The body of the response is ignored.
+    pub async fn get_succeeds(&self, path: &str) -> bool {
+        let response = self.call(Method::GET, path, Bytes::new(), self.timeout).await;
+        response.is_ok_and(|response| response.status().is_success())
     }
 
-    /// Sends one call and gives back the whole answer, a refusal too.
+    /// Sends one call, and returns the whole response regardless of its status.
     pub async fn call(
         &self,
         method: Method,
         path: &str,
         body: Bytes,
-        time: Duration,
-    ) -> Result<Response<Bytes>, NoAnswer> {
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, NoResponse> {
         // TLS prevents replays by itself.
         if self.key.is_none() || self.url().starts_with("https://") {
-            return self.exchange(method, path, body, None, time).await;
+            return self.exchange(method, path, body, None, timeout).await;
         }
         let began = Instant::now();
         let mut response =
-            self.exchange(method.clone(), path, body.clone(), Some(NONCE_REQUEST), time).await?;
-        // The first status comes with a nonce, the second with a waiver. Neither request was executed.
+            self.exchange(method.clone(), path, body.clone(), Some(NONCE_REQUEST), timeout).await?;
+        // A 428 carries a nonce, and a 403 may carry `NONCE_WAIVER`. In both cases the request was not executed.
         for status in [StatusCode::PRECONDITION_REQUIRED, StatusCode::FORBIDDEN] {
             let offer =
                 response.headers().get(NONCE_HEADER).filter(|_| response.status() == status);
             let Some(nonce) = offer.and_then(|it| it.to_str().ok()).map(str::to_owned) else {
                 break;
             };
-            let time = time.saturating_sub(began.elapsed());
+            let timeout = timeout.saturating_sub(began.elapsed());
             response =
-                self.exchange(method.clone(), path, body.clone(), Some(&nonce), time).await?;
+                self.exchange(method.clone(), path, body.clone(), Some(&nonce), timeout).await?;
         }
         Ok(response)
     }
@@ -179,16 +185,16 @@ impl AdminClient {
         path: &str,
         body: Bytes,
         nonce: Option<&str>,
-        time: Duration,
-    ) -> Result<Response<Bytes>, NoAnswer> {
-        let mut sent = vec![("host", self.address()), ("content-type", "application/json")];
-        sent.extend(nonce.map(|nonce| (NONCE_HEADER, nonce)));
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, NoResponse> {
+        let mut headers = vec![("host", self.address()), ("content-type", "application/json")];
+        headers.extend(nonce.map(|nonce| (NONCE_HEADER, nonce)));
         let signed = self
             .key
             .as_ref()
-            .map(|key| key.headers(ADMIN_CALLS, &sent, method.as_str(), path, &body));
+            .map(|key| key.headers(ADMIN_CALLS, &headers, method.as_str(), path, &body));
         let mut request = Request::builder().method(method).uri(path);
-        for (name, value) in sent {
+        for (name, value) in headers {
             request = request.header(name, value);
         }
         if let Some(secret) = &self.secret {
@@ -198,45 +204,52 @@ impl AdminClient {
             request = request.header(name, value);
         }
         let request = request.body(Full::new(body));
-        let request = request.map_err(|error| NoAnswer::NotSent(io::Error::other(error)))?;
-        self.endpoint.call(request, time).await
+        let request = request.map_err(|error| NoResponse::NotSent(io::Error::other(error)))?;
+        self.endpoint.call(request, timeout).await
     }
 
-    async fn value(
+    async fn call_json(
         &self,
         method: Method,
         path: &str,
         body: Bytes,
-        time: Duration,
+        timeout: Duration,
     ) -> Result<Value, CallError> {
-        let answer = self.call(method, path, body, time).await;
-        let answer = answer.map_err(|error| self.failed(error, time))?;
-        if answer.status().is_success() {
-            return serde_json::from_slice(answer.body())
+        let response = self.call(method, path, body, timeout).await;
+        let response = response.map_err(|error| self.call_error(error, timeout))?;
+        if response.status().is_success() {
+            return serde_json::from_slice(response.body())
                 .map_err(|_| CallError::Broken { address: self.address().to_owned() });
         }
-        let status = answer.status().as_u16();
-        let ErrorResponse { error, code, cluster_id, .. } =
-            ErrorResponse::read(status, answer.body());
+        let status = response.status().as_u16();
+        let ErrorResponse { mut error, code, cluster_id, .. } =
+            ErrorResponse::read(status, response.body());
+        if response.body().starts_with(CLIENT_PORT_RESPONSE) {
+            error = format!(
+                "{} is the port for DynamoDB clients; give the admin URL, which `dev` and `playground` print \
+                 and cluster.json lists",
+                self.address()
+            );
+        }
         Err(CallError::Refused { status, code: code.unwrap_or_default(), text: error, cluster_id })
     }
 
-    fn failed(&self, error: NoAnswer, time: Duration) -> CallError {
+    fn call_error(&self, error: NoResponse, timeout: Duration) -> CallError {
         let address = self.address().to_owned();
         match error {
-            NoAnswer::NotSent(source) => CallError::Unreachable { address, source },
-            NoAnswer::Unknown(why) if why.kind() == io::ErrorKind::TimedOut => {
-                CallError::TimedOut { address, time }
+            NoResponse::NotSent(source) => CallError::Unreachable { address, source },
+            NoResponse::Unknown(cause) if cause.kind() == io::ErrorKind::TimedOut => {
+                CallError::TimedOut { address, time: timeout }
             }
-            NoAnswer::Unknown(_) => CallError::Broken { address },
+            NoResponse::Unknown(_) => CallError::Broken { address },
         }
     }
 }
 
-/// Scheme and `host:port` of a URL, without `http://`, or a bare address.
+/// Removes the path and a leading `http://` from a URL or an address.
 fn address_of(url: &str) -> &str {
     let rest = url.strip_prefix("http://").unwrap_or(url);
-    let host = rest.find("://").map_or(0, |at| at + 3);
-    let end = rest[host..].find('/').map_or(rest.len(), |at| host + at);
+    let host = rest.find("://").map_or(0, |index| index + 3);
+    let end = rest[host..].find('/').map_or(rest.len(), |index| host + index);
     &rest[..end]
 }

@@ -1,7 +1,7 @@
-//! A failing archive and overdue or failed backups. They are concerns, so that they do not block the restart that
-//! repairs them.
+//! Findings about a failing archive and overdue or failed backups. They are concerns, which fail only a strict check,
+//! so that they do not block the restart that repairs them.
 
-use super::report::{NextStep, Report, Runbook, named_tables};
+use super::report::{NextStep, Report, Runbook, format_table_names};
 use crate::types::{ArchiveFailure, ClusterStatus, TableProtection};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,27 +32,32 @@ pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
             );
         }
     }
-    let mut found: BTreeMap<(&str, String), Affected<'_>> = BTreeMap::new();
+    let mut findings: BTreeMap<(&str, String), Affected<'_>> = BTreeMap::new();
     for TableProtection { region, table, overdue, restore_test_error, copy_error, .. } in
         &status.backups
     {
-        let overdue = overdue.iter().map(|what| (format!("the {what} is overdue"), None));
+        let overdue =
+            overdue.iter().map(|description| (format!("the {description} is overdue"), None));
         let errors = [
             ("the last restore test failed", restore_test_error),
             ("copying to a vault fails", copy_error),
         ];
         let errors = errors.into_iter().filter(|(_, error)| error.is_some());
-        for (what, error) in
-            overdue.chain(errors.map(|(what, error)| (what.to_owned(), error.as_ref())))
+        for (description, error) in overdue
+            .chain(errors.map(|(description, error)| (description.to_owned(), error.as_ref())))
         {
-            found.entry((region, what)).or_insert((BTreeSet::new(), error)).0.insert(table);
+            findings
+                .entry((region, description))
+                .or_insert((BTreeSet::new(), error))
+                .0
+                .insert(table);
         }
     }
-    for ((region, what), (tables, error)) in found {
+    for ((region, description), (tables, error)) in findings {
         let error = error.map(|error| format!(": {error}")).unwrap_or_default();
         report.concern(
             Runbook::BackupPlans,
-            format!("{what} for {} in {region}{error}", named_tables(&tables)),
+            format!("{description} for {} in {region}{error}", format_table_names(&tables)),
             NextStep::admin("check the archive and the vault, and then", "backup list"),
         );
     }

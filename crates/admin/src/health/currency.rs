@@ -2,53 +2,54 @@
 //!
 //! Tested below.
 
-use super::report::{NextStep, Report, Runbook, named_tables};
+use super::report::{Cause, Command, NextStep, Report, Runbook, format_table_names};
 use crate::types::{ClusterStatus, Currency, RegionCurrency};
 
-/// Catching up for less than this is the usual end of a restart or a reconnection, and fails no check.
+/// Catching up for a shorter time is normal after a restart or a reconnection, and fails no check.
 const BRIEF_MS_MAX: u64 = 5_000;
 
 pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
     for region in &status.currency {
-        of_region(region, report);
+        let cause = region.unreachable.first().cloned().map(Cause::Region);
+        report.effects_of(cause, |report| check_region(region, report));
     }
 }
 
-fn of_region(currency: &RegionCurrency, report: &mut Report) {
+fn check_region(currency: &RegionCurrency, report: &mut Report) {
     let region = &currency.region;
-    let lacks = currency.lacks.join(" and ");
-    let tables = named_tables(&currency.paused_tables.iter().map(String::as_str).collect());
+    let missing_origins = currency.lacks.join(" and ");
+    let tables = format_table_names(&currency.paused_tables.iter().map(String::as_str).collect());
     let paused = format!("rewinds, bulk puts and time to live are paused there for {tables}");
-    let what = match &currency.state {
-        Currency::Current if lacks.is_empty() => {
-            let what = format!("region {region} is out of service, so {paused}");
-            let next = NextStep::admin("they continue after", format!("region failback {region}"));
-            return report.warning(Runbook::ReturningRegion, what, next);
+    let message = match &currency.state {
+        Currency::Current if missing_origins.is_empty() => {
+            let message = format!("region {region} is out of service, so {paused}");
+            let next = NextStep::run("they continue after", Command::failback(region));
+            return report.warning(Runbook::ReturningRegion, message, next);
         }
         Currency::Current => {
-            format!("region {region} lacks the latest writes of {lacks}, so {paused}")
+            format!("region {region} lacks the latest writes of {missing_origins}, so {paused}")
         }
         Currency::CatchingUp => format!(
-            "region {region} is catching up with {lacks}, and takes no routed writes or strong reads; {paused}"
+            "region {region} is catching up with {missing_origins}, and takes no routed writes or strong reads; {paused}"
         ),
         Currency::MayBeStale => format!(
-            "region {region} serves but may be stale, because it has not caught up with {lacks}; {paused}"
+            "region {region} serves but may be stale, because it has not caught up with {missing_origins}; {paused}"
         ),
         Currency::Other(value) => {
-            let what = format!(
+            let message = format!(
                 "the currency of region {region} was not checked (unknown value `{value}`)"
             );
             let next = NextStep::admin("use the release that the nodes run", "status");
-            return report.warning(Runbook::ReturningRegion, what, next);
+            return report.concern(Runbook::ReturningRegion, message, next);
         }
     };
     let is_brief = currency.lacks_for_ms < BRIEF_MS_MAX && currency.state != Currency::MayBeStale;
     if is_brief {
-        report.warning(Runbook::ReturningRegion, what, next_step(currency));
+        report.warning(Runbook::ReturningRegion, message, next_step(currency));
     } else if currency.state == Currency::Current {
-        report.concern(Runbook::ReturningRegion, what, next_step(currency));
+        report.concern(Runbook::ReturningRegion, message, next_step(currency));
     } else {
-        report.problem(Runbook::ReturningRegion, what, next_step(currency));
+        report.problem(Runbook::ReturningRegion, message, next_step(currency));
     }
 }
 
@@ -63,7 +64,7 @@ fn next_step(currency: &RegionCurrency) -> NextStep {
     } else {
         format!("bring {silent} back, or if it is lost")
     };
-    NextStep::admin(advice, format!("region fail {silent}"))
+    NextStep::run(advice, Command::fail(silent))
 }
 
 #[cfg(test)]

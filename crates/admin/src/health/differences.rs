@@ -1,5 +1,5 @@
-//! The differences that background comparisons have found. They are concerns, so that they do not block the
-//! upgrade that fixes their cause.
+//! The differences that background comparisons have found. They are concerns, which fail only a strict check, so that
+//! they do not block the upgrade that fixes their cause.
 
 use super::report::{NextStep, Report, Runbook};
 use crate::types::{ClusterStatus, DifferingItems, DifferingReplicas};
@@ -10,12 +10,12 @@ pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
     let mut seen = BTreeSet::new();
     let replicas =
         status.differing_replicas.iter().filter(|it| seen.insert((it.partition, &it.minority)));
-    replicas.for_each(|found| of_replicas(found, report));
-    status.differing_items.iter().for_each(|found| of_items(found, report));
+    replicas.for_each(|difference| report_replicas(difference, report));
+    status.differing_items.iter().for_each(|difference| report_items(difference, report));
 }
 
-fn of_replicas(found: &DifferingReplicas, report: &mut Report) {
-    let DifferingReplicas { region, table, partition, majority, minority } = found;
+fn report_replicas(difference: &DifferingReplicas, report: &mut Report) {
+    let DifferingReplicas { region, table, partition, majority, minority } = difference;
     let name = format!("partition {partition} of table {table}");
     let replace = format!("compare replace --partition {partition} --node");
     if majority.is_empty() {
@@ -40,10 +40,10 @@ fn of_replicas(found: &DifferingReplicas, report: &mut Report) {
     }
 }
 
-fn of_items(found: &DifferingItems, report: &mut Report) {
-    let DifferingItems { region, table, partition, other_region, repaired, .. } = found;
+fn report_items(difference: &DifferingItems, report: &mut Report) {
+    let DifferingItems { region, table, partition, other_region, repaired, .. } = difference;
     let name = format!("partition {partition} of table {table} in {region}");
-    match found.unrepaired() {
+    match difference.unrepaired() {
         0 => report.warning(
             Runbook::Differences,
             format!("{name} had outdated items, and {repaired} were repaired from {other_region}"),

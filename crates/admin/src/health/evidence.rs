@@ -1,4 +1,4 @@
-//! What the individual nodes see, which decides whether a dangerous remedy may be suggested.
+//! The views of individual nodes, which decide whether a dangerous remedy may be suggested.
 //!
 //! # Invariants
 //!
@@ -39,8 +39,8 @@ impl Evidence {
         self.regions = regions;
     }
 
-    /// Whether some view lacks a leader or a node, so that every reachable node must be asked.
-    pub fn is_doubtful(&self) -> bool {
+    /// Whether some view lacks a leader or a node, so that every reachable node must be queried.
+    pub fn needs_all_views(&self) -> bool {
         let is_missing = |node: &NodeStatus| !node.alive && node.is_member();
         self.views.iter().any(|view| {
             view.groups.iter().any(|group| group.leader.is_none())
@@ -54,6 +54,17 @@ impl Evidence {
         newest.is_some_and(|it| it.state == RegionState::Lost)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.views.is_empty()
+    }
+
+    /// Whether the nodes have reported the global group, and none of them knows a leader.
+    pub(super) fn lacks_global_leader(&self) -> bool {
+        let groups = self.views.iter().flat_map(|view| &view.groups);
+        let mut global = groups.filter(|group| group.region.is_none()).peekable();
+        global.peek().is_some() && global.all(|group| group.leader.is_none())
+    }
+
     pub(super) fn has_responded(&self, node: u64) -> bool {
         self.views.iter().any(|view| view.node == node)
     }
@@ -65,36 +76,40 @@ impl Evidence {
         self.views.iter().filter(move |view| view.region == region)
     }
 
-    /// A responding node that hears a node for which `matches` is true; a node hears itself.
-    pub(super) fn witness(&self, matches: impl Fn(&NodeStatus) -> bool) -> Option<u64> {
-        let is_heard = |node: &NodeStatus| node.alive && matches(node);
-        let view = self.views.iter().find(|view| view.nodes.iter().any(is_heard))?;
+    /// A responding node that sees a live node for which `matches` is true. A node sees itself as alive.
+    pub(super) fn observer_of(&self, matches: impl Fn(&NodeStatus) -> bool) -> Option<u64> {
+        let is_live_match = |node: &NodeStatus| node.alive && matches(node);
+        let view = self.views.iter().find(|view| view.nodes.iter().any(is_live_match))?;
         Some(view.node)
     }
 
-    /// The leaders that the nodes name for a group, and the nodes that know none.
+    /// The leaders that the nodes report for a group, and the nodes that know no leader.
     pub(super) fn leaders_of(&self, group: &GroupStatus) -> (BTreeSet<u64>, BTreeSet<u64>) {
-        let (mut leaders, mut unaware) = (BTreeSet::new(), BTreeSet::new());
+        let mut leaders = BTreeSet::new();
+        let mut nodes_without_leader = BTreeSet::new();
         for view in &self.views {
-            for one in view.groups.iter().filter(|one| one.region == group.region) {
-                match one.leader {
+            for reported in view.groups.iter().filter(|reported| reported.region == group.region) {
+                match reported.leader {
                     Some(leader) => leaders.extend([leader]),
-                    None => unaware.extend([view.node]),
+                    None => nodes_without_leader.extend([view.node]),
                 }
             }
         }
-        (leaders, unaware)
+        (leaders, nodes_without_leader)
     }
 
-    /// The unreachable regions without which the global group certainly has no majority. Empty unless every node
-    /// that any other node hears has responded itself.
+    /// The unreachable regions without which the global group certainly has no majority. The result is empty unless
+    /// every node that another node sees as alive has responded itself.
     pub(super) fn regions_with_lost_majority(&self, status: &ClusterStatus) -> Vec<&str> {
-        if self.witness(|node| !self.has_responded(node.id)).is_some() {
+        if self.observer_of(|node| !self.has_responded(node.id)).is_some() {
             return Vec::new();
         }
-        let (mut total, mut reachable_max, mut lost) = (0, 0, Vec::new());
+        let mut total = 0;
+        let mut reachable_max = 0;
+        let mut lost = Vec::new();
         for region in &self.regions {
-            let (name, votes) = (region.name.as_str(), region.votes.unwrap_or(0));
+            let name = region.name.as_str();
+            let votes = region.votes.unwrap_or(0);
             let nodes = status.members(name).into_iter();
             let responding = nodes.filter(|node| self.has_responded(node.id)).count();
             total += votes;

@@ -9,50 +9,52 @@ use std::collections::BTreeSet;
 /// Merges statuses, using the first of each region. Of two records of the same thing, the one with the higher epoch or
 /// the more recent contact is kept. A region's own account of its health replaces what it reported to the others.
 pub fn merged(mut statuses: Vec<ClusterStatus>) -> ClusterStatus {
-    // A node that has not joined the cluster does not speak for its region.
+    // A node that has not joined the cluster cannot represent its region.
     if statuses.iter().any(|status| status.cluster_id.is_some()) {
         statuses.retain(|status| status.cluster_id.is_some());
     }
     let mut regions = BTreeSet::new();
     statuses.retain(|status| regions.insert(status.region.clone()));
-    let mut whole = statuses.into_iter().reduce(add_status).unwrap_or_default();
-    super::outage::reconcile(&mut whole);
-    whole
+    let mut combined = statuses.into_iter().reduce(add_status).unwrap_or_default();
+    super::outage::reconcile(&mut combined);
+    combined
 }
 
-fn add_status(mut whole: ClusterStatus, other: ClusterStatus) -> ClusterStatus {
-    whole.feature_level = whole.feature_level.or(other.feature_level);
-    merge(&mut whole.groups, other.groups, PartialEq::eq, |_, _| false);
+fn add_status(mut combined: ClusterStatus, other: ClusterStatus) -> ClusterStatus {
+    combined.feature_level = combined.feature_level.or(other.feature_level);
+    merge(&mut combined.groups, other.groups, PartialEq::eq, |_, _| false);
     merge(
-        &mut whole.regions,
+        &mut combined.regions,
         other.regions,
         |a, b| a.name == b.name,
         |new, old| new.epoch > old.epoch,
     );
-    other.nodes.into_iter().for_each(|node| add_node(&mut whole.nodes, node));
+    other.nodes.into_iter().for_each(|node| add_node(&mut combined.nodes, node));
     if let Some(health) = other.health {
-        let known = whole.health.get_or_insert_default();
+        let known = combined.health.get_or_insert_default();
         merge(known, health, |a, b| a.region == b.region, |new, _| new.region == other.region);
     }
-    whole.partitions.extend(other.partitions);
-    whole.unrouted_partitions.extend(other.unrouted_partitions);
-    whole.stalled_operations.extend(other.stalled_operations);
-    whole.rpo_limits.extend(other.rpo_limits);
-    whole.trimmed_streams.extend(other.trimmed_streams);
-    whole.identities.extend(other.identities);
-    whole.differing_replicas.extend(other.differing_replicas);
-    whole.differing_items.extend(other.differing_items);
-    whole.backups.extend(other.backups);
-    whole.backup_plans.extend(other.backup_plans);
-    whole.triggers.retain(|it| !other.triggers.contains(it));
-    whole.triggers.extend(other.triggers);
-    whole.table_findings.retain(|it| !other.table_findings.contains(it));
-    whole.table_findings.extend(other.table_findings);
-    whole.archive_failures.extend(other.archive_failures);
-    whole.unavailable_tables.extend(other.unavailable_tables);
-    whole.stopped_plans.extend(other.stopped_plans);
-    whole.currency.extend(other.currency);
-    whole
+    combined.partitions.extend(other.partitions);
+    combined.unrouted_partitions.extend(other.unrouted_partitions);
+    combined.stalled_operations.extend(other.stalled_operations);
+    combined.rpo_limits.extend(other.rpo_limits);
+    combined.trimmed_streams.extend(other.trimmed_streams);
+    combined.identities.extend(other.identities);
+    combined.differing_replicas.extend(other.differing_replicas);
+    combined.differing_items.extend(other.differing_items);
+    combined.backups.extend(other.backups);
+    combined.backup_plans.extend(other.backup_plans);
+    combined.triggers.retain(|it| !other.triggers.contains(it));
+    combined.triggers.extend(other.triggers);
+    combined.table_findings.retain(|it| !other.table_findings.contains(it));
+    combined.table_findings.extend(other.table_findings);
+    combined.archive_failures.extend(other.archive_failures);
+    combined.disk_findings.retain(|it| !other.disk_findings.contains(it));
+    combined.disk_findings.extend(other.disk_findings);
+    combined.unavailable_tables.extend(other.unavailable_tables);
+    combined.stopped_plans.extend(other.stopped_plans);
+    combined.currency.extend(other.currency);
+    combined
 }
 
 fn add_node(nodes: &mut Vec<NodeStatus>, mut node: NodeStatus) {
@@ -62,41 +64,42 @@ fn add_node(nodes: &mut Vec<NodeStatus>, mut node: NodeStatus) {
     if node.silent_ms.map(Reverse) > known.silent_ms.map(Reverse) {
         std::mem::swap(known, &mut node);
     }
-    // Only a node's own region knows of these.
+    // Only a node's own region knows these flags.
     known.short_of_disk |= node.short_of_disk;
     known.wrong_clock |= node.wrong_clock;
 }
 
 /// Keeps the newest record of each region, all notices, and the first value of every other field.
 pub fn merged_regions(responses: Vec<Regions>) -> Regions {
-    let newness = |region: &Region| (region.epoch, region.silent_ms.map(Reverse));
-    let add = |mut whole: Regions, other: Regions| {
-        whole.version = whole.version.or(other.version);
-        if other.applied > whole.applied {
-            (whole.applied, whole.table_routes) = (other.applied, other.table_routes);
+    let recency = |region: &Region| (region.epoch, region.silent_ms.map(Reverse));
+    let add = |mut combined: Regions, other: Regions| {
+        combined.version = combined.version.or(other.version);
+        if other.applied > combined.applied {
+            (combined.applied, combined.table_routes) = (other.applied, other.table_routes);
         }
-        whole.tables_digest = whole.tables_digest.or(other.tables_digest);
-        whole.votes_settled = whole.votes_settled.or(other.votes_settled);
-        whole.region_failure_policy = whole.region_failure_policy.or(other.region_failure_policy);
+        combined.tables_digest = combined.tables_digest.or(other.tables_digest);
+        combined.votes_settled = combined.votes_settled.or(other.votes_settled);
+        combined.region_failure_policy =
+            combined.region_failure_policy.or(other.region_failure_policy);
         merge(
-            &mut whole.regions,
+            &mut combined.regions,
             other.regions,
             |a, b| a.name == b.name,
-            |new, old| newness(new) > newness(old),
+            |new, old| recency(new) > recency(old),
         );
-        merge(&mut whole.notices, other.notices, PartialEq::eq, |_, _| false);
-        whole
+        merge(&mut combined.notices, other.notices, PartialEq::eq, |_, _| false);
+        combined
     };
     responses.into_iter().reduce(add).unwrap_or_default()
 }
 
 fn merge<T>(
     list: &mut Vec<T>,
-    more: Vec<T>,
+    additions: Vec<T>,
     is_same: fn(&T, &T) -> bool,
     replaces: impl Fn(&T, &T) -> bool,
 ) {
-    for new in more {
+    for new in additions {
         match list.iter_mut().find(|old| is_same(&new, old)) {
             Some(old) if replaces(&new, old) => *old = new,
             Some(_) => {}
@@ -125,14 +128,14 @@ mod tests {
             health: Some(health),
             ..view(1, region, vec![])
         };
-        let whole = merged(vec![
+        let combined = merged(vec![
             view(1, "eu", vec![]),
             status("eu", 1, vec![health("us", Healthy), health("ap", Damaged)]),
             status("eu", 2, vec![]),
             status("us", 3, vec![health("us", Degraded), health("ap", Healthy)]),
         ]);
-        assert_eq!(Vec::from_iter(whole.partitions.iter().map(|one| one.epoch)), [1, 3]);
-        assert_eq!(whole.health.unwrap(), [health("us", Degraded), health("ap", Damaged)]);
+        assert_eq!(Vec::from_iter(combined.partitions.iter().map(|one| one.epoch)), [1, 3]);
+        assert_eq!(combined.health.unwrap(), [health("us", Degraded), health("ap", Damaged)]);
     }
 
     #[test]
@@ -146,8 +149,8 @@ mod tests {
         let statuses = [("a", 1, 30), ("b", 2, 0), ("c", 1, 200)].map(|(region, epoch, ms)| {
             ClusterStatus { regions: at(epoch), ..view(1, region, vec![heard(ms, region == "a")]) }
         });
-        let whole = merged(statuses.to_vec());
-        assert_eq!((whole.regions, whole.nodes), (at(2), vec![heard(0, true)]));
+        let combined = merged(statuses.to_vec());
+        assert_eq!((combined.regions, combined.nodes), (at(2), vec![heard(0, true)]));
 
         let responses = [(1, 0), (2, 9), (2, 5), (1, 0)].map(|(epoch, ms)| Regions {
             regions: vec![Region { epoch, silent_ms: Some(ms), ..Default::default() }],

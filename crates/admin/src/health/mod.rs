@@ -1,13 +1,16 @@
-//! Judges a cluster's health from the responses of its nodes and routers, for `admin status` and the console.
+//! Judges a cluster's health from the responses of its nodes and routers, for `status`, `admin status` and the console.
 
+pub mod assessments;
 mod backups;
 mod currency;
-pub mod degradation;
+mod degradation;
 mod differences;
 mod evidence;
 #[cfg(test)]
 mod fixtures;
 mod join;
+mod judge;
+pub mod nodes;
 mod operations;
 pub mod outage;
 pub mod plans;
@@ -16,9 +19,12 @@ pub mod replicas;
 pub mod replication;
 mod report;
 pub mod routers;
+mod storage;
+pub mod summary;
 mod tables;
 mod triggers;
 
 pub use evidence::Evidence;
 pub use join::{merged, merged_regions};
-pub use report::{Command, Finding, NextStep, Report, Runbook, named_tables};
+pub use judge::{Observations, judge};
+pub use report::{Command, Finding, NextStep, Report, Runbook, format_table_names};

@@ -26,7 +26,8 @@ mod tests {
     #[test]
     fn a_stall_in_any_region_is_a_concern_and_a_missed_deadline_a_warning() {
         let status = |region: &str, state| {
-            let (id, progress) = (format!("backup/{region}/1"), "why".to_owned());
+            let id = format!("backup/{region}/1");
+            let progress = "why".to_owned();
             let operation =
                 Operation { id, state, progress, cancellable: true, ..Operation::default() };
             ClusterStatus {

@@ -1,120 +1,275 @@
-//! The tables, triggers and backup plans that have stopped because a region is silent.
+//! Silent regions, and the tables, triggers and backup plans that have stopped with them.
 //!
 //! # Invariants
 //!
-//! - What one node reports counts only if no other node hears those regions, because the reporter may be the one that
-//!   is cut off.
+//! - A node's report counts only if no other node reaches the silent regions, because the reporting node may itself be
+//!   cut off.
+//! - A silent region has one problem. The other checks mark their findings about it as effects of that problem.
 //!
 //! Tested below, and by `tests/operations/regions/test_readiness.py`.
 
 use super::evidence::Evidence;
-use super::report::{Finding, NextStep, Report, Runbook, named, named_tables};
+use super::report::{
+    Cause, Command, Finding, NextStep, Report, Role, Runbook, format_table_names, named,
+};
+use crate::fault::{ActiveFault, FaultKind, Location};
 use crate::tool_tables::is_application_table;
-use crate::types::{ClusterStatus, RegionState, RouterStatus, TriggerState, UnavailableTable};
+use crate::types::{
+    ClusterStatus, NodeStatus, RegionState, RouterStatus, TriggerState, UnavailableTable,
+};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-/// Keeps one report of each table and plan in a merged status, and none about a region that is heard.
+/// Removes duplicate reports of a table, plan or trigger from a merged status, and all reports about a region that has
+/// a live node.
 pub(super) fn reconcile(status: &mut ClusterStatus) {
     let live = status.nodes.iter().filter(|node| node.alive && node.is_member());
-    let heard: BTreeSet<String> = live.map(|node| node.region.clone()).collect();
-    let (mut tables, mut plans, mut triggers) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let live_regions: BTreeSet<String> = live.map(|node| node.region.clone()).collect();
+    let mut tables = BTreeSet::new();
+    let mut plans = BTreeSet::new();
+    let mut triggers = BTreeSet::new();
     status.unavailable_tables.retain(|it| {
-        !it.silent_regions.iter().any(|region| heard.contains(region))
+        !it.silent_regions.iter().any(|region| live_regions.contains(region))
             && tables.insert(it.table.clone())
     });
     status.stopped_plans.retain(|it| {
-        !heard.contains(&it.region) && plans.insert((it.plan.clone(), it.region.clone()))
+        !live_regions.contains(&it.region) && plans.insert((it.plan.clone(), it.region.clone()))
     });
     status.triggers.retain(|it| {
         it.state != TriggerState::Stopped
-            || !heard.contains(&it.region)
+            || !live_regions.contains(&it.region)
                 && triggers.insert((it.region.clone(), it.table.clone(), it.trigger.clone()))
     });
 }
 
 /// Adds the tables that exist only in a silent region. The other regions do not know them, but routers do.
 pub fn add_regional_tables(status: &mut ClusterStatus, router: &RouterStatus) {
+    for region in &router.regions {
+        add_tables_of(status, &region.name, &region.unreachable_tables);
+    }
+}
+
+/// Adds tables that exist only in `region`, if that is silent.
+pub fn add_tables_of(status: &mut ClusterStatus, region: &str, tables: &[String]) {
+    if status.has_live_node(region) || status.members(region).is_empty() {
+        return;
+    }
     let mut known: BTreeSet<String> =
         status.unavailable_tables.iter().map(|it| it.table.clone()).collect();
-    for region in &router.regions {
-        if status.hears(&region.name) || status.members(&region.name).is_empty() {
-            continue;
-        }
-        for table in &region.unreachable_tables {
-            if is_application_table(table) && known.insert(table.clone()) {
-                status.unavailable_tables.push(UnavailableTable {
-                    table: table.clone(),
-                    silent_regions: vec![region.name.clone()],
-                    ..UnavailableTable::default()
-                });
-            }
+    for table in tables {
+        if is_application_table(table) && known.insert(table.clone()) {
+            status.unavailable_tables.push(UnavailableTable {
+                table: table.clone(),
+                silent_regions: vec![region.to_owned()],
+                ..UnavailableTable::default()
+            });
         }
     }
 }
 
-/// The problems about tables come first, because they say how urgent the others are.
-pub(super) fn find(status: &ClusterStatus, evidence: &Evidence, report: &mut Report) {
-    let is_silent = |region: &str| evidence.witness(|node| node.region == region).is_none();
-    // By whether marking the regions Lost does not help, whether the tables still accept writes, and the regions.
-    let mut groups: BTreeMap<(bool, bool, &[String]), BTreeSet<&str>> = BTreeMap::new();
-    for row in &status.unavailable_tables {
-        if row.silent_regions.iter().all(|region| is_silent(region)) {
-            let key = (!row.resumes_if_lost, row.stops_in_ms.is_some(), &row.silent_regions[..]);
-            groups.entry(key).or_default().insert(&row.table);
-        }
-    }
+/// The regions of which no node responds to the tool or to another node. Those that are not yet Lost come first.
+pub(super) fn down_regions<'s>(
+    status: &'s ClusterStatus,
+    evidence: &Evidence,
+    silent: &[&'s str],
+) -> Vec<&'s str> {
+    let members = status.nodes.iter().filter(|node| node.is_member());
+    let mut names: BTreeSet<&str> = members.map(|node| node.region.as_str()).collect();
+    names.extend(silent);
+    let mut down = Vec::from_iter(names);
+    down.retain(|name| {
+        !status.has_live_node(name) && evidence.observer_of(|node| node.region == *name).is_none()
+    });
+    down.sort_by_key(|name| is_lost(status, name));
+    down
+}
+
+fn is_lost(status: &ClusterStatus, region: &str) -> bool {
+    status.region_state(region) == Some(&RegionState::Lost)
+}
+
+/// Puts the silent regions first, because they are the most urgent problems.
+pub(super) fn find(
+    status: &ClusterStatus,
+    evidence: &Evidence,
+    silent: &[&str],
+    report: &mut Report,
+) {
+    let down = down_regions(status, evidence, silent);
+    let only_to_tool = silent.iter().filter(|region| !down.contains(*region));
     let mut problems = Vec::new();
-    for ((needs_region, is_later, regions), names) in groups {
-        let (tables, silent) = (named_tables(&names), regions.join(" and "));
-        let what = match is_later {
-            true => format!(
-                "writes to {tables} will fail at the RPO limit, because no node of {silent} responds"
-            ),
-            false => format!("writes to {tables} fail, because no node of {silent} responds"),
-        };
-        let next = match needs_region {
-            true => NextStep::admin(
-                format!(
-                    "marking a region Lost does not help, so bring {silent} back, or restore from a backup; to list those"
-                ),
-                "archive list --in REGION",
-            ),
-            false => mark_lost(status, evidence, regions),
-        };
-        problems.push(Finding { what, next, runbook: Runbook::LostRegion });
+    for &region in down.iter().chain(only_to_tool) {
+        let what = format!("no node of region {region} responds");
+        let mut finding =
+            Finding::new(Runbook::LostRegion, what, next_step(status, evidence, region));
+        finding.role = Role::Cause(Cause::Region(region.to_owned()));
+        if down.contains(&region) {
+            finding.details.extend(describe_nodes(status, region));
+            finding.details.extend(describe_tables(status, &down, region, &BTreeSet::new()));
+        }
+        problems.push(finding);
     }
     problems.append(&mut report.problems);
     report.problems = problems;
     find_stopped(status, report);
 }
 
-fn mark_lost(status: &ClusterStatus, evidence: &Evidence, regions: &[String]) -> NextStep {
-    let is_unmarked = |name: &&str| status.region_state(name) != Some(&RegionState::Lost);
-    let region = regions.iter().map(String::as_str).find(is_unmarked).unwrap_or("REGION");
-    let standby = status.unavailable_tables.iter().find_map(|table| table.standby.as_deref());
-    let is_lost = |name: &str| status.region_state(name) == Some(&RegionState::Lost);
-    let force = if standby.is_some_and(is_lost) { " --force" } else { "" };
-    let action = match standby {
-        Some(standby) if is_lost(standby) => {
-            format!(
-                "reactivate {standby} in its place, although that is Lost and may lack many writes"
-            )
+fn describe_nodes(status: &ClusterStatus, region: &str) -> Option<String> {
+    let members = status.members(region);
+    let mut text = format!("node {} of {region} does not answer", members.first()?.id);
+    for other in &members[1..] {
+        text += &format!(", nor does node {}", other.id);
+    }
+    if let Some(silent_ms) = members.iter().filter_map(|node| node.silent_ms).min() {
+        let silence = humantime::format_duration(Duration::from_secs(silent_ms / 1000));
+        text += &format!(" (silent for {silence})");
+    }
+    Some(text)
+}
+
+/// How an outage affects a table. Tables with the same impact are named together.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Impact<'a> {
+    /// Whether the table stays unavailable until a silent region returns, even if that region is marked Lost.
+    needs_region: bool,
+    still_accepts_writes: bool,
+    is_unreadable: bool,
+    regions: &'a [String],
+}
+
+/// A table that several regions have stopped is described with the first of them in `down`. The `unreadable` tables
+/// are known to have no copy in a running region.
+pub(super) fn describe_tables(
+    status: &ClusterStatus,
+    down: &[&str],
+    region: &str,
+    unreadable: &BTreeSet<&str>,
+) -> Vec<String> {
+    let mut groups: BTreeMap<Impact<'_>, BTreeSet<&str>> = BTreeMap::new();
+    for row in &status.unavailable_tables {
+        let regions = &row.silent_regions;
+        let first = down.iter().find(|name| regions.iter().any(|it| it == **name));
+        if first == Some(&region) && regions.iter().all(|it| down.contains(&it.as_str())) {
+            let key = Impact {
+                needs_region: !row.resumes_if_lost,
+                still_accepts_writes: row.stops_in_ms.is_some(),
+                is_unreadable: unreadable.contains(row.table.as_str()),
+                regions,
+            };
+            groups.entry(key).or_default().insert(&row.table);
         }
+    }
+    let mut lines = Vec::new();
+    for (impact, names) in groups {
+        let tables = format_table_names(&names);
+        let silent = impact.regions.join(" and ");
+        let fail = if impact.still_accepts_writes { "will fail at the RPO limit" } else { "fail" };
+        let requests = if impact.is_unreadable { "all requests" } else { "writes" };
+        lines.push(match impact.needs_region {
+            true => format!(
+                "{requests} to {tables} {fail} until the return of {silent}, or a restore from a backup"
+            ),
+            false => format!("writes to {tables} {fail} until {silent} returns or is marked Lost"),
+        });
+    }
+    lines
+}
+
+/// The one step for a silent region. It is a command that the cluster accepts in its present state.
+fn next_step(status: &ClusterStatus, evidence: &Evidence, region: &str) -> NextStep {
+    if let Some(observer) = evidence.observer_of(|node| node.region == region) {
+        return NextStep::admin(
+            format!("node {observer} still reaches it, so check the route to its admin addresses"),
+            "regions",
+        );
+    }
+    if evidence.is_empty() {
+        return NextStep::host("check the network, or on its hosts", "systemctl start meridian");
+    }
+    let standby = status.unavailable_tables.iter().find_map(|table| table.standby.as_deref());
+    let is_forced = standby.is_some_and(|it| is_lost(status, it));
+    let fail = |is_without_majority| Command::Fail {
+        region: region.to_owned(),
+        is_without_majority,
+        is_forced,
+    };
+    let action = match standby {
+        Some(standby) if is_lost(status, standby) => format!(
+            "reactivate {standby} in its place, although that is Lost and may lack many writes"
+        ),
         Some(standby) => format!("reactivate {standby} in its place"),
-        None => "restore their service now".to_owned(),
+        None => "mark it Lost, so that the other regions stop waiting for it".to_owned(),
     };
     if evidence.regions_with_lost_majority(status).contains(&region) {
-        return NextStep::admin(
+        return NextStep::run(
             format!(
                 "start its nodes, or only if {region} is permanently lost and all its nodes are stopped, {action}"
             ),
-            format!("region fail {region} --without-majority{force}"),
+            fail(true),
         );
     }
-    NextStep::admin(
-        format!("unless {region} is about to return, {action}"),
-        format!("region fail {region}{force}"),
+    if evidence.lacks_global_leader() {
+        return NextStep::admin(
+            "start its nodes or repair the network; no region can be marked Lost without a leader, so ask every node",
+            "status --cluster FILE",
+        );
+    }
+    if status.currency.iter().any(|it| it.unconfirmed_losses.iter().any(|lost| lost == region)) {
+        return NextStep::run(
+            format!(
+                "{region} was marked Lost automatically and may still serve clients; if it does not, confirm the loss"
+            ),
+            Command::fail(region),
+        );
+    }
+    if evidence.is_lost(region) {
+        return NextStep::admin(
+            "start its nodes and then fail back, or if they are permanently lost, start new ones and run",
+            format!("region rebuild {region}"),
+        );
+    }
+    let hosts = host_addresses(&status.members(region));
+    NextStep::run(
+        format!("start the nodes of {region}{hosts}, or if it will not return soon, {action}"),
+        fail(false),
     )
+}
+
+/// The hosts of the nodes in parentheses after a space, or nothing if they are unknown.
+pub(super) fn host_addresses(nodes: &[&NodeStatus]) -> String {
+    let hosts = nodes.iter().filter_map(|node| node.client.rsplit_once(':'));
+    let hosts = Vec::from_iter(BTreeSet::from_iter(hosts.map(|(host, _)| host)));
+    if hosts.is_empty() { String::new() } else { format!(" ({})", hosts.join(", ")) }
+}
+
+/// A region that an injected fault has silenced returns when the fault ends.
+pub(super) fn advise_ending_faults(
+    status: &ClusterStatus,
+    faults: &[ActiveFault],
+    report: &mut Report,
+) {
+    for finding in &mut report.problems {
+        let Some(region) = finding.silent_region() else { continue };
+        let locations = Vec::from_iter(status.members(region).into_iter().map(|node| Location {
+            node: node.id,
+            region: node.region.clone(),
+            zone: node.zone.clone(),
+        }));
+        let fault = faults.iter().map(|active| &active.fault).find(|fault| {
+            let silences = matches!(
+                fault.kind,
+                FaultKind::Crash | FaultKind::Blackhole | FaultKind::Isolate { .. }
+            );
+            silences && locations.iter().any(|it| fault.target.contains(it))
+        });
+        if let Some(fault) = fault {
+            finding.runbook = Runbook::Drills;
+            finding.next = NextStep::admin(
+                "wait for the end of the injected fault, or end it now",
+                format!("fault stop {}", fault.id),
+            );
+        }
+    }
 }
 
 fn find_stopped(status: &ClusterStatus, report: &mut Report) {
@@ -133,14 +288,15 @@ fn find_stopped(status: &ClusterStatus, report: &mut Report) {
         );
     }
     for row in &status.stopped_plans {
-        let (plan, region) = (&row.plan, &row.region);
+        let plan = &row.plan;
+        let region = &row.region;
         let what = format!("backup plan {plan} has stopped in {region}");
         let names: BTreeSet<&str> = row.global_tables.iter().map(String::as_str).collect();
         let advice = match names.is_empty() {
             true => "tables that exist only there get no backups until it returns; see".to_owned(),
             false => format!(
                 "another region backs up {} once {region} is marked Lost; see",
-                named_tables(&names)
+                format_table_names(&names)
             ),
         };
         report.concern(Runbook::BackupPlans, what, NextStep::admin(advice, "backup status"));
@@ -198,11 +354,16 @@ mod tests {
             RoutedRegion { name: "us".into(), unreachable_tables: tables, ..Default::default() };
         add_regional_tables(&mut status, &RouterStatus { regions: vec![us], ..Default::default() });
         let found = report(&status, &Evidence::of([&status]));
-        let [orders, carts, _] = &found.problems[..] else { panic!("{found:?}") };
-        assert_eq!(orders.what, "writes to table orders fail, because no node of us responds");
-        assert!(orders.to_string().ends_with("meridian admin region fail us"), "{orders}");
-        assert!(carts.to_string().starts_with("writes to table carts fail"), "{carts}");
-        assert!(!carts.to_string().contains("region fail"), "{carts}");
+        let [outage] = &found.problems[..] else { panic!("{found:?}") };
+        assert_eq!(
+            outage.details,
+            [
+                "node 1 of us does not answer (silent for 9s)",
+                "writes to table orders fail until us returns or is marked Lost",
+                "writes to table carts fail until the return of us, or a restore from a backup",
+            ]
+        );
+        assert!(outage.to_string().ends_with("meridian admin region fail us"), "{outage}");
         let concerns = Vec::from_iter(found.concerns.iter().map(|it| it.what.as_str()));
         assert_eq!(
             concerns,

@@ -7,7 +7,7 @@
 //!
 //! Tested below.
 
-use super::report::{Finding, Report, Runbook, named_tables};
+use super::report::{Finding, Report, Runbook, format_table_names};
 use crate::types::{ClusterStatus, PlanCheck, PlanGap, PlanGapKind};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,106 +24,122 @@ pub fn find_in(checks: &[PlanCheck], regions: &[&str], report: &mut Report) {
         by_plan.entry(&check.plan).or_default().push(check);
     }
     for checks in by_plan.values() {
-        of_cluster(checks, regions, report);
-        checks.iter().for_each(|check| of_region(check, report));
+        check_cluster(checks, regions, report);
+        checks.iter().for_each(|check| check_region(check, report));
     }
 }
 
-fn add(report: &mut Report, is_concern: bool, what: String, advice: &str) {
-    let findings = if is_concern { &mut report.concerns } else { &mut report.warnings };
-    findings.push(Finding { what, next: advice.into(), runbook: Runbook::BackupPlans });
+#[derive(Clone, Copy)]
+enum Severity {
+    Concern,
+    Warning,
 }
 
-fn of_cluster(checks: &[&PlanCheck], regions: &[&str], report: &mut Report) {
+fn add(report: &mut Report, severity: Severity, what: String, advice: &str) {
+    let findings = match severity {
+        Severity::Concern => &mut report.concerns,
+        Severity::Warning => &mut report.warnings,
+    };
+    findings.push(Finding::new(Runbook::BackupPlans, what, advice));
+}
+
+fn check_cluster(checks: &[&PlanCheck], regions: &[&str], report: &mut Report) {
     let [first, others @ ..] = checks else { return };
     let mut unchecked = regions.to_vec();
     unchecked.retain(|region| checks.iter().all(|check| check.region != *region));
-    let doubt = match unchecked.is_empty() {
+    let caveat = match unchecked.is_empty() {
         true => String::new(),
         false => format!(" (not checked in {})", unchecked.join(", ")),
     };
+    let unmatched_severity =
+        if unchecked.is_empty() { Severity::Concern } else { Severity::Warning };
     let is_everywhere = |gap: &&PlanGap| others.iter().all(|check| check.gaps.contains(gap));
     for PlanGap { kind, subject } in first.gaps.iter().filter(is_everywhere) {
-        let (is_concern, what, advice) = match kind {
+        let (severity, what, advice) = match kind {
             PlanGapKind::UnmatchedTable => (
-                unchecked.is_empty(),
-                format!("`{subject}` in `tables` selects no table{doubt}"),
+                unmatched_severity,
+                format!("`{subject}` in `tables` selects no table{caveat}"),
                 "create the table, or correct `tables` or `exclude` and apply the plan again",
             ),
             PlanGapKind::UnmatchedTags => (
-                unchecked.is_empty(),
-                format!("`tags` ({subject}) selects no table{doubt}"),
+                unmatched_severity,
+                format!("`tags` ({subject}) selects no table{caveat}"),
                 "tag a table, or correct `tags` or `exclude` and apply the plan again",
             ),
             PlanGapKind::UnmatchedExclusion => (
-                false,
-                format!("`{subject}` in `exclude` matches no table{doubt}"),
+                Severity::Warning,
+                format!("`{subject}` in `exclude` matches no table{caveat}"),
                 "check its spelling",
             ),
             PlanGapKind::UnusedRegion => (
-                false,
-                format!("`region` has no effect, because {subject} has no selected table{doubt}"),
+                Severity::Warning,
+                format!("`region` has no effect, because {subject} has no selected table{caveat}"),
                 "add a replica there, or change `region`",
             ),
             PlanGapKind::EmptyRegion => (
-                true,
+                Severity::Concern,
                 format!("its region {subject} has no nodes"),
                 "rebuild the region, or change `region` and apply the plan again",
             ),
             _ => continue,
         };
-        add(report, is_concern, format!("backup plan {}: {what}", first.plan), advice);
+        add(report, severity, format!("backup plan {}: {what}", first.plan), advice);
     }
 }
 
-fn of_region(PlanCheck { plan, region, node, gaps }: &PlanCheck, report: &mut Report) {
+fn check_region(PlanCheck { plan, region, node, gaps }: &PlanCheck, report: &mut Report) {
     let mut by_kind: BTreeMap<&str, (&PlanGap, BTreeSet<&str>)> = BTreeMap::new();
     for gap in gaps {
         by_kind.entry(gap.kind.as_str()).or_insert((gap, BTreeSet::new())).1.insert(&gap.subject);
     }
     for (PlanGap { kind, subject }, subjects) in by_kind.into_values() {
-        let tables = named_tables(&subjects);
-        let (is_concern, what, advice) = match kind {
+        let tables = format_table_names(&subjects);
+        let (severity, what, advice) = match kind {
             PlanGapKind::UntaggedTable => (
-                true,
+                Severity::Concern,
                 format!(
                     "backups have stopped for {tables} in {region}, which `tags` does not select"
                 ),
                 "add the tags, or add the name to `exclude`",
             ),
             PlanGapKind::DeselectedTable => (
-                false,
+                Severity::Warning,
                 format!(
                     "the backups of {tables} in {region}, which it no longer selects, do not expire"
                 ),
                 "delete the backups, or add the name to `exclude` to keep them",
             ),
             PlanGapKind::MissingReplica => (
-                false,
+                Severity::Warning,
                 format!("its `region` has no replica of {tables}, so {region} takes the backups"),
                 "add a replica, or change `region`",
             ),
             PlanGapKind::MissingArchive => (
-                true,
+                Severity::Concern,
                 format!("node {node} of {region} has no archive"),
                 "enable the archive on every node of that region",
             ),
             PlanGapKind::MissingVault => (
-                true,
+                Severity::Concern,
                 format!("node {node} of {region} has no vault {subject}"),
                 "add the vault to the configuration of every node",
             ),
-            // Some stores serve every class immediately. A test that does fail is a concern of its own.
+            // Some stores serve every storage class immediately. A restore test that does fail is reported separately.
             PlanGapKind::ColdVault => (
-                false,
+                Severity::Warning,
                 format!(
                     "restore tests in {region} may be unable to read the storage class {subject}"
                 ),
                 "give the vault a class with immediate access, or remove `restore_test`",
             ),
+            PlanGapKind::Other(value) => (
+                Severity::Concern,
+                format!("{region} reports a finding that this release does not know (`{value}`)"),
+                "use the release that the nodes run",
+            ),
             _ => continue,
         };
-        add(report, is_concern, format!("backup plan {plan}: {what}"), advice);
+        add(report, severity, format!("backup plan {plan}: {what}"), advice);
     }
 }
 

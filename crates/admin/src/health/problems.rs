@@ -3,7 +3,7 @@
 //! Tested below, and by the tests of `admin status`.
 
 use super::evidence::Evidence;
-use super::report::{NextStep, Report, Runbook};
+use super::report::{Cause, Command, Finding, NextStep, Report, Role, Runbook};
 use crate::fault::{ActiveFault, Fault};
 use crate::types::{
     ClusterStatus, GroupStatus, IdentitiesStatus, NodeState, NodeStatus, Operation, OperationState,
@@ -12,52 +12,56 @@ use crate::types::{
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Identities older than this are reported as a problem. Nodes check the age of theirs every 2 s.
+/// A node's copy of the identities that is older than this is reported as a problem. Each node checks the age of its
+/// copy every 2 s.
 const AGE_MS_MAX: u64 = 20_000;
 
-/// The nodes of the `silent` regions are not reported one by one for not responding.
+/// `silent` are the regions of which no node responded to the tool.
 pub fn find(status: &ClusterStatus, evidence: &Evidence, silent: &[&str], report: &mut Report) {
-    if let Some(why) = status.ready.as_deref() {
-        let what = format!("node {} is not ready: {why}", status.node);
-        match status.cluster_id {
-            None => report.problem(
-                Runbook::FirstCluster,
-                what,
-                NextStep::admin(
-                    "for a new cluster: meridian admin cluster init, or at a member",
-                    "node add ID",
-                ),
-            ),
-            Some(_) => report.problem(Runbook::LostNode, what, if_unready()),
+    if let Some(reason) = status.ready.as_deref() {
+        super::nodes::report_unready(&status.node.to_string(), reason, report);
+    }
+    let down = super::outage::down_regions(status, evidence, silent);
+    let silence_of = |region: &str| Some(Cause::Region(region.to_owned()));
+    // Without a leader of the global group, the identities cannot be confirmed either.
+    let leaderless = down.first().filter(|_| evidence.lacks_global_leader());
+    let global_cause = leaderless.and_then(|region| silence_of(region));
+    for group in &status.groups {
+        let cause = if group.region.is_none() { global_cause.clone() } else { None };
+        report.effects_of(cause, |report| check_group(status, group, evidence, report));
+    }
+    for region in &status.regions {
+        report.effects_of(silence_of(&region.name), |report| check_region(status, region, report));
+    }
+    for node in status.nodes.iter().filter(|node| node.is_member()) {
+        if down.contains(&node.region.as_str()) {
+            report.effects_of(silence_of(&node.region), |report| check_node(status, node, report));
+        } else {
+            check_contact(status, node, evidence, report);
+            check_node(status, node, report);
         }
     }
-    status.groups.iter().for_each(|group| of_group(status, group, evidence, report));
-    status.regions.iter().for_each(|region| of_region(status, region, report));
-    let nodes = status.nodes.iter().filter(|node| node.is_member());
-    nodes.for_each(|node| of_node(status, node, evidence, silent, report));
-    status.incomplete_regions.iter().for_each(|addition| of_addition(addition, report));
-    status.identities.iter().for_each(|known| of_identities(known, report));
-    super::outage::find(status, evidence, report);
+    status.incomplete_regions.iter().for_each(|addition| check_addition(addition, report));
+    for identities in &status.identities {
+        check_identities(identities, report);
+        report.effects_of(global_cause.clone(), |report| check_identities_age(identities, report));
+    }
+    super::outage::find(status, evidence, silent, report);
     super::currency::find(status, report);
     super::differences::find(status, report);
+    super::storage::find(status, report);
     super::backups::find(status, report);
     super::operations::find(status, report);
     super::plans::find(status, report);
     super::triggers::find(status, report);
     super::tables::find(status, report);
-    status.trimmed_streams.iter().for_each(|stream| of_trimmed_stream(stream, report));
+    status.trimmed_streams.iter().for_each(|stream| check_trimmed_stream(stream, report));
 }
 
-/// Reports the nodes that are not ready, except for the reason that [`find`] takes from `status` itself.
-pub fn unready_nodes(status: &ClusterStatus, unready: &[(String, String)], report: &mut Report) {
-    for (node, why) in unready.iter().filter(|(_, why)| status.ready.as_ref() != Some(why)) {
-        report.problem(Runbook::LostNode, format!("node {node} is not ready: {why}"), if_unready());
-    }
-}
-
-pub fn injected_fault(active: &ActiveFault, report: &mut Report) {
+pub fn report_injected_fault(active: &ActiveFault, report: &mut Report) {
     let Fault { id, kind, target } = &active.fault;
-    let end = remaining(active).map_or("has no deadline".to_owned(), |it| format!("ends in {it}"));
+    let end = format_remaining_time(active)
+        .map_or("has no deadline".to_owned(), |it| format!("ends in {it}"));
     report.problem(
         Runbook::Drills,
         format!("injected fault: {kind} on {target} {end}"),
@@ -65,29 +69,14 @@ pub fn injected_fault(active: &ActiveFault, report: &mut Report) {
     );
 }
 
-/// The time until a fault ends by itself, in words.
-pub fn remaining(active: &ActiveFault) -> Option<String> {
+/// The formatted time until a fault expires.
+pub fn format_remaining_time(active: &ActiveFault) -> Option<String> {
     let seconds = Duration::from_secs(active.remaining_ms?.div_ceil(1000));
     Some(humantime::format_duration(seconds).to_string())
 }
 
-pub fn silent_region(region: &str, evidence: &Evidence, report: &mut Report) {
-    let next = match evidence.witness(|node| node.region == region) {
-        Some(witness) => NextStep::admin(
-            format!("node {witness} still reaches it, so check the route to its admin addresses"),
-            "regions",
-        ),
-        None if evidence.is_lost(region) => NextStep::admin(
-            "start the region's nodes, or replace them",
-            format!("region rebuild {region}"),
-        ),
-        None => start_or_fail(region),
-    };
-    report.problem(Runbook::LostRegion, format!("no node of region {region} responds"), next);
-}
-
 /// Only a region's own nodes report its partitions.
-pub fn unchecked_regions(
+pub(super) fn report_unchecked_regions(
     status: &ClusterStatus,
     is_wanted: impl Fn(&str) -> bool,
     report: &mut Report,
@@ -106,31 +95,30 @@ pub fn unchecked_regions(
     }
 }
 
-fn if_unready() -> NextStep {
-    NextStep::admin("if this persists, see its log and", "tasks")
+fn start_or_fail_advice(region: &str) -> NextStep {
+    NextStep::run("start the region's nodes, or if the region is lost", Command::fail(region))
 }
 
-fn start_or_fail(region: &str) -> NextStep {
-    NextStep::admin(
-        "start the region's nodes, or if the region is lost",
-        format!("region fail {region}"),
-    )
-}
-
-fn of_group(status: &ClusterStatus, group: &GroupStatus, evidence: &Evidence, report: &mut Report) {
+fn check_group(
+    status: &ClusterStatus,
+    group: &GroupStatus,
+    evidence: &Evidence,
+    report: &mut Report,
+) {
     if group.leader.is_some() {
         return;
     }
     let region = group.region.as_deref();
     let name = region.map_or("the global group".to_owned(), |it| format!("the region group {it}"));
-    let (leaders, unaware) = evidence.leaders_of(group);
+    let (leaders, nodes_without_leader) = evidence.leaders_of(group);
     let ids = |ids: BTreeSet<u64>| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     if !leaders.is_empty() {
-        let (unaware, leaders) = (ids(unaware), ids(leaders));
+        let nodes_without_leader = ids(nodes_without_leader);
+        let leaders = ids(leaders);
         return report.problem(
             Runbook::LostRegion,
             format!(
-                "node {unaware} knows no leader of {name}, but other nodes name node {leaders}"
+                "node {nodes_without_leader} knows no leader of {name}, but other nodes name node {leaders}"
             ),
             NextStep::admin(
                 "if this persists, repair the network between them, and check",
@@ -139,7 +127,7 @@ fn of_group(status: &ClusterStatus, group: &GroupStatus, evidence: &Evidence, re
         );
     }
     let next = match (region, evidence.regions_with_lost_majority(status).first()) {
-        (Some(region), _) => start_or_fail(region),
+        (Some(region), _) => start_or_fail_advice(region),
         (None, Some(lost)) => NextStep::admin(
             format!(
                 "the reachable nodes lack its majority, so start the nodes that are down, or only if {lost} is permanently \
@@ -155,22 +143,21 @@ fn of_group(status: &ClusterStatus, group: &GroupStatus, evidence: &Evidence, re
     report.problem(Runbook::LostRegion, format!("{name} has no leader"), next);
 }
 
-fn of_region(status: &ClusterStatus, region: &RegionSummary, report: &mut Report) {
-    let (name, state) = (region.name.as_str(), &region.state);
+fn check_region(status: &ClusterStatus, region: &RegionSummary, report: &mut Report) {
+    let name = region.name.as_str();
+    let state = &region.state;
     let next = match state {
         RegionState::Active => return,
         // `region remove` keeps the record.
         RegionState::Lost if status.members(name).is_empty() => return,
-        RegionState::Draining => NextStep::admin(
+        RegionState::Draining => NextStep::run(
             "wait for the evacuation, or undo it",
-            format!("region evacuate {name} --abort"),
+            Command::AbortEvacuation { region: name.to_owned() },
         ),
-        RegionState::Recovering => {
-            NextStep::admin("to complete its return", format!("region failback {name}"))
-        }
-        _ => NextStep::admin(
+        RegionState::Recovering => NextStep::run("to complete its return", Command::failback(name)),
+        _ => NextStep::run(
             "once its nodes are running, return it to service",
-            format!("region failback {name}"),
+            Command::failback(name),
         ),
     };
     let runbook =
@@ -178,7 +165,7 @@ fn of_region(status: &ClusterStatus, region: &RegionSummary, report: &mut Report
     report.problem(runbook, format!("region {name} is {state}"), next);
 }
 
-fn of_addition(addition: &Operation, report: &mut Report) {
+fn check_addition(addition: &Operation, report: &mut Report) {
     let Operation { id, region, progress, .. } = addition;
     if addition.state == OperationState::Running {
         let what = format!("region {region} does not have all its nodes and tables yet");
@@ -189,14 +176,39 @@ fn of_addition(addition: &Operation, report: &mut Report) {
     }
 }
 
-fn of_node(
+/// Reports a node that does not answer, in a region that has other live nodes.
+fn check_contact(
     status: &ClusterStatus,
     node: &NodeStatus,
     evidence: &Evidence,
-    silent: &[&str],
     report: &mut Report,
 ) {
-    let (id, region) = (&node.id, node.region.as_str());
+    if node.alive {
+        return;
+    }
+    let NodeStatus { id, region, .. } = node;
+    if evidence.observer_of(|other| other.id == *id).is_some() {
+        return report.problem(
+            Runbook::LostNode,
+            format!("node {id} of {region} is running, but does not answer some other nodes"),
+            NextStep::admin("repair the network between their peer addresses, and check", "status"),
+        );
+    }
+    // Only its own region can remove a node, and that needs a leader of the region group.
+    let lacks_leader = |it: &GroupStatus| it.region.as_ref() == Some(region) && it.leader.is_none();
+    let what = format!("node {id} of {region} does not answer");
+    if status.groups.iter().any(lacks_leader) {
+        return report.problem(Runbook::LostRegion, what, start_or_fail_advice(region));
+    }
+    let next =
+        NextStep::admin("start it, or if it is permanently lost", format!("node remove {id}"));
+    let role = Role::Cause(Cause::Node(*id));
+    report.problems.push(Finding { role, ..Finding::new(Runbook::LostNode, what, next) });
+}
+
+fn check_node(status: &ClusterStatus, node: &NodeStatus, report: &mut Report) {
+    let id = &node.id;
+    let region = node.region.as_str();
     let mut problem = |runbook, what: &str, next: NextStep| {
         report.problem(runbook, format!("node {id} of {region} {what}"), next)
     };
@@ -214,33 +226,10 @@ fn of_node(
             remove("it rejoins by itself while it runs; otherwise"),
         ),
     }
-    let is_missing = !node.alive && !silent.contains(&region);
-    if is_missing && evidence.witness(|other| other.id == *id).is_some() {
-        let next =
-            NextStep::admin("repair the network between their peer addresses, and check", "status");
-        problem(Runbook::LostNode, "is running, but does not answer some other nodes", next);
-    } else if is_missing {
-        // Only its own region can remove a node.
-        let has_live_peer = status.members(region).iter().any(|other| other.alive);
-        let is_lost = status.region_state(region) == Some(&RegionState::Lost);
-        let next = match (has_live_peer, is_lost) {
-            (true, _) => remove("start it, or if it is permanently lost"),
-            (false, false) => start_or_fail(region),
-            (false, true) => NextStep::admin(
-                "start it, or replace the region's nodes",
-                format!("region rebuild {region}"),
-            ),
-        };
-        problem(
-            if has_live_peer { Runbook::LostNode } else { Runbook::LostRegion },
-            "does not answer",
-            next,
-        );
-    }
     let drain = |advice| {
         NextStep::admin(format!("{advice}, or move its replicas away"), format!("node drain {id}"))
     };
-    if node.short_of_disk {
+    if node.short_of_disk && !super::storage::explains_shortage(status, *id) {
         problem(Runbook::DiskFull, "is short of disk space", drain("free or add space"));
     }
     if node.wrong_clock {
@@ -248,8 +237,9 @@ fn of_node(
     }
 }
 
-fn of_trimmed_stream(stream: &TrimmedStream, report: &mut Report) {
-    let (table, region) = (stream.table.as_str(), stream.region.as_str());
+fn check_trimmed_stream(stream: &TrimmedStream, report: &mut Report) {
+    let table = stream.table.as_str();
+    let region = stream.region.as_str();
     report.warning(
         Runbook::DiskFull,
         format!("the stream of table {table} in {region} keeps less than 24 hours because a disk was short of space"),
@@ -257,34 +247,36 @@ fn of_trimmed_stream(stream: &TrimmedStream, report: &mut Report) {
     );
 }
 
-fn of_identities(known: &IdentitiesStatus, report: &mut Report) {
-    if let Some(why) = known.problem.as_deref() {
+fn check_identities(identities: &IdentitiesStatus, report: &mut Report) {
+    if let Some(reason) = identities.problem.as_deref() {
         report.problem(Runbook::RefusedAccessKeys,
-            format!("node {} cannot use the access keys of the cluster: {why}", known.node),
+            format!("node {} cannot use the access keys of the cluster: {reason}", identities.node),
             NextStep::host("add the former cluster secret as the second line of its cluster_secret_file, then on its host", "systemctl restart meridian"),
         );
     }
-    if known.accepts_replays {
+    if identities.accepts_replays {
         report.warning(
             Runbook::RefusedAccessKeys,
             format!(
                 "node {} accepts signed admin calls that an eavesdropper can replay",
-                known.node
+                identities.node
             ),
             "upgrade the operators' commands, then set `require_admin_nonces = true` on every node",
         );
     }
-    if let Some(ms) = known.age_ms.filter(|ms| *ms > AGE_MS_MAX) {
-        report.problem(
-            Runbook::RefusedAccessKeys,
-            format!(
-                "region {} authorizes requests with identities that are {} s old",
-                known.region.as_str(),
-                ms / 1000
-            ),
-            NextStep::admin("check its links to the other regions", "regions"),
-        );
-    }
+}
+
+fn check_identities_age(identities: &IdentitiesStatus, report: &mut Report) {
+    let age = match identities.age_ms {
+        Some(ms) if ms <= AGE_MS_MAX => return,
+        Some(ms) => format!("are {} s old", ms / 1000),
+        None => "it has not confirmed since its node started".to_owned(),
+    };
+    report.problem(
+        Runbook::RefusedAccessKeys,
+        format!("region {} authorizes requests with identities that {age}", identities.region),
+        NextStep::admin("check its links to the other regions", "regions"),
+    );
 }
 
 #[cfg(test)]
@@ -315,14 +307,15 @@ mod tests {
 
     /// The problems of the first view, given all of them.
     fn problems(views: &[ClusterStatus]) -> Vec<String> {
-        let (mut evidence, mut report) = (Evidence::of(views), Report::default());
+        let mut evidence = Evidence::of(views);
+        let mut report = Report::default();
         let votes = ["r1", "r2", "r3"].map(|name| Region {
             name: name.into(),
             votes: Some(1),
             ..Region::default()
         });
         evidence.set_regions(votes.to_vec());
-        assert!(evidence.is_doubtful());
+        assert!(evidence.needs_all_views());
         find(&views[0], &evidence, &[], &mut report);
         report.problems.iter().map(ToString::to_string).collect()
     }
@@ -334,13 +327,13 @@ mod tests {
             problems(std::slice::from_ref(&alone))[0]
                 .ends_with("region fail r2 --without-majority")
         );
-        for (others, why) in [
+        for (others, reason) in [
             (view(2, &[2, 3], Some(3)), "another node has a leader"),
             (view(2, &[2, 3], None), "node 3 is heard and was not asked"),
             (view(2, &[2], None), "a majority is running"),
         ] {
             let found = problems(&[alone.clone(), others]);
-            assert!(!found[0].contains("--without-majority"), "{why}: {found:?}");
+            assert!(!found[0].contains("--without-majority"), "{reason}: {found:?}");
         }
         assert!(!problems(&[view(1, &[1, 2], None)])[0].contains("--without-majority"));
     }
@@ -354,7 +347,7 @@ mod tests {
             "{found:?}"
         );
         let mut report = Report::default();
-        silent_region("r3", &Evidence::of(&views), &mut report);
+        find(&views[0], &Evidence::of(&views), &["r3"], &mut report);
         assert!(
             report.problems[0].next.to_string().starts_with("node 2 still reaches it"),
             "{report:?}"
@@ -367,7 +360,8 @@ mod tests {
             [(RegionState::Active, "fail us"), (RegionState::Lost, "rebuild us")]
         {
             let mut report = Report::default();
-            silent_region("us", &Evidence::of([&with_regions(&[("us", state)])]), &mut report);
+            let status = with_regions(&[("us", state)]);
+            find(&status, &Evidence::of([&status]), &["us"], &mut report);
             assert!(report.problems[0].next.to_string().ends_with(command), "{report:?}");
         }
     }
@@ -389,14 +383,13 @@ mod tests {
             ])
         };
         let mut report = Report::default();
-        find(&status, &Evidence::default(), &[], &mut report);
-        let commands = report.problems.iter().map(|one| match &one.next.command {
-            Some(crate::health::Command::Admin(arguments)) => arguments.as_str(),
-            other => panic!("{other:?}"),
-        });
-        let expected = ["region failback lost", "region fail down", "region rebuild lost"];
+        find(&status, &Evidence::of([&status]), &[], &mut report);
+        report.merge_effects();
+        let commands =
+            report.problems.iter().map(|one| one.next.command.as_ref().unwrap().to_string());
+        let expected = ["meridian admin region fail down", "meridian admin region rebuild lost"];
         assert_eq!(commands.collect::<Vec<_>>(), expected);
-        unchecked_regions(&status, |_| true, &mut report);
+        report_unchecked_regions(&status, |_| true, &mut report);
         assert!(
             report.warnings[0].what.starts_with("the partitions of lost were not"),
             "{report:?}"

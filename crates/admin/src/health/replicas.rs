@@ -1,11 +1,11 @@
 //! How well the partitions are replicated: leaders, live replicas and zones.
 //!
-//! Everything is derived from fields that all versions of the nodes report. A node that does not report learners has
-//! them counted as voters.
+//! Everything is derived from fields that every release reports. If a node does not report learners, they are counted
+//! as voters.
 //!
 //! Tested below.
 
-use super::report::{NextStep, Report, Runbook, named_tables};
+use super::report::{Cause, NextStep, Report, Runbook, format_table_names};
 use crate::types::{ClusterStatus, NodeState, NodeStatus, PartitionState, PartitionStatus};
 use meridian_control::planner::Limits;
 use meridian_control::strong;
@@ -28,14 +28,14 @@ pub fn live_replicas(partition: &PartitionStatus, status: &ClusterStatus) -> usi
     voters(partition, status).filter(|node| is_live(node)).count()
 }
 
-/// Whether two of its voters are in one zone.
+/// Whether two voters of the partition are in the same zone.
 pub fn shares_a_zone(partition: &PartitionStatus, status: &ClusterStatus) -> bool {
     let mut zones = BTreeSet::new();
     !voters(partition, status).all(|node| zones.insert(&node.zone))
 }
 
-/// A leader without a majority still reports itself. A partition that sleeps elects a leader when it is asked for,
-/// and one that is loading when it has its items.
+/// A leader without a majority still reports itself as the leader. A sleeping partition elects a leader when it
+/// receives a request, and a loading partition does so when it has its items.
 pub fn lacks_leader(partition: &PartitionStatus) -> bool {
     match partition.has_majority {
         Some(false) => true,
@@ -69,12 +69,15 @@ pub fn tables(status: &ClusterStatus) -> Vec<TableRow> {
         partitions: partitions.len(),
         splitting: partitions
             .iter()
-            .filter(|one| one.info.state == PartitionState::Splitting)
+            .filter(|partition| partition.info.state == PartitionState::Splitting)
             .count(),
-        without_leader: partitions.iter().filter(|one| lacks_leader(one)).count(),
-        fewest_replicas: partitions.iter().map(|one| live_replicas(one, status)).min(),
-        sharing_a_zone: partitions.iter().filter(|one| shares_a_zone(one, status)).count(),
-        bytes: total(partitions.iter().map(|one| one.info.bytes)),
+        without_leader: partitions.iter().filter(|partition| lacks_leader(partition)).count(),
+        fewest_replicas: partitions.iter().map(|partition| live_replicas(partition, status)).min(),
+        sharing_a_zone: partitions
+            .iter()
+            .filter(|partition| shares_a_zone(partition, status))
+            .count(),
+        bytes: total(partitions.iter().map(|partition| partition.info.bytes)),
     });
     rows.collect()
 }
@@ -91,24 +94,29 @@ pub struct StrongTableRow {
 /// One row for each region of each strong table, with its role, its voters and the partitions that it leads.
 pub fn strong_tables(partitions: &[PartitionStatus]) -> Vec<StrongTableRow> {
     let mut copies: BTreeMap<(&str, &str), Vec<&PartitionStatus>> = BTreeMap::new();
-    for one in partitions.iter().filter(|one| one.info.strong.is_some()) {
-        copies.entry((one.table_name(), one.info.region.as_str())).or_default().push(one);
+    for partition in partitions.iter().filter(|partition| partition.info.strong.is_some()) {
+        copies
+            .entry((partition.table_name(), partition.info.region.as_str()))
+            .or_default()
+            .push(partition);
     }
     let rows = copies.into_iter().map(|((name, region), partitions)| {
-        let placements = partitions.iter().filter_map(|one| one.info.strong.as_ref());
+        let placements = partitions.iter().filter_map(|partition| partition.info.strong.as_ref());
         let witnessed = name.strip_suffix(strong::WITNESS_SUFFIX);
         StrongTableRow {
             table: witnessed.unwrap_or(name).to_owned(),
             region: region.to_owned(),
             role: if witnessed.is_some() { "witness" } else { "replica" },
-            voters: partitions.iter().map(|one| one.info.voters().count()).min(),
-            leads: placements.filter(|one| one.leader_region.as_deref() == Some(region)).count(),
+            voters: partitions.iter().map(|partition| partition.info.voters().count()).min(),
+            leads: placements
+                .filter(|placement| placement.leader_region.as_deref() == Some(region))
+                .count(),
         }
     });
     rows.collect()
 }
 
-/// The sum of the known values; none if none is known.
+/// The sum of the known values, or `None` if no value is known.
 pub fn total(values: impl Iterator<Item = Option<u64>>) -> Option<u64> {
     values.flatten().reduce(u64::saturating_add)
 }
@@ -126,14 +134,14 @@ pub struct ReplicaMove {
 
 /// One row for each replica that is being created.
 pub fn moves(partitions: &[PartitionStatus]) -> Vec<ReplicaMove> {
-    let rows = partitions.iter().flat_map(|one| {
-        one.info.learners.iter().enumerate().map(move |(number, to)| ReplicaMove {
-            region: one.info.region.clone(),
-            table: one.table.clone(),
-            partition: one.info.partition,
-            from: one.info.replaces.get(number).copied().flatten(),
+    let rows = partitions.iter().flat_map(|partition| {
+        partition.info.learners.iter().enumerate().map(move |(number, to)| ReplicaMove {
+            region: partition.info.region.clone(),
+            table: partition.table.clone(),
+            partition: partition.info.partition,
+            from: partition.info.replaces.get(number).copied().flatten(),
             to: *to,
-            bytes: one.info.bytes,
+            bytes: partition.info.bytes,
         })
     });
     rows.collect()
@@ -163,17 +171,22 @@ struct Region<'v> {
 }
 
 impl Region<'_> {
-    /// How many partitions match, and where they are; none if none does.
-    fn affected(&self, matches: impl Fn(&PartitionStatus) -> bool) -> Option<(usize, String)> {
+    /// The number of matching partitions and a description of their region and tables, or `None` if no partition
+    /// matches.
+    fn describe_affected(
+        &self,
+        matches: impl Fn(&PartitionStatus) -> bool,
+    ) -> Option<(usize, String)> {
         let affected: Vec<&&PartitionStatus> =
-            self.partitions.iter().filter(|one| matches(one)).collect();
-        let tables: BTreeSet<&str> = affected.iter().map(|one| one.table_name()).collect();
-        let place = || format!("in {} ({})", self.name, named_tables(&tables));
+            self.partitions.iter().filter(|partition| matches(partition)).collect();
+        let tables: BTreeSet<&str> =
+            affected.iter().map(|partition| partition.table_name()).collect();
+        let place = || format!("in {} ({})", self.name, format_table_names(&tables));
         (!affected.is_empty()).then(|| (affected.len(), place()))
     }
 
     fn check_leaders(&self, report: &mut Report) {
-        let Some((count, place)) = self.affected(lacks_leader) else { return };
+        let Some((count, place)) = self.describe_affected(lacks_leader) else { return };
         report.problem(
             Runbook::LostNode,
             format!("{count} of {} partitions have no leader, {place}", self.partitions.len()),
@@ -197,15 +210,17 @@ impl Region<'_> {
                 NextStep::admin("start another node, then", "node add ID"),
             );
         }
-        // A strong table has fewer voters here if the other regions could not outvote three.
-        let wanted_of = |one: &PartitionStatus| match one.info.strong.is_some() {
-            true => wanted.min(one.info.voters().count()),
+        // A strong table has fewer than three voters in this region if the other regions could not outvote three.
+        let wanted_replicas = |partition: &PartitionStatus| match partition.info.strong.is_some() {
+            true => wanted.min(partition.info.voters().count()),
             false => wanted,
         };
-        let lacking = self.affected(|one| live_replicas(one, self.status) < wanted_of(one));
+        let lacking = self.describe_affected(|partition| {
+            live_replicas(partition, self.status) < wanted_replicas(partition)
+        });
         let Some((count, place)) = lacking else { return };
         let holds = |node: &NodeStatus| {
-            self.partitions.iter().any(|one| one.info.voters().any(|id| id == node.id))
+            self.partitions.iter().any(|partition| partition.info.voters().any(|id| id == node.id))
         };
         let down = self.nodes.iter().find(|node| !node.alive && holds(node));
         let usable =
@@ -226,19 +241,17 @@ impl Region<'_> {
             }
             (None, false) => NextStep::admin("start another node, then", "node add ID"),
         };
-        report.problem(
-            Runbook::LostNode,
-            format!("{count} partitions {place} have fewer than {wanted} live replicas"),
-            next,
-        );
+        let what = format!("{count} partitions {place} have fewer than {wanted} live replicas");
+        let cause = down.map(|node| Cause::Node(node.id));
+        report.effects_of(cause, |report| report.problem(Runbook::LostNode, what, next));
     }
 
     fn check_strong(&self, report: &mut Report) {
-        let lacks_region = |one: &PartitionStatus| {
-            let voters = one.info.strong.as_ref().and_then(|strong| strong.voters.as_ref());
+        let lacks_region = |partition: &PartitionStatus| {
+            let voters = partition.info.strong.as_ref().and_then(|strong| strong.voters.as_ref());
             voters.is_some_and(|all| all.len() < strong::REGIONS)
         };
-        if let Some((count, place)) = self.affected(lacks_region) {
+        if let Some((count, place)) = self.describe_affected(lacks_region) {
             report.problem(
                 Runbook::LostRegion,
                 format!(
@@ -251,9 +264,10 @@ impl Region<'_> {
             );
         }
         let full = strong::VOTERS_PER_REGION;
-        let is_small =
-            |one: &PartitionStatus| one.info.strong.is_some() && one.info.voters().count() < full;
-        if let Some((count, place)) = self.affected(is_small) {
+        let is_small = |partition: &PartitionStatus| {
+            partition.info.strong.is_some() && partition.info.voters().count() < full
+        };
+        if let Some((count, place)) = self.describe_affected(is_small) {
             report.warning(
                 Runbook::FirstCluster,
                 format!(
@@ -269,8 +283,9 @@ impl Region<'_> {
         for NodeStatus { id, .. } in
             self.nodes.iter().filter(|node| node.state == NodeState::Draining)
         {
-            let led =
-                self.affected(|one| one.info.strong.is_some() && one.info.leader == Some(*id));
+            let led = self.describe_affected(|partition| {
+                partition.info.strong.is_some() && partition.info.leader == Some(*id)
+            });
             let Some((count, place)) = led else { continue };
             report.warning(
                 Runbook::LostNode,
@@ -285,7 +300,9 @@ impl Region<'_> {
     }
 
     fn check_zones(&self, report: &mut Report) {
-        let Some((count, place)) = self.affected(|one| shares_a_zone(one, self.status)) else {
+        let Some((count, place)) =
+            self.describe_affected(|partition| shares_a_zone(partition, self.status))
+        else {
             return;
         };
         let zones: BTreeSet<&str> = self.nodes.iter().map(|node| node.zone.as_str()).collect();
@@ -300,7 +317,7 @@ impl Region<'_> {
                 what,
                 add("all of its nodes have the same `zone`; "),
             ),
-            // Waiting does not end this, so it must not block a restart.
+            // Waiting does not resolve this finding, so it must not block a restart.
             zones if zones < Limits::default().replicas => {
                 report.concern(Runbook::LostNode, what, add(""))
             }

@@ -3,30 +3,32 @@
 //! Tested below, and by `tests/operations/cluster/test_status_findings.py`.
 
 use super::evidence::Evidence;
-use super::report::{NextStep, Report, Runbook, named_tables};
+use super::report::{NextStep, Report, Runbook, format_table_names};
 use crate::types::{ClusterStatus, Lag, NodeStatus, RegionState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A greater lag is a problem. Elections and restarts cause a few seconds.
 const LAG_MS_MAX: u64 = 20_000;
-/// A region that hears no node of another one for longer is cut off from it.
+/// A region that has had no contact with any node of another region for longer is considered cut off from it.
 const SILENT_MS_MAX: u64 = 10_000;
 
 /// `lags` are the entries of `/admin/lag` of all regions. A region that is Lost or down has its own finding.
-pub fn find(status: &ClusterStatus, lags: &[Lag], evidence: &Evidence, report: &mut Report) {
+pub(super) fn find(status: &ClusterStatus, lags: &[Lag], evidence: &Evidence, report: &mut Report) {
     let regions = status.regions.iter().filter(|region| region.state != RegionState::Lost);
-    let is_running = |name: &&str| evidence.witness(|node| node.region == *name).is_some();
-    let running: Vec<&str> = regions.map(|one| one.name.as_str()).filter(is_running).collect();
+    let is_running = |name: &&str| evidence.observer_of(|node| node.region == *name).is_some();
+    let running: Vec<&str> =
+        regions.map(|region| region.name.as_str()).filter(is_running).collect();
     let mut stalled: BTreeMap<(&str, &str), (u64, BTreeSet<&str>)> = BTreeMap::new();
-    for lag in lags.iter().filter(|lag| is_long(lag)) {
+    for lag in lags.iter().filter(|lag| is_stalled(lag)) {
         let (ms, tables) = stalled.entry((lag.origin.as_str(), lag.target.as_str())).or_default();
         *ms = lag.lag_ms.unwrap_or(0).max(*ms);
         tables.insert(lag.table.as_str());
     }
     for (origin, target) in running.iter().flat_map(|a| running.iter().map(move |b| (*a, *b))) {
         let lag = stalled.get(&(origin, target));
-        let lag =
-            lag.map(|(ms, tables)| format!("{} s behind in {}", ms / 1000, named_tables(tables)));
+        let lag = lag.map(|(ms, tables)| {
+            format!("{} s behind in {}", ms / 1000, format_table_names(tables))
+        });
         // A target that has restarted since it was cut off knows no lag.
         let cut = is_cut_off(evidence, origin, target)
             .then(|| format!("{target} reaches no node of {origin}"));
@@ -48,17 +50,42 @@ pub fn find(status: &ClusterStatus, lags: &[Lag], evidence: &Evidence, report: &
         );
         report.problem(Runbook::LostRegion, what, next);
     }
+    let mut unknown: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
+    for lag in lags.iter().filter(|lag| lag.lag_ms.is_none()) {
+        unknown.entry((&lag.origin, &lag.target)).or_default().insert(&lag.table);
+    }
+    for (link, tables) in unknown {
+        let origin = link.0;
+        let target = link.1;
+        let is_reported = stalled.contains_key(&link) || is_cut_off(evidence, origin, target);
+        if running.contains(&origin) && running.contains(&target) && !is_reported {
+            let tables = format_table_names(&tables);
+            // A new replica has no lag until its backfill ends, which must not block a restart.
+            report.concern(
+                Runbook::LostRegion,
+                format!("the lag from {origin} to {target} is unknown for {tables}"),
+                NextStep::admin(
+                    "this is normal while a replica is being filled; see",
+                    "operations",
+                ),
+            );
+        }
+    }
 }
 
-/// Whether an entry of `/admin/lag` shows stalled replication.
-pub fn is_long(lag: &Lag) -> bool {
+/// Whether an entry of `/admin/lag` can cause a finding.
+pub fn is_notable(lag: &Lag) -> bool {
+    lag.lag_ms.is_none() || is_stalled(lag)
+}
+
+fn is_stalled(lag: &Lag) -> bool {
     lag.lag_ms > Some(LAG_MS_MAX)
 }
 
-pub fn unchecked(region: &str, report: &mut Report) {
+pub(super) fn report_unchecked_region(region: &str, report: &mut Report) {
     let what =
         format!("replication to {region} was not checked, because its lag could not be read");
-    report.warning(Runbook::LostRegion, what, NextStep::admin("try again", "lag"));
+    report.problem(Runbook::LostRegion, what, NextStep::admin("try again", "lag"));
 }
 
 fn is_cut_off(evidence: &Evidence, origin: &str, target: &str) -> bool {

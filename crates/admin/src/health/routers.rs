@@ -1,24 +1,32 @@
 //! Where each router sends traffic.
+//!
+//! Tested below.
 
-use super::report::{NextStep, Report, Runbook};
-use crate::client::CallError;
+use super::report::{Cause, Command, Finding, NextStep, Report, Runbook};
+use crate::calls;
+use crate::client::{AdminClient, CallError};
 use crate::metrics::series;
 use crate::types::{ClusterStatus, RegionState, RoutedRegion, RouterStatus};
+use bytes::Bytes;
+use http::Method;
+use meridian_client::readable;
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-/// The part of `/admin/router/status` that a router's metrics show. Unlike that route, they need no credentials.
-/// None for a release that lacks these metrics.
-pub fn status_of_metrics(page: &str) -> Option<RouterStatus> {
+/// The part of `/admin/router/status` that a router's metrics show. Unlike that route, the metrics need no credentials.
+/// Returns `None` for a release that lacks these metrics.
+pub fn status_from_metrics(page: &str) -> Option<RouterStatus> {
     let is_set = |metric: &str, name: &str| {
-        series(page, metric).any(|one| one.label("region") == Some(name) && one.value > 0.0)
+        series(page, metric)
+            .any(|sample| sample.label("region") == Some(name) && sample.value > 0.0)
     };
     let current = series(page, "meridian_router_region_current");
-    let regions = current.filter_map(|one| {
-        let name = one.label("region")?;
+    let regions = current.filter_map(|sample| {
+        let name = sample.label("region")?;
         Some(RoutedRegion {
             name: name.to_owned(),
-            current: one.value > 0.0,
+            current: sample.value > 0.0,
             healthy: is_set("meridian_router_region_healthy", name),
             abandoned: is_set("meridian_router_region_abandoned", name),
             slow_path: is_set("meridian_router_region_slow_path", name),
@@ -28,13 +36,14 @@ pub fn status_of_metrics(page: &str) -> Option<RouterStatus> {
     let regions: Vec<RoutedRegion> = regions.collect();
     let current = regions.iter().find(|region| region.current)?.name.clone();
     let mut order: Vec<_> = series(page, "meridian_router_region_position").collect();
-    order.sort_by(|one, other| one.value.total_cmp(&other.value));
-    let group = order.iter().filter_map(|one| one.label("region")).map(str::to_owned).collect();
+    order.sort_by(|left, right| left.value.total_cmp(&right.value));
+    let group =
+        order.iter().filter_map(|sample| sample.label("region")).map(str::to_owned).collect();
     Some(RouterStatus { region: current, group: Some(group), regions, ..RouterStatus::default() })
 }
 
 /// Reports routers that have the same region order but send traffic to different regions.
-pub fn find_splits<'r>(
+fn find_splits<'r>(
     routers: impl Iterator<Item = (&'r str, &'r RouterStatus)>,
     report: &mut Report,
 ) {
@@ -52,16 +61,16 @@ pub fn find_splits<'r>(
         let (Some(preferred), Some(_)) = (used.next(), used.next()) else { continue };
         let targets: Vec<String> =
             routers.iter().map(|(url, to)| format!("{url} to {to}")).collect();
-        let flags: String = routers.iter().map(|(url, _)| format!(" --router {url}")).collect();
+        let routers = routers.iter().map(|(url, _)| (*url).to_owned()).collect();
         report.concern(
             Runbook::Routers,
             format!(
                 "the routers are split, so updates can be lost: they send {}",
                 targets.join(", ")
             ),
-            NextStep::admin(
+            NextStep::run(
                 format!("when all of them reach {preferred}"),
-                format!("region failback {preferred}{flags}"),
+                Command::Failback { region: (*preferred).to_owned(), routers },
             ),
         );
     }
@@ -69,17 +78,39 @@ pub fn find_splits<'r>(
 
 /// Reports the paths on which a router's probes are slow.
 fn find_slow_paths(url: &str, router: &RouterStatus, report: &mut Report) {
-    let regions = router.regions.iter().filter(|one| one.slow_path);
-    let regions = regions.map(|region| format!("region {}", region.name.as_str()));
-    let nodes = router.nodes.iter().filter(|one| one.slow_path);
-    let nodes = nodes.map(|node| format!("the node at {}", node.endpoint.as_str()));
+    let regions = router.regions.iter().filter(|region| region.slow_path);
+    let regions = regions.map(|region| {
+        format!("region {} is slow, which delays requests but moves no traffic", region.name)
+    });
+    let nodes = router.nodes.iter().filter(|node| node.slow_path);
+    let nodes = nodes.map(|node| {
+        format!("the node at {} is slow, so the router may use other nodes instead", node.endpoint)
+    });
     for target in regions.chain(nodes) {
-        report.concern(
+        report.concerns.push(Finding::transient(
             Runbook::Routers,
-            format!("the path from the router at {url} to {target} is slow"),
-            NextStep::admin("check the network between them, and compare", "regions"),
-        );
+            format!(
+                "the path from the router at {url} to {target}; this clears by itself when the path is fast again"
+            ),
+            "if the path stays slow for minutes, check the network and the load of the hosts at both ends",
+        ));
     }
+}
+
+/// When and why a router last left a region, if it remembers that.
+fn describe_departure(router: &RouterStatus, region: &str) -> Option<String> {
+    let moves = router.moves.iter().flatten().filter(|step| step.from == region);
+    let last = moves.min_by_key(|step| step.age_ms)?;
+    let reason = match last.reason.as_str() {
+        "silent" => "its nodes did not answer in time".to_owned(),
+        "refused" => "its nodes refused connections".to_owned(),
+        "degraded" => "it was degraded".to_owned(),
+        "behind" => "it had not caught up with the other regions".to_owned(),
+        "notice" => "another router had left it".to_owned(),
+        other => format!("of the reason `{other}`"),
+    };
+    let age = readable::duration(Duration::from_millis(last.age_ms));
+    Some(format!("the router left {region} {age} ago, because {reason}"))
 }
 
 /// A router in the output of `admin status`.
@@ -90,72 +121,112 @@ pub struct RouterRow {
     pub last_move: Option<String>,
 }
 
-/// The row of the router at `url`. `status` is the cluster's.
-pub fn row(
-    url: &str,
-    response: &Result<RouterStatus, CallError>,
-    status: &ClusterStatus,
-    report: &mut Report,
-) -> RouterRow {
-    let router = match response {
-        Ok(router) => router,
-        Err(error) => {
-            let what = format!("the router at {url} does not report its status: {error}");
-            match error {
-                CallError::Refused { status: 401 | 403, .. } => {
-                    report.warning(
-                        Runbook::FirstCluster,
-                        what,
-                        NextStep::admin(
-                            "use the cluster secret",
-                            "status --cluster-secret-file FILE",
-                        ),
-                    );
-                }
-                _ => report.problem(
-                    Runbook::LostRegion,
-                    what,
-                    NextStep::host(
-                        "correct its URL, or on its host",
-                        "systemctl start meridian-router",
-                    ),
-                ),
+/// What a tool has learned from one router.
+#[derive(Debug, Clone)]
+pub struct RouterCheck {
+    pub admin: String,
+    pub status: Result<RouterStatus, String>,
+    /// The status comes from the metrics, because the router requires the cluster secret.
+    pub is_partial: bool,
+}
+
+impl RouterCheck {
+    /// A router accepts no access keys, but its metrics need no credentials.
+    pub async fn query(client: &AdminClient, timeout: Duration) -> RouterCheck {
+        let mut status = client.send_within(&calls::router_status(), timeout).await;
+        let mut is_partial = false;
+        if status.as_ref().is_err_and(CallError::is_denied) {
+            let page = client.call(Method::GET, "/metrics", Bytes::new(), timeout).await.ok();
+            let partial =
+                page.and_then(|it| status_from_metrics(&String::from_utf8_lossy(it.body())));
+            if let Some(partial) = partial {
+                status = Ok(partial);
+                is_partial = true;
             }
-            return RouterRow { admin: url.to_owned(), traffic_to: None, last_move: None };
         }
-    };
-    let is_active = |name| status.region_state(name) == Some(&RegionState::Active);
-    for region in &router.regions {
-        let name = region.name.as_str();
-        if region.abandoned && is_active(name) {
-            report.problem(
-                Runbook::Failback,
-                format!("the router has abandoned region {name}, which is Active"),
-                NextStep::admin(
-                    "to return to it",
-                    format!("region failback {name} --router {url}"),
+        let status = status.map_err(|error| error.to_string());
+        RouterCheck { admin: client.url(), status, is_partial }
+    }
+
+    pub fn row(&self) -> RouterRow {
+        let router = self.status.as_ref().ok();
+        let moves = router.into_iter().flat_map(|it| it.moves.iter().flatten());
+        let last_move = moves.min_by_key(|step| step.age_ms).map(|step| {
+            let seconds = step.age_ms / 1000;
+            format!("from {} {seconds} s ago ({})", step.from, step.reason)
+        });
+        let traffic_to = router.map(|it| it.region.clone());
+        RouterRow { admin: self.admin.clone(), traffic_to, last_move }
+    }
+}
+
+pub(super) fn find(status: &ClusterStatus, checks: &[RouterCheck], report: &mut Report) {
+    let responses =
+        checks.iter().filter_map(|it| Some((it.admin.as_str(), it.status.as_ref().ok()?)));
+    find_splits(responses, report);
+    for check in checks {
+        let url = &check.admin;
+        match &check.status {
+            Ok(router) => check_router(url, router, status, report),
+            Err(error) => report.problem(
+                Runbook::LostRegion,
+                format!("the router at {url} does not report its status: {error}"),
+                NextStep::host(
+                    "correct its URL, or on its host",
+                    "systemctl start meridian-router",
                 ),
-            );
-        } else if region.current && !region.healthy {
-            report.problem(Runbook::LostRegion,
-                format!("the router at {url} sends traffic to region {name}, where it reaches no healthy node"),
-                NextStep::admin("check the router's network and configuration, and the regions", "regions"),
+            ),
+        }
+        if check.is_partial {
+            report.warning(
+                Runbook::FirstCluster,
+                format!(
+                    "the router at {url} does not report its status without the cluster secret, so only its metrics \
+                     were checked"
+                ),
+                NextStep::admin("use the cluster secret", "status --cluster-secret-file FILE"),
             );
         }
     }
+}
+
+fn check_router(url: &str, router: &RouterStatus, status: &ClusterStatus, report: &mut Report) {
+    for region in &router.regions {
+        let name = region.name.as_str();
+        let is_active = status.region_state(name) == Some(&RegionState::Active);
+        let is_down = !status.members(name).is_empty() && !status.has_live_node(name);
+        report.effects_of(Some(Cause::Region(name.to_owned())), |report| {
+            if region.abandoned && is_active {
+                let remark = match is_down {
+                    true => format!("and sends traffic to {}", router.region),
+                    false => "which is Active".to_owned(),
+                };
+                let mut finding = Finding::new(
+                    Runbook::Failback,
+                    format!("the router has abandoned region {name}, {remark}"),
+                    NextStep::run(
+                        "to return to it",
+                        Command::Failback { region: name.to_owned(), routers: vec![url.to_owned()] },
+                    ),
+                );
+                finding.details.extend(describe_departure(router, name).filter(|_| !is_down));
+                report.problems.push(finding);
+            } else if region.current && !region.healthy {
+                report.problem(
+                    Runbook::LostRegion,
+                    format!("the router at {url} sends traffic to region {name}, where it reaches no healthy node"),
+                    NextStep::admin("check the router's network and configuration, and the regions", "regions"),
+                );
+            }
+        });
+    }
     find_slow_paths(url, router, report);
-    let last = router.moves.iter().flatten().min_by_key(|step| step.age_ms).map(|step| {
-        let seconds = step.age_ms / 1000;
-        format!("from {} {seconds} s ago ({})", step.from.as_str(), step.reason.as_str())
-    });
-    RouterRow { admin: url.to_owned(), traffic_to: Some(router.region.clone()), last_move: last }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::body::Body;
-    use crate::error::ErrorCode;
     use crate::health::fixtures::with_regions;
     use crate::types::TrafficMove;
     use serde_json::json;
@@ -184,14 +255,15 @@ mod tests {
             {"name": "us", "current": false, "healthy": false, "abandoned": true, "slow_path": false},
             {"name": "eu", "current": true, "healthy": true, "abandoned": false, "slow_path": false},
         ]});
-        assert_eq!(status_of_metrics(page), Some(RouterStatus::from_json(&expected).unwrap()));
-        assert_eq!(status_of_metrics("meridian_router_moves_total 0\n"), None);
+        assert_eq!(status_from_metrics(page), Some(RouterStatus::from_json(&expected).unwrap()));
+        assert_eq!(status_from_metrics("meridian_router_moves_total 0\n"), None);
     }
 
     #[test]
     fn only_routers_with_the_same_order_can_be_split() {
         let splits = |other: RouterStatus| {
-            let (first, mut report) = (router("eu", ["us", "eu"]), Report::default());
+            let first = router("eu", ["us", "eu"]);
+            let mut report = Report::default();
             find_splits([("http://a", &first), ("http://b", &other)].into_iter(), &mut report);
             assert!(report.problems.is_empty());
             report.concerns
@@ -228,29 +300,30 @@ mod tests {
             ..Default::default()
         };
         let mut report = Report::default();
-        let row = row("http://r", &Ok(router), &status, &mut report);
+        let check = RouterCheck { admin: "http://r".into(), status: Ok(router), is_partial: false };
+        let row = check.row();
+        find(&status, &[check], &mut report);
         assert_eq!(
             json!(row),
             json!({"admin": "http://r", "traffic_to": "eu", "last_move": "from us 12 s ago (silent)"})
         );
         let [problem] = &report.problems[..] else { panic!("{report:?}") };
+        assert!(problem.details[0].ends_with("because its nodes did not answer in time"));
         assert!(
-            problem
-                .next
-                .to_string()
-                .ends_with("meridian admin region failback us --router http://r"),
+            problem.next.to_string().ends_with("meridian failback us --router http://r"),
             "{problem}"
         );
     }
 
     #[test]
-    fn an_error_response_is_a_problem_unless_it_concerns_the_credentials() {
-        let counts = [403, 404, 503].map(|status| {
-            let (code, mut report) = (ErrorCode::of_status(status), Report::default());
-            let error = CallError::Refused { status, code, text: String::new(), cluster_id: None };
-            row("http://r", &Err(error), &ClusterStatus::default(), &mut report);
+    fn no_status_is_a_problem_and_a_partial_one_a_warning() {
+        let counts = [Ok(RouterStatus::default()), Err("forbidden".to_owned())].map(|status| {
+            let check =
+                RouterCheck { admin: "http://r".into(), is_partial: status.is_ok(), status };
+            let mut report = Report::default();
+            find(&ClusterStatus::default(), &[check], &mut report);
             (report.problems.len(), report.warnings.len())
         });
-        assert_eq!(counts, [(0, 1), (1, 0), (1, 0)]);
+        assert_eq!(counts, [(0, 1), (1, 0)]);
     }
 }

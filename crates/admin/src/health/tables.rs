@@ -3,14 +3,15 @@
 //!
 //! Tested below.
 
-use super::report::{NextStep, Report, Runbook, named_tables};
+use super::report::{NextStep, Report, Runbook, format_table_names};
 use crate::types::{ClusterStatus, TableFinding, TableFindingKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
-    displaced_write_regions(status, report);
+    report_displaced_write_regions(status, report);
     for TableFinding { region, table, kind, settings } in &status.table_findings {
-        let (settings, waive) = (settings.join("; "), format!("table waive {table} --in {region}"));
+        let settings = settings.join("; ");
+        let waive = format!("table waive {table} --in {region}");
         match kind {
             TableFindingKind::PartialReplica => report.problem(
                 Runbook::LostRegion,
@@ -61,6 +62,26 @@ pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
                 "add the key to named_keys on every node, or remove it from the table with UpdateTable; \
                  `require_named_keys = true` refuses such keys",
             ),
+            TableFindingKind::IneffectiveDeny => report.concern(
+                Runbook::Policies,
+                format!("a Deny does not protect table {table} in {region}: {settings}"),
+                "correct or remove the statement with PutResourcePolicy in that region",
+            ),
+            TableFindingKind::IneffectiveAllow => report.warning(
+                Runbook::Policies,
+                format!("an Allow grants no access to table {table} in {region}: {settings}"),
+                "correct or remove the statement with PutResourcePolicy in that region",
+            ),
+            TableFindingKind::IncompleteResults => report.warning(
+                Runbook::Archive,
+                format!("results of table {table} in {region} may lack writes of other regions: {settings}"),
+                "repeat the backup, export or restore in a region that had those writes",
+            ),
+            TableFindingKind::Other(value) => report.concern(
+                Runbook::LostRegion,
+                format!("table {table} in {region} has a finding that this release does not know (`{value}`)"),
+                NextStep::admin("use the release that the nodes run", "status"),
+            ),
             _ => {}
         }
     }
@@ -90,7 +111,7 @@ fn find_versions_ahead(status: &ClusterStatus, report: &mut Report) {
 }
 
 /// Reports the tables of a region together, because those of one transaction must move together.
-fn displaced_write_regions(status: &ClusterStatus, report: &mut Report) {
+fn report_displaced_write_regions(status: &ClusterStatus, report: &mut Report) {
     let mut by_region: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for finding in &status.table_findings {
         if finding.kind == TableFindingKind::DisplacedWriteRegion {
@@ -104,7 +125,7 @@ fn displaced_write_regions(status: &ClusterStatus, report: &mut Report) {
             format!(
                 "the write region of {} has not returned to {region} after a failover or an evacuation, so \
                  transactions with other tables can be refused",
-                named_tables(&tables)
+                format_table_names(&tables)
             ),
             NextStep::admin(
                 "confirm the present write region with a move to it, or return",

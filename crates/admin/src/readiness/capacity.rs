@@ -6,16 +6,18 @@
 //!
 //! Tested by `readiness/tests.rs`.
 
-use super::loss::Loss;
-use crate::types::{CapacityEstimate, CapacityResource, Headroom, TableLoad, TableOutlook};
+use crate::cluster_model::loss::Loss;
+use crate::types::{
+    CapacityEstimate, CapacityResource, Headroom, NodeEvidence, TableLoad, TableOutlook,
+};
 use std::collections::BTreeMap;
 
-/// The part of a resource above which there is no room for a peak.
+/// The utilization above which a resource has no room for a peak.
 const TIGHT_RATIO: f64 = 0.8;
-/// A disk that lasts for less than the first is insufficient, and for less than the second tight.
-const DISK_LASTS_S_MIN: f64 = 3_600.0;
-const DISK_LASTS_S: f64 = 86_400.0;
-/// The size of a change apart from its item, and that of an item whose size is not known.
+/// A disk is insufficient if it fills within the first duration, and tight if it fills within the second.
+const DISK_INSUFFICIENT_S: f64 = 3_600.0;
+const DISK_TIGHT_S: f64 = 86_400.0;
+/// The size of a change without its item, and the size assumed for an item whose size is not known.
 const CHANGE_OVERHEAD_BYTES: u64 = 100;
 const ITEM_BYTES_DEFAULT: u64 = 1_024;
 const REPLICAS_PER_PARTITION: usize = 3;
@@ -37,8 +39,11 @@ pub(super) fn estimates(loss: &Loss<'_>, tables: &[TableOutlook]) -> Vec<Capacit
     let demand = Demand { loss, destinations: destinations.collect(), fallback };
     let mut estimates = Vec::new();
     for region in loss.after.region_names().into_iter().filter(|it| loss.after.is_running(it)) {
-        estimates.extend([demand.cpu(region), demand.disk(region)]);
-        estimates.extend(demand.throughput(region));
+        if loss.after.is_witness(region) {
+            continue;
+        }
+        estimates.extend([demand.estimate_cpu(region), demand.estimate_disk(region)]);
+        estimates.extend(demand.estimate_throughput(region));
     }
     estimates
 }
@@ -53,9 +58,14 @@ fn headroom(needed: f64, available: f64) -> Headroom {
     }
 }
 
-fn unknown(region: &str, resource: CapacityResource, what: &str) -> CapacityEstimate {
+fn unknown_estimate(region: &str, resource: CapacityResource, what: &str) -> CapacityEstimate {
     let summary = format!("there is no estimate for {region}, because the {what} was not reported");
     CapacityEstimate { region: region.to_owned(), resource, summary, ..CapacityEstimate::default() }
+}
+
+fn cores_of(node: &NodeEvidence) -> f64 {
+    let cores = node.cores as f64;
+    node.cpu_quota_cores.map_or(cores, |quota| quota.min(cores))
 }
 
 /// Without a limit, consumed capacity is not counted, so each request is taken to cost the minimum.
@@ -70,7 +80,7 @@ impl<'d> Demand<'d> {
     }
 
     /// The load that moves from the lost region to a survivor.
-    fn moved_to(&self, region: &str) -> Vec<&'d TableLoad> {
+    fn load_moved_to(&self, region: &str) -> Vec<&'d TableLoad> {
         let mut moved = self.load_in(self.loss.region);
         moved.retain(|load| {
             let table = load.table.split('/').next().unwrap_or_default();
@@ -83,27 +93,33 @@ impl<'d> Demand<'d> {
     fn cores_in(&self, region: &str) -> Option<(f64, f64)> {
         let cluster = self.loss.after.cluster;
         let nodes = cluster.nodes_in(region);
-        let live = cluster.region(region)?.nodes.iter().filter(|id| cluster.live.contains(*id));
-        if nodes.len() < live.count() {
+        if cluster.has_unchecked_nodes(region) {
             return None;
         }
         let used: Option<f64> = nodes.iter().map(|node| node.cores_used).sum();
-        Some((used?, nodes.iter().map(|node| node.cores as f64).sum()))
+        let cores: f64 = nodes.iter().map(|node| cores_of(node)).sum();
+        Some((used?, (cores * 100.0).round() / 100.0))
     }
 
     /// Errs on the high side, because the survivor already applies the lost region's writes.
-    fn cpu(&self, region: &str) -> CapacityEstimate {
+    fn estimate_cpu(&self, region: &str) -> CapacityEstimate {
         // An empty sum would be -0.
         let requests =
             |all: Vec<&TableLoad>| all.iter().fold(0.0, |sum, it| sum + it.requests_per_s);
-        let (moved, all) =
-            (requests(self.moved_to(region)), requests(self.load_in(self.loss.region)));
-        let added = match moved > 0.0 {
-            true => self.cores_in(self.loss.region).map(|(used, _)| used * moved / all),
-            false => Some(0.0),
+        let moved = requests(self.load_moved_to(region));
+        let all = requests(self.load_in(self.loss.region));
+        let lost = self.loss.region;
+        let added = if moved > 0.0 {
+            self.cores_in(lost).map(|(used, _)| used * moved / all)
+        } else if self.loss.after.cluster.has_unchecked_nodes(lost)
+            && !self.loss.after.is_witness(lost)
+        {
+            None
+        } else {
+            Some(0.0)
         };
         let (Some((used, cores)), Some(added)) = (self.cores_in(region), added) else {
-            return unknown(region, CapacityResource::Cpu, "CPU time of some nodes");
+            return unknown_estimate(region, CapacityResource::Cpu, "CPU time of some nodes");
         };
         let needed = used + added;
         CapacityEstimate {
@@ -113,17 +129,19 @@ impl<'d> Demand<'d> {
             needed: Some(needed),
             available: Some(cores),
             summary: format!(
-                "{region} would use an estimated {needed:.1} of its {cores:.0} cores, with {moved:.0} more requests per second"
+                "{region} would use an estimated {needed:.1} of its {cores} cores, with {moved:.0} requests/s more"
             ),
         }
     }
 
     /// A survivor retains the changes of the tables that it shares with the lost region until that returns.
-    fn disk(&self, region: &str) -> CapacityEstimate {
+    fn estimate_disk(&self, region: &str) -> CapacityEstimate {
         let cluster = self.loss.after.cluster;
         let nodes = cluster.nodes_in(region);
-        let Some(room) = nodes.iter().filter_map(|node| node.disk_room_bytes).min() else {
-            return unknown(region, CapacityResource::Disk, "free disk space");
+        // `None` is the minimum, so one node that has not reported its room makes the estimate unknown.
+        let room = nodes.iter().map(|node| node.disk_room_bytes).min().flatten();
+        let Some(room) = room.filter(|_| !cluster.has_unchecked_nodes(region)) else {
+            return unknown_estimate(region, CapacityResource::Disk, "free disk space");
         };
         let mut bytes_per_s = 0.0;
         for load in cluster.nodes.iter().flat_map(|node| &node.load).filter(|it| it.is_write) {
@@ -135,8 +153,9 @@ impl<'d> Demand<'d> {
         }
         let members = cluster.region(region).map_or(0, |it| it.nodes.len()).max(1);
         bytes_per_s *= REPLICAS_PER_PARTITION.min(members) as f64 / members as f64;
-        let (room, needed) = (room as f64, bytes_per_s * DISK_LASTS_S);
-        let headroom = if room <= bytes_per_s * DISK_LASTS_S_MIN {
+        let room = room as f64;
+        let needed = bytes_per_s * DISK_TIGHT_S;
+        let headroom = if room <= bytes_per_s * DISK_INSUFFICIENT_S {
             Headroom::Insufficient
         } else if room < needed {
             Headroom::Tight
@@ -158,9 +177,9 @@ impl<'d> Demand<'d> {
     }
 
     /// One estimate for each throughput limit that gets more load.
-    fn throughput(&self, region: &str) -> Vec<CapacityEstimate> {
+    fn estimate_throughput(&self, region: &str) -> Vec<CapacityEstimate> {
         let mut units: BTreeMap<(&str, bool), f64> = BTreeMap::new();
-        for load in self.moved_to(region) {
+        for load in self.load_moved_to(region) {
             *units.entry((load.table.as_str(), load.is_write)).or_default() += units_per_s(load);
         }
         for load in self.load_in(region) {
@@ -174,7 +193,8 @@ impl<'d> Demand<'d> {
             let Some(&needed) = units.get(&(limit.table.as_str(), limit.is_write)) else {
                 continue;
             };
-            let (table, available) = (&limit.table, limit.units_per_s as f64);
+            let table = &limit.table;
+            let available = limit.units_per_s as f64;
             let access = if limit.is_write { "write" } else { "read" };
             estimates.push(CapacityEstimate {
                 region: region.to_owned(),

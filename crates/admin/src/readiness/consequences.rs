@@ -1,15 +1,16 @@
 //! The triggers and plans that stop with a region, and the protections that its survivors lack.
 
-use super::loss::Loss;
 use super::tables::survivors;
+use crate::cluster_model::loss::Loss;
 use crate::types::{MissingProtection, StoppingKind, StoppingWork};
 use std::collections::BTreeMap;
 
 pub(super) fn stopping(loss: &Loss<'_>) -> Vec<StoppingWork> {
     let mut all = triggers(loss);
-    let (region, cluster) = (loss.region, loss.after.cluster);
+    let region = loss.region;
+    let cluster = loss.after.cluster;
     let mut kinesis = Vec::new();
-    // By plan, and by whether another region can back the table up.
+    // The tables, grouped by plan and by whether another region can back them up.
     let mut plans: BTreeMap<(&str, bool), Vec<String>> = BTreeMap::new();
     for table in cluster.application_tables() {
         let Some(copy) = table.copy_in(region) else { continue };
@@ -51,7 +52,8 @@ pub(super) fn stopping(loss: &Loss<'_>) -> Vec<StoppingWork> {
 }
 
 fn triggers(loss: &Loss<'_>) -> Vec<StoppingWork> {
-    let (region, cluster) = (loss.region, loss.after.cluster);
+    let region = loss.region;
+    let cluster = loss.after.cluster;
     let mut all = Vec::new();
     for trigger in cluster.newest.triggers.iter().filter(|it| it.options.paused != Some(true)) {
         let table = cluster.tables.get(trigger.table.as_str());

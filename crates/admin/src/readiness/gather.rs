@@ -1,23 +1,25 @@
-//! Collects the evidence: one request to each node and router, and three more to one node of each region.
+//! Collects the evidence: one request to each node and router, and three more to one node of each region. A
+//! prediction also asks one node for the outage records.
 //!
 //! # Invariants
 //!
-//! - It changes nothing and wakes no partition, and the number of requests does not depend on the number of tables.
+//! - Gathering changes nothing and wakes no partition, and the number of requests does not depend on the number of
+//!   tables.
 //!
 //! Tested below, and by `tests/operations/regions/test_readiness.py`.
 
-use super::evidence::Evidence;
+use super::objectives::measurements_of;
 use super::predict::predict;
 use crate::client::{AdminClient, CallError};
-use crate::health::routers::status_of_metrics;
+use crate::cluster_model::evidence::Evidence;
+use crate::health::routers::RouterCheck;
 use crate::types::{
-    Measurements, NodeEvidence, Objectives, Readiness, ReadinessQuery, RouterStatus,
+    Measurements, NodeEvidence, Objectives, OutageRecords, Readiness, ReadinessQuery,
 };
 use crate::{calls, objectives};
 use anyhow::anyhow;
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, join, join_all, join3};
-use http::Method;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use meridian_client::cluster_file::Cluster;
 use meridian_client::operator_key;
 use std::collections::BTreeMap;
@@ -27,6 +29,8 @@ use std::time::Duration;
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for a small response. A server that hangs delays the prediction by this much.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node may take for the outage records before another one is also asked.
+const NEXT_NODE_DELAY: Duration = Duration::from_millis(500);
 
 /// The admin listeners to ask.
 pub struct Sources {
@@ -39,7 +43,7 @@ impl Sources {
         let client = |url: &str| {
             let client = AdminClient::new(url, cluster.secret.clone(), TIMEOUT);
             match operator_key::get() {
-                Some(key) => client.signing(key.clone()),
+                Some(key) => client.with_access_key(key.clone()),
                 None => client,
             }
         };
@@ -57,17 +61,75 @@ pub async fn gather(cluster: &Cluster) -> anyhow::Result<Readiness> {
 
 /// Fails if no node provides its view, for example because their release precedes 0.5.0.
 pub fn gather_from(sources: Sources) -> BoxFuture<'static, anyhow::Result<Readiness>> {
+    Box::pin(async move { Ok(predict(&gather_for_prediction(sources).await?)) })
+}
+
+/// The evidence of [`gather_from`], for a caller that adds to it.
+pub fn gather_for_prediction(sources: Sources) -> BoxFuture<'static, anyhow::Result<Evidence>> {
     Box::pin(async move {
-        let routers = Vec::from_iter(sources.routers.iter().map(ask_router));
-        let (evidence, routers) = join(ask_nodes(&sources.nodes), join_all(routers)).await;
+        let (evidence, outages) = join(ask_cluster(&sources), ask_outages(&sources.nodes)).await;
         let mut evidence = evidence?;
-        add_routers(&mut evidence, routers);
-        Ok(predict(&evidence))
+        add_outages(&mut evidence, outages);
+        Ok(evidence)
     })
 }
 
-fn is_denied(error: &CallError) -> bool {
-    matches!(error, CallError::Refused { status: 401 | 403, .. })
+/// Every node has the records of all regions. A cluster with a node of 0.5.0 has none.
+async fn ask_outages(clients: &[AdminClient]) -> Result<OutageRecords, CallError> {
+    let call = calls::outage_records();
+    let mut requests = Vec::new();
+    for client in clients {
+        requests.push(client.send(&call));
+    }
+    first_records(requests).await
+}
+
+/// Starts the next request only if the earlier ones fail or are slow, because a response can have several megabytes.
+async fn first_records<F>(mut requests: Vec<F>) -> Result<OutageRecords, CallError>
+where
+    F: Future<Output = Result<OutageRecords, CallError>>,
+{
+    requests.reverse();
+    let mut asked = FuturesUnordered::new();
+    let mut failure = None;
+    loop {
+        asked.extend(requests.pop());
+        match tokio::time::timeout(NEXT_NODE_DELAY, asked.next()).await {
+            Ok(Some(Ok(outages))) => return Ok(outages),
+            Ok(Some(Err(error))) if is_unsupported(&error) => return Ok(OutageRecords::default()),
+            Ok(Some(Err(error))) => failure = Some(error),
+            Ok(None) => return failure.map_or(Ok(OutageRecords::default()), Err),
+            Err(_) => {}
+        }
+    }
+}
+
+fn add_outages(evidence: &mut Evidence, outages: Result<OutageRecords, CallError>) {
+    match outages {
+        Ok(outages) => evidence.measurements.extend(measurements_of(outages)),
+        Err(error) if evidence.objectives.values().any(|it| it.rto_ms_max.is_some()) => {
+            evidence.problems.push(format!(
+                "the RTO objectives were not checked, because the outage records cannot be read: {error}"
+            ));
+        }
+        Err(_) => {}
+    }
+}
+
+/// The evidence of [`gather_from`], without the outage records, which the assessment of tables does not need.
+pub fn gather_evidence(sources: Sources) -> BoxFuture<'static, anyhow::Result<Evidence>> {
+    Box::pin(async move { ask_cluster(&sources).await })
+}
+
+async fn ask_cluster(sources: &Sources) -> anyhow::Result<Evidence> {
+    let mut routers = Vec::new();
+    for client in &sources.routers {
+        routers.push(RouterCheck::query(client, SHORT_TIMEOUT));
+    }
+    let (evidence, routers) = join(ask_nodes(&sources.nodes), join_all(routers)).await;
+    let mut evidence = evidence?;
+    add_routers(&mut evidence, routers);
+    Ok(evidence)
 }
 
 fn is_unsupported(error: &CallError) -> bool {
@@ -82,7 +144,8 @@ async fn ask_node(client: &AdminClient) -> Result<NodeEvidence, CallError> {
 async fn ask_nodes(clients: &[AdminClient]) -> anyhow::Result<Evidence> {
     let asked = Vec::from_iter(clients.iter().map(ask_node));
     let responses = join_all(asked).await;
-    let (mut evidence, mut errors) = (Evidence::default(), Vec::new());
+    let mut evidence = Evidence::default();
+    let mut errors = Vec::new();
     // A node that is not ready may lack tables.
     let mut ready: BTreeMap<String, Vec<&AdminClient>> = BTreeMap::new();
     for (client, response) in clients.iter().zip(responses) {
@@ -108,14 +171,14 @@ async fn ask_nodes(clients: &[AdminClient]) -> anyhow::Result<Evidence> {
     if evidence.nodes.iter().any(|node| node.view.is_some()) {
         return Ok(evidence);
     }
-    Err(match errors.into_iter().max_by_key(|error| (is_denied(error), is_unsupported(error))) {
+    Err(match errors.into_iter().max_by_key(|error| (error.is_denied(), is_unsupported(error))) {
         Some(error) if is_unsupported(&error) => {
             anyhow!(
                 "the nodes cannot report their readiness, because their release precedes 0.5.0; upgrade them"
             )
         }
         Some(error) => error.into(),
-        None => anyhow!("no node is ready; see `meridian admin status`"),
+        None => anyhow!("no node is ready; see `meridian status`"),
     })
 }
 
@@ -128,7 +191,8 @@ struct RegionResponse {
 /// Asks the ready nodes of a region in turn.
 async fn ask_region(clients: Vec<&AdminClient>) -> Result<RegionResponse, CallError> {
     let view = calls::readiness_evidence(&ReadinessQuery::default());
-    let (objectives, measurements) = (calls::objectives(), calls::measurements());
+    let objectives = calls::objectives();
+    let measurements = calls::measurements();
     let mut failure = None;
     for client in clients {
         let (node, objectives, measurements) =
@@ -143,10 +207,17 @@ async fn ask_region(clients: Vec<&AdminClient>) -> Result<RegionResponse, CallEr
 
 fn add_regions(evidence: &mut Evidence, responses: impl IntoIterator<Item = RegionResponse>) {
     let mut stored = Vec::new();
+    let mut has_measurements = false;
     for response in responses {
+        has_measurements |= response.measurements.is_ok();
         add_region(evidence, &mut stored, response);
     }
     evidence.objectives = objectives::merged(stored).tables;
+    if !has_measurements && evidence.objectives.values().any(|it| it.rto_ms_max.is_some()) {
+        let problem =
+            "the RTO objectives were not checked, because no region reported its measured RTOs";
+        evidence.problems.push(problem.to_owned());
+    }
 }
 
 fn add_region(evidence: &mut Evidence, stored: &mut Vec<Objectives>, response: RegionResponse) {
@@ -170,20 +241,7 @@ fn add_region(evidence: &mut Evidence, stored: &mut Vec<Objectives>, response: R
     evidence.nodes.push(node);
 }
 
-/// A router accepts no access keys, but its metrics need no credentials.
-async fn ask_router(client: &AdminClient) -> (String, Result<RouterStatus, CallError>) {
-    let call = calls::router_status();
-    let status = match client.send_within(&call, SHORT_TIMEOUT).await {
-        Err(error) if is_denied(&error) => {
-            let page = client.call(Method::GET, "/metrics", Bytes::new(), SHORT_TIMEOUT).await.ok();
-            page.and_then(|it| status_of_metrics(&String::from_utf8_lossy(it.body()))).ok_or(error)
-        }
-        status => status,
-    };
-    (client.url(), status)
-}
-
-fn add_routers(evidence: &mut Evidence, routers: Vec<(String, Result<RouterStatus, CallError>)>) {
+fn add_routers(evidence: &mut Evidence, routers: Vec<RouterCheck>) {
     if routers.is_empty() {
         evidence.concerns.push(
             "no router was checked, so clients are assumed to move to the oldest surviving region; list the routers \
@@ -191,7 +249,7 @@ fn add_routers(evidence: &mut Evidence, routers: Vec<(String, Result<RouterStatu
                 .to_owned(),
         );
     }
-    for (url, status) in routers {
+    for RouterCheck { admin: url, status, .. } in routers {
         match status {
             Ok(status) => {
                 if status.failover_order.is_none() {
@@ -204,6 +262,7 @@ fn add_routers(evidence: &mut Evidence, routers: Vec<(String, Result<RouterStatu
             }
             Err(error) => {
                 evidence.problems.push(format!("the router at {url} was not checked: {error}"));
+                evidence.unchecked_routers.push(url);
             }
         }
     }
@@ -213,6 +272,16 @@ fn add_routers(evidence: &mut Evidence, routers: Vec<(String, Result<RouterStatu
 mod tests {
     use super::*;
     use crate::types::{Objective, TableObjective};
+
+    #[tokio::test(start_paused = true)]
+    async fn another_node_is_asked_for_the_records_only_after_a_slow_one() {
+        let request = |node: u64, delay_ms: u64| async move {
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+            Ok(OutageRecords { recorded_since_ms: Some(node), ..OutageRecords::default() })
+        };
+        let requests = vec![request(1, 60_000), request(2, 100), request(3, 1)];
+        assert_eq!(first_records(requests).await.unwrap().recorded_since_ms, Some(2));
+    }
 
     #[test]
     fn an_objective_that_only_a_stale_region_has_is_ignored() {
@@ -229,5 +298,21 @@ mod tests {
         let mut evidence = Evidence::default();
         add_regions(&mut evidence, [region(9, "current"), region(3, "removed")]);
         assert_eq!(Vec::from_iter(evidence.objectives.keys()), ["current"]);
+    }
+
+    #[test]
+    fn an_rto_objective_is_not_ready_if_the_measurements_cannot_be_read() {
+        let objective = TableObjective { rto_ms_max: Some(1_000), rpo_ms_max: None };
+        let region = RegionResponse {
+            node: NodeEvidence::default(),
+            objectives: Ok(Objectives {
+                tables: [("t".to_owned(), objective)].into(),
+                ..Objectives::default()
+            }),
+            measurements: Err(CallError::Broken { address: "a".to_owned() }),
+        };
+        let mut evidence = Evidence::default();
+        add_regions(&mut evidence, [region]);
+        assert!(evidence.problems[0].starts_with("the RTO objectives were not checked"));
     }
 }

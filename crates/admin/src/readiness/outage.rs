@@ -1,11 +1,12 @@
 //! The global tables that are down now, according to one node.
 
-use super::evidence::{Cluster, Evidence};
-use super::world::{Obstacle, World};
+use crate::cluster_model::commit::Obstacle;
+use crate::cluster_model::evidence::{Cluster, Evidence};
+use crate::cluster_model::world::World;
 use crate::types::UnavailableTable;
 
-/// The tables that accept no writes from the clients of `region` because other regions are silent. The last of those
-/// fell silent `silent_ms` ago.
+/// The tables that accept no writes from the clients of `region` because other regions are unreachable. `silent_ms` is
+/// the time since the most recent message from any of those regions.
 pub fn unavailable_tables(
     evidence: &Evidence,
     region: &str,
@@ -13,7 +14,8 @@ pub fn unavailable_tables(
 ) -> Vec<UnavailableTable> {
     let Some(cluster) = Cluster::of(evidence) else { return Vec::new() };
     let world = World::without(&cluster, None);
-    let (marked, router) = (world.marked(), world.assumed_router(region));
+    let marked = world.with_silent_regions_lost();
+    let router = world.assumed_router(region);
     let silent = world.region_names().into_iter().filter(|region| world.is_silent(region));
     let silent_regions = Vec::from_iter(silent.map(str::to_owned));
     let mut rows = Vec::new();
@@ -23,7 +25,7 @@ pub fn unavailable_tables(
             Err(Obstacle::RpoLimit(_)) => {
                 global.rpo_limit_ms.and_then(|limit_ms| limit_ms.checked_sub(silent_ms))
             }
-            // The status has other findings for these.
+            // The status reports these obstacles in other findings.
             Ok(_) | Err(Obstacle::Quorum(_) | Obstacle::Policy(_) | Obstacle::FullDisks(_)) => {
                 continue;
             }

@@ -1,4 +1,4 @@
-//! The outlook of each table: its worst verdict among the routers, the writes at risk, and its objective.
+//! The outlook of each table: its worst prediction among the routers, the writes at risk, and its objective.
 //!
 //! # Invariants
 //!
@@ -6,12 +6,12 @@
 //!
 //! Tested by `readiness/tests.rs`.
 
-use super::evidence::Table;
-use super::loss::{Loss, Verdict};
-use crate::types::{
-    Measurement, Outlook, ReplicaState, RouterStatus, TableObjective, TableOutcome, TableOutlook,
-};
-use std::collections::BTreeMap;
+use super::objectives::{self, WritesAtRisk};
+use crate::cluster_model::access;
+use crate::cluster_model::evidence::Table;
+use crate::cluster_model::loss::{Loss, Prediction};
+use crate::types::{Measurement, Outlook, ReplicaState, RouterStatus, TableOutlook};
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn outlooks(loss: &Loss<'_>) -> Vec<TableOutlook> {
     let cluster = loss.after.cluster;
@@ -42,18 +42,33 @@ fn outlook<'e>(
     measured: Option<&Measurement>,
 ) -> TableOutlook {
     let rank = |outlook: &Outlook| Outlook::PREDICTED.iter().position(|it| it == outlook);
-    let (mut worst, mut failing_routers, mut wait_ms) =
-        (Verdict::default(), Vec::new(), None::<u64>);
+    let mut worst = Prediction::default();
+    let mut failing_routers = Vec::new();
+    let mut wait_ms = None::<u64>;
+    let mut targets = Vec::new();
+    let mut concerns = BTreeSet::new();
     for &(url, router) in routers {
-        let verdict = loss.verdict(router, table);
-        failing_routers.extend(url.filter(|_| !verdict.outlook.is_served()).cloned());
-        wait_ms = wait_ms.max(router.leave_after_ms.filter(|_| verdict.waits_for_router));
-        if rank(&verdict.outlook) > rank(&worst.outlook) {
-            worst = verdict;
+        let prediction = loss.prediction(router, table);
+        failing_routers.extend(url.filter(|_| !prediction.outlook.is_served()).cloned());
+        wait_ms = wait_ms.max(router.leave_after_ms.filter(|_| prediction.waits_for_router));
+        targets.extend(prediction.served_in);
+        if prediction.served_in.is_some() {
+            concerns.extend(access::concern(loss, router, table).map(|it| it.description));
+        }
+        if rank(&prediction.outlook) > rank(&worst.outlook) {
+            worst = prediction;
         }
     }
-    let is_only_copy = is_only_copy(loss, table);
-    let (rpo_ms, writes_at_risk_max) = if is_only_copy { (None, None) } else { risk(loss, table) };
+    let is_only_copy = loss.after.has_only_copy(table, loss.region);
+    if targets.is_empty() {
+        targets = survivors(loss, table);
+    }
+    let at_risk = if is_only_copy {
+        WritesAtRisk::default()
+    } else {
+        objectives::writes_at_risk(loss, table, &targets)
+    };
+    concerns.extend(at_risk.concern);
     let copy = table.copy_in(loss.region).filter(|_| is_only_copy);
     let mut row = TableOutlook {
         table: table.name.to_owned(),
@@ -64,19 +79,13 @@ fn outlook<'e>(
         failing_routers,
         is_only_copy,
         vault_copy_age_s: copy.and_then(|copy| copy.vault_copy_age_s),
-        rpo_ms,
-        writes_at_risk_max,
-        last_measured: measured.cloned(),
+        rpo_ms: at_risk.span_ms,
+        writes_at_risk_max: at_risk.count_max,
         objective: loss.after.cluster.evidence.objectives.get(table.name).copied(),
+        concerns: Vec::from_iter(concerns),
         ..TableOutlook::default()
     };
-    if row.outlook.is_served() {
-        let can_lose = can_lose_writes(loss, table);
-        row.objective_missed = row.objective.and_then(|it| missed(&row, it, wait_ms, can_lose));
-        row.prevents_readiness = row.objective_missed.is_some();
-    } else {
-        row.prevents_readiness = table.global.is_some() || row.objective.is_some();
-    }
+    judge_objective(loss, table, wait_ms, measured, &mut row);
     row
 }
 
@@ -90,62 +99,36 @@ pub(super) fn survivors<'e>(loss: &Loss<'e>, table: &Table<'e>) -> Vec<&'e str> 
     regions
 }
 
-fn is_only_copy<'e>(loss: &Loss<'e>, table: &Table<'e>) -> bool {
-    let is_whole = match table.global_in(loss.region) {
-        Some(_) => table.is_complete_in(loss.region),
-        None => table.id_in(loss.region).is_some(),
-    };
-    is_whole && survivors(loss, table).is_empty()
-}
-
-/// Whether the region commits writes to the table before another has them.
-fn can_lose_writes<'e>(loss: &Loss<'e>, table: &Table<'e>) -> bool {
-    let Some(global) = table.global_in(loss.region) else {
-        return table.id_in(loss.region).is_some();
-    };
-    let is_frozen = global.replicas.iter().any(|it| it.region == loss.region && it.heir.is_some());
-    !global.is_strong
-        && !is_frozen
-        && table.is_complete_in(loss.region)
-        && global.write_region.as_deref().is_none_or(|writer| writer == loss.region)
-}
-
-/// The span and the greatest number of the writes that only the region has. The survivors exchange what they have
-/// received, so the shortest lag counts.
-fn risk<'e>(loss: &Loss<'e>, table: &Table<'e>) -> (Option<u64>, Option<u64>) {
-    let changes = table.copy_in(loss.region).and_then(|copy| copy.unconfirmed_changes);
-    if !can_lose_writes(loss, table) || changes == Some(0) {
-        return (Some(0), Some(0));
-    }
-    let lags = survivors(loss, table).into_iter().filter_map(|it| table.lag_ms(loss.region, it));
-    (lags.min(), changes)
-}
-
-/// `wait_ms` is how long a router waits before it leaves a region that is silent.
-fn missed(
-    row: &TableOutlook,
-    objective: TableObjective,
+/// Adds the findings about the table's objective. `wait_ms` is how long a router waits before it leaves a silent region.
+fn judge_objective<'e>(
+    loss: &Loss<'e>,
+    table: &Table<'e>,
     wait_ms: Option<u64>,
-    can_lose_writes: bool,
-) -> Option<String> {
-    if let Some(max) = objective.rpo_ms_max.filter(|_| can_lose_writes) {
-        match row.rpo_ms {
-            _ if max == 0 => return Some("an RPO of 0 requires a strong table".to_owned()),
-            Some(ms) if ms <= max => {}
-            Some(ms) => return Some(format!("its RPO is {ms} ms now, and its objective {max} ms")),
-            None => return Some(format!("its RPO is unknown, and its objective {max} ms")),
-        }
+    measured: Option<&Measurement>,
+    row: &mut TableOutlook,
+) {
+    let missed_rto = objectives::missed_rto(row, wait_ms, measured);
+    let is_relevant =
+        |it: &&Measurement| missed_rto.is_some() || objectives::had_copy(table, it) != Some(false);
+    row.last_measured = measured.filter(is_relevant).cloned();
+    if !row.outlook.is_served() {
+        row.prevents_readiness = table.global.is_some() || row.objective.is_some();
+        return;
     }
-    let max = objective.rto_ms_max.filter(|_| row.outlook == Outlook::FailsOver)?;
-    if let Some(ms) = wait_ms.filter(|ms| *ms > max) {
-        return Some(format!(
-            "a router waits {ms} ms before it fails over, and its objective is {max} ms"
+    if objectives::can_lose_writes(loss, table) {
+        row.objective_missed = objectives::missed_rpo(row);
+    }
+    if row.objective_missed.is_none() {
+        row.objective_missed = missed_rto;
+    }
+    row.prevents_readiness = row.objective_missed.is_some();
+    let Some(limit_ms) = objectives::rto_limit_ms(row) else { return };
+    let is_met = measured.is_some_and(|it| objectives::has_met_rto(table, it, limit_ms));
+    if table.exists_in(loss.region) && !is_met && !row.prevents_readiness {
+        row.concerns.push(format!(
+            "no run has measured the RTO that the objective limits; \
+             run `meridian drill region-loss --cluster DIR --lose {}`",
+            loss.region
         ));
     }
-    let measured = row.last_measured.as_ref()?;
-    if measured.outcome == TableOutcome::NotRecovered {
-        return Some(format!("it did not recover in the run {}", measured.run));
-    }
-    let ms = measured.rto_ms.filter(|ms| *ms > max)?;
-    Some(format!("its RTO was {ms} ms in the run {}, and its objective is {max} ms", measured.run))
 }

@@ -1,146 +1,26 @@
-//! Predictions for three regions `a`, `b` and `c` of one node each, whose ids are 1 to 3.
+//! Predictions for the regions `a`, `b` and `c` of `cluster_model::fixtures`.
 
 use super::*;
+use crate::cluster_model::fixtures::{Case, names, router};
+use crate::cluster_model::{commit, evidence, world};
 use crate::types::Outlook::{FailsOver, NeedsOperator, Unaffected, Unavailable};
 use crate::types::*;
 
-const REGIONS: [&str; 3] = ["a", "b", "c"];
-
-fn names(letters: &str) -> Vec<String> {
-    letters.chars().map(String::from).collect()
-}
-
-/// A router with this order of regions, which is in the first.
-fn router(order: &str) -> RouterStatus {
-    let regions = names(order).into_iter().map(|name| RoutedRegion {
-        name,
-        healthy: true,
-        knows_tables: Some(true),
-        ..RoutedRegion::default()
-    });
-    RouterStatus {
-        region: order[..1].to_owned(),
-        group: Some(names(order)),
-        failover_order: Some(names(&order[1..])),
-        regions: regions.collect(),
-        leave_after_ms: Some(1_000),
-        follow_routers: true,
-        ..RouterStatus::default()
-    }
-}
-
-/// A cluster with the manual policy and one router, whose table is named `t`.
-#[derive(Clone)]
-struct Case {
-    evidence: Evidence,
-    /// What all views have in common.
-    shared: RegionEvidence,
-}
-
 impl Case {
-    fn empty() -> Case {
-        let nodes = (1..).zip(REGIONS).map(|(node, region)| NodeEvidence {
-            node,
-            region: region.to_owned(),
-            live_nodes: vec![1, 2, 3],
-            disk_room_bytes: Some(1 << 40),
-            cores: 4,
-            cores_used: Some(0.1),
-            view: Some(RegionEvidence::default()),
-            ..NodeEvidence::default()
-        });
-        let regions = (1..).zip(REGIONS).map(|(node, name)| RegionFacts {
-            name: name.to_owned(),
-            nodes: vec![node],
-            ..RegionFacts::default()
-        });
-        let routers = vec![("r0".to_owned(), router("abc"))];
-        Case {
-            evidence: Evidence { nodes: nodes.collect(), routers, ..Evidence::default() },
-            shared: RegionEvidence {
-                has_takeovers: true,
-                global_voters: vec![1, 2, 3],
-                regions: regions.collect(),
-                ..RegionEvidence::default()
-            },
-        }
-    }
-
-    fn regional(region: &str) -> Case {
-        let mut case = Case::empty();
-        case.add_copy(region, 7);
-        case
-    }
-
-    fn global(regions: &str) -> Case {
-        let mut case = Case::empty();
-        let replicas = names(regions).into_iter().map(|region| ReplicaFacts {
-            region,
-            state: ReplicaState::Active,
-            confirms_writes: true,
-            is_awaited: true,
-            heir: None,
-        });
-        case.shared.global_tables.push(GlobalTableFacts {
-            name: "t".to_owned(),
-            id: 7,
-            replicas: replicas.collect(),
-            successors: names(regions),
-            ..GlobalTableFacts::default()
-        });
-        for region in names(regions) {
-            case.add_copy(&region, 7);
-        }
-        case
-    }
-
-    fn node(&mut self, region: &str) -> &mut NodeEvidence {
-        self.evidence.nodes.iter_mut().find(|node| node.region == region).unwrap()
-    }
-
-    fn add_copy(&mut self, region: &str, id: u64) {
-        let copy = LocalTableFacts { name: "t".to_owned(), id, ..LocalTableFacts::default() };
-        self.node(region).view.as_mut().unwrap().tables.push(copy);
-    }
-
-    fn copy(&mut self, region: &str) -> &mut LocalTableFacts {
-        &mut self.node(region).view.as_mut().unwrap().tables[0]
-    }
-
-    fn table(&mut self) -> &mut GlobalTableFacts {
-        &mut self.shared.global_tables[0]
-    }
-
-    fn with_routers(mut self, orders: &[&str]) -> Case {
-        let routers =
-            orders.iter().enumerate().map(|(at, order)| (format!("r{at}"), router(order)));
-        self.evidence.routers = routers.collect();
-        self
-    }
-
-    fn automatic(mut self) -> Case {
-        self.evidence.nodes.iter_mut().for_each(|node| node.has_auto_policy = true);
-        self
-    }
-
-    fn kill(&mut self, id: u64) {
-        self.evidence.nodes.retain(|node| node.node != id);
-        self.evidence.nodes.iter_mut().for_each(|node| node.live_nodes.retain(|it| *it != id));
-    }
-
-    fn evidence(&self) -> Evidence {
-        let mut evidence = self.evidence.clone();
-        for view in evidence.nodes.iter_mut().filter_map(|node| node.view.as_mut()) {
-            *view = RegionEvidence { tables: view.tables.clone(), ..self.shared.clone() };
-        }
-        evidence
-    }
-
-    fn loss(&self, region: &str) -> RegionReadiness {
+    pub(super) fn loss(&self, region: &str) -> RegionReadiness {
         predict(&self.evidence()).regions.into_iter().find(|it| it.region == region).unwrap()
     }
 
-    fn row(&self, lost: &str) -> TableOutlook {
+    /// The regions that receive and commit a write while no region is lost.
+    fn present_path(&self) -> Option<[String; 2]> {
+        let evidence = self.evidence();
+        let cluster = evidence::Cluster::of(&evidence).unwrap();
+        let world = world::World::without(&cluster, None);
+        let path = world.write(&evidence.routers[0].1, &cluster.tables["t"]).ok()?;
+        Some([path.entry, path.region].map(String::from))
+    }
+
+    pub(super) fn row(&self, lost: &str) -> TableOutlook {
         self.loss(lost).tables.remove(0)
     }
 
@@ -215,6 +95,72 @@ fn an_rpo_limit_needs_a_surviving_peer() {
     case.expect("b", Unavailable, "", "");
 }
 
+/// A table in three regions whose RPO limit stops the writes of `a` once `b` is lost.
+fn refused_in_a() -> Case {
+    let mut case = Case::global("abc");
+    case.table().rpo_limit_ms = Some(5_000);
+    case.copy("c").lag_ms.insert("a".to_owned(), 60_000);
+    case
+}
+
+#[test]
+fn a_refused_write_is_not_resent_to_an_abandoned_region_or_one_that_is_catching_up() {
+    refused_in_a().expect("b", FailsOver, "c", "");
+    let mut case = refused_in_a();
+    case.evidence.routers[0].1.regions[2].abandoned = true;
+    case.expect("b", Unavailable, "", "");
+    let mut case = refused_in_a();
+    case.evidence.routers[0].1.regions[2].currency = Some(Currency::CatchingUp);
+    case.expect("b", Unavailable, "", "");
+}
+
+#[test]
+fn a_refused_write_is_resent_in_the_configured_order_until_another_error() {
+    let mut case = refused_in_a();
+    case.copy("b").lag_ms.insert("a".to_owned(), 60_000);
+    case.evidence.routers[0].1.failover_order = Some(names("cb"));
+    assert_eq!(case.present_path().unwrap(), ["b", "b"]);
+    case.copy("b").lacks_policy = true;
+    assert_eq!(case.present_path(), None);
+}
+
+#[test]
+fn a_region_that_is_catching_up_does_not_replace_a_degraded_one() {
+    let mut case = Case::global("abc");
+    let router = &mut case.evidence.routers[0].1;
+    router.leave_degraded = true;
+    router.regions[1].degraded = true;
+    case.expect("a", FailsOver, "c", "");
+    case.evidence.routers[0].1.regions[2].currency = Some(Currency::CatchingUp);
+    case.expect("a", FailsOver, "b", "");
+}
+
+#[test]
+fn a_home_that_is_catching_up_comes_last() {
+    let mut case = Case::global("bc");
+    assert_eq!(case.present_path().unwrap(), ["b", "b"]);
+    case.evidence.routers[0].1.regions[1].currency = Some(Currency::CatchingUp);
+    assert_eq!(case.present_path().unwrap(), ["c", "c"]);
+}
+
+#[test]
+fn an_incomplete_replica_prefers_the_source_that_was_evacuated_to_its_region() {
+    let mut case = Case::global("abc");
+    case.table().replicas[0].state = ReplicaState::Creating;
+    assert_eq!(case.present_path().unwrap(), ["a", "b"]);
+    case.shared.regions[2].state = RegionState::Evacuated;
+    case.shared.regions[2].evacuated_to = Some("a".to_owned());
+    assert_eq!(case.present_path().unwrap(), ["a", "c"]);
+}
+
+#[test]
+fn a_replica_that_is_being_removed_stays_the_source_of_an_incomplete_one() {
+    let mut case = Case::global("abc");
+    case.table().replicas[0].state = ReplicaState::Creating;
+    case.table().replicas[1].state = ReplicaState::Deleting;
+    assert_eq!(case.present_path().unwrap(), ["a", "b"]);
+}
+
 #[test]
 fn a_strong_table_needs_a_majority_of_its_voters() {
     let mut case = Case::global("ab");
@@ -229,6 +175,16 @@ fn a_strong_table_needs_a_majority_of_its_voters() {
     without_witness.expect("a", Unavailable, "", "");
     case.node("b").strong_voters.insert("t".to_owned(), vec![vec![1, 2, 3], vec![1, 2]]);
     case.expect("a", Unavailable, "", "");
+}
+
+#[test]
+fn a_table_that_is_becoming_strong_has_one_copy() {
+    let mut case = Case::global("abc");
+    case.table().is_strong = true;
+    case.table().replicas[1].state = ReplicaState::Creating;
+    case.table().replicas[2].state = ReplicaState::Creating;
+    let row = case.row("a");
+    assert!(row.is_only_copy && row.rpo_ms != Some(0), "{row:?}");
 }
 
 #[test]
@@ -253,7 +209,6 @@ fn evacuated() -> Case {
     case.evidence.routers[0].1.regions.extend(router("a").regions);
     case.shared.regions[0].state = RegionState::Evacuated;
     case.table().replicas[0].heir = Some("b".to_owned());
-    case.table().successors = names("b");
     case.copy("a").lag_ms.insert("b".to_owned(), 100);
     case
 }
@@ -274,6 +229,15 @@ fn a_current_evacuated_region_replaces_the_last_serving_one() {
 }
 
 #[test]
+fn a_standby_is_reactivated_from_feature_level_3_if_every_node_can_do_that() {
+    let mut case = evacuated().automatic();
+    case.shared.has_takeovers = false;
+    case.expect("b", FailsOver, "a", "");
+    case.node("c").reactivates_standbys = false;
+    case.expect("b", NeedsOperator, "a", "meridian admin region fail b");
+}
+
+#[test]
 fn a_standby_that_is_behind_or_lost_needs_an_operator() {
     let mut case = evacuated().automatic();
     case.copy("a").lag_ms.clear();
@@ -281,6 +245,43 @@ fn a_standby_that_is_behind_or_lost_needs_an_operator() {
     let mut case = evacuated().automatic();
     case.shared.regions[0].state = RegionState::Lost;
     case.expect("b", NeedsOperator, "a", "meridian admin region fail b --force");
+}
+
+#[test]
+fn a_current_standby_is_preferred_to_an_older_one_that_is_behind() {
+    let mut case = Case::global("abc").with_routers(&["bac"]).automatic();
+    for index in [0, 2] {
+        case.shared.regions[index].state = RegionState::Evacuated;
+        case.table().replicas[index].heir = Some("b".to_owned());
+    }
+    case.evidence.routers[0].1.failover_order = Some(Vec::new());
+    case.copy("a").lag_ms.insert("b".to_owned(), 600_000);
+    case.copy("c").lag_ms.insert("b".to_owned(), 100);
+    case.expect("b", FailsOver, "c", "");
+    case.copy("c").lag_ms.clear();
+    case.expect("b", NeedsOperator, "a", "meridian admin region fail b --force");
+}
+
+#[test]
+fn a_reactivated_standby_ends_the_waiver_of_an_rpo_limit() {
+    // `b` is the last region that serves `u`, and its standby `a` is Lost and far behind `c` in `t`.
+    let mut case = Case::global("ac");
+    let mut other = Case::global("ab").shared.global_tables.remove(0);
+    other.name = "u".to_owned();
+    other.id = 8;
+    case.shared.global_tables.push(other);
+    case.shared.regions[0].state = RegionState::Lost;
+    case.table().rpo_limit_ms = Some(5_000);
+    case.table().replicas[0].confirms_writes = false;
+    case.table().replicas[0].is_awaited = false;
+    case.copy("a").lag_ms.insert("c".to_owned(), 60_000);
+    let evidence = case.evidence();
+    let cluster = evidence::Cluster::of(&evidence).unwrap();
+    let table = &cluster.tables["t"];
+    let world = world::World::without(&cluster, Some("b"));
+    assert_eq!(world.accept(table, "c"), Ok("c"));
+    let marked = world.with_silent_regions_lost();
+    assert_eq!(marked.accept(table, "c"), Err(commit::Obstacle::RpoLimit("c")));
 }
 
 #[test]
@@ -343,9 +344,9 @@ fn a_router_of_an_earlier_release_skips_the_regions_that_it_has_left() {
 #[test]
 fn an_objective_is_judged_by_the_lag_the_routers_and_the_last_run() {
     let mut case = Case::global("abc");
-    case.copy("a").unconfirmed_changes = Some(12);
-    case.copy("b").lag_ms.insert("a".to_owned(), 900);
-    case.copy("c").lag_ms.insert("a".to_owned(), 300);
+    case.copy("a").unconfirmed_changes_by.insert("b".to_owned(), 12);
+    case.copy("b").lag_ms.insert("a".to_owned(), 300);
+    case.copy("c").lag_ms.insert("a".to_owned(), 900);
     case.evidence.measurements =
         Vec::from([("a", 9, 4_000), ("a", 5, 100), ("b", 20, 1)].map(|(region, at_ms, rto_ms)| {
             Measurement {
@@ -360,10 +361,11 @@ fn an_objective_is_judged_by_the_lag_the_routers_and_the_last_run() {
     assert_eq!((row.rpo_ms, row.writes_at_risk_max), (Some(300), Some(12)));
     for (rto_ms, rpo_ms, expected) in [
         (5_000, 500, ""),
-        (5_000, 200, "its RPO is 300 ms"),
+        (5_000, 200, "its RPO is up to 300 ms"),
         (5_000, 0, "an RPO of 0"),
-        (2_000, 500, "its RTO was 4000 ms"),
-        (500, 500, "a router waits 1000 ms"),
+        (2_000, 500, "its RTO was 4.0 s"),
+        (3_990, 500, "its RTO was 4000 ms"),
+        (500, 500, "a router waits 1.0 s"),
     ] {
         let objective = TableObjective { rto_ms_max: Some(rto_ms), rpo_ms_max: Some(rpo_ms) };
         case.evidence.objectives.insert("t".to_owned(), objective);
@@ -399,7 +401,8 @@ fn work_that_stops_and_missing_protections_are_listed() {
     case.shared.unable_plans = vec!["daily".to_owned()];
     assert!(!stopping(&case)[2].1);
 
-    let (region, protection) = ("b".to_owned(), "recovery".to_owned());
+    let region = "b".to_owned();
+    let protection = "recovery".to_owned();
     let missing = MissingProtection { region, protection, tables: names("t") };
     assert_eq!(case.loss("a").missing_protections, [missing]);
 }
@@ -480,6 +483,16 @@ fn an_outage_names_the_tables_that_are_down_or_soon_will_be() {
     assert_eq!(found(case.clone(), 11_000), [(true, None)]);
     case.table().write_region = Some("a".to_owned());
     assert_eq!(found(case.clone(), 9_000), [(true, None)]);
-    case.table().successors.clear();
+    case.table().replicas[1].state = ReplicaState::Creating;
     assert_eq!(found(case, 9_000), [(false, None)]);
+}
+
+#[test]
+fn a_region_that_awaits_its_failback_is_not_plainly_ready() {
+    let mut case = Case::global("abc");
+    case.evidence.routers[0].1.regions[2].abandoned = true;
+    let summary = summary::summarize(&predict(&case.evidence()));
+    assert_ne!(summary.verdict, summary::ReadinessVerdict::Ready);
+    assert!(summary.headline.ends_with("c awaits its failback."), "{summary:?}");
+    assert_eq!(summary.next.unwrap().command.unwrap().to_string(), "meridian failback c");
 }

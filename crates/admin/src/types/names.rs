@@ -86,7 +86,6 @@ open_enum! {
 
 impl OperationState {
     /// The state of a recorded operation, and its error if it has failed.
-    /// The state of a recorded operation, and the reason of its failure.
     pub fn of(ended: Option<&(u64, Outcome)>) -> (OperationState, Option<String>) {
         match ended {
             None => (OperationState::Running, None),

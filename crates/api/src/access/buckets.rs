@@ -24,45 +24,48 @@ pub struct Permission {
 }
 
 /// The permissions that a request needs.
-pub fn needed(operation: Operation, fields: &Fields) -> Vec<Permission> {
-    let place = |name| match member(fields, name) {
-        Some(Node::Fields(place)) if place.has("S3Bucket") => {
-            Some((text(place, "S3Bucket"), Some(text(place, "S3KeyPrefix"))))
+pub fn required_permissions(operation: Operation, fields: &Fields) -> Vec<Permission> {
+    let location = |name| match member(fields, name) {
+        Some(Node::Fields(location)) if location.has("S3Bucket") => {
+            Some((text(location, "S3Bucket"), Some(text(location, "S3KeyPrefix"))))
         }
         _ => None,
     };
-    let input =
-        |name| place(name).map(|(bucket, prefix)| to_read(bucket, prefix)).unwrap_or_default();
+    let input = |name| {
+        location(name).map(|(bucket, prefix)| read_permissions(bucket, prefix)).unwrap_or_default()
+    };
     match operation {
         Operation::ExportTableToPointInTime => {
             let root = ExportLayout::root(Some(text(fields, "S3Prefix")));
-            EXPORT_ACTIONS.map(|action| on_objects(action, text(fields, "S3Bucket"), &root)).into()
+            EXPORT_ACTIONS
+                .map(|action| object_permission(action, text(fields, "S3Bucket"), &root))
+                .into()
         }
         Operation::ImportTable => input("S3BucketSource"),
         Operation::StartBulkPutItems => {
-            let output =
-                place("OutputS3Configuration").map(|(bucket, prefix)| to_report(bucket, prefix));
+            let output = location("OutputS3Configuration")
+                .map(|(bucket, prefix)| output_permission(bucket, prefix));
             input("InputS3Configuration").into_iter().chain(output).collect()
         }
         _ => Vec::new(),
     }
 }
 
-pub fn to_read(bucket: &str, prefix: Option<&str>) -> Vec<Permission> {
+pub fn read_permissions(bucket: &str, prefix: Option<&str>) -> Vec<Permission> {
     let prefix = prefix.unwrap_or_default().trim_start_matches('/');
     let context = Context::default().with(Key::S3Prefix, prefix);
     vec![
         Permission { action: "s3:ListBucket", arn: format!("arn:aws:s3:::{bucket}"), context },
-        on_objects("s3:GetObject", bucket, prefix),
+        object_permission("s3:GetObject", bucket, prefix),
     ]
 }
 
 /// The permission to write the output of a bulk put.
-pub fn to_report(bucket: &str, prefix: Option<&str>) -> Permission {
-    on_objects("s3:PutObject", bucket, &BulkLayout::root(prefix))
+pub fn output_permission(bucket: &str, prefix: Option<&str>) -> Permission {
+    object_permission("s3:PutObject", bucket, &BulkLayout::root(prefix))
 }
 
-fn on_objects(action: &'static str, bucket: &str, prefix: &str) -> Permission {
+fn object_permission(action: &'static str, bucket: &str, prefix: &str) -> Permission {
     Permission {
         action,
         arn: format!("arn:aws:s3:::{bucket}/{prefix}"),

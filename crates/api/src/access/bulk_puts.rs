@@ -56,13 +56,13 @@ pub fn check_bulk_put(
         let operations = Resource::Other(bulk_puts::arn(region, "*"));
         check.decide("StartBulkOperation", &operations, Context::default(), None)?;
         let table = backend.table(&request.table_name);
-        let policy = table.as_ref().and_then(|table| table.own.policy_of(None)?.read().ok());
+        let policy = table.as_ref().and_then(|table| table.own.policy_of(None)?.parse().ok());
         let resource = Resource::Table(request.table_name.clone());
         check.decide("BulkPutItems", &resource, Context::default(), policy)?;
-        needed = buckets::to_read(&request.input.bucket, request.input.prefix.as_deref());
+        needed = buckets::read_permissions(&request.input.bucket, request.input.prefix.as_deref());
     }
     if let Some(output) = &request.output.place {
-        needed.push(buckets::to_report(&output.bucket, output.prefix.as_deref()));
+        needed.push(buckets::output_permission(&output.bucket, output.prefix.as_deref()));
     }
-    check.bucket(needed, caller.require_s3_permissions).map(drop)
+    check.check_bucket(needed, caller.require_s3_permissions).map(drop)
 }

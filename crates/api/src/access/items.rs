@@ -19,23 +19,26 @@ use meridian_expression::{
 use meridian_model::{AttributeValue, Item};
 use meridian_wire::{ApiError, Checked, Fields, Node, Operation, Wording, table_name};
 
-use super::rights::{Needs, RequestContext, Resource, member, shared, table, table_or_index, text};
-use crate::errors::{expression, key as key_error};
+use super::rights::{
+    RequestContext, RequiredPermissions, Resource, common_item_context, member, table,
+    table_or_index, text,
+};
+use crate::errors::{expression_error, key_error};
 use crate::ops::{query, search_vectors};
 
 /// Adds the permissions that an item operation requires.
-pub fn add(needs: &mut Needs<'_>, operation: Operation, fields: &Fields) {
+pub fn add_permissions(needs: &mut RequiredPermissions<'_>, operation: Operation, fields: &Fields) {
     let action = operation.name();
     match operation {
         Operation::BatchGetItem | Operation::BatchWriteItem => {
             let Some(Node::Map(tables)) = fields.get("RequestItems") else { return };
-            for (name, asked) in tables {
+            for (name, requested) in tables {
                 needs.add_with_context(
                     action,
                     Resource::Table(table_name(name).to_owned()),
                     |request_context| {
-                        request_context.context = shared(fields, None);
-                        add_batch_context(request_context, asked)
+                        request_context.context = common_item_context(fields, None);
+                        add_batch_context(request_context, requested)
                     },
                 );
             }
@@ -56,60 +59,62 @@ pub fn add(needs: &mut Needs<'_>, operation: Operation, fields: &Fields) {
                     _ => "ConditionCheckItem",
                 };
                 needs.add_with_context(action, table(part, "TableName"), |request_context| {
-                    request_context.context = shared(fields, Some(operation));
+                    request_context.context = common_item_context(fields, Some(operation));
                     add_item_context(request_context, part)
                 });
             }
         }
         Operation::Query | Operation::Scan | Operation::SearchVectors => {
             needs.add_with_context(action, table_or_index(fields), |request_context| {
-                request_context.context = shared(fields, None);
+                request_context.context = common_item_context(fields, None);
                 add_page_context(request_context, operation, fields)
             });
         }
         _ => needs.add_with_context(action, table(fields, "TableName"), |request_context| {
-            request_context.context = shared(fields, None);
+            request_context.context = common_item_context(fields, None);
             add_item_context(request_context, fields)
         }),
     }
 }
 
-/// What a request about one item tells, or one action of a transaction.
+/// Adds the context of a single-item request, or of one action of a transaction.
 fn add_item_context(
     request_context: &mut RequestContext<'_>,
     fields: &Fields,
 ) -> Result<(), ApiError> {
-    if fields.names("ProjectionExpression") {
-        request_context.context.set(Key::Select, vec![selected(fields).to_owned()]);
+    if fields.shape_has_member("ProjectionExpression") {
+        request_context.context.set(Key::Select, vec![default_select(fields).to_owned()]);
     } else {
-        request_context.context.set(Key::ReturnValues, returned(fields));
+        request_context.context.set(Key::ReturnValues, return_values(fields));
     }
     if request_context.with_attributes {
-        request_context.context.set(Key::Attributes, attributes(fields)?.into_iter().collect());
+        request_context
+            .context
+            .set(Key::Attributes, named_attributes(fields)?.into_iter().collect());
     }
-    let leading = leading_keys(request_context.serving()?, fields)?;
+    let leading = leading_keys(request_context.serving_table()?, fields)?;
     request_context.context.set(Key::LeadingKeys, leading.into_iter().collect());
     Ok(())
 }
 
-/// What the part of a batch about one table tells.
+/// Adds the context of one table's part of a batch.
 fn add_batch_context(
     request_context: &mut RequestContext<'_>,
-    asked: &Node,
+    requested: &Node,
 ) -> Result<(), ApiError> {
-    let reads = if let Node::Fields(reads) = asked { Some(reads) } else { None };
+    let reads = if let Node::Fields(reads) = requested { Some(reads) } else { None };
     let mut named = BTreeSet::new();
     if let Some(reads) = reads {
-        request_context.context.set(Key::Select, vec![selected(reads).to_owned()]);
+        request_context.context.set(Key::Select, vec![default_select(reads).to_owned()]);
         if request_context.with_attributes {
-            named.extend(attributes(reads)?);
+            named.extend(named_attributes(reads)?);
         }
     }
     let keys = match reads.and_then(|reads| reads.get("Keys")) {
         Some(Node::List(keys)) => keys.as_slice(),
         _ => &[],
     };
-    let writes = if let Node::List(writes) = asked { writes.as_slice() } else { &[] };
+    let writes = if let Node::List(writes) = requested { writes.as_slice() } else { &[] };
     let writes = writes.iter().filter_map(|write| match write {
         Node::Fields(write) => Some(write.nodes().map(|(_, member)| member)),
         _ => None,
@@ -120,13 +125,13 @@ fn add_batch_context(
         match node {
             Node::Item(key) => {
                 named.extend(key.peek().keys().cloned());
-                leading.insert(leading_key(request_context.serving()?, key, false)?);
+                leading.insert(leading_key(request_context.serving_table()?, key, false)?);
             }
             Node::Fields(write) => {
                 if request_context.with_attributes {
-                    named.extend(attributes(write)?);
+                    named.extend(named_attributes(write)?);
                 }
-                leading.extend(leading_keys(request_context.serving()?, write)?);
+                leading.extend(leading_keys(request_context.serving_table()?, write)?);
             }
             _ => {}
         }
@@ -143,28 +148,30 @@ fn add_page_context(
     fields: &Fields,
 ) -> Result<(), ApiError> {
     let select = match text(fields, "Select") {
-        "" if fields.has("IndexName") && selected(fields) == ALL => "ALL_PROJECTED_ATTRIBUTES",
-        "" => selected(fields),
-        stated => stated,
+        "" if fields.has("IndexName") && default_select(fields) == ALL => {
+            "ALL_PROJECTED_ATTRIBUTES"
+        }
+        "" => default_select(fields),
+        specified => specified,
     };
     request_context.context.set(Key::Select, vec![select.to_owned()]);
     if request_context.with_attributes {
-        let mut named = attributes(fields)?;
-        // Scores reveal the vector.
-        let table = request_context.serving().ok();
+        let mut named = named_attributes(fields)?;
+        // Search scores reveal the vector, so the vector attribute counts as read.
+        let table = request_context.serving_table().ok();
         let index = table.and_then(|it| it.definition.global_index(text(fields, "IndexName")));
         named.extend(index.and_then(|it| Some(it.index.vector.as_ref()?.attribute.clone())));
         request_context.context.set(Key::Attributes, named.into_iter().collect());
     }
     if operation == Operation::SearchVectors
         && let Some(value) =
-            search_vectors::partition_value(request_context.serving()?, fields.clone())?
+            search_vectors::partition_value(request_context.serving_table()?, fields.clone())?
     {
-        request_context.context.set(Key::LeadingKeys, vec![text_of(&value)]);
+        request_context.context.set(Key::LeadingKeys, vec![key_value_text(&value)]);
     }
     if operation == Operation::Query {
-        let values = query::partition_values(request_context.serving()?, fields.clone())?;
-        let leading = values.first().map(text_of);
+        let values = query::partition_values(request_context.serving_table()?, fields.clone())?;
+        let leading = values.first().map(key_value_text);
         request_context.context.set(Key::LeadingKeys, leading.into_iter().collect());
     }
     Ok(())
@@ -181,52 +188,52 @@ fn leading_keys(table: &TableRecord, fields: &Fields) -> Result<Option<String>, 
 
 fn leading_key(
     table: &TableRecord,
-    stated: &Checked<Item>,
+    specified: &Checked<Item>,
     is_item: bool,
 ) -> Result<String, ApiError> {
     let schema = &table.definition.key;
-    match stated.peek().get(&schema.partition.name) {
-        Some(value) => Ok(text_of(value)),
+    match specified.peek().get(&schema.partition.name) {
+        Some(value) => Ok(key_value_text(value)),
         None => {
-            let item = stated.clone().checked(Wording::Current)?;
-            let key = if is_item { schema.key_of_item(&item) } else { schema.key_exact(&item) };
+            let item = specified.clone().validate(Wording::Current)?;
+            let key = if is_item { schema.key_of_item(&item) } else { schema.parse_key(&item) };
             Err(key.map_or_else(key_error, |_| ApiError::InternalServerError))
         }
     }
 }
 
-/// A value of a key as policies compare it: bytes as base64.
-pub fn text_of(value: &AttributeValue) -> String {
+/// Formats a key value as policies compare it. Binary values are encoded in base64.
+pub fn key_value_text(value: &AttributeValue) -> String {
     match value {
         AttributeValue::S(text) => text.clone(),
         AttributeValue::N(number) => number.to_string(),
         AttributeValue::B(bytes) => STANDARD.encode(bytes),
-        // No key is any of these.
+        // A key cannot have any other type.
         _ => String::new(),
     }
 }
 
 const ALL: &str = "ALL_ATTRIBUTES";
 
-/// What a read that states no `Select` shows.
-fn selected(fields: &Fields) -> &'static str {
+/// The default `Select` of a read.
+fn default_select(fields: &Fields) -> &'static str {
     let has = |name| member(fields, name).is_some();
     if has("ProjectionExpression") || has("AttributesToGet") { "SPECIFIC_ATTRIBUTES" } else { ALL }
 }
 
-/// What a write returns; also where its condition fails.
-fn returned(fields: &Fields) -> Vec<String> {
-    let stated = match text(fields, "ReturnValues") {
+/// The `ReturnValues` of a write, including those for a failed condition.
+fn return_values(fields: &Fields) -> Vec<String> {
+    let specified = match text(fields, "ReturnValues") {
         "" => "NONE",
-        stated => stated,
+        specified => specified,
     };
     let on_failure = text(fields, "ReturnValuesOnConditionCheckFailure");
     let on_failure = Some(on_failure).filter(|values| !["", "NONE"].contains(values));
-    std::iter::once(stated).chain(on_failure).map(str::to_owned).collect()
+    std::iter::once(specified).chain(on_failure).map(str::to_owned).collect()
 }
 
 /// The top-level attributes that a request names.
-fn attributes(fields: &Fields) -> Result<BTreeSet<String>, ApiError> {
+fn named_attributes(fields: &Fields) -> Result<BTreeSet<String>, ApiError> {
     let mut named = BTreeSet::new();
     let mut placeholders = placeholders(fields)?;
     for (member, node) in fields.nodes() {
@@ -241,7 +248,10 @@ fn attributes(fields: &Fields) -> Result<BTreeSet<String>, ApiError> {
                 named.extend(names.iter().map(Node::echo));
             }
             Node::Text(text) if member.ends_with("Expression") => {
-                named.extend(named_in(member, text, &mut placeholders).map_err(expression)?);
+                named.extend(
+                    attributes_in_expression(member, text, &mut placeholders)
+                        .map_err(expression_error)?,
+                );
             }
             _ => {}
         }
@@ -249,7 +259,7 @@ fn attributes(fields: &Fields) -> Result<BTreeSet<String>, ApiError> {
     Ok(named)
 }
 
-fn named_in(
+fn attributes_in_expression(
     member: &str,
     text: &str,
     placeholders: &mut Placeholders,
@@ -281,8 +291,8 @@ fn placeholders(fields: &Fields) -> Result<Placeholders, ApiError> {
         _ => None,
     };
     let values = match member(fields, "ExpressionAttributeValues") {
-        Some(Node::Item(values)) => Some(values.clone().checked(Wording::Current)?),
+        Some(Node::Item(values)) => Some(values.clone().validate(Wording::Current)?),
         _ => None,
     };
-    Placeholders::new(names, values).map_err(|error| expression(error.into()))
+    Placeholders::new(names, values).map_err(|error| expression_error(error.into()))
 }

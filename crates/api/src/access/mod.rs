@@ -13,6 +13,7 @@
 //!
 //! Tested by `api_tests/authorization/access.rs` of `meridian-node`, and the decisions themselves by `meridian-access`.
 
+mod backups;
 mod buckets;
 mod bulk_puts;
 mod items;
@@ -23,26 +24,28 @@ mod statements;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use meridian_access::{Action, Context, Identity, Key, Policy, Refusal, Request, Why};
+use meridian_access::{Action, Context, DenialReason, Identity, Key, Policy, Refusal, Request};
 use meridian_control::time::iso_label;
 use meridian_wire::{ApiError, Fields, Node, Operation};
 
 use crate::backend::Backend;
 use crate::request::context::RequestContext;
+pub use backups::find_permitted_backup;
 use buckets::Permission;
 pub use bulk_puts::{BulkAccess, check_bulk_put};
+use meridian_routing::fencing::Tokens;
 pub use rewinds::check_rewind;
-use rights::{Needs, RequiredPermission, Resource};
+use rights::{RequiredPermission, RequiredPermissions, Resource};
 
 /// Who sent a request, as its signature proves.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sender {
     pub identity: Arc<Identity>,
-    /// The id under which a bulk put looks the identity up again. It is empty at the admin listener.
+    /// The access key id, by which a bulk put looks up the identity again. It is empty at the admin listener.
     pub access_key: String,
-    /// The address that the request came from: the router's, if there is one without TLS.
+    /// The peer address of the request. Behind a router without TLS, this is the router's address.
     pub address: IpAddr,
-    /// Whether it came over TLS.
+    /// Whether the request arrived over TLS.
     pub is_encrypted: bool,
 }
 
@@ -51,26 +54,36 @@ pub fn check(
     backend: &dyn Backend,
     context: &RequestContext,
     sender: Option<&Sender>,
-    (operation, fields): (Operation, &Fields),
+    operation: Operation,
+    fields: &Fields,
+    fencing_tokens: Option<&Tokens>,
 ) -> Result<(), ApiError> {
     let Some(sender) = sender else { return Ok(()) };
     if sender.identity.policies.is_none() && !backend.has_resource_policies() {
         return Ok(());
     }
-    let (region, identity) = (context.region.as_str(), &*sender.identity);
-    let mut needs = Needs { backend, region, identity, permissions: Vec::new() };
+    let region = context.region.as_str();
+    let identity = &*sender.identity;
+    let mut needs =
+        RequiredPermissions { backend, region, identity, fencing_tokens, permissions: Vec::new() };
     needs.add(operation, fields);
     let check = Check { region, sender, now_ms: backend.now_ms() };
     needs.permissions.into_iter().try_for_each(|permission| check.permission(permission))?;
-    let tolerated =
-        check.bucket(buckets::needed(operation, fields), context.require_s3_permissions)?;
+    let tolerated = check.check_bucket(
+        buckets::required_permissions(operation, fields),
+        context.require_s3_permissions,
+    )?;
     if let Some(refusal) = tolerated {
         tracing::warn!(
             reason = refusal.to_string(),
             "an import or export would be refused with `require_s3_permissions = true`"
         );
     }
-    if operation == Operation::PutResourcePolicy { check.keeps_access(fields) } else { Ok(()) }
+    if operation == Operation::PutResourcePolicy {
+        check.check_keeps_access(fields)
+    } else {
+        Ok(())
+    }
 }
 
 /// Refuses a sender who may not scan a table or one of its indexes, and thus may not see its keys.
@@ -78,7 +91,8 @@ pub fn check_scan(
     backend: &dyn Backend,
     region: &str,
     sender: &Sender,
-    (table, index): (&str, Option<&str>),
+    table: &str,
+    index: Option<&str>,
 ) -> Result<(), ApiError> {
     let mut body = Vec::new();
     let mut object = meridian_wire::json::Object::open(&mut body);
@@ -93,7 +107,7 @@ pub fn check_scan(
         endpoint: String::new(),
         require_s3_permissions: false,
     };
-    check(backend, &context, Some(sender), (Operation::Scan, &fields))
+    check(backend, &context, Some(sender), Operation::Scan, &fields, None)
 }
 
 struct Check<'a> {
@@ -103,12 +117,12 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    /// Adds the condition keys that every request has, as far as a policy asks about them.
-    fn add_general(&self, context: &mut Context, of_resource: Option<&Policy>) {
+    /// Adds the global condition keys that a policy uses.
+    fn add_global_keys(&self, context: &mut Context, resource_policy: Option<&Policy>) {
         let Check { region, sender, now_ms } = *self;
         let mut add = |key: Key, value: &dyn Fn() -> String| {
-            if sender.identity.asks_about(&key)
-                || of_resource.is_some_and(|its| its.asks_about(&key))
+            if sender.identity.uses_condition_key(&key)
+                || resource_policy.is_some_and(|it| it.uses_condition_key(&key))
             {
                 context.set(key, vec![value()]);
             }
@@ -122,17 +136,18 @@ impl Check<'_> {
 
     fn permission(&self, mut permission: RequiredPermission) -> Result<(), ApiError> {
         let context = std::mem::take(&mut permission.context);
-        // One that an earlier release stored may name what is not supported: it has no effect, as it had none then.
-        let policy = permission.stored().and_then(|stored| stored.read().ok());
-        let (action, resource) = (permission.action, &permission.resource);
+        // A policy stored by an earlier release may use unsupported elements. It is ignored, as it was then.
+        let policy = permission.stored_policy().and_then(|stored| stored.parse().ok());
+        let action = permission.action;
+        let resource = &permission.resource;
         let decided = self.decide(action, resource, context, policy);
-        decided.map_err(|refusal| permission.otherwise.clone().unwrap_or(refusal))?;
-        permission.fault.map_or(Ok(()), Err)
+        decided.map_err(|refusal| permission.denial_override.clone().unwrap_or(refusal))?;
+        permission.context_error.map_or(Ok(()), Err)
     }
 
-    /// Refuses what is denied on a bucket, and what is not allowed if `is_allow_required`. Returns the first
-    /// refusal that was tolerated.
-    fn bucket(
+    /// Refuses explicit denies on a bucket, and also implicit denies if `is_allow_required`. Returns the first refusal
+    /// that was tolerated.
+    fn check_bucket(
         &self,
         needed: Vec<Permission>,
         is_allow_required: bool,
@@ -140,10 +155,10 @@ impl Check<'_> {
         let mut tolerated = None;
         for Permission { action, arn, mut context } in needed {
             let action = Action::named(action).ok_or(ApiError::InternalServerError)?;
-            self.add_general(&mut context, None);
+            self.add_global_keys(&mut context, None);
             let request = Request { action, resource: &arn, context: &context };
             let Err(refusal) = self.sender.identity.decide(&request, None) else { continue };
-            if is_allow_required || !matches!(refusal.why, Why::NotAllowed(_)) {
+            if is_allow_required || !matches!(refusal.why, DenialReason::NotAllowed(_)) {
                 return Err(ApiError::AccessDenied(refusal.to_string()));
             }
             tolerated.get_or_insert(refusal);
@@ -159,22 +174,23 @@ impl Check<'_> {
         policy: Option<&Policy>,
     ) -> Result<(), ApiError> {
         let action = Action::named(action).ok_or(ApiError::InternalServerError)?;
-        self.add_general(&mut context, policy);
+        self.add_global_keys(&mut context, policy);
         let arn = resource.arn(self.region);
         let request = Request { action, resource: &arn, context: &context };
         let decided = self.sender.identity.decide(&request, policy);
         decided.map_err(|refusal| ApiError::AccessDenied(refusal.to_string()))
     }
 
-    /// Refuses a policy that would keep its sender from changing it again, unless that is confirmed.
-    fn keeps_access(&self, fields: &Fields) -> Result<(), ApiError> {
-        let (Some(Node::Text(arn)), Some(Node::Text(text))) =
-            (fields.get("ResourceArn"), fields.get("Policy"))
-        else {
+    /// Refuses a policy that would prevent its sender from changing the policy again, unless the request confirms this.
+    fn check_keeps_access(&self, fields: &Fields) -> Result<(), ApiError> {
+        let Some(Node::Text(arn)) = fields.get("ResourceArn") else {
+            return Ok(());
+        };
+        let Some(Node::Text(text)) = fields.get("Policy") else {
             return Ok(());
         };
         let is_confirmed = fields.get("ConfirmRemoveSelfResourceAccess") == Some(&Node::Flag(true));
-        // What is no policy is refused by the operation.
+        // The operation itself rejects an invalid policy.
         let Some(policy) = Policy::of_resource(text).ok().filter(|_| !is_confirmed) else {
             return Ok(());
         };

@@ -25,12 +25,13 @@ pub fn check_rewind(
 ) -> Result<(), ApiError> {
     let now_ms = backend.now_ms();
     let (sender, key) = sender_of(caller, key, now_ms)?;
-    if !AdminPermission::Operate.is_among(&key.admin) {
+    if !AdminPermission::Operate.is_granted_by(&key.admin) {
         let text = format!("{} needs the permission `operate`", key.identity.user.arn());
         return Err(ApiError::AccessDenied(text));
     }
-    let (check, table) = (Check { region, sender: &sender, now_ms }, backend.table(name));
-    let policy = table.as_ref().and_then(|table| table.own.policy_of(None)?.read().ok());
+    let check = Check { region, sender: &sender, now_ms };
+    let table = backend.table(name);
+    let policy = table.as_ref().and_then(|table| table.own.policy_of(None)?.parse().ok());
     let context = Context::default()
         .with(Key::EveryItem, "true")
         .with(Key::Select, "ALL_ATTRIBUTES")

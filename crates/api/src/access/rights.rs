@@ -17,28 +17,29 @@ use meridian_wire::{ApiError, Fields, Node, Operation, table_name};
 use super::{items, statements};
 use crate::backend::Backend;
 use crate::backups::backup_records;
-use crate::errors::not_found;
+use crate::errors::resource_not_found_error;
 use crate::import_export::bulk_puts;
 use crate::streams::ShardIterator;
 use crate::tables::table_lookup;
+use meridian_routing::fencing::Tokens;
 
-/// What a table is filled with and read by, when it is restored or replicated.
+/// The actions that a restore or replication needs on the table that it fills.
 const DATA_ACTIONS: [&str; 7] =
     ["BatchWriteItem", "DeleteItem", "GetItem", "PutItem", "Query", "Scan", "UpdateItem"];
 
-/// What an action is about.
+/// The resource to which an action applies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Resource {
     Table(String),
     Index(String, String),
     /// A stream of a table, by its label.
     Stream(String, String),
-    /// Anything else, by its ARN; `*` for nothing in particular.
+    /// Any other resource, identified by its ARN, or `*` if the action has no specific resource.
     Other(String),
 }
 
 impl Resource {
-    /// The table, or what belongs to it, that an ARN names.
+    /// Parses the ARN of a table or of one of its subresources.
     pub fn of_arn(arn: &str) -> Self {
         match table_name(arn).split_once('/') {
             None if table_name(arn) == arn => Resource::Other(arn.to_owned()),
@@ -59,7 +60,7 @@ impl Resource {
         }
     }
 
-    /// The table whose policy, or that of whose stream, is about it.
+    /// The table that stores this resource's policy.
     pub fn table(&self) -> Option<&str> {
         match self {
             Resource::Table(table) | Resource::Index(table, _) | Resource::Stream(table, _) => {
@@ -86,14 +87,14 @@ pub struct RequiredPermission {
     pub context: Context,
     /// Why the context could not be read. This error is returned to a caller who has the permission
     /// even without the missing context.
-    pub fault: Option<ApiError>,
-    /// What is answered in place of a refusal that would tell of something hidden.
-    pub otherwise: Option<ApiError>,
+    pub context_error: Option<ApiError>,
+    /// The error to return instead of a denial, if the denial would reveal that a resource exists.
+    pub denial_override: Option<ApiError>,
 }
 
 impl RequiredPermission {
     /// The policy of the resource as it is stored.
-    pub fn stored(&self) -> Option<&ResourcePolicy> {
+    pub fn stored_policy(&self) -> Option<&ResourcePolicy> {
         self.table.as_ref()?.own.policy_of(self.resource.stream())
     }
 }
@@ -101,28 +102,32 @@ impl RequiredPermission {
 /// The context that a request supplies for one permission.
 pub struct RequestContext<'t> {
     table: Option<&'t TableRecord>,
-    /// Whether a policy asks which attributes the request names.
+    pub fencing_tokens: Option<&'t Tokens>,
+    /// Whether a policy uses the condition key `dynamodb:Attributes`.
     pub with_attributes: bool,
     pub context: Context,
 }
 
 impl RequestContext<'_> {
     /// The table, if it serves items.
-    pub fn serving(&self) -> Result<&TableRecord, ApiError> {
-        self.table.filter(|table| table_lookup::takes_items(table)).ok_or_else(not_found)
+    pub fn serving_table(&self) -> Result<&TableRecord, ApiError> {
+        self.table
+            .filter(|table| table_lookup::accepts_item_requests(table, self.fencing_tokens))
+            .ok_or_else(resource_not_found_error)
     }
 }
 
 /// The permissions that a request requires, omitting those that no policy could deny.
-pub struct Needs<'a> {
+pub struct RequiredPermissions<'a> {
     pub backend: &'a dyn Backend,
     pub region: &'a str,
     pub identity: &'a Identity,
+    pub fencing_tokens: Option<&'a Tokens>,
     pub permissions: Vec<RequiredPermission>,
 }
 
-impl Needs<'_> {
-    pub fn on(&mut self, action: &'static str, resource: Resource) {
+impl RequiredPermissions<'_> {
+    pub fn require(&mut self, action: &'static str, resource: Resource) {
         self.add_with_context(action, resource, |_| Ok(()));
     }
 
@@ -135,27 +140,37 @@ impl Needs<'_> {
     ) {
         let table = resource.table().and_then(|name| self.backend.table(name));
         let context = Context::default();
-        let mut permission =
-            RequiredPermission { action, resource, table, context, fault: None, otherwise: None };
-        let stored = permission.stored();
+        let mut permission = RequiredPermission {
+            action,
+            resource,
+            table,
+            context,
+            context_error: None,
+            denial_override: None,
+        };
+        let stored = permission.stored_policy();
         if self.identity.policies.is_none() && stored.is_none() {
             return;
         }
-        let asks = |stored: &ResourcePolicy| {
-            stored.read().is_ok_and(|policy| policy.asks_about(&Key::Attributes))
+        let uses_attributes = |stored: &ResourcePolicy| {
+            stored.parse().is_ok_and(|policy| policy.uses_condition_key(&Key::Attributes))
         };
-        let with_attributes =
-            self.identity.asks_about(&Key::Attributes) || stored.is_some_and(asks);
+        let with_attributes = self.identity.uses_condition_key(&Key::Attributes)
+            || stored.is_some_and(uses_attributes);
         let context = Context::default();
-        let mut request_context =
-            RequestContext { table: permission.table.as_deref(), with_attributes, context };
-        let fault = add_context(&mut request_context).err();
+        let mut request_context = RequestContext {
+            table: permission.table.as_deref(),
+            fencing_tokens: self.fencing_tokens,
+            with_attributes,
+            context,
+        };
+        let context_error = add_context(&mut request_context).err();
         permission.context = request_context.context;
-        permission.fault = fault;
+        permission.context_error = context_error;
         self.permissions.push(permission);
     }
 
-    /// Adds what an operation needs.
+    /// Adds the permissions that an operation requires.
     pub fn add(&mut self, operation: Operation, fields: &Fields) {
         let action = operation.name();
         match operation {
@@ -169,10 +184,10 @@ impl Needs<'_> {
             | Operation::BatchGetItem
             | Operation::BatchWriteItem
             | Operation::TransactGetItems
-            | Operation::TransactWriteItems => items::add(self, operation, fields),
+            | Operation::TransactWriteItems => items::add_permissions(self, operation, fields),
             Operation::ExecuteStatement
             | Operation::BatchExecuteStatement
-            | Operation::ExecuteTransaction => statements::add(self, operation, fields),
+            | Operation::ExecuteTransaction => statements::add_permissions(self, operation, fields),
             Operation::CreateBackup
             | Operation::DeleteTable
             | Operation::DescribeContinuousBackups
@@ -185,11 +200,11 @@ impl Needs<'_> {
             | Operation::DescribeTimeToLive
             | Operation::UpdateContinuousBackups
             | Operation::UpdateTableReplicaAutoScaling
-            | Operation::UpdateTimeToLive => self.on(action, table(fields, "TableName")),
+            | Operation::UpdateTimeToLive => self.require(action, table(fields, "TableName")),
             Operation::DescribeContributorInsights | Operation::UpdateContributorInsights => {
-                self.on(action, table_or_index(fields));
+                self.require(action, table_or_index(fields));
             }
-            Operation::ProbeTable => self.on("DescribeTable", table(fields, "TableName")),
+            Operation::ProbeTable => self.require("DescribeTable", table(fields, "TableName")),
             Operation::CreateTable => self.create_table(fields),
             Operation::UpdateTable => self.update_table(fields),
             Operation::DeleteResourcePolicy
@@ -197,40 +212,48 @@ impl Needs<'_> {
             | Operation::PutResourcePolicy
             | Operation::ListTagsOfResource
             | Operation::TagResource
-            | Operation::UntagResource => self.on(action, of_arn(fields, "ResourceArn")),
+            | Operation::UntagResource => self.require(action, of_arn(fields, "ResourceArn")),
             Operation::DescribeStream | Operation::GetShardIterator => {
-                self.on(action, of_arn(fields, "StreamArn"));
+                self.require(action, of_arn(fields, "StreamArn"));
             }
             Operation::GetRecords => {
                 let iterator = text(fields, "ShardIterator");
                 let read = ShardIterator::parse(iterator, 0);
                 let any = || Resource::Stream("*".to_owned(), "*".to_owned());
-                self.on(action, read.map_or_else(|_| any(), |read| Resource::of_arn(&read.stream)));
+                self.require(
+                    action,
+                    read.map_or_else(|_| any(), |read| Resource::of_arn(&read.stream)),
+                );
             }
             Operation::DescribeBackup | Operation::DeleteBackup => self.backup(action, fields),
             Operation::RestoreTableFromBackup => {
                 self.backup(action, fields);
-                self.data(&Resource::Table(text(fields, "TargetTableName").to_owned()));
+                self.require_data_actions(&Resource::Table(
+                    text(fields, "TargetTableName").to_owned(),
+                ));
             }
             Operation::RestoreTableToPointInTime => self.restore(fields),
-            Operation::ExportTableToPointInTime => self.on(action, of_arn(fields, "TableArn")),
-            // The operation takes only the ARNs that it would give itself.
+            Operation::ExportTableToPointInTime => self.require(action, of_arn(fields, "TableArn")),
+            // These operations accept only canonical ARNs.
             Operation::DescribeExport => {
-                self.on(action, Resource::Other(text(fields, "ExportArn").to_owned()));
+                self.require(action, Resource::Other(text(fields, "ExportArn").to_owned()));
             }
             Operation::DescribeImport => {
-                self.on(action, Resource::Other(text(fields, "ImportArn").to_owned()));
+                self.require(action, Resource::Other(text(fields, "ImportArn").to_owned()));
             }
             Operation::CancelBulkOperation | Operation::DescribeBulkOperation => {
-                self.on(action, Resource::Other(text(fields, "BulkOperationArn").to_owned()));
+                self.require(action, Resource::Other(text(fields, "BulkOperationArn").to_owned()));
             }
             Operation::StartBulkPutItems => {
-                self.on("StartBulkOperation", Resource::Other(bulk_puts::arn(self.region, "*")));
-                self.on("BulkPutItems", table(fields, "TableName"));
+                self.require(
+                    "StartBulkOperation",
+                    Resource::Other(bulk_puts::arn(self.region, "*")),
+                );
+                self.require("BulkPutItems", table(fields, "TableName"));
             }
             Operation::ImportTable => {
-                if let Some(Node::Fields(made)) = fields.get("TableCreationParameters") {
-                    self.on(action, table(made, "TableName"));
+                if let Some(Node::Fields(created)) = fields.get("TableCreationParameters") {
+                    self.require(action, table(created, "TableName"));
                 }
             }
             Operation::CreateGlobalTable
@@ -238,13 +261,13 @@ impl Needs<'_> {
             | Operation::UpdateGlobalTableSettings => self.global_table(action, fields),
             Operation::DescribeGlobalTable | Operation::DescribeGlobalTableSettings => {
                 let name = text(fields, "GlobalTableName");
-                self.on(action, Resource::Other(global_table_arn(name)));
+                self.require(action, Resource::Other(global_table_arn(name)));
             }
-            Operation::ListTables => self.on(action, Resource::Table("*".to_owned())),
+            Operation::ListTables => self.require(action, Resource::Table("*".to_owned())),
             Operation::ListStreams => {
                 let named = fields.has("TableName").then(|| table_name(text(fields, "TableName")));
                 let named = named.unwrap_or("*").to_owned();
-                self.on(action, Resource::Stream(named, "*".to_owned()));
+                self.require(action, Resource::Stream(named, "*".to_owned()));
             }
             Operation::DescribeEndpoints
             | Operation::DescribeLimits
@@ -253,18 +276,18 @@ impl Needs<'_> {
             | Operation::ListContributorInsights
             | Operation::ListExports
             | Operation::ListGlobalTables
-            | Operation::ListImports => self.on(action, Resource::Other("*".to_owned())),
+            | Operation::ListImports => self.require(action, Resource::Other("*".to_owned())),
         }
     }
 
     fn create_table(&mut self, fields: &Fields) {
-        let made = table(fields, "TableName");
-        self.on("CreateTable", made.clone());
+        let created = table(fields, "TableName");
+        self.require("CreateTable", created.clone());
         if fields.has("Tags") {
-            self.on("TagResource", made.clone());
+            self.require("TagResource", created.clone());
         }
         if fields.has("ResourcePolicy") {
-            self.on("PutResourcePolicy", made);
+            self.require("PutResourcePolicy", created);
         }
     }
 
@@ -272,48 +295,48 @@ impl Needs<'_> {
     fn update_table(&mut self, fields: &Fields) {
         let changed = table(fields, "TableName");
         let name = changed.table().unwrap_or_default().to_owned();
-        self.on("UpdateTable", changed);
+        self.require("UpdateTable", changed);
         let Some(Node::List(updates)) = fields.get("ReplicaUpdates") else { return };
         for update in updates {
             let Node::Fields(update) = update else { continue };
             for (change, node) in update.nodes() {
                 let Node::Fields(member) = node else { continue };
-                let there = self.replica(text(member, "RegionName"), &name);
+                let remote = self.replica(text(member, "RegionName"), &name);
                 let actions: &[&'static str] = match change {
                     "Create" => &["CreateTable", "CreateTableReplica"],
                     "Delete" => &["DeleteTable", "DeleteTableReplica"],
                     "Disassociate" => &["DisassociateTableReplica"],
                     _ => &["UpdateTable"],
                 };
-                actions.iter().for_each(|action| self.on(action, there.clone()));
+                actions.iter().for_each(|action| self.require(action, remote.clone()));
                 if change == "Create" {
-                    self.data(&there);
+                    self.require_data_actions(&remote);
                 }
             }
         }
     }
 
-    fn data(&mut self, table: &Resource) {
-        DATA_ACTIONS.iter().for_each(|action| self.on(action, table.clone()));
+    fn require_data_actions(&mut self, table: &Resource) {
+        DATA_ACTIONS.iter().for_each(|action| self.require(action, table.clone()));
     }
 
     /// The operation finds a backup by its label alone. If the backup belongs to a different table
     /// than the ARN names, a caller without permission on it is told that it does not exist.
     fn backup(&mut self, action: &'static str, fields: &Fields) {
         let arn = text(fields, "BackupArn");
-        let stated = format!("{}{}", table_arn(self.region, ""), table_name(arn));
-        let label = backup_records::label(arn).unwrap_or_default();
+        let specified = format!("{}{}", table_arn(self.region, ""), table_name(arn));
+        let label = backup_records::parse_label(arn).unwrap_or_default();
         let backups = self.backend.backups();
         let found = backups.iter().find(|backup| backup.label() == label);
-        let real = found
+        let actual = found
             .map(|backup| format!("{}/backup/{label}", table_arn(self.region, &backup.table_name)));
-        let real = real.filter(|real| *real != stated);
-        self.on(action, Resource::Other(stated));
-        if let Some(real) = real {
-            self.on(action, Resource::Other(real));
-            // No policy of a resource is about backups: it is left out where the one before was.
+        let actual = actual.filter(|actual| *actual != specified);
+        self.require(action, Resource::Other(specified));
+        if let Some(actual) = actual {
+            self.require(action, Resource::Other(actual));
+            // Backups have no resource policy, so this permission is omitted only if the previous one was too.
             if let Some(hidden) = self.permissions.last_mut() {
-                hidden.otherwise = Some(backup_records::not_found(arn));
+                hidden.denial_override = Some(backup_records::not_found_error(arn));
             }
         }
     }
@@ -322,30 +345,30 @@ impl Needs<'_> {
         let action = "RestoreTableToPointInTime";
         let arn = text(fields, "SourceTableArn");
         let name = if arn.is_empty() { text(fields, "SourceTableName") } else { table_name(arn) };
-        self.on(action, Resource::Table(name.to_owned()));
-        // It may be the table of that region which is restored.
+        self.require(action, Resource::Table(name.to_owned()));
+        // The source of the restore may be the table in the ARN's region.
         if let Some(region) = arn_region(arn).filter(|region| *region != self.region) {
-            self.on(action, self.replica(region, name));
+            self.require(action, self.replica(region, name));
         }
-        self.data(&Resource::Table(text(fields, "TargetTableName").to_owned()));
+        self.require_data_actions(&Resource::Table(text(fields, "TargetTableName").to_owned()));
     }
 
-    /// The global table, the table here, and those in the regions that are named.
+    /// Requires the action on the global table, the local table and the replica in each named region.
     fn global_table(&mut self, action: &'static str, fields: &Fields) {
         let name = text(fields, "GlobalTableName");
-        self.on(action, Resource::Other(global_table_arn(name)));
-        self.on(action, Resource::Table(name.to_owned()));
+        self.require(action, Resource::Other(global_table_arn(name)));
+        self.require(action, Resource::Table(name.to_owned()));
         let mut regions = BTreeSet::new();
         for (_, node) in fields.nodes() {
-            named_regions(node, &mut regions);
+            collect_regions(node, &mut regions);
         }
         regions.remove(self.region);
         for region in regions {
-            self.on(action, self.replica(region, name));
+            self.require(action, self.replica(region, name));
         }
     }
 
-    /// The table of a region. Only the policy of the one here is known.
+    /// The table's replica in a region. Only the local replica's resource policy is known.
     fn replica(&self, region: &str, name: &str) -> Resource {
         if region == self.region {
             return Resource::Table(name.to_owned());
@@ -355,16 +378,16 @@ impl Needs<'_> {
 }
 
 /// Collects every `RegionName` of a part of a request.
-fn named_regions<'f>(node: &'f Node, regions: &mut BTreeSet<&'f str>) {
+fn collect_regions<'f>(node: &'f Node, regions: &mut BTreeSet<&'f str>) {
     match node {
-        Node::List(list) => list.iter().for_each(|one| named_regions(one, regions)),
+        Node::List(list) => list.iter().for_each(|element| collect_regions(element, regions)),
         Node::Fields(fields) => {
             for (member, node) in fields.nodes() {
                 match node {
                     Node::Text(region) if member == "RegionName" => {
                         regions.insert(region);
                     }
-                    other => named_regions(other, regions),
+                    other => collect_regions(other, regions),
                 }
             }
         }
@@ -372,12 +395,12 @@ fn named_regions<'f>(node: &'f Node, regions: &mut BTreeSet<&'f str>) {
     }
 }
 
-/// A member of a request; none if its shape lacks it.
+/// Returns a member of a request, or `None` if the request's shape has no such member.
 pub fn member<'f>(fields: &'f Fields, name: &str) -> Option<&'f Node> {
-    if fields.names(name) { fields.get(name) } else { None }
+    if fields.shape_has_member(name) { fields.get(name) } else { None }
 }
 
-/// A text of a request; empty if it is absent.
+/// Returns a string member of a request, or an empty string if the member is absent.
 pub fn text<'f>(fields: &'f Fields, name: &str) -> &'f str {
     match member(fields, name) {
         Some(Node::Text(text)) => text,
@@ -403,11 +426,11 @@ fn of_arn(fields: &Fields, name: &str) -> Resource {
     Resource::of_arn(text(fields, name))
 }
 
-/// What every request about items tells beside them.
-pub fn shared(fields: &Fields, enclosing: Option<Operation>) -> Context {
+/// The condition context that all item requests share.
+pub fn common_item_context(fields: &Fields, enclosing: Option<Operation>) -> Context {
     let capacity = match text(fields, "ReturnConsumedCapacity") {
         "" => "NONE",
-        stated => stated,
+        specified => specified,
     };
     let context = Context::default().with(Key::ReturnConsumedCapacity, capacity);
     match enclosing {

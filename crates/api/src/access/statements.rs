@@ -12,32 +12,33 @@ use meridian_expression::Path;
 use meridian_expression::partiql::{Returning, Statement};
 use meridian_wire::{ApiError, Fields, Node, Operation, table_name};
 
-use super::items::text_of;
-use super::rights::{Needs, RequestContext, Resource, shared};
+use super::items::key_value_text;
+use super::rights::{RequestContext, RequiredPermissions, Resource, common_item_context};
 use crate::backend::Backend;
 use crate::partiql::{Plan, Request, plan};
 
 /// Adds the permission that each statement of a request requires.
-pub fn add(needs: &mut Needs<'_>, operation: Operation, fields: &Fields) {
+pub fn add_permissions(needs: &mut RequiredPermissions<'_>, operation: Operation, fields: &Fields) {
     let list = match operation {
         Operation::ExecuteTransaction => fields.get("TransactStatements"),
         Operation::BatchExecuteStatement => fields.get("Statements"),
-        _ => return one(needs, fields, &shared(fields, None)),
+        _ => return add_statement(needs, fields, &common_item_context(fields, None)),
     };
-    let enclosing = Some(operation).filter(|one| *one == Operation::ExecuteTransaction);
-    let shared = shared(fields, enclosing);
+    let enclosing = Some(operation).filter(|it| *it == Operation::ExecuteTransaction);
+    let shared = common_item_context(fields, enclosing);
     let Some(Node::List(list)) = list else { return };
     for node in list {
-        if let Node::Fields(stated) = node {
-            one(needs, stated, &shared);
+        if let Node::Fields(specified) = node {
+            add_statement(needs, specified, &shared);
         }
     }
 }
 
-fn one(needs: &mut Needs<'_>, stated: &Fields, shared: &Context) {
-    let request = Request::take(&mut stated.clone());
-    let read = request.and_then(|request| Ok((request.member()?, request.old_on_failure)));
-    // What cannot be read does nothing, and the operation says so.
+fn add_statement(needs: &mut RequiredPermissions<'_>, specified: &Fields, shared: &Context) {
+    let request = Request::take(&mut specified.clone());
+    let read =
+        request.and_then(|request| Ok((request.parse_in_transaction()?, request.old_on_failure)));
+    // An invalid statement needs no permission, because the operation rejects it.
     let Ok((statement, old_on_failure)) = read else { return };
     let name = table_name(statement.table()).to_owned();
     let (action, index) = match &statement {
@@ -70,16 +71,21 @@ fn add_context(
         request_context.context.set(Key::Select, vec![columns.to_owned()]);
         true
     } else {
-        request_context.context.set(Key::ReturnValues, returned(&statement, old_on_failure));
+        request_context.context.set(Key::ReturnValues, return_values(&statement, old_on_failure));
         false
     };
     if request_context.with_attributes {
-        request_context.context.set(Key::Attributes, attributes(&statement).into_iter().collect());
+        request_context
+            .context
+            .set(Key::Attributes, named_attributes(&statement).into_iter().collect());
     }
-    let keys: Option<Vec<String>> = match plan(backend, statement, old_on_failure)? {
-        Plan::One(read) => Some(vec![text_of(&read.key.partition)]),
-        Plan::Write(write) => Some(vec![text_of(&write.write.key.partition)]),
-        Plan::Pages(pages) => pages.leading_keys.map(|keys| keys.iter().map(text_of).collect()),
+    let plan = plan(backend, statement, old_on_failure, request_context.fencing_tokens)?;
+    let keys: Option<Vec<String>> = match plan {
+        Plan::SingleItem(read) => Some(vec![key_value_text(&read.key.partition)]),
+        Plan::Write(write) => Some(vec![key_value_text(&write.write.key.partition)]),
+        Plan::Pages(pages) => {
+            pages.leading_keys.map(|keys| keys.iter().map(key_value_text).collect())
+        }
     };
     if is_select {
         request_context.context.set(Key::FullTableScan, vec![keys.is_none().to_string()]);
@@ -88,13 +94,13 @@ fn add_context(
     Ok(())
 }
 
-fn returned(statement: &Statement, old_on_failure: bool) -> Vec<String> {
+fn return_values(statement: &Statement, old_on_failure: bool) -> Vec<String> {
     let returning = match statement {
         Statement::Update(update) => update.returning,
         Statement::Delete(delete) => delete.returning_old.then_some(Returning::AllOld),
         Statement::Select(_) | Statement::Insert(_) | Statement::Exists(_) => None,
     };
-    let stated = match returning {
+    let specified = match returning {
         None => "NONE",
         Some(Returning::AllOld) => "ALL_OLD",
         Some(Returning::ModifiedOld) => "UPDATED_OLD",
@@ -102,11 +108,11 @@ fn returned(statement: &Statement, old_on_failure: bool) -> Vec<String> {
         Some(Returning::ModifiedNew) => "UPDATED_NEW",
     };
     let on_failure = old_on_failure.then_some("ALL_OLD");
-    std::iter::once(stated).chain(on_failure).map(str::to_owned).collect()
+    std::iter::once(specified).chain(on_failure).map(str::to_owned).collect()
 }
 
 /// The top-level attributes that a statement names.
-fn attributes(statement: &Statement) -> BTreeSet<String> {
+fn named_attributes(statement: &Statement) -> BTreeSet<String> {
     let of = |path: &Path| path.attribute.to_string();
     let (mut named, condition): (BTreeSet<String>, _) = match statement {
         Statement::Select(select) => {

@@ -11,35 +11,37 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_base::TableId;
-use meridian_control::region::{ArchiveOwner, Recovery, TableRecord};
+use meridian_control::region::{ArchiveOwner, BackupAddress, BackupRecord, Recovery, TableRecord};
 use meridian_control::table::{TableDefinition, TableStatus};
 use meridian_control::time::iso_label;
 use meridian_wire::ApiError;
 use meridian_wire::json::Object;
 
 use crate::backend::Backend;
-use crate::errors::backend as unanswered;
+use crate::errors::backend_error;
 
 /// Length of a day, ms.
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
-/// How long a table's description waits for the archive: a router gives a node up after 1.5 s.
-const SHOWN_WITHIN: Duration = Duration::from_secs(1);
+/// How long a description waits for the archive. This is below the 1.5 s after which a router stops
+/// waiting for a node.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Which times of a table the archive can bring back.
+/// The window of times to which the archive can restore a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restorable {
-    /// The earliest, ms since the Unix epoch.
+    /// The earliest restorable time, in ms since the Unix epoch.
     pub earliest_ms: u64,
-    /// The latest, ms since the Unix epoch.
+    /// The latest restorable time, in ms since the Unix epoch.
     pub latest_ms: u64,
 }
 
-/// Times that an archive cannot resolve, because the writes that were made then have later commit times.
+/// A period to which an archive cannot restore, because the clocks were set back and the writes of
+/// that period have later commit times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AmbiguousPeriod {
     pub from_ms: u64,
-    /// The first time that can be resolved again.
+    /// The exclusive end of the period.
     pub until_ms: u64,
 }
 
@@ -49,7 +51,7 @@ impl AmbiguousPeriod {
     }
 }
 
-/// Why a time is refused.
+/// The error message for a time within the period.
 impl fmt::Display for AmbiguousPeriod {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
@@ -62,19 +64,38 @@ impl fmt::Display for AmbiguousPeriod {
     }
 }
 
-/// A table of another region, as that region's archive has it.
+/// A table of another region, or one that had a name earlier, as the archive records it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArchivedTable {
-    /// Whose archive it is.
-    pub owner: ArchiveOwner,
+    /// The owner of the archive; `None` for the one that this region writes.
+    pub owner: Option<ArchiveOwner>,
     pub id: TableId,
     pub definition: TableDefinition,
-    /// Which times can be brought back; none while there is none.
+    /// The restorable window, or `None` if no time is restorable yet.
     pub times: Option<Restorable>,
 }
 
-/// Finds a table that the backup operations know: neither being restored nor being deleted.
-pub fn known(backend: &dyn Backend, name: &str) -> Option<Arc<TableRecord>> {
+/// The table that a name stands for in a restore.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NamedTable {
+    /// This region's live table, if any. The archive has no other.
+    Live,
+    Archived(Box<ArchivedTable>),
+    /// An earlier table of the name, which the API does not restore because of a resource policy.
+    Protected,
+}
+
+/// A backup that this region made before it was rebuilt, as the archive records it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EarlierBackup {
+    pub address: BackupAddress,
+    pub record: BackupRecord,
+    /// False for a backup from below feature level 5, whose creation time may be recorded slightly late.
+    pub is_label_exact: bool,
+}
+
+/// Finds a table for a backup operation. Ignores tables that are being restored or deleted.
+pub fn find_table(backend: &dyn Backend, name: &str) -> Option<Arc<TableRecord>> {
     backend.table(name).filter(|table| match table.status {
         TableStatus::Active | TableStatus::Updating => true,
         TableStatus::Creating => table.restore.is_none(),
@@ -82,72 +103,77 @@ pub fn known(backend: &dyn Backend, name: &str) -> Option<Arc<TableRecord>> {
     })
 }
 
-/// Says that the backup operations know no such table.
-pub fn not_found(name: &str) -> ApiError {
+/// The error of a backup operation for an unknown table.
+pub fn table_not_found_error(name: &str) -> ApiError {
     ApiError::TableNotFound(format!("Table not found: {name}"))
 }
 
-/// Says that a table is too new to be backed up.
-pub fn being_enabled(name: &str) -> ApiError {
+/// The error for a table that is too new to be backed up.
+pub fn backups_not_ready_error(name: &str) -> ApiError {
     ApiError::ContinuousBackupsUnavailable(format!(
         "Backups are being enabled for the table: {name}. Please retry later"
     ))
 }
 
-/// Returns what can be restored of a table with this recovery: what the archive has, of the days kept.
+/// Returns the restorable window of a table, limited to the recovery period.
 ///
-/// Error: the archive cannot be read, or not within that time.
-pub async fn window(
+/// Fails if the archive cannot be read, or if reading it takes longer than `within`.
+pub async fn restorable_window(
     backend: &dyn Backend,
     table: &TableRecord,
     recovery: Recovery,
     within: Option<Duration>,
 ) -> Result<Option<Restorable>, ApiError> {
-    let Some(archived) = backend.restorable(table, within).await.map_err(unanswered)? else {
+    let Some(archived) = backend.restorable(table, within).await.map_err(backend_error)? else {
         return Ok(None);
     };
-    Ok(kept(archived, recovery, backend.now_ms()))
+    Ok(limit_to_recovery_period(archived, recovery, backend.now_ms()))
 }
 
-/// What is shown of what the archive has: since recovery was turned on, and for as many days as are kept.
-fn kept(archived: Restorable, recovery: Recovery, now_ms: u64) -> Option<Restorable> {
+/// Limits the archived window to the recovery period and to the time since recovery was enabled.
+fn limit_to_recovery_period(
+    archived: Restorable,
+    recovery: Recovery,
+    now_ms: u64,
+) -> Option<Restorable> {
     let kept_from = now_ms.saturating_sub(u64::from(recovery.days) * DAY_MS);
     let earliest_ms = archived.earliest_ms.max(recovery.since_ms).max(kept_from);
     let window = Restorable { earliest_ms, latest_ms: archived.latest_ms };
     (window.earliest_ms <= window.latest_ms).then_some(window)
 }
 
-/// Answers with `ContinuousBackupsDescription`. Its status is ENABLED on every table of the service.
+/// Returns a response with a `ContinuousBackupsDescription`. As in DynamoDB, its status is always ENABLED.
 pub async fn describe(backend: &dyn Backend, table: &TableRecord) -> Result<Vec<u8>, ApiError> {
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
-    let mut description = Object::open(answer.key("ContinuousBackupsDescription"));
+    let mut response = Object::open(&mut out);
+    let mut description = Object::open(response.key("ContinuousBackupsDescription"));
     description.text("ContinuousBackupsStatus", "ENABLED");
-    let mut shown = Object::open(description.key("PointInTimeRecoveryDescription"));
+    let mut json = Object::open(description.key("PointInTimeRecoveryDescription"));
     match table.own.recovery {
         None => {
-            shown.text("PointInTimeRecoveryStatus", "DISABLED");
+            json.text("PointInTimeRecoveryStatus", "DISABLED");
         }
         Some(recovery) => {
-            // An archive that this node could never read has no dates to show; recovery is on all the same.
-            let times = window(backend, table, recovery, Some(SHOWN_WITHIN)).await;
+            // If this node has never read the archive, the times are omitted, but recovery is still reported as
+            // enabled.
+            let times = restorable_window(backend, table, recovery, Some(DESCRIBE_TIMEOUT)).await;
             if let Ok(Some(window)) = times {
-                // As on the service, to the second.
-                shown.number("EarliestRestorableDateTime", window.earliest_ms / 1000);
-                shown.number("LatestRestorableDateTime", window.latest_ms / 1000);
+                // As in DynamoDB, the times are truncated to seconds.
+                json.number("EarliestRestorableDateTime", window.earliest_ms / 1000);
+                json.number("LatestRestorableDateTime", window.latest_ms / 1000);
             }
-            shown.text("PointInTimeRecoveryStatus", "ENABLED");
-            shown.number("RecoveryPeriodInDays", u64::from(recovery.days));
+            json.text("PointInTimeRecoveryStatus", "ENABLED");
+            json.number("RecoveryPeriodInDays", u64::from(recovery.days));
         }
     }
-    shown.close();
+    json.close();
     description.close();
-    answer.close();
+    response.close();
     Ok(out)
 }
 
-/// Says that there is no archive.
-pub fn no_archive() -> ApiError {
+/// The error for a server without an archive.
+pub fn no_archive_error() -> ApiError {
     ApiError::ContinuousBackupsUnavailable(
         "This server keeps no archive, from which a table could be recovered. The setting \
          archive_dir in the configuration of its nodes turns one on."
@@ -164,7 +190,7 @@ mod tests {
         let now_ms = 100 * DAY_MS;
         let archived = Restorable { earliest_ms: 1, latest_ms: now_ms - 5 };
         let earliest = |since_ms, days| {
-            let kept = kept(archived, Recovery { since_ms, days }, now_ms);
+            let kept = limit_to_recovery_period(archived, Recovery { since_ms, days }, now_ms);
             kept.map(|window| window.earliest_ms)
         };
         assert_eq!(earliest(now_ms - DAY_MS, 35), Some(now_ms - DAY_MS));

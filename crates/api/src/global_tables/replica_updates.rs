@@ -4,7 +4,7 @@
 //! applies its own. As in DynamoDB, a replica's key is specified when the replica is added and is
 //! never changed here.
 //!
-//! Tested by `regions/replicas.txt` and `api_tests/tables/replicas.rs`; the texts are the service's.
+//! Tested by `regions/replicas.txt` and `api_tests/tables/replicas.rs`. The error messages are DynamoDB's.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,151 +17,164 @@ use meridian_control::table::{
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::{Backend, ReplicaChange};
-use crate::errors::{change, in_use, invalid, invalid_parameter, replica_exists};
+use crate::errors::{
+    invalid_parameter_error, replica_exists_error, table_change_error, table_status_error,
+    validation_error,
+};
 use crate::global_tables::version_2017;
-use crate::import_export::jobs::denied;
+use crate::import_export::jobs::access_denied_error;
 use crate::request::context::RequestContext;
 use crate::request::unsupported;
-use crate::tables::describe::is_own_key;
+use crate::tables::describe::is_aws_managed_key;
 use crate::tables::{named_keys, settings};
 
-/// What a request asks of the replicas.
+/// The replica changes that a request specifies.
 pub enum ReplicaUpdates {
-    /// Nothing.
+    /// The request changes no replica.
     None,
-    /// Replicas come or go; with the settings of those that come, by region.
-    Members(Vec<ReplicaChange>, BTreeMap<String, Asked>),
-    /// Replicas get settings of their own, by region.
-    Overrides(BTreeMap<String, Asked>),
+    /// Adds or removes replicas. The map contains the settings of the new replicas, by region.
+    Members(Vec<ReplicaChange>, BTreeMap<String, ReplicaSettings>),
+    /// Changes the overrides of replicas, by region.
+    Overrides(BTreeMap<String, ReplicaSettings>),
 }
 
-/// The settings that one replica is asked to have.
-pub struct Asked {
-    read: AskedRead,
+/// The requested settings of one replica.
+pub struct ReplicaSettings {
+    read: ReadCapacityUpdate,
     class: Option<TableClass>,
-    indexes: BTreeMap<String, AskedRead>,
+    indexes: BTreeMap<String, ReadCapacityUpdate>,
     /// `KMSMasterKeyId`.
     key: Option<String>,
 }
 
-/// The read capacity that a table or an index is asked to have in one region.
+/// The requested read capacity of a table or an index in one region.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct AskedRead {
+struct ReadCapacityUpdate {
     provisioned: Setting<u64>,
     on_demand: Setting<u64>,
 }
 
 enum Action {
-    Create(String, Asked),
-    Update(String, Asked),
+    Create(String, ReplicaSettings),
+    Update(String, ReplicaSettings),
     Delete(String),
 }
 
 /// Takes `ReplicaUpdates`.
 pub fn take(fields: &mut Fields) -> Result<ReplicaUpdates, ApiError> {
     let updates = fields.take_list("ReplicaUpdates").unwrap_or_default();
-    let (mut members, mut overrides, mut of_new) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    let mut members = Vec::new();
+    let mut overrides = BTreeMap::new();
+    let mut new_replicas = BTreeMap::new();
     for update in updates {
-        match action(update.into_fields())? {
-            Action::Create(region, asked) => {
-                // The same twice counts as one.
+        match parse_action(update.into_fields())? {
+            Action::Create(region, requested) => {
+                // A duplicate `Create` is ignored.
                 let create = ReplicaChange::Create(region.clone());
                 if !members.contains(&create) {
                     members.push(create);
                 }
-                of_new.insert(region, asked);
+                new_replicas.insert(region, requested);
             }
             Action::Delete(region) => members.push(ReplicaChange::Delete(region)),
-            Action::Update(region, asked) => {
-                if overrides.insert(region, asked).is_some() {
-                    return Err(twice());
+            Action::Update(region, requested) => {
+                if overrides.insert(region, requested).is_some() {
+                    return Err(duplicate_region_error());
                 }
             }
         }
     }
     match (members.is_empty(), overrides.is_empty()) {
         (true, true) => Ok(ReplicaUpdates::None),
-        (false, true) => Ok(ReplicaUpdates::Members(members, of_new)),
+        (false, true) => Ok(ReplicaUpdates::Members(members, new_replicas)),
         (true, false) => Ok(ReplicaUpdates::Overrides(overrides)),
-        (false, false) => Err(mixed()),
+        (false, false) => Err(mixed_actions_error()),
     }
 }
 
-pub fn mixed() -> ApiError {
-    invalid("Update table operation with more than one type of replica actions not allowed.")
+pub fn mixed_actions_error() -> ApiError {
+    validation_error(
+        "Update table operation with more than one type of replica actions not allowed.",
+    )
 }
 
-fn no_action() -> ApiError {
-    invalid("There are no actions specified in the Replica Update Action of the request.")
+fn no_action_error() -> ApiError {
+    validation_error("There are no actions specified in the Replica Update Action of the request.")
 }
 
-/// Says that one region is named twice.
-fn twice() -> ApiError {
-    invalid(
+/// The error for a region that is named twice.
+fn duplicate_region_error() -> ApiError {
+    validation_error(
         "Update table operation with more than one create or delete replica actions not allowed",
     )
 }
 
-fn action(mut update: Fields) -> Result<Action, ApiError> {
-    unsupported::parameters(&update, &["Disassociate"])?;
+fn parse_action(mut update: Fields) -> Result<Action, ApiError> {
+    unsupported::reject_parameters(&update, &["Disassociate"])?;
     let create = update.take_fields("Create");
     let change = update.take_fields("Update");
     match (create, change, update.take_fields("Delete")) {
         (Some(mut create), None, None) => {
             let region = create.take_text("RegionName").unwrap_or_default();
-            Ok(Action::Create(region, Asked::take(create)?))
+            Ok(Action::Create(region, ReplicaSettings::take(create)?))
         }
         (None, Some(mut change), None) => {
             let region = change.take_text("RegionName").unwrap_or_default();
-            let asked = Asked::take(change)?;
-            if asked.is_empty() { Err(no_action()) } else { Ok(Action::Update(region, asked)) }
+            let requested = ReplicaSettings::take(change)?;
+            if requested.is_empty() {
+                Err(no_action_error())
+            } else {
+                Ok(Action::Update(region, requested))
+            }
         }
         (None, None, Some(mut delete)) => {
             Ok(Action::Delete(delete.take_text("RegionName").unwrap_or_default()))
         }
-        (None, None, None) => Err(no_action()),
-        _ => Err(mixed()),
+        (None, None, None) => Err(no_action_error()),
+        _ => Err(mixed_actions_error()),
     }
 }
 
-impl Asked {
+impl ReplicaSettings {
     fn take(mut fields: Fields) -> Result<Self, ApiError> {
         let mut indexes = BTreeMap::new();
         for node in fields.take_list("GlobalSecondaryIndexes").unwrap_or_default() {
             let mut index = node.into_fields();
             let name = index.take_text("IndexName").unwrap_or_default();
-            indexes.insert(name, AskedRead::take(&mut index)?);
+            indexes.insert(name, ReadCapacityUpdate::take(&mut index)?);
         }
-        Ok(Asked {
-            read: AskedRead::take(&mut fields)?,
-            class: settings::class_member(&mut fields, "TableClassOverride")?,
+        Ok(ReplicaSettings {
+            read: ReadCapacityUpdate::take(&mut fields)?,
+            class: settings::take_class_member(&mut fields, "TableClassOverride")?,
             indexes,
             key: fields.take_text("KMSMasterKeyId"),
         })
     }
 
-    /// True when it asks for nothing, or for nothing of an index.
+    /// Whether the request changes nothing, or names an index without changing it.
     fn is_empty(&self) -> bool {
-        let names_none = self.class.is_none() && self.indexes.is_empty() && self.key.is_none();
-        names_none && self.read.is_empty() || self.indexes.values().any(AskedRead::is_empty)
+        let has_no_settings = self.class.is_none() && self.indexes.is_empty() && self.key.is_none();
+        has_no_settings && self.read.is_empty()
+            || self.indexes.values().any(ReadCapacityUpdate::is_empty)
     }
 
-    /// What a new replica has of its own. What it cannot have is passed over, as on the service.
-    fn of_new(self) -> ReplicaOverrides {
-        let mut own = ReplicaOverrides { class: self.class, key: self.key, ..Default::default() };
-        self.read.over(&mut own.read);
+    /// The overrides of a new replica. As in DynamoDB, settings that do not apply are ignored.
+    fn into_overrides(self) -> ReplicaOverrides {
+        let mut replica_overrides =
+            ReplicaOverrides { class: self.class, key: self.key, ..Default::default() };
+        self.read.apply_to(&mut replica_overrides.read);
         for (name, read) in self.indexes {
-            read.over(own.indexes.entry(name).or_default());
+            read.apply_to(replica_overrides.indexes.entry(name).or_default());
         }
-        own
+        replica_overrides
     }
 }
 
-impl AskedRead {
+impl ReadCapacityUpdate {
     fn take(fields: &mut Fields) -> Result<Self, ApiError> {
-        Ok(AskedRead {
-            provisioned: units(fields, "ProvisionedThroughputOverride", "ReadCapacityUnits")?,
-            on_demand: units(fields, "OnDemandThroughputOverride", "MaxReadRequestUnits")?,
+        Ok(ReadCapacityUpdate {
+            provisioned: take_units(fields, "ProvisionedThroughputOverride", "ReadCapacityUnits")?,
+            on_demand: take_units(fields, "OnDemandThroughputOverride", "MaxReadRequestUnits")?,
         })
     }
 
@@ -169,29 +182,33 @@ impl AskedRead {
         self.provisioned.is_keep() && self.on_demand.is_keep()
     }
 
-    fn over(&self, known: &mut ReadOverride) {
-        known.provisioned = self.provisioned.applied_to(&known.provisioned);
-        known.on_demand = self.on_demand.applied_to(&known.on_demand);
+    fn apply_to(&self, existing: &mut ReadOverride) {
+        existing.provisioned = self.provisioned.applied_to(&existing.provisioned);
+        existing.on_demand = self.on_demand.applied_to(&existing.on_demand);
     }
 }
 
-/// An on-demand maximum of -1 is none, as for the table.
-fn units(fields: &mut Fields, structure: &str, member: &str) -> Result<Setting<u64>, ApiError> {
-    let over = fields.take_fields(structure);
-    let Some(units) = over.and_then(|mut over| over.take_number(member)) else {
+/// As for the table, -1 removes an on-demand maximum.
+fn take_units(
+    fields: &mut Fields,
+    structure: &str,
+    member: &str,
+) -> Result<Setting<u64>, ApiError> {
+    let nested = fields.take_fields(structure);
+    let Some(units) = nested.and_then(|mut nested| nested.take_number(member)) else {
         return Ok(Setting::Keep);
     };
     match u64::try_from(units) {
-        Ok(units) if settings::are_units(units) => Ok(Setting::Set(units)),
+        Ok(units) if settings::is_valid_limit(units) => Ok(Setting::Set(units)),
         Err(_) if units == -1 => Ok(Setting::Unset),
         Ok(_) | Err(_) => {
-            Err(invalid(format!("Given value {units} for {member} is out of bounds")))
+            Err(validation_error(format!("Given value {units} for {member} is out of bounds")))
         }
     }
 }
 
 impl ReplicaUpdates {
-    /// True when nothing is asked.
+    /// Whether the request changes no replica.
     pub fn is_none(&self) -> bool {
         match self {
             ReplicaUpdates::None => true,
@@ -200,19 +217,19 @@ impl ReplicaUpdates {
     }
 }
 
-/// Refuses a region that there is not.
+/// Refuses an unknown region.
 pub fn check_region(region: &str, backend: &dyn Backend) -> Result<(), ApiError> {
     if backend.has_region(region) {
         return Ok(());
     }
-    Err(invalid(format!(
+    Err(validation_error(format!(
         "Region {region} is not supported. The latest version of global tables are only supported in \
          the following regions: [{}]",
         backend.regions().join(", ")
     )))
 }
 
-/// Refuses members that cannot come or go.
+/// Refuses replicas that cannot be added or removed.
 pub fn check_members(
     changes: &[ReplicaChange],
     table: &TableRecord,
@@ -223,27 +240,27 @@ pub fn check_members(
     for replica in changes {
         let region = replica.region();
         if region == context.region {
-            return Err(local());
+            return Err(local_region_error());
         }
         match replica {
-            ReplicaChange::Create(_) if region.is_empty() => return Err(denied()),
+            ReplicaChange::Create(_) if region.is_empty() => return Err(access_denied_error()),
             ReplicaChange::Create(_) if is_being_added(table, region) => {
-                let known = version_2017::exists(table);
-                return Err(ApiError::ResourceInUse(known));
+                let existing = version_2017::already_exists_message(table);
+                return Err(ApiError::ResourceInUse(existing));
             }
             ReplicaChange::Create(_) if is_replica(table, region) => {
-                return Err(replica_exists(&table.name));
+                return Err(replica_exists_error(&table.name));
             }
             ReplicaChange::Create(_) => check_region(region, backend)?,
             // A region that left the group may still be named.
             ReplicaChange::Delete(_) if is_replica(table, region) => {}
             ReplicaChange::Delete(_) => {
                 check_region(region, backend)?;
-                return Err(no_member(region));
+                return Err(not_a_replica_error(region));
             }
         }
         if regions.contains(&region) {
-            return Err(twice());
+            return Err(duplicate_region_error());
         }
         regions.push(region);
     }
@@ -267,153 +284,172 @@ pub async fn change_members(
     backend: &dyn Backend,
     table: &TableRecord,
     changes: Vec<ReplicaChange>,
-    of_new: BTreeMap<String, Asked>,
+    new_replicas: BTreeMap<String, ReplicaSettings>,
 ) -> Result<Arc<TableRecord>, ApiError> {
     let adds = changes.iter().any(ReplicaChange::is_create);
     let update = async {
         let changed = backend.update_replicas(&table.name, changes).await;
-        changed.map_err(|error| change(error, &table.name))
+        changed.map_err(|error| table_change_error(error, &table.name))
     };
-    if adds { with_settings(backend, table, of_new, update).await } else { update.await }
+    if adds {
+        add_replicas_with_settings(backend, table, new_replicas, update).await
+    } else {
+        update.await
+    }
 }
 
 /// Performs a change that adds replicas, and applies their settings. As in DynamoDB, a table gets a stream with its
 /// first replica, and keeps it from then on.
-pub async fn with_settings(
+pub async fn add_replicas_with_settings(
     backend: &dyn Backend,
     table: &TableRecord,
-    mut of_new: BTreeMap<String, Asked>,
+    mut new_replicas: BTreeMap<String, ReplicaSettings>,
     addition: impl Future<Output = Result<Arc<TableRecord>, ApiError>>,
 ) -> Result<Arc<TableRecord>, ApiError> {
     let name = &table.name;
     let encryption = table.definition.encryption.as_ref();
-    of_new.values().try_for_each(|asked| check_key(asked.key.as_deref(), encryption))?;
-    for (region, asked) in &mut of_new {
-        named_keys::choose(backend, region, &mut asked.key)?;
+    new_replicas
+        .values()
+        .try_for_each(|requested| check_key(requested.key.as_deref(), encryption))?;
+    for (region, requested) in &mut new_replicas {
+        named_keys::resolve_key(backend, region, &mut requested.key)?;
     }
     let changed = addition.await?;
-    let own = of_new.into_iter().map(|(region, asked)| (region, asked.of_new()));
+    let replica_overrides =
+        new_replicas.into_iter().map(|(region, requested)| (region, requested.into_overrides()));
     let settings = TableSettings {
         stream: match changed.definition.stream {
             None => Setting::Set(StreamView::NewAndOldImages),
             Some(_) => Setting::Keep,
         },
-        overrides: own.filter(|(_, own)| *own != ReplicaOverrides::default()).collect(),
+        overrides: replica_overrides
+            .filter(|(_, replica_overrides)| *replica_overrides != ReplicaOverrides::default())
+            .collect(),
         ..TableSettings::default()
     };
     if settings.is_empty() {
         return Ok(changed);
     }
-    // The replicas are there by now: that nothing was applied would be wrong.
+    // The replicas already exist, so the error must not claim that nothing was applied.
     backend.update_table(name, settings).await.map_err(|_| ApiError::InternalServerError)
 }
 
-/// Refuses the key of a replica that does not go with the table's. One that is not stated is the table's.
+/// Refuses a replica key that is incompatible with the table's key. A replica without a key uses the table's.
 fn check_key(key: Option<&str>, encryption: Option<&Encryption>) -> Result<(), ApiError> {
     match (key, encryption) {
         (None, _) => Ok(()),
-        (Some(_), None) => Err(no_key()),
-        (Some(key), Some(table)) if is_own_key(Some(key)) == is_own_key(table.key.as_deref()) => {
+        (Some(_), None) => Err(replica_key_error()),
+        (Some(key), Some(table))
+            if is_aws_managed_key(Some(key)) == is_aws_managed_key(table.key.as_deref()) =>
+        {
             Ok(())
         }
-        (Some(_), Some(_)) => Err(invalid_parameter(
+        (Some(_), Some(_)) => Err(invalid_parameter_error(
             "All replica keys must either be Customer Managed CMK or AWS Managed CMK.",
         )),
     }
 }
 
-/// The service says this also where no key may be named.
-fn no_key() -> ApiError {
-    invalid_parameter("KMSMasterKeyId must be specified for each replica.")
+/// DynamoDB also returns this message where a key must not be specified.
+fn replica_key_error() -> ApiError {
+    invalid_parameter_error("KMSMasterKeyId must be specified for each replica.")
 }
 
-/// Gives a replica with a key of its own another one of its own; the others keep theirs.
-pub fn change_own_key(settings: &mut TableSettings, table: &TableRecord, region: &str) {
-    let own = table.definition.overrides.get(region).filter(|own| own.key.is_some());
-    let (Some(own), Setting::Set(Encryption { key })) = (own, &settings.encryption) else { return };
-    if !is_own_key(key.as_deref()) {
-        let own = ReplicaOverrides { key: key.clone(), ..own.clone() };
-        settings.overrides.insert(region.to_owned(), own);
+/// Applies a new customer managed key only to this replica, if the replica already overrides the key. The other
+/// replicas keep their keys.
+pub fn apply_key_to_local_replica(settings: &mut TableSettings, table: &TableRecord, region: &str) {
+    let replica_overrides = table
+        .definition
+        .overrides
+        .get(region)
+        .filter(|replica_overrides| replica_overrides.key.is_some());
+    let Some(replica_overrides) = replica_overrides else { return };
+    let Setting::Set(Encryption { key }) = &settings.encryption else { return };
+    if !is_aws_managed_key(key.as_deref()) {
+        let replica_overrides = ReplicaOverrides { key: key.clone(), ..replica_overrides.clone() };
+        settings.overrides.insert(region.to_owned(), replica_overrides);
         settings.encryption = Setting::Keep;
     }
 }
 
-fn local() -> ApiError {
-    invalid(
+fn local_region_error() -> ApiError {
+    validation_error(
         "Cannot add or delete the local region through ReplicaUpdates. Use CreateTable, \
          DeleteTable, or UpdateTable as required.",
     )
 }
 
-fn no_member(region: &str) -> ApiError {
-    invalid(format!(
+fn not_a_replica_error(region: &str) -> ApiError {
+    validation_error(format!(
         "Update global table operation failed because one or more replicas were not part of the \
          global table. Please retry the request without these replicas: [{region}]."
     ))
 }
 
-/// What the overrides change of the table's settings.
-pub fn settings(
-    asked: BTreeMap<String, Asked>,
+/// Converts the requested overrides to a change of the table's settings.
+pub fn override_settings(
+    requested: BTreeMap<String, ReplicaSettings>,
     table: &TableRecord,
     context: &RequestContext,
 ) -> Result<TableSettings, ApiError> {
     let mut overrides = BTreeMap::new();
-    for (region, asked) in asked {
-        if asked.key.is_some() {
-            return Err(no_key());
+    for (region, requested) in requested {
+        if requested.key.is_some() {
+            return Err(replica_key_error());
         }
         if region == context.region {
-            return Err(local());
+            return Err(local_region_error());
         }
         let replicas = table.global.as_ref().map(|global| &global.replicas);
         match replicas.and_then(|replicas| replicas.get(&region)) {
-            None => return Err(no_member(&region)),
+            None => return Err(not_a_replica_error(&region)),
             Some(ReplicaStatus::Active) => {}
-            Some(_) => return Err(in_use(TableStatus::Updating, &table.name)),
+            Some(_) => return Err(table_status_error(TableStatus::Updating, &table.name)),
         }
-        check_billing(&asked, table)?;
-        let known = table.definition.overrides.get(&region).cloned().unwrap_or_default();
-        let merged = merged(asked, known, table)?;
+        check_billing(&requested, table)?;
+        let existing = table.definition.overrides.get(&region).cloned().unwrap_or_default();
+        let merged = merge_overrides(requested, existing, table)?;
         overrides.insert(region, merged);
     }
     Ok(TableSettings { overrides, ..TableSettings::default() })
 }
 
-/// Refuses capacity of the other billing mode.
-fn check_billing(asked: &Asked, table: &TableRecord) -> Result<(), ApiError> {
-    let all = || std::iter::once(&asked.read).chain(asked.indexes.values());
+/// Refuses capacity settings that do not match the billing mode.
+fn check_billing(requested: &ReplicaSettings, table: &TableRecord) -> Result<(), ApiError> {
+    let all = || std::iter::once(&requested.read).chain(requested.indexes.values());
     match table.definition.billing {
         BillingMode::PayPerRequest if all().any(|read| !read.provisioned.is_keep()) => {
-            Err(invalid(
+            Err(validation_error(
                 "Neither ReadCapacityUnits nor WriteCapacityUnits can be specified when \
                  BillingMode is PAY_PER_REQUEST",
             ))
         }
-        BillingMode::Provisioned if all().any(|read| !read.on_demand.is_keep()) => Err(invalid(
-            "MaxReadRequestUnits for OnDemandThroughput cannot be specified when the table \
+        BillingMode::Provisioned if all().any(|read| !read.on_demand.is_keep()) => {
+            Err(validation_error(
+                "MaxReadRequestUnits for OnDemandThroughput cannot be specified when the table \
                  BillingMode is PROVISIONED",
-        )),
+            ))
+        }
         BillingMode::PayPerRequest | BillingMode::Provisioned => Ok(()),
     }
 }
 
-/// Each setting for itself; what the request does not name stays.
-fn merged(
-    asked: Asked,
-    mut known: ReplicaOverrides,
+/// Merges the requested overrides into the existing ones. Settings that the request omits are unchanged.
+fn merge_overrides(
+    requested: ReplicaSettings,
+    mut existing: ReplicaOverrides,
     table: &TableRecord,
 ) -> Result<ReplicaOverrides, ApiError> {
-    asked.read.over(&mut known.read);
-    known.class = asked.class.or(known.class);
-    for (name, read) in asked.indexes {
+    requested.read.apply_to(&mut existing.read);
+    existing.class = requested.class.or(existing.class);
+    for (name, read) in requested.indexes {
         if !table.definition.global_secondary_indexes().any(|it| it.index.name == name) {
             return Err(ApiError::ResourceNotFound(format!(
                 "Requested resource not found: Index {name} for table {}",
                 table.name
             )));
         }
-        read.over(known.indexes.entry(name).or_default());
+        read.apply_to(existing.indexes.entry(name).or_default());
     }
-    Ok(known)
+    Ok(existing)
 }

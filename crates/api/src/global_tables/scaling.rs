@@ -2,8 +2,8 @@
 //!
 //! The settings are stored and reported, but never change capacity.
 //!
-//! Tested by `api_tests/tables/scaling.rs`; texts are the service's, without the tails in which it names requests
-//! to the service that scales for it.
+//! Tested by `api_tests/tables/scaling.rs`. The error messages are DynamoDB's, without the suffixes that identify its
+//! requests to Application Auto Scaling.
 
 use meridian_control::region::TableRecord;
 use meridian_control::replica_settings::{Dimension, Scaling};
@@ -12,16 +12,16 @@ use meridian_wire::arn::scaling_role_arn;
 use meridian_wire::json::{Array, Object};
 use meridian_wire::{ApiError, Fields};
 
-use crate::errors::invalid;
+use crate::errors::validation_error;
 use crate::request::context::RequestContext;
 use crate::tables::describe::replicas::{replica_status, replica_status_name};
 use crate::tables::describe::{index_status_name, status_name};
 
-/// Between these the target of a policy may lie, percent.
+/// The valid target utilization of a policy, in percent.
 const TARGET: std::ops::RangeInclusive<f64> = 10.0..=90.0;
 
-/// What is asked of one dimension.
-pub struct Asked {
+/// The requested auto scaling settings of one dimension.
+pub struct ScalingUpdate {
     pub dimension: Dimension,
     units_min: Option<i64>,
     units_max: Option<i64>,
@@ -38,11 +38,11 @@ struct Policy {
     target: f64,
 }
 
-impl Asked {
-    /// Takes an `AutoScalingSettingsUpdate`, where there is one.
+impl ScalingUpdate {
+    /// Takes an `AutoScalingSettingsUpdate`, if present.
     pub fn take(fields: &mut Fields, member: &str, dimension: Dimension) -> Option<Self> {
-        let mut asked = fields.take_fields(member)?;
-        let policy = asked.take_fields("ScalingPolicyUpdate").and_then(|mut policy| {
+        let mut requested = fields.take_fields(member)?;
+        let policy = requested.take_fields("ScalingPolicyUpdate").and_then(|mut policy| {
             let name = policy.take_text("PolicyName");
             let mut tracking = policy.take_fields("TargetTrackingScalingPolicyConfiguration")?;
             Some(Policy {
@@ -53,25 +53,25 @@ impl Asked {
                 target: tracking.take_decimal("TargetValue").unwrap_or_default(),
             })
         });
-        Some(Asked {
+        Some(ScalingUpdate {
             dimension,
-            units_min: asked.take_number("MinimumUnits"),
-            units_max: asked.take_number("MaximumUnits"),
-            is_disabled: asked.take_flag("AutoScalingDisabled").unwrap_or(false),
-            role: asked.take_text("AutoScalingRoleArn"),
+            units_min: requested.take_number("MinimumUnits"),
+            units_max: requested.take_number("MaximumUnits"),
+            is_disabled: requested.take_flag("AutoScalingDisabled").unwrap_or(false),
+            role: requested.take_text("AutoScalingRoleArn"),
             policy,
         })
     }
 
-    /// Checks what is asked against the table; returns what becomes of the dimension.
+    /// Validates the request against the table, and returns the dimension's new settings.
     pub fn settings(self, table: &TableRecord) -> Result<(Dimension, Option<Scaling>), ApiError> {
         if self.is_disabled {
             return Ok((self.dimension, None));
         }
         let known = table.definition.scaling_of(&self.dimension);
         self.check_billing(table)?;
-        let units = |asked: Option<i64>, known: Option<u64>| {
-            asked.and_then(|units| u64::try_from(units).ok()).or(known)
+        let units = |requested: Option<i64>, known: Option<u64>| {
+            requested.and_then(|units| u64::try_from(units).ok()).or(known)
         };
         let units_max = units(self.units_max, known.map(|known| known.units_max));
         let units_min = units(self.units_min, known.map(|known| known.units_min));
@@ -82,9 +82,9 @@ impl Asked {
                 ("ScalingPolicyUpdate", has_policy),
                 ("MinimumUnits", units_min.is_some()),
             ];
-            let missing = named.iter().filter(|(_, is_there)| !is_there);
+            let missing = named.iter().filter(|(_, is_present)| !is_present);
             let missing: Vec<String> = missing.map(|(name, _)| format!("'{name}'")).collect();
-            return Err(invalid(format!(
+            return Err(validation_error(format!(
                 "Failed to update settings for global table with name: ‘{}’: Parameters {} are \
                  required unless auto scaling is being disabled.",
                 table.name,
@@ -92,14 +92,14 @@ impl Asked {
             )));
         };
         if units_max < units_min {
-            return Err(invalid("Maximum capacity cannot be less than minimum capacity"));
+            return Err(validation_error("Maximum capacity cannot be less than minimum capacity"));
         }
         let side = side(&self.dimension);
         let mut scaling = Scaling {
             units_min,
             units_max,
             role: self.role.or_else(|| known.and_then(|known| known.role.clone())),
-            ..known.cloned().unwrap_or_else(nothing)
+            ..known.cloned().unwrap_or_else(empty_scaling)
         };
         if let Some(policy) = self.policy {
             check_target(policy.target, side)?;
@@ -125,7 +125,7 @@ impl Asked {
             (Some(_), None) => "ReplicaProvisionedReadCapacityAutoScalingSettingsUpdate",
             (Some(_), Some(_)) => "ProvisionedReadCapacityAutoScalingSettingsUpdate",
         };
-        Err(invalid(format!(
+        Err(validation_error(format!(
             "Failed to update global table with name ‘{}‘. Replicas {} BillingMode is \
              PayPerRequest. You must convert table's BillingMode to PROVISIONED to set parameters: \
              '{parameter}'.",
@@ -135,7 +135,7 @@ impl Asked {
     }
 }
 
-fn nothing() -> Scaling {
+fn empty_scaling() -> Scaling {
     Scaling {
         units_min: 0,
         units_max: 0,
@@ -154,13 +154,13 @@ fn side(dimension: &Dimension) -> &'static str {
 
 fn check_target(target: f64, side: &str) -> Result<(), ApiError> {
     if target <= 0.0 {
-        return Err(invalid(format!(
+        return Err(validation_error(format!(
             "For target tracking scaling, target value must be between '8.51592E-109' and \
              '1.174271E108', but was '{target:?}'."
         )));
     }
     if !TARGET.contains(&target) {
-        return Err(invalid(format!(
+        return Err(validation_error(format!(
             "For predefined metric type DynamoDB{side}CapacityUtilization, target value must be \
              between '10.0' and '90.0', but was '{target:?}'."
         )));
@@ -168,40 +168,44 @@ fn check_target(target: f64, side: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Answers with `TableAutoScalingDescription`.
-pub fn answer(context: &RequestContext, table: &TableRecord, global: &GlobalSnapshot) -> Vec<u8> {
+/// Returns a response with its `TableAutoScalingDescription`.
+pub fn encode_response(
+    context: &RequestContext,
+    table: &TableRecord,
+    global: &GlobalSnapshot,
+) -> Vec<u8> {
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
-    let mut shown = Object::open(answer.key("TableAutoScalingDescription"));
-    let mut list = Array::open(shown.key("Replicas"));
+    let mut response = Object::open(&mut out);
+    let mut json = Object::open(response.key("TableAutoScalingDescription"));
+    let mut list = Array::open(json.key("Replicas"));
     for (region, known) in &global.replicas {
-        let mut one = Object::open(list.element());
-        let mut indexes = Array::open(one.key("GlobalSecondaryIndexes"));
+        let mut replica = Object::open(list.element());
+        let mut indexes = Array::open(replica.key("GlobalSecondaryIndexes"));
         for index in table.global_secondary_indexes() {
-            let mut shown = Object::open(indexes.element());
-            shown.text("IndexName", index.name());
-            shown.text("IndexStatus", index_status_name(index.status));
+            let mut json = Object::open(indexes.element());
+            json.text("IndexName", index.name());
+            json.text("IndexStatus", index_status_name(index.status));
             for side in ["Read", "Write"] {
                 let member = format!("Provisioned{side}CapacityAutoScalingSettings");
                 let dimension = dimension(side, region, Some(index.name()));
-                write(&mut shown, &member, table, &dimension);
+                write(&mut json, &member, table, &dimension);
             }
-            shown.close();
+            json.close();
         }
         indexes.close();
-        one.text("RegionName", region);
+        replica.text("RegionName", region);
         for side in ["Read", "Write"] {
             let member = format!("ReplicaProvisioned{side}CapacityAutoScalingSettings");
-            write(&mut one, &member, table, &dimension(side, region, None));
+            write(&mut replica, &member, table, &dimension(side, region, None));
         }
         let status = replica_status(context, table, region, *known);
-        one.text("ReplicaStatus", replica_status_name(status));
-        one.close();
+        replica.text("ReplicaStatus", replica_status_name(status));
+        replica.close();
     }
     list.close();
-    shown.text("TableName", &table.name).text("TableStatus", status_name(table.status));
-    shown.close();
-    answer.close();
+    json.text("TableName", &table.name).text("TableStatus", status_name(table.status));
+    json.close();
+    response.close();
     out
 }
 

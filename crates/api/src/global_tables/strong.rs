@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use meridian_control::feature_level::Feature;
 use meridian_control::global::Refusal;
 use meridian_control::region::TableRecord;
 use meridian_control::strong::{REGIONS, STRONG_TABLES_MAX};
@@ -15,11 +16,18 @@ use meridian_partition::PageRequest;
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::{Backend, ChangeError, Consistency, ReplicaChange};
-use crate::errors::{backend as backend_error, change, invalid, invalid_parameter, still_in_use};
-use crate::global_tables::replica_updates::{self, Asked, ReplicaUpdates};
+use crate::errors::{
+    RequestError, invalid_parameter_error, resource_in_use_error, table_change_error,
+    validation_error,
+};
+use crate::global_tables::replica_updates::{self, ReplicaSettings, ReplicaUpdates};
 use crate::request::context::RequestContext;
+use meridian_routing::fencing::Tokens;
 
-/// What a request says about the consistency between regions.
+const FINALIZE_ADVICE: &str =
+    "To lift this limit, upgrade every node, then run `meridian admin upgrade finalize`.";
+
+/// The multi-region consistency and witness changes of a request.
 pub struct ModeUpdate {
     /// `MultiRegionConsistency`: whether it is STRONG.
     is_strong: Option<bool>,
@@ -39,13 +47,13 @@ impl ModeUpdate {
         self.is_strong.is_some()
     }
 
-    /// Refuses what is wrong regardless of the table.
+    /// Performs the validation that does not depend on the table.
     pub fn check(&self, replicas: &ReplicaUpdates, has_settings: bool) -> Result<(), ApiError> {
         if self.is_strong.is_none() && self.witness.is_none() {
             return Ok(());
         }
         if has_settings {
-            return Err(invalid_parameter(
+            return Err(invalid_parameter_error(
                 "Requests that modify replicas or witnesses must not also modify other fields",
             ));
         }
@@ -55,66 +63,75 @@ impl ModeUpdate {
         };
         let only_creates = changes.iter().chain(&self.witness).all(ReplicaChange::is_create);
         if self.is_strong.is_some() && (changes.is_empty() || !only_creates) {
-            return Err(invalid(
+            return Err(validation_error(
                 "Only Replica Create actions are supported when MultiRegionConsistency parameter is \
                  provided.",
             ));
         }
         let Some(witness) = &self.witness else { return Ok(()) };
         if witness.is_create() && self.is_strong != Some(true) {
-            return Err(invalid(
+            return Err(validation_error(
                 "MultiRegionConsistency must be set as STRONG when GlobalTableWitnessUpdates \
                  parameter is present.",
             ));
         }
         if changes.is_empty() {
-            return Err(replica_updates::mixed());
+            return Err(replica_updates::mixed_actions_error());
         }
         if changes.iter().any(|change| change.region() == witness.region()) {
-            return Err(invalid("Cannot target multiple regions with the same action"));
+            return Err(validation_error("Cannot target multiple regions with the same action"));
         }
         Ok(())
     }
 
-    /// Adds or removes the regions of a table, in whichever mode it is or is to be.
+    /// Adds or removes the regions of a table, according to its current or requested consistency mode.
     pub async fn change_members(
         self,
         backend: &dyn Backend,
         context: &RequestContext,
         table: &Arc<TableRecord>,
-        (changes, of_new): (Vec<ReplicaChange>, BTreeMap<String, Asked>),
-    ) -> Result<Arc<TableRecord>, ApiError> {
+        changes: Vec<ReplicaChange>,
+        new_replicas: BTreeMap<String, ReplicaSettings>,
+        fencing_tokens: Option<&Tokens>,
+    ) -> Result<Arc<TableRecord>, RequestError> {
         let witness = self.witness.as_ref().map(ReplicaChange::region);
         if let Some(global) = table.global.as_ref().filter(|global| global.strong.is_some()) {
             if self.is_strong == Some(false) {
-                return Err(invalid(
+                return Err(validation_error(
                     "MultiRegionConsistency parameter is unsupported on existing global table",
-                ));
+                )
+                .into());
             }
             if changes.iter().any(ReplicaChange::is_create) {
-                return Err(invalid(
+                return Err(validation_error(
                     "Cannot add replicas to a global table with strong MultiRegionConsistency",
-                ));
+                )
+                .into());
             }
             replica_updates::check_members(&changes, table, backend, context)?;
             check_reversal(global, changes.len(), witness)?;
             let reverted = backend.make_regional(&table.name).await;
-            return reverted.map_err(|error| change(error, &table.name));
+            return reverted.map_err(|error| table_change_error(error, &table.name).into());
         }
         if self.is_strong != Some(true) {
-            witness.map_or(Ok(()), |region| Err(unknown_witness(region)))?;
+            witness.map_or(Ok(()), |region| Err(unknown_witness_error(region)))?;
             replica_updates::check_members(&changes, table, backend, context)?;
-            return replica_updates::change_members(backend, table, changes, of_new).await;
+            return Ok(
+                replica_updates::change_members(backend, table, changes, new_replicas).await?
+            );
         }
-        let replicas: Vec<String> = changes.iter().map(|one| one.region().to_owned()).collect();
+        let replicas: Vec<String> =
+            changes.iter().map(|replica| replica.region().to_owned()).collect();
         check_regions(backend, context, table, &replicas, witness)?;
         replica_updates::check_members(&changes, table, backend, context)?;
-        check_convertible(backend, table).await?;
+        check_convertible(backend, table, fencing_tokens).await?;
         let conversion = async {
-            let made = backend.make_strong(&table.name, replicas, witness.map(str::to_owned)).await;
-            made.map_err(|error| refused_conversion(error, &table.name))
+            let converted =
+                backend.make_strong(&table.name, replicas, witness.map(str::to_owned)).await;
+            converted.map_err(|error| conversion_error(error, &table.name))
         };
-        replica_updates::with_settings(backend, table, of_new, conversion).await
+        Ok(replica_updates::add_replicas_with_settings(backend, table, new_replicas, conversion)
+            .await?)
     }
 }
 
@@ -123,9 +140,9 @@ fn witness_change(mut update: Fields) -> Result<ReplicaChange, ApiError> {
     match (update.take_fields("Create"), update.take_fields("Delete")) {
         (Some(create), None) => Ok(ReplicaChange::Create(region(create))),
         (None, Some(delete)) => Ok(ReplicaChange::Delete(region(delete))),
-        (Some(_), Some(_)) | (None, None) => {
-            Err(invalid_parameter("A witness update must have exactly one of Create and Delete"))
-        }
+        (Some(_), Some(_)) | (None, None) => Err(invalid_parameter_error(
+            "A witness update must have exactly one of Create and Delete",
+        )),
     }
 }
 
@@ -138,12 +155,12 @@ fn check_regions(
 ) -> Result<(), ApiError> {
     let added: Vec<&str> = replicas.iter().map(String::as_str).chain(witness).collect();
     if added.len() + 1 != REGIONS || table.global.is_some() {
-        return Err(invalid(
+        return Err(validation_error(
             "Unsupported replica count for global tables with MultiRegionConsistency set to STRONG.",
         ));
     }
     if witness == Some(context.region.as_str()) {
-        return Err(invalid(
+        return Err(validation_error(
             "Cannot add a witness in the same region as an existing replica when creating a global \
              table with MultiRegionConsistency set to STRONG.",
         ));
@@ -153,23 +170,28 @@ fn check_regions(
     if unknown.is_empty() {
         return Ok(());
     }
-    Err(invalid(format!(
+    Err(validation_error(format!(
         "Unsupported Region(s) specified for global tables with MultiRegionConsistency set to \
          STRONG: [{}].",
         unknown.join(", ")
     )))
 }
 
-/// An item that is written after this check is kept, so the check need not be atomic with the conversion.
+/// Below `Feature::OrdinaryStrongTables`, refuses a table that has items, time to live or local indexes. An item that
+/// is written after this check is kept, so the check need not be atomic with the conversion.
 async fn check_convertible(
     backend: &dyn Backend,
     table: &Arc<TableRecord>,
-) -> Result<(), ApiError> {
+    fencing_tokens: Option<&Tokens>,
+) -> Result<(), RequestError> {
+    if backend.feature_level().allows(Feature::OrdinaryStrongTables) {
+        return Ok(());
+    }
     if table.definition.ttl.is_some() {
-        return Err(unsupported("Time to live is", table));
+        return Err(unfinalized_feature_error("Time to live is", table).into());
     }
     if !table.definition.local_indexes.is_empty() {
-        return Err(unsupported("Local secondary indexes are", table));
+        return Err(unfinalized_feature_error("Local secondary indexes are", table).into());
     }
     let first = PageRequest {
         start: Bound::Unbounded,
@@ -182,23 +204,26 @@ async fn check_convertible(
         index: None,
         vectors: Default::default(),
     };
-    let page = backend.page(table, None, first, Consistency::Strong).await;
-    if page.map_err(backend_error)?.scanned > 0 {
-        return Err(invalid(format!(
-            "Table {} must be empty to become a global table with MultiRegionConsistency set to STRONG.",
+    let page = backend.page(table, None, first, Consistency::Strong, fencing_tokens).await?;
+    if page.scanned > 0 {
+        return Err(validation_error(format!(
+            "Table {} must be empty to become a global table with MultiRegionConsistency set to STRONG. \
+             {FINALIZE_ADVICE}",
             table.name
-        )));
+        )).into());
     }
     Ok(())
 }
 
-fn refused_conversion(error: ChangeError, table: &str) -> ApiError {
+fn conversion_error(error: ChangeError, table: &str) -> ApiError {
     let unready = |which: &str| {
-        still_in_use(&format!("Table {table} cannot become strongly consistent while {which}."))
+        resource_in_use_error(&format!(
+            "Table {table} cannot become strongly consistent while {which}."
+        ))
     };
     match error {
         ChangeError::Global(refusal @ Refusal::NotFinalized) => {
-            invalid(format!("MultiRegionConsistency cannot be STRONG, because {refusal}."))
+            validation_error(format!("MultiRegionConsistency cannot be STRONG, because {refusal}."))
         }
         ChangeError::Global(Refusal::LimitExceeded) => ApiError::LimitExceeded(format!(
             "Subscriber limit exceeded: There is a limit of {STRONG_TABLES_MAX} tables with \
@@ -207,12 +232,15 @@ fn refused_conversion(error: ChangeError, table: &str) -> ApiError {
         ChangeError::Global(Refusal::IllegalMove { from }) => {
             unready(&format!("one of its regions is {}", from.name()))
         }
-        ChangeError::SilentThere(region) => unready(&format!("region {region} does not respond")),
-        error => change(error, table),
+        ChangeError::ReplicaUnreachable(region) => {
+            unready(&format!("region {region} does not respond"))
+        }
+        error => table_change_error(error, table),
     }
 }
 
-/// `deleted` counts distinct replicas of the table in other regions.
+/// Checks that a request deletes all other replicas and the witness of a strong table. `deleted` is
+/// the number of replicas that it deletes.
 fn check_reversal(
     global: &GlobalSnapshot,
     deleted: usize,
@@ -220,44 +248,44 @@ fn check_reversal(
 ) -> Result<(), ApiError> {
     let known = global.strong.as_ref().and_then(|strong| strong.witness.as_ref());
     match (witness, known.map(|known| known.region.as_str())) {
-        (Some(named), known) if known != Some(named) => Err(unknown_witness(named)),
+        (Some(named), known) if known != Some(named) => Err(unknown_witness_error(named)),
         (None, Some(_)) => {
-            Err(invalid("Update table delete operation does not include all witnesses."))
+            Err(validation_error("Update table delete operation does not include all witnesses."))
         }
-        _ if deleted + 1 < global.replicas.len() => Err(single_deletion()),
+        _ if deleted + 1 < global.replicas.len() => Err(single_deletion_error()),
         _ => Ok(()),
     }
 }
 
-fn unknown_witness(region: &str) -> ApiError {
-    invalid(format!(
+fn unknown_witness_error(region: &str) -> ApiError {
+    validation_error(format!(
         "Update global table operation failed because one or more witnesses were not part of the \
          global table. Please retry the request without these witnesses: [{region}]."
     ))
 }
 
-fn single_deletion() -> ApiError {
-    invalid(
+fn single_deletion_error() -> ApiError {
+    validation_error(
         "Deletion of only one table replica is not supported for global tables with \
          MultiRegionConsistency set to STRONG.",
     )
 }
 
-fn unsupported(feature_is: &str, table: &TableRecord) -> ApiError {
-    invalid(format!(
-        "{feature_is} not supported for global tables with MultiRegionConsistency set to STRONG. Table: {}",
+pub fn check_delete(table: &TableRecord) -> Result<(), ApiError> {
+    table.strong().map_or(Ok(()), |_| Err(single_deletion_error()))
+}
+
+fn unfinalized_feature_error(feature_is: &str, table: &TableRecord) -> ApiError {
+    validation_error(format!(
+        "{feature_is} not supported for global tables with MultiRegionConsistency set to STRONG. Table: {}. \
+         {FINALIZE_ADVICE}",
         table.name
     ))
 }
 
-pub fn check_delete(table: &TableRecord) -> Result<(), ApiError> {
-    table.strong().map_or(Ok(()), |_| Err(single_deletion()))
-}
-
-pub fn check_time_to_live(table: &TableRecord) -> Result<(), ApiError> {
-    table.strong().map_or(Ok(()), |_| Err(unsupported("Time to live is", table)))
-}
-
-pub fn check_transaction(table: &TableRecord) -> Result<(), ApiError> {
-    table.strong().map_or(Ok(()), |_| Err(unsupported("Transactions are", table)))
+pub fn check_time_to_live(backend: &dyn Backend, table: &TableRecord) -> Result<(), ApiError> {
+    if table.strong().is_none() || backend.feature_level().allows(Feature::OrdinaryStrongTables) {
+        return Ok(());
+    }
+    Err(unfinalized_feature_error("Time to live is", table))
 }

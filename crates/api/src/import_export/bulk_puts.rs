@@ -14,10 +14,10 @@ use meridian_wire::ApiError;
 use meridian_wire::arn::ACCOUNT_ID;
 use meridian_wire::json::{Array, Object, string};
 
-use crate::errors::{expression, invalid};
-use crate::import_export::imports::{compression_name, format_name, write_place};
+use crate::errors::{expression_error, validation_error};
+use crate::import_export::imports::{compression_name, format_name, write_location};
 use crate::items::capacity::WRITE_UNIT_BYTES;
-use crate::items::expressions::unused;
+use crate::items::expressions::reject_unused_placeholders;
 use crate::items::writes::{check_put, key_of_put};
 use crate::tables::describe::uuid_of;
 
@@ -34,7 +34,7 @@ pub(crate) fn arn(region: &str, id: impl std::fmt::Display) -> String {
 }
 
 /// Validates a row as PutItem validates its request.
-pub fn write_of(
+pub fn row_to_write(
     definition: &TableDefinition,
     item: Item,
     condition: RowCondition,
@@ -46,18 +46,18 @@ pub fn write_of(
     Ok(Write { key, action: Action::Put(item), condition, returns })
 }
 
-fn compile(stated: RowCondition) -> Result<Option<Condition>, ApiError> {
-    if stated == RowCondition::default() {
+fn compile(specified: RowCondition) -> Result<Option<Condition>, ApiError> {
+    if specified == RowCondition::default() {
         return Ok(None);
     }
-    let text = stated.expression.ok_or_else(|| {
-        invalid("ExpressionAttributeNames and ExpressionAttributeValues can only be specified with a ConditionExpression")
+    let text = specified.expression.ok_or_else(|| {
+        validation_error("ExpressionAttributeNames and ExpressionAttributeValues can only be specified with a ConditionExpression")
     })?;
-    let mut placeholders =
-        Placeholders::new(stated.names, stated.values).map_err(|error| expression(error.into()))?;
+    let mut placeholders = Placeholders::new(specified.names, specified.values)
+        .map_err(|error| expression_error(error.into()))?;
     let condition = Condition::parse(ExpressionKind::Condition, &text, &mut placeholders)
-        .map_err(expression)?;
-    unused(&placeholders)?;
+        .map_err(expression_error)?;
+    reject_unused_placeholders(&placeholders)?;
     Ok(Some(condition))
 }
 
@@ -73,13 +73,13 @@ fn status(record: &BulkRecord) -> &'static str {
 }
 
 /// Writes the members of a `BulkOperationSummary`.
-pub(crate) fn summarize(shown: &mut Object<'_>, region: &str, record: &BulkRecord) {
-    shown.text("BulkOperationArn", &arn(region, record.id));
-    shown.text("BulkOperationStatus", status(record));
+pub(crate) fn summarize(json: &mut Object<'_>, region: &str, record: &BulkRecord) {
+    json.text("BulkOperationArn", &arn(region, record.id));
+    json.text("BulkOperationStatus", status(record));
     if let Some(ended_ms) = record.ended_ms {
-        shown.seconds("EndTime", ended_ms);
+        json.seconds("EndTime", ended_ms);
     }
-    shown.seconds("StartTime", record.id.at_ms);
+    json.seconds("StartTime", record.id.at_ms);
 }
 
 /// Returns a response with a `BulkOperationDescription`.
@@ -87,11 +87,11 @@ pub(crate) fn describe(region: &str, record: &BulkRecord) -> Vec<u8> {
     let BulkRecord { request, progress, .. } = record;
     let mut out = Vec::with_capacity(1024);
     let mut response = Object::open(&mut out);
-    let mut shown = Object::open(response.key("BulkOperationDescription"));
-    summarize(&mut shown, region, record);
-    usage(shown.key("BulkOperationUsage"), record);
-    optional(&mut shown, "ClientToken", request.token.as_deref());
-    shown.number("FailedItemCount", progress.failed_items);
+    let mut json = Object::open(response.key("BulkOperationDescription"));
+    summarize(&mut json, region, record);
+    write_usage(json.key("BulkOperationUsage"), record);
+    write_optional_text(&mut json, "ClientToken", request.token.as_deref());
+    json.number("FailedItemCount", progress.failed_items);
     let cancelled = record.is_cancelled.then_some(CANCELLED);
     let failed = record.failure.as_ref().map(|it| (it.code.as_str(), it.message.as_str()));
     if let Some((code, message)) = cancelled.or(failed).filter(|_| record.ended_ms.is_some()) {
@@ -102,46 +102,46 @@ pub(crate) fn describe(region: &str, record: &BulkRecord) -> Vec<u8> {
                 message.trim_end_matches('.')
             ),
         };
-        shown.text("FailureCode", code).text("FailureMessage", &message);
+        json.text("FailureCode", code).text("FailureMessage", &message);
     }
-    input(shown.key("InputS3Configuration"), request);
+    write_input(json.key("InputS3Configuration"), request);
     if let Some(units) = request.write_units_per_s_max {
-        shown.number("MaxWriteRequestUnits", units);
+        json.number("MaxWriteRequestUnits", units);
     }
-    output(shown.key("OutputS3Configuration"), &request.output);
-    shown.text("PerformanceTier", if request.is_accelerated { "ACCELERATED" } else { "STANDARD" });
-    shown.number("ProcessedInputBytes", progress.earlier_bytes + progress.object_bytes);
-    shown.number("ProcessedItemCount", progress.processed_items);
-    let mut tables = Array::open(shown.key("TableDetails"));
+    write_output(json.key("OutputS3Configuration"), &request.output);
+    json.text("PerformanceTier", if request.is_accelerated { "ACCELERATED" } else { "STANDARD" });
+    json.number("ProcessedInputBytes", progress.earlier_bytes + progress.object_bytes);
+    json.number("ProcessedItemCount", progress.processed_items);
+    let mut tables = Array::open(json.key("TableDetails"));
     let mut table = Object::open(tables.element());
     table.text("TableId", &uuid_of(record.table.0)).text("TableName", &request.table_name);
     table.close();
     tables.close();
     if let Some(input) = &progress.input {
-        shown.number("TotalInputBytes", input.bytes);
+        json.number("TotalInputBytes", input.bytes);
     }
-    shown.close();
+    json.close();
     response.close();
     out
 }
 
-fn optional(shown: &mut Object<'_>, name: &str, text: Option<&str>) {
+fn write_optional_text(json: &mut Object<'_>, name: &str, text: Option<&str>) {
     if let Some(text) = text {
-        shown.text(name, text);
+        json.text(name, text);
     }
 }
 
-fn input(out: &mut Vec<u8>, request: &BulkRequest) {
-    let mut shown = Object::open(out);
-    shown.text("InputCompressionType", compression_name(request.compression));
-    shown.text("InputFormat", format_name(&request.format));
-    write_place(&mut shown, &request.input);
-    shown.close();
+fn write_input(out: &mut Vec<u8>, request: &BulkRequest) {
+    let mut json = Object::open(out);
+    json.text("InputCompressionType", compression_name(request.compression));
+    json.text("InputFormat", format_name(&request.format));
+    write_location(&mut json, &request.input);
+    json.close();
 }
 
-fn output(out: &mut Vec<u8>, output: &BulkOutput) {
-    let mut shown = Object::open(out);
-    let mut types = Array::open(shown.key("OutputType"));
+fn write_output(out: &mut Vec<u8>, output: &BulkOutput) {
+    let mut json = Object::open(out);
+    let mut types = Array::open(json.key("OutputType"));
     if output.reports_errors {
         string(types.element(), "ERROR");
     }
@@ -150,25 +150,25 @@ fn output(out: &mut Vec<u8>, output: &BulkOutput) {
     }
     types.close();
     if let Some(place) = &output.place {
-        write_place(&mut shown, place);
+        write_location(&mut json, place);
     }
-    optional(&mut shown, "S3SseAlgorithm", output.sse_algorithm.as_deref());
-    optional(&mut shown, "S3SseKmsKeyId", output.sse_key.as_deref());
-    shown.close();
+    write_optional_text(&mut json, "S3SseAlgorithm", output.sse_algorithm.as_deref());
+    write_optional_text(&mut json, "S3SseKmsKeyId", output.sse_key.as_deref());
+    json.close();
 }
 
-fn usage(out: &mut Vec<u8>, record: &BulkRecord) {
+fn write_usage(out: &mut Vec<u8>, record: &BulkRecord) {
     let used = &record.progress.usage;
     let index_units: u64 = used.local_indexes.values().chain(used.global_indexes.values()).sum();
     let mut tables = Array::open(out);
-    let mut shown = Object::open(tables.element());
-    shown.number("BulkPutBytes", (used.table + index_units) * WRITE_UNIT_BYTES as u64);
-    index_usage(&mut shown, "GlobalSecondaryIndexes", &used.global_indexes);
-    index_usage(&mut shown, "LocalSecondaryIndexes", &used.local_indexes);
-    used_bytes(shown.key("Table"), used.table);
-    shown.text("TableName", &record.request.table_name);
+    let mut json = Object::open(tables.element());
+    json.number("BulkPutBytes", (used.table + index_units) * WRITE_UNIT_BYTES as u64);
+    write_index_usage(&mut json, "GlobalSecondaryIndexes", &used.global_indexes);
+    write_index_usage(&mut json, "LocalSecondaryIndexes", &used.local_indexes);
+    write_used_bytes(json.key("Table"), used.table);
+    json.text("TableName", &record.request.table_name);
     if !used.vector_indexes.is_empty() {
-        let mut indexes = Object::open(shown.key("VectorIndexes"));
+        let mut indexes = Object::open(json.key("VectorIndexes"));
         for (name, bytes) in &used.vector_indexes {
             let mut index = Object::open(indexes.key(name));
             index.number("BulkPutVectorBytes", *bytes);
@@ -176,20 +176,20 @@ fn usage(out: &mut Vec<u8>, record: &BulkRecord) {
         }
         indexes.close();
     }
-    shown.close();
+    json.close();
     tables.close();
 }
 
-fn index_usage(shown: &mut Object<'_>, member: &str, units: &BTreeMap<String, u64>) {
+fn write_index_usage(json: &mut Object<'_>, member: &str, units: &BTreeMap<String, u64>) {
     if !units.is_empty() {
-        let mut indexes = Object::open(shown.key(member));
-        units.iter().for_each(|(name, units)| used_bytes(indexes.key(name), *units));
+        let mut indexes = Object::open(json.key(member));
+        units.iter().for_each(|(name, units)| write_used_bytes(indexes.key(name), *units));
         indexes.close();
     }
 }
 
-fn used_bytes(out: &mut Vec<u8>, units: u64) {
-    let mut shown = Object::open(out);
-    shown.number("BulkPutBytes", units * WRITE_UNIT_BYTES as u64);
-    shown.close();
+fn write_used_bytes(out: &mut Vec<u8>, units: u64) {
+    let mut json = Object::open(out);
+    json.number("BulkPutBytes", units * WRITE_UNIT_BYTES as u64);
+    json.close();
 }

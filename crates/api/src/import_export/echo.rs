@@ -27,7 +27,7 @@ fn echo(out: &mut Vec<u8>, node: &Node) {
         }
         Node::Fields(fields) => {
             let mut object = Object::open(out);
-            for name in fields.present() {
+            for name in fields.present_names() {
                 if let Some(value) = fields.get(name) {
                     echo(object.key(name), value);
                 }

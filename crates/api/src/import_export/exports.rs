@@ -1,4 +1,4 @@
-//! How exports are shown, and what is written of them.
+//! The descriptions, object layout and manifest summaries of exports.
 //!
 //! Tested by `exports.txt` and `cluster_tests/backup/jobs.rs`.
 
@@ -17,9 +17,9 @@ use crate::request::context::RequestContext;
 use crate::tables::describe::uuid_of;
 use meridian_control::region::Refusal;
 
-/// What an export is encrypted with where the request does not say so.
+/// The default encryption algorithm of an export.
 const SSE_ALGORITHM: &str = "AES256";
-/// The least that an incremental export is billed for (AWS: 10 MB).
+/// The minimum billed size of an incremental export (AWS: 10 MB).
 const INCREMENTAL_BILLED_BYTES_MIN: u64 = 10_000_000;
 
 /// Returns an export's ARN.
@@ -41,7 +41,7 @@ fn format(export: &ExportRecord) -> OutputFormat {
     }
 }
 
-/// True when it shows what was written between two times.
+/// Whether the export contains the changes between two times.
 pub fn is_incremental(export: &ExportRecord) -> bool {
     match export.request.scope {
         ExportScope::Full { .. } => false,
@@ -49,8 +49,9 @@ pub fn is_incremental(export: &ExportRecord) -> bool {
     }
 }
 
-/// The last moment of which it tells, ms since the Unix epoch: the one asked for, until it is completed.
-pub fn last_ms(export: &ExportRecord) -> u64 {
+/// The last time that the export covers, in milliseconds since the Unix epoch. Until the export completes, this is the
+/// requested time.
+pub fn exported_until_ms(export: &ExportRecord) -> u64 {
     let asked_ms = match export.request.scope {
         ExportScope::Full { at_ms } => at_ms,
         ExportScope::Incremental { to_ms, .. } => to_ms,
@@ -61,12 +62,12 @@ pub fn last_ms(export: &ExportRecord) -> u64 {
     }
 }
 
-/// Returns what an export of so many bytes of items is billed for.
+/// Returns the billed size of an export whose items total `bytes`.
 pub fn billed_bytes(export: &ExportRecord, bytes: u64) -> u64 {
     if is_incremental(export) { bytes.max(INCREMENTAL_BILLED_BYTES_MIN) } else { bytes }
 }
 
-/// `2015-05-20T23:46:10.107Z`.
+/// Formats a time like `2015-05-20T23:46:10.107Z`.
 fn date(ms: u64) -> String {
     format!("{}Z", iso_label(ms))
 }
@@ -75,9 +76,8 @@ fn view_name(old_images: bool) -> &'static str {
     if old_images { "NEW_AND_OLD_IMAGES" } else { "NEW_IMAGE" }
 }
 
-/// Returns the content of an export's `manifest-summary.json`. `last_ms` is the last moment of which it
-/// tells.
-pub fn summary(
+/// Returns the content of an export's `manifest-summary.json`. `last_ms` is the last time that the export covers.
+pub fn manifest_summary(
     region: &str,
     export: &ExportRecord,
     last_ms: u64,
@@ -109,7 +109,7 @@ pub fn summary(
         prefix: export.request.to.prefix.as_deref(),
         sse_algorithm: export.request.sse_algorithm.as_deref().unwrap_or(SSE_ALGORITHM),
         sse_key: export.request.sse_key.as_deref(),
-        files_key: &layout(export).files(),
+        files_key: &layout(export).files_key(),
         billed_bytes,
         items,
     };
@@ -130,12 +130,13 @@ pub fn type_name(export: &ExportRecord) -> &'static str {
     if is_incremental(export) { "INCREMENTAL_EXPORT" } else { "FULL_EXPORT" }
 }
 
-/// Answers with `ExportDescription`. As on the service, the type of a full export is not in it.
+/// Returns a response with an `ExportDescription`. As in DynamoDB, a full export omits `ExportType`.
 pub fn describe(context: &RequestContext, export: &ExportRecord) -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
-    let mut answer = Object::open(&mut out);
-    let mut shown = Object::open(answer.key("ExportDescription"));
-    let (request, started_ms) = (&export.request, export.id.at_ms);
+    let mut response = Object::open(&mut out);
+    let mut json = Object::open(response.key("ExportDescription"));
+    let request = &export.request;
+    let started_ms = export.id.at_ms;
     let completed = match &export.ended {
         Some((_, ExportOutcome::Completed { items, billed_bytes, .. })) => {
             Some((*items, *billed_bytes))
@@ -143,53 +144,53 @@ pub fn describe(context: &RequestContext, export: &ExportRecord) -> Vec<u8> {
         Some((_, ExportOutcome::Failed(_))) | None => None,
     };
     if let Some((_, billed_bytes)) = completed {
-        shown.number("BilledSizeBytes", billed_bytes);
+        json.number("BilledSizeBytes", billed_bytes);
     }
-    text(&mut shown, "ClientToken", request.token.as_deref());
-    shown.text("DestinationType", "S3");
+    write_optional_text(&mut json, "ClientToken", request.token.as_deref());
+    json.text("DestinationType", "S3");
     if let Some((ended_ms, _)) = export.ended {
-        shown.seconds("EndTime", ended_ms);
+        json.seconds("EndTime", ended_ms);
     }
-    shown.text("ExportArn", &export_arn(&context.region, export));
-    shown.text("ExportFormat", format(export).name());
+    json.text("ExportArn", &export_arn(&context.region, export));
+    json.text("ExportFormat", format(export).name());
     if completed.is_some() {
-        shown.text("ExportManifest", &layout(export).summary());
+        json.text("ExportManifest", &layout(export).summary_key());
     }
-    shown.text("ExportStatus", status(export));
+    json.text("ExportStatus", status(export));
     match request.scope {
-        ExportScope::Full { .. } => drop(shown.seconds("ExportTime", last_ms(export))),
-        ExportScope::Incremental { .. } => drop(shown.text("ExportType", type_name(export))),
+        ExportScope::Full { .. } => drop(json.seconds("ExportTime", exported_until_ms(export))),
+        ExportScope::Incremental { .. } => drop(json.text("ExportType", type_name(export))),
     }
     if let Some((_, ExportOutcome::Failed(failure))) = &export.ended {
-        shown.text("FailureCode", &failure.code).text("FailureMessage", &failure.message);
+        json.text("FailureCode", &failure.code).text("FailureMessage", &failure.message);
     }
     if let Some(filter) = &request.filter {
-        shown.key("FilterSpecification").extend_from_slice(filter.as_bytes());
+        json.key("FilterSpecification").extend_from_slice(filter.as_bytes());
     }
     if let ExportScope::Incremental { from_ms, old_images, .. } = request.scope {
-        let mut scope = Object::open(shown.key("IncrementalExportSpecification"));
+        let mut scope = Object::open(json.key("IncrementalExportSpecification"));
         scope.seconds("ExportFromTime", from_ms);
-        scope.seconds("ExportToTime", last_ms(export));
+        scope.seconds("ExportToTime", exported_until_ms(export));
         scope.text("ExportViewType", view_name(old_images));
         scope.close();
     }
     if let Some((items, _)) = completed {
-        shown.number("ItemCount", items);
+        json.number("ItemCount", items);
     }
-    shown.text("S3Bucket", &request.to.bucket);
-    text(&mut shown, "S3BucketOwner", request.to.owner.as_deref());
-    text(&mut shown, "S3Prefix", request.to.prefix.as_deref());
-    shown.text("S3SseAlgorithm", request.sse_algorithm.as_deref().unwrap_or(SSE_ALGORITHM));
-    text(&mut shown, "S3SseKmsKeyId", request.sse_key.as_deref());
-    shown.seconds("StartTime", started_ms);
-    shown.text("TableArn", &table_arn(&context.region, &export.table_name));
-    shown.text("TableId", &table_id(export.table));
-    shown.close();
-    answer.close();
+    json.text("S3Bucket", &request.to.bucket);
+    write_optional_text(&mut json, "S3BucketOwner", request.to.owner.as_deref());
+    write_optional_text(&mut json, "S3Prefix", request.to.prefix.as_deref());
+    json.text("S3SseAlgorithm", request.sse_algorithm.as_deref().unwrap_or(SSE_ALGORITHM));
+    write_optional_text(&mut json, "S3SseKmsKeyId", request.sse_key.as_deref());
+    json.seconds("StartTime", started_ms);
+    json.text("TableArn", &table_arn(&context.region, &export.table_name));
+    json.text("TableId", &table_id(export.table));
+    json.close();
+    response.close();
     out
 }
 
-fn text(object: &mut Object<'_>, key: &str, value: Option<&str>) {
+fn write_optional_text(object: &mut Object<'_>, key: &str, value: Option<&str>) {
     if let Some(value) = value {
         object.text(key, value);
     }
@@ -200,8 +201,8 @@ pub fn table_id(id: TableId) -> String {
     uuid_of(id.0)
 }
 
-/// Words why an export was not begun.
-pub fn refused(error: ChangeError, table_arn: &str) -> ApiError {
+/// Converts the error of starting an export.
+pub fn start_error(error: ChangeError, table_arn: &str) -> ApiError {
     match error {
         ChangeError::Region(Refusal::OtherParameters) => ApiError::ExportConflict(
             "Export conflict: Duplicate request detected with conflicting parameters".to_owned(),
@@ -215,9 +216,10 @@ pub fn refused(error: ChangeError, table_arn: &str) -> ApiError {
         ),
         error @ (ChangeError::Region(_)
         | ChangeError::Global(_)
-        | ChangeError::ProtectedThere(_)
-        | ChangeError::SilentThere(_)
+        | ChangeError::ReplicaDeletionProtected(_)
+        | ChangeError::RegionTooSmall { .. }
+        | ChangeError::ReplicaUnreachable(_)
         | ChangeError::ReplicationPaused(_)
-        | ChangeError::Backend(_)) => errors::change(error, table_arn),
+        | ChangeError::Backend(_)) => errors::table_change_error(error, table_arn),
     }
 }

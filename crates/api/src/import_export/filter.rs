@@ -9,9 +9,9 @@ use meridian_model::{Item, KeyRange, KeySchema};
 use meridian_wire::shape::read_input;
 use meridian_wire::{ApiError, Fields, Operation, Wording};
 
-use crate::errors::{expression, unbound};
-use crate::items::expressions::{Parameters, condition, unused};
-use crate::items::projection::Wanted;
+use crate::errors::{expression_error, key_condition_error};
+use crate::items::expressions::{Parameters, reject_unused_placeholders, take_condition};
+use crate::items::projection::Selection;
 
 const PARAMETERS: Parameters = Parameters {
     expressions: &["ProjectionExpression", "FilterExpression", "KeyConditionExpression"],
@@ -24,7 +24,7 @@ const PARAMETERS: Parameters = Parameters {
 pub struct ExportFilter {
     key_terms: Option<KeyConditionTerms>,
     condition: Option<Condition>,
-    wanted: Wanted,
+    selection: Selection,
 }
 
 impl ExportFilter {
@@ -32,11 +32,11 @@ impl ExportFilter {
         let mut placeholders = PARAMETERS.placeholders(&mut fields)?;
         let key_text = fields.take_text("KeyConditionExpression");
         let key_terms = key_text.map(|text| KeyConditionTerms::parse(&text, &mut placeholders));
-        let key_terms = key_terms.transpose().map_err(expression)?;
-        let condition = condition(&mut fields, ExpressionKind::Filter, &mut placeholders)?;
-        let wanted = Wanted::take(&mut fields, &mut placeholders)?;
-        unused(&placeholders)?;
-        Ok(ExportFilter { key_terms, condition, wanted })
+        let key_terms = key_terms.transpose().map_err(expression_error)?;
+        let condition = take_condition(&mut fields, ExpressionKind::Filter, &mut placeholders)?;
+        let selection = Selection::take(&mut fields, &mut placeholders)?;
+        reject_unused_placeholders(&placeholders)?;
+        Ok(ExportFilter { key_terms, condition, selection })
     }
 
     /// Compiles the stored JSON of an accepted export.
@@ -51,13 +51,13 @@ impl ExportFilter {
     /// Checks the expressions against the table's key, and returns the keys that satisfy the key condition.
     pub fn bind(&self, schema: &KeySchema) -> Result<KeyRange, ApiError> {
         let keys = self.key_terms.clone().map(|terms| terms.bind(&schema.into()));
-        let keys = keys.transpose().map_err(|error| unbound(error, true))?;
-        self.wanted.check_keys(schema)?;
+        let keys = keys.transpose().map_err(|error| key_condition_error(error, true))?;
+        self.selection.check_keys(schema)?;
         if let Some(condition) = &self.condition {
             if keys.is_some() {
-                condition.check_query_filter(schema).map_err(expression)?;
+                condition.check_query_filter(schema).map_err(expression_error)?;
             }
-            condition.check_keys(schema).map_err(expression)?;
+            condition.check_keys(schema).map_err(expression_error)?;
         }
         let bounds = keys.map(|keys| keys.bounds());
         Ok(bounds.map_or_else(KeyRange::full, |(start, end)| KeyRange::of_bounds(&start, &end)))
@@ -69,6 +69,6 @@ impl ExportFilter {
     }
 
     pub fn project(&self, item: Item) -> Item {
-        self.wanted.project(item)
+        self.selection.project(item)
     }
 }

@@ -3,7 +3,7 @@
 //! Tested by `imports.txt` and `cluster_tests/backup/jobs.rs`.
 
 use meridian_control::region::{
-    BucketPlace, Failure, ImportCompression, ImportFormat, ImportRecord, ImportRequest, Refusal,
+    BucketLocation, Failure, ImportCompression, ImportFormat, ImportRecord, ImportRequest, Refusal,
 };
 use meridian_control::table::TableDefinition;
 use meridian_interchange::{Compression, CsvOptions, Format};
@@ -21,7 +21,7 @@ use crate::items::writes::check_put;
 use crate::request::context::RequestContext;
 use crate::tables::describe::uuid_of;
 
-/// `FailureCode` and `FailureMessage` of an import that could not take every row.
+/// `FailureCode` and `FailureMessage` of an import in which some rows were invalid.
 pub const ROWS_FAILED: (&str, &str) = (
     "ItemValidationError",
     "Some of the items failed validation checks and were not imported. Please check the error \
@@ -35,8 +35,8 @@ pub const NO_SUCH_BUCKET: (&str, &str) = (
      NoSuchBucket)",
 );
 
-/// `FailureCode` and `FailureMessage` of an import whose table's name was taken meanwhile.
-pub fn table_exists(table: &str) -> (&'static str, String) {
+/// `FailureCode` and `FailureMessage` of an import whose table name has since been used by another table.
+pub fn table_exists_failure(table: &str) -> (&'static str, String) {
     ("TableAlreadyExists", format!("Table already exists: {table}"))
 }
 
@@ -45,22 +45,22 @@ pub fn import_arn(region: &str, import: &ImportRecord) -> String {
     job_arn(Kind::Import, region, &import.request.table_name, import.id)
 }
 
-/// Returns the key of an item that the table takes, or why it does not take it.
-pub fn checked(definition: &TableDefinition, item: &Item) -> Result<Key, String> {
-    let told = |fault: WriteFault| ApiError::from(fault).message().unwrap_or_default();
-    check_put(item).map_err(|error| told(error.into()))?;
+/// Validates an item against the table, and returns its key or the error message.
+pub fn validate_item(definition: &TableDefinition, item: &Item) -> Result<Key, String> {
+    let message_of = |fault: WriteFault| ApiError::from(fault).message().unwrap_or_default();
+    check_put(item).map_err(|error| message_of(error.into()))?;
     let key = definition.key.key_of_item(item).map_err(|error| error.to_string())?;
-    index_definitions::check_item(definition, item).map_err(told)?;
+    index_definitions::check_item(definition, item).map_err(message_of)?;
     Ok(key)
 }
 
-/// Returns how the objects of an import are read.
+/// Returns the format and compression with which an import's objects are read.
 pub fn format(format: &ImportFormat, compression: ImportCompression) -> (Format, Compression) {
     let format = match format {
         ImportFormat::DynamoDbJson => Format::DynamoDbJson,
         ImportFormat::Ion => Format::Ion,
         ImportFormat::Csv { delimiter, header } => {
-            let delimiter = delimiter.and_then(|one| u8::try_from(one).ok()).unwrap_or(b',');
+            let delimiter = delimiter.and_then(|it| u8::try_from(it).ok()).unwrap_or(b',');
             Format::Csv(CsvOptions { delimiter, header: header.clone() })
         }
     };
@@ -108,7 +108,7 @@ pub(crate) fn compression_name(compression: ImportCompression) -> &'static str {
     }
 }
 
-pub(crate) fn write_place(object: &mut Object<'_>, place: &BucketPlace) {
+pub(crate) fn write_location(object: &mut Object<'_>, place: &BucketLocation) {
     object.text("S3Bucket", &place.bucket);
     object.text("S3BucketOwner", place.owner.as_deref().unwrap_or(ACCOUNT_ID));
     if let Some(prefix) = &place.prefix {
@@ -116,14 +116,14 @@ pub(crate) fn write_place(object: &mut Object<'_>, place: &BucketPlace) {
     }
 }
 
-fn source(object: &mut Object<'_>, request: &ImportRequest) {
+fn write_source(object: &mut Object<'_>, request: &ImportRequest) {
     let mut source = Object::open(object.key("S3BucketSource"));
-    write_place(&mut source, &request.from);
+    write_location(&mut source, &request.from);
     source.close();
 }
 
-/// `InputFormatOptions`, only where some were stated.
-fn options(object: &mut Object<'_>, format: &ImportFormat) {
+/// Writes `InputFormatOptions` if the request specified any.
+fn write_format_options(object: &mut Object<'_>, format: &ImportFormat) {
     let ImportFormat::Csv { delimiter, header } = format else { return };
     if delimiter.is_none() && header.is_none() {
         return;
@@ -142,58 +142,58 @@ fn options(object: &mut Object<'_>, format: &ImportFormat) {
     options.close();
 }
 
-/// Answers with `ImportTableDescription`.
+/// Returns a response with its `ImportTableDescription`.
 pub fn describe(context: &RequestContext, import: &ImportRecord) -> Vec<u8> {
     let mut out = Vec::with_capacity(1024);
-    let mut answer = Object::open(&mut out);
-    let mut shown = Object::open(answer.key("ImportTableDescription"));
-    let (request, counts) =
-        (&import.request, import.counts.or(import.progress).unwrap_or_default());
+    let mut response = Object::open(&mut out);
+    let mut json = Object::open(response.key("ImportTableDescription"));
+    let request = &import.request;
+    let counts = import.counts.or(import.progress).unwrap_or_default();
     if let Some(token) = &request.token {
-        shown.text("ClientToken", token);
+        json.text("ClientToken", token);
     }
     if let Some((ended_ms, _)) = &import.ended {
-        shown.seconds("EndTime", *ended_ms);
+        json.seconds("EndTime", *ended_ms);
     }
-    shown.number("ErrorCount", counts.errors);
+    json.number("ErrorCount", counts.errors);
     if let Some((_, Some(failure))) = &import.ended {
-        shown.text("FailureCode", &failure.code).text("FailureMessage", &failure.message);
+        json.text("FailureCode", &failure.code).text("FailureMessage", &failure.message);
     }
-    shown.text("ImportArn", &import_arn(&context.region, import));
-    shown.text("ImportStatus", status(import));
-    shown.number("ImportedItemCount", counts.imported);
-    shown.text("InputCompressionType", compression_name(request.compression));
-    shown.text("InputFormat", format_name(&request.format));
-    options(&mut shown, &request.format);
-    shown.number("ProcessedItemCount", counts.processed);
-    shown.number("ProcessedSizeBytes", counts.bytes);
-    source(&mut shown, request);
-    shown.seconds("StartTime", import.id.at_ms);
-    shown.text("TableArn", &table_arn(&context.region, &request.table_name));
-    shown.key("TableCreationParameters").extend_from_slice(request.parameters.as_bytes());
-    shown.text("TableId", &uuid_of(import.table.0));
-    shown.close();
-    answer.close();
+    json.text("ImportArn", &import_arn(&context.region, import));
+    json.text("ImportStatus", status(import));
+    json.number("ImportedItemCount", counts.imported);
+    json.text("InputCompressionType", compression_name(request.compression));
+    json.text("InputFormat", format_name(&request.format));
+    write_format_options(&mut json, &request.format);
+    json.number("ProcessedItemCount", counts.processed);
+    json.number("ProcessedSizeBytes", counts.bytes);
+    write_source(&mut json, request);
+    json.seconds("StartTime", import.id.at_ms);
+    json.text("TableArn", &table_arn(&context.region, &request.table_name));
+    json.key("TableCreationParameters").extend_from_slice(request.parameters.as_bytes());
+    json.text("TableId", &uuid_of(import.table.0));
+    json.close();
+    response.close();
     out
 }
 
 /// Writes an `ImportSummary`.
 pub fn summarize(out: &mut Vec<u8>, context: &RequestContext, import: &ImportRecord) {
-    let mut one = Object::open(out);
+    let mut entry = Object::open(out);
     if let Some((ended_ms, _)) = &import.ended {
-        one.seconds("EndTime", *ended_ms);
+        entry.seconds("EndTime", *ended_ms);
     }
-    one.text("ImportArn", &import_arn(&context.region, import));
-    one.text("ImportStatus", status(import));
-    one.text("InputFormat", format_name(&import.request.format));
-    source(&mut one, &import.request);
-    one.seconds("StartTime", import.id.at_ms);
-    one.text("TableArn", &table_arn(&context.region, &import.request.table_name));
-    one.close();
+    entry.text("ImportArn", &import_arn(&context.region, import));
+    entry.text("ImportStatus", status(import));
+    entry.text("InputFormat", format_name(&import.request.format));
+    write_source(&mut entry, &import.request);
+    entry.seconds("StartTime", import.id.at_ms);
+    entry.text("TableArn", &table_arn(&context.region, &import.request.table_name));
+    entry.close();
 }
 
-/// Words why an import was not begun.
-pub fn refused(error: ChangeError, table: &str) -> ApiError {
+/// Converts the error of starting an import.
+pub fn start_error(error: ChangeError, table: &str) -> ApiError {
     match error {
         ChangeError::Region(Refusal::OtherParameters) => ApiError::ImportConflict(
             "Import conflict: Duplicate request detected with conflicting parameters".to_owned(),
@@ -203,9 +203,10 @@ pub fn refused(error: ChangeError, table: &str) -> ApiError {
         ),
         error @ (ChangeError::Region(_)
         | ChangeError::Global(_)
-        | ChangeError::ProtectedThere(_)
-        | ChangeError::SilentThere(_)
+        | ChangeError::ReplicaDeletionProtected(_)
+        | ChangeError::RegionTooSmall { .. }
+        | ChangeError::ReplicaUnreachable(_)
         | ChangeError::ReplicationPaused(_)
-        | ChangeError::Backend(_)) => errors::change(error, table),
+        | ChangeError::Backend(_)) => errors::table_change_error(error, table),
     }
 }

@@ -1,21 +1,21 @@
 //! What exports, imports and bulk puts share: ARNs, buckets and pagination tokens.
 //!
-//! Tested by `exports.txt`, `imports.txt` and `cluster_tests/backup/jobs.rs`; the texts are the service's.
+//! Tested by `exports.txt`, `imports.txt` and `cluster_tests/backup/jobs.rs`. The error messages are DynamoDB's.
 
 use meridian_base::hex;
-use meridian_control::region::{BucketPlace, JobId};
+use meridian_control::region::{BucketLocation, JobId};
 use meridian_wire::arn::{ACCOUNT_ID, Arn, table_arn};
 use meridian_wire::{ApiError, Fields};
 
-use crate::errors::{invalid, invalid_parameter};
+use crate::errors::{invalid_parameter_error, validation_error};
 
-/// Jobs of a page where the request names no number.
-const PAGE: usize = 10;
-/// Characters of a page's token: the SDKs refuse shorter ones of imports.
+/// The default number of jobs in a page.
+const DEFAULT_PAGE_SIZE: usize = 10;
+/// The length of a pagination token. The SDKs reject shorter tokens for imports.
 const TOKEN_CHARACTERS: usize = 128;
-/// The constraint of a bucket's name, as the service tells it.
+/// The pattern of a bucket name, as it appears in DynamoDB's error message.
 const BUCKET_PATTERN: &str = r"^[a-z0-9A-Z]+[\.\-\w]*[a-z0-9A-Z]+$";
-/// That of a client's token.
+/// The pattern of a `ClientToken`.
 const TOKEN_PATTERN: &str = r"^[^\$]+$";
 
 /// The kind of a job.
@@ -27,7 +27,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// As it stands in ARNs.
+    /// The name used in ARNs.
     fn name(self) -> &'static str {
         match self {
             Kind::Export => "export",
@@ -36,7 +36,7 @@ impl Kind {
         }
     }
 
-    /// As it stands in texts.
+    /// The name used in error messages.
     fn title(self) -> &'static str {
         match self {
             Kind::Export => "Export",
@@ -45,19 +45,19 @@ impl Kind {
         }
     }
 
-    fn not_found(self, why: &str) -> ApiError {
-        let text = format!("{} not found: {why}", self.title());
+    fn not_found(self, reason: &str) -> ApiError {
+        let text = format!("{} not found: {reason}", self.title());
         match self {
             Kind::Export => ApiError::ExportNotFound(text),
             Kind::Import => ApiError::ImportNotFound(text),
             Kind::BulkOperation => {
-                ApiError::ResourceNotFound(format!("Requested resource not found: {why}"))
+                ApiError::ResourceNotFound(format!("Requested resource not found: {reason}"))
             }
         }
     }
 
-    /// Says that there is no such job.
-    pub fn unknown(self, arn: &str) -> ApiError {
+    /// The error for an unknown job.
+    pub fn unknown_job_error(self, arn: &str) -> ApiError {
         self.not_found(&format!("{} not found: {arn}", self.title()))
     }
 }
@@ -67,28 +67,28 @@ pub fn job_arn(kind: Kind, region: &str, table: &str, id: JobId) -> String {
     format!("{}/{}/{id}", table_arn(region, table), kind.name())
 }
 
-/// Reads the ARN of a job in this region; gives the table's name and the job's id.
+/// Parses the ARN of a job in this region, and returns the table name and the job id.
 pub fn read_arn<'a>(kind: Kind, region: &str, arn: &'a str) -> Result<(&'a str, JobId), ApiError> {
-    let malformed = || invalid(format!("Invalid {} ARN", kind.title()));
+    let malformed = || validation_error(format!("Invalid {} ARN", kind.title()));
     let (parts, resource) = split(arn).ok_or_else(malformed)?;
     let marker = format!("/{}/", kind.name());
     let (table, id) = resource.split_once(&marker).ok_or_else(malformed)?;
     check_account(&parts)?;
     if parts.region != region {
-        let why = format!("Invalid {} arn", kind.name());
-        return Err(kind.not_found(&why));
+        let reason = format!("Invalid {} arn", kind.name());
+        return Err(kind.not_found(&reason));
     }
-    let id = id.parse().map_err(|_| kind.unknown(arn))?;
+    let id = id.parse().map_err(|_| kind.unknown_job_error(arn))?;
     Ok((table, id))
 }
 
 /// Reads `TableArn` and returns the table name. The region is ignored, because applications still
 /// name the old region after a failover.
 pub fn read_table_arn(arn: &str) -> Result<&str, ApiError> {
-    let malformed = || invalid_parameter("tableArn is not a valid ARN");
+    let malformed = || invalid_parameter_error("tableArn is not a valid ARN");
     let (parts, resource) = split(arn).ok_or_else(malformed)?;
     if resource.contains('/') {
-        return Err(invalid("Invalid Request: Table ARN is invalid."));
+        return Err(validation_error("Invalid Request: Table ARN is invalid."));
     }
     check_account(&parts)?;
     Ok(resource)
@@ -99,23 +99,23 @@ pub fn check_account(arn: &Arn<'_>) -> Result<(), ApiError> {
     if arn.account == ACCOUNT_ID {
         return Ok(());
     }
-    Err(denied())
+    Err(access_denied_error())
 }
 
-/// Says that the caller may not.
-pub fn denied() -> ApiError {
+/// The generic `AccessDeniedException`.
+pub fn access_denied_error() -> ApiError {
     ApiError::AccessDenied("Access is denied".to_owned())
 }
 
-/// Splits an ARN of a table, or of something of a table; also gives what follows `table/`.
+/// Parses the ARN of a table or of a subresource. Also returns the part after `table/`.
 fn split(arn: &str) -> Option<(Arn<'_>, &str)> {
     let parts = Arn::parse(arn)?;
     Some((parts, parts.table_resource()?))
 }
 
-/// Says that a value does not match its pattern, as the service does.
-pub fn mismatch(value: &str, path: &str, pattern: &str) -> ApiError {
-    invalid(format!(
+/// DynamoDB's error for a value that does not match its pattern.
+pub fn pattern_mismatch_error(value: &str, path: &str, pattern: &str) -> ApiError {
+    validation_error(format!(
         "1 validation error detected: Value '{value}' at '{path}' failed to satisfy constraint: \
          Member must satisfy regular expression pattern: {pattern}"
     ))
@@ -126,7 +126,7 @@ pub fn take_token(fields: &mut Fields) -> Result<Option<String>, ApiError> {
     let token = fields.take_text("ClientToken");
     match token.as_deref() {
         Some(text) if text.is_empty() || text.contains('$') => {
-            Err(mismatch(text, "clientToken", TOKEN_PATTERN))
+            Err(pattern_mismatch_error(text, "clientToken", TOKEN_PATTERN))
         }
         Some(_) | None => Ok(token),
     }
@@ -134,17 +134,17 @@ pub fn take_token(fields: &mut Fields) -> Result<Option<String>, ApiError> {
 
 /// Takes `S3SseAlgorithm` and `S3SseKmsKeyId`.
 pub fn take_encryption(fields: &mut Fields) -> Result<(Option<String>, Option<String>), ApiError> {
-    let (sse_algorithm, sse_key) =
-        (fields.take_text("S3SseAlgorithm"), fields.take_text("S3SseKmsKeyId"));
+    let sse_algorithm = fields.take_text("S3SseAlgorithm");
+    let sse_key = fields.take_text("S3SseKmsKeyId");
     if sse_key.is_some() && sse_algorithm.as_deref() != Some("KMS") {
-        return Err(invalid(
+        return Err(validation_error(
             "Invalid Request: KMS Key Id is not supported for this encryption type",
         ));
     }
     Ok((sse_algorithm, sse_key))
 }
 
-/// True for a name that a bucket can have.
+/// Whether a bucket name is valid.
 pub fn is_bucket_name(name: &str) -> bool {
     let bytes = name.as_bytes();
     let outer = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_alphanumeric);
@@ -152,8 +152,8 @@ pub fn is_bucket_name(name: &str) -> bool {
     bytes.len() > 1 && outer(bytes.first()) && outer(bytes.last()) && bytes.iter().all(inner)
 }
 
-/// True for a prefix under which objects can be. Not every store has names in which a part between two
-/// slashes is empty, `.` or `..`, or that hold control characters.
+/// Whether an object key prefix is valid. Some stores reject names with control characters, or with a path segment that
+/// is empty, `.` or `..`.
 pub fn is_prefix(prefix: &str) -> bool {
     let parts = prefix.strip_prefix('/').unwrap_or(prefix);
     let parts = parts.strip_suffix('/').unwrap_or(parts);
@@ -163,28 +163,33 @@ pub fn is_prefix(prefix: &str) -> bool {
     parts.is_empty() || parts.split('/').all(is_part)
 }
 
-/// Takes a bucket with its owner and prefix out of a structure; `path` is where the bucket stands.
-pub fn take_place(fields: &mut Fields, prefix: &str, path: &str) -> Result<BucketPlace, ApiError> {
+/// Takes a bucket, its owner and a prefix from a structure. `path` identifies the bucket member in error messages.
+pub fn take_location(
+    fields: &mut Fields,
+    prefix: &str,
+    path: &str,
+) -> Result<BucketLocation, ApiError> {
     let bucket = fields.take_text("S3Bucket").unwrap_or_default();
     if !is_bucket_name(&bucket) {
-        return Err(mismatch(&bucket, path, BUCKET_PATTERN));
+        return Err(pattern_mismatch_error(&bucket, path, BUCKET_PATTERN));
     }
-    let (owner, stated) = (fields.take_text("S3BucketOwner"), fields.take_text(prefix));
-    if let Some(stated) = stated.as_deref().filter(|stated| !is_prefix(stated)) {
-        return Err(invalid(format!(
-            "Invalid Request: {prefix} '{stated}' has a part that is empty, '.' or '..', or a control \
+    let owner = fields.take_text("S3BucketOwner");
+    let specified = fields.take_text(prefix);
+    if let Some(specified) = specified.as_deref().filter(|specified| !is_prefix(specified)) {
+        return Err(validation_error(format!(
+            "Invalid Request: {prefix} '{specified}' has a part that is empty, '.' or '..', or a control \
              character; this server has no objects of such names"
         )));
     }
-    Ok(BucketPlace { bucket, owner, prefix: stated })
+    Ok(BucketLocation { bucket, owner, prefix: specified })
 }
 
-/// A page of jobs: the newest first.
+/// The pagination parameters of a list of jobs, which is ordered newest first.
 pub struct Page {
     kind: Kind,
-    /// The last one of the page before.
+    /// The last job of the previous page.
     pub after: Option<JobId>,
-    /// How many there are on it at most.
+    /// The maximum number of jobs in the page.
     pub limit: usize,
 }
 
@@ -196,20 +201,19 @@ impl Page {
         let after = token.map(|token| {
             let read = read_token(kind, &token);
             read.ok_or_else(|| {
-                invalid(format!("Invalid Request: Provided nextToken is invalid: {token}"))
+                validation_error(format!("Invalid Request: Provided nextToken is invalid: {token}"))
             })
         });
-        Ok(Page { kind, after: after.transpose()?, limit: limit.unwrap_or(PAGE) })
+        Ok(Page { kind, after: after.transpose()?, limit: limit.unwrap_or(DEFAULT_PAGE_SIZE) })
     }
 
-    /// Returns the last job of the page, where the jobs found, of which there is one more than asked,
-    /// go on after it.
+    /// Returns the last job of the page if another page follows. The caller must fetch one job more than the limit.
     pub fn last<'a, T>(&self, found: &'a [T]) -> Option<&'a T> {
-        let last = self.limit.checked_sub(1).and_then(|at| found.get(at));
+        let last = self.limit.checked_sub(1).and_then(|index| found.get(index));
         last.filter(|_| found.len() > self.limit)
     }
 
-    /// Returns the token of the page after the one that this job ends.
+    /// Returns the token for the page that follows the job `last`.
     pub fn token(&self, last: JobId) -> String {
         let text = format!("{}{last}", self.kind.name());
         let digits = hex::encode(text.as_bytes());

@@ -2,9 +2,9 @@
 //!
 //! # Invariants
 //!
-//! - A global index is read only while it is ACTIVE, and shows what it projects, never more.
+//! - A global index is read only while it is ACTIVE, and returns only its projected attributes.
 //!
-//! Tested by the golden transcripts; the texts are the service's.
+//! Tested by the golden transcripts. The error messages are DynamoDB's.
 
 use meridian_control::region::TableRecord;
 use meridian_control::table::{IndexStatus, TableDefinition};
@@ -16,13 +16,13 @@ use meridian_partition::IndexRead;
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::Consistency;
-use crate::errors::{invalid, invalid_parameter};
+use crate::errors::{invalid_parameter_error, validation_error};
 use crate::items::reads::Select;
 
 const UNKNOWN_INDEX: &str = "The table does not have the specified index";
 const BACKFILLING_INDEX: &str = "Cannot read from backfilling global secondary index";
 
-pub fn unknown_index(name: &str) -> ApiError {
+pub fn unknown_index_error(name: &str) -> ApiError {
     ApiError::IndexNotReadable(format!("{UNKNOWN_INDEX}: {name}"))
 }
 
@@ -50,7 +50,7 @@ impl<'a> Source<'a> {
         Source::of(table, fields.take_text("IndexName").as_deref(), consistency)
     }
 
-    /// Finds the index of that name; the table itself when there is none.
+    /// Finds the named index, or the table itself if `name` is `None`.
     pub fn of(
         table: &'a TableRecord,
         name: Option<&str>,
@@ -62,15 +62,15 @@ impl<'a> Source<'a> {
         if let Some((number, index)) = local {
             return Ok(Source { definition, read: Read::Local(number, index) });
         }
-        let unknown = || unknown_index(name);
+        let unknown = || unknown_index_error(name);
         let index = table.index(name).ok_or_else(unknown)?;
         match index.status {
-            _ if index.definition.index.is_vector() => {
-                Err(invalid(format!("A vector index can be read only with SearchVectors: {name}")))
-            }
-            _ if consistency == Consistency::Strong => {
-                Err(invalid("Consistent reads are not supported on global secondary indexes"))
-            }
+            _ if index.definition.index.is_vector() => Err(validation_error(format!(
+                "A vector index can be read only with SearchVectors: {name}"
+            ))),
+            _ if consistency == Consistency::Strong => Err(validation_error(
+                "Consistent reads are not supported on global secondary indexes",
+            )),
             IndexStatus::Creating => {
                 Err(ApiError::IndexNotReadable(format!("{BACKFILLING_INDEX}: {name}")))
             }
@@ -81,7 +81,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// The key attributes of what is read.
+    /// The key attributes of the table or index.
     pub fn keys(&self) -> KeyAttributes {
         let table = &self.definition.key;
         match self.read {
@@ -107,16 +107,16 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// The attributes of a key to start after: those of the table and of the index.
+    /// The attribute names of an `ExclusiveStartKey`: the key attributes of the table and of the index.
     pub fn start_names(&self) -> Vec<&'a str> {
         let table = self.definition.key.attributes();
-        let own: Vec<_> = match self.read {
+        let index_keys: Vec<_> = match self.read {
             Read::Table => Vec::new(),
             Read::Local(_, index) => vec![&index.sort],
             Read::Global(index) => index.keys.all().collect(),
         };
         let mut names: Vec<&str> = Vec::new();
-        for key in table.chain(own) {
+        for key in table.chain(index_keys) {
             if !names.contains(&key.name.as_str()) {
                 names.push(&key.name);
             }
@@ -124,23 +124,24 @@ impl<'a> Source<'a> {
         names
     }
 
-    /// Reads a key to start after; returns its bytes as the range has them.
+    /// Validates an `ExclusiveStartKey`, and encodes it like the keys of the range.
     pub fn start(&self, start: &Item) -> Result<Vec<u8>, KeyError> {
         let table = &self.definition.key;
         let index: &dyn SecondaryIndex = match self.read {
-            Read::Table => return Ok(table.key_exact(start)?.encode().into_bytes()),
+            Read::Table => return Ok(table.parse_key(start)?.encode().into_bytes()),
             Read::Local(_, index) => index,
             Read::Global(index) => index,
         };
         let names = self.start_names();
-        let not_the_schema = KeyError::NotTheSchema;
+        let mismatch = KeyError::SchemaMismatch;
         if start.len() != names.len() || !names.iter().all(|name| start.contains_key(*name)) {
-            return Err(not_the_schema);
+            return Err(mismatch);
         }
-        let own = table.attributes().filter_map(|key| start.get_key_value(&key.name));
-        let own: Item = own.map(|(name, value)| (name.clone(), value.clone())).collect();
-        let encoded = table.key_exact(&own)?.encode().into_bytes();
-        index.entry(&encoded, start).ok_or(not_the_schema)
+        let table_key = table.attributes().filter_map(|key| start.get_key_value(&key.name));
+        let table_key: Item =
+            table_key.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let encoded = table.parse_key(&table_key)?.encode().into_bytes();
+        index.entry(&encoded, start).ok_or(mismatch)
     }
 
     /// The key of the last entry or item that was read, as a `LastEvaluatedKey`.
@@ -153,82 +154,87 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Those of the attributes that the index does not show, in order.
-    fn hidden<'n>(&self, names: impl Iterator<Item = &'n str>) -> Vec<&'n str> {
-        let shown = match self.read {
+    /// Returns the attributes among `names` that the index does not project, in order.
+    fn unprojected<'n>(&self, names: impl Iterator<Item = &'n str>) -> Vec<&'n str> {
+        let projected = match self.read {
             Read::Table => None,
-            Read::Local(_, index) => index.shown(&self.definition.key),
-            Read::Global(index) => index.shown(&self.definition.key),
+            Read::Local(_, index) => index.projected_attributes(&self.definition.key),
+            Read::Global(index) => index.projected_attributes(&self.definition.key),
         };
-        let Some(shown) = shown else { return Vec::new() };
-        let mut hidden: Vec<&str> = Vec::new();
-        for name in names.filter(|name| !shown.iter().any(|one| one == name)) {
-            if !hidden.contains(&name) {
-                hidden.push(name);
+        let Some(projected) = projected else { return Vec::new() };
+        let mut unprojected: Vec<&str> = Vec::new();
+        for name in names.filter(|name| !projected.iter().any(|attribute| attribute == name)) {
+            if !unprojected.contains(&name) {
+                unprojected.push(name);
             }
         }
-        hidden
+        unprojected
     }
 
-    /// Refuses what a global index cannot show.
-    pub fn check_shown<'n>(
+    /// Refuses a read of attributes that a global index does not project.
+    pub fn check_projected<'n>(
         &self,
         select: Select,
-        wanted: impl Iterator<Item = &'n str>,
+        requested: impl Iterator<Item = &'n str>,
     ) -> Result<(), ApiError> {
         let Read::Global(index) = self.read else { return Ok(()) };
-        if select == Select::All && index.shown(&self.definition.key).is_some() {
-            return Err(invalid_parameter(format!(
+        if select == Select::All && index.projected_attributes(&self.definition.key).is_some() {
+            return Err(invalid_parameter_error(format!(
                 "Select type ALL_ATTRIBUTES is not supported for global secondary index {} because \
                  its projection type is not ALL",
                 index.name
             )));
         }
-        match self.hidden(wanted).as_slice() {
+        match self.unprojected(requested).as_slice() {
             [] => Ok(()),
-            hidden => Err(invalid_parameter(format!(
+            unprojected => Err(invalid_parameter_error(format!(
                 "Global secondary index {} does not project [{}]",
                 index.name,
-                hidden.join(", ")
+                unprojected.join(", ")
             ))),
         }
     }
 
-    /// Refuses a filter over attributes that the index does not show, as Query does.
+    /// Refuses a Query filter on attributes that the index does not project.
     pub fn check_filter(&self, filter: &Condition) -> Result<(), ApiError> {
         let used = filter.attributes();
-        match (self.index_name(), self.hidden(used.iter().map(String::as_str)).as_slice()) {
+        match (self.index_name(), self.unprojected(used.iter().map(String::as_str)).as_slice()) {
             (None, _) | (_, []) => Ok(()),
-            (Some(index), hidden) => Err(invalid_parameter(format!(
+            (Some(index), unprojected) => Err(invalid_parameter_error(format!(
                 "Secondary index {index} does not project one or more filter attributes: [{}]",
-                hidden.join(", ")
+                unprojected.join(", ")
             ))),
         }
     }
 
-    /// A filter as a Scan applies it: what the index does not show is missing, also where the whole
-    /// items are read to answer.
+    /// Adapts a filter for a Scan, which treats unprojected attributes as missing even if it fetches the whole items.
     pub fn filter(&self, filter: Condition) -> Condition {
         let used = filter.attributes();
-        let hidden = self.hidden(used.iter().map(String::as_str));
-        filter.blind_to(|name| hidden.contains(&name))
+        let unprojected = self.unprojected(used.iter().map(String::as_str));
+        filter.with_hidden_attributes(|name| unprojected.contains(&name))
     }
 
-    /// Whether a local index must be left for the whole items to answer.
-    pub fn needs_items<'n>(&self, select: Select, wanted: impl Iterator<Item = &'n str>) -> bool {
+    /// Whether a read of a local index must fetch the whole items from the table.
+    pub fn needs_items<'n>(
+        &self,
+        select: Select,
+        requested: impl Iterator<Item = &'n str>,
+    ) -> bool {
         match self.read {
             Read::Table | Read::Global(_) => false,
-            Read::Local(..) => select == Select::All || !self.hidden(wanted).is_empty(),
+            Read::Local(..) => select == Select::All || !self.unprojected(requested).is_empty(),
         }
     }
 
-    /// How the partitions of the table are to read a local index.
+    /// The parameters with which the table's partitions read a local index.
     pub fn local_read(&self, whole: bool) -> Option<IndexRead> {
         match self.read {
             Read::Table | Read::Global(_) => None,
-            Read::Local(number, index) => {
-                Some(IndexRead { number, shown: index.shown(&self.definition.key), whole })
-            }
+            Read::Local(number, index) => Some(IndexRead {
+                number,
+                projection: index.projected_attributes(&self.definition.key),
+                whole,
+            }),
         }
     }
 }

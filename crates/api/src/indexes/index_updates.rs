@@ -1,6 +1,6 @@
 //! `GlobalSecondaryIndexUpdates` and `VectorIndexUpdates` of UpdateTable.
 //!
-//! Tested by `global_indexes.txt`; the texts are the service's where they are known.
+//! Tested by `global_indexes.txt`. The error messages are DynamoDB's where they are known.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,16 @@ use meridian_control::table::{
 use meridian_model::KeyAttribute;
 use meridian_wire::{ApiError, Fields, Node};
 
-use crate::errors::{invalid, invalid_parameter, one_index_at_a_time, still_in_use};
-use crate::indexes::index_definitions::{self, Stated};
+use crate::errors::{
+    concurrent_index_change_error, invalid_parameter_error, resource_in_use_error, validation_error,
+};
+use crate::indexes::index_definitions::{self, IndexSpec};
 use crate::indexes::vector_definitions;
 use crate::tables::in_use::IndexAction;
-use crate::tables::settings::{self, Asking, Of};
+use crate::tables::settings::{self, Owner, TableOperation};
 use crate::tables::{change_limits, quotas};
 
-/// One element of the list.
+/// One element of `GlobalSecondaryIndexUpdates` or `VectorIndexUpdates`.
 pub enum IndexUpdate {
     /// `Create`, with its content.
     Create(Fields),
@@ -32,7 +34,7 @@ pub enum IndexUpdate {
 }
 
 impl IndexUpdate {
-    /// The index, and what is to be done to it.
+    /// The index name and the requested action.
     pub fn named(&self) -> (String, IndexAction) {
         match self {
             IndexUpdate::Create(create) | IndexUpdate::CreateVector(create) => {
@@ -46,29 +48,29 @@ impl IndexUpdate {
     }
 }
 
-/// Takes both lists.
+/// Takes `GlobalSecondaryIndexUpdates` and `VectorIndexUpdates`.
 pub fn take(fields: &mut Fields) -> Result<Vec<IndexUpdate>, ApiError> {
     let list = fields.take_list("GlobalSecondaryIndexUpdates").unwrap_or_default();
     let vector = fields.take_list("VectorIndexUpdates").unwrap_or_default();
-    let vector = vector.into_iter().map(|node| one_vector(node.into_fields()));
-    list.into_iter().map(|node| one(node.into_fields())).chain(vector).collect()
+    let vector = vector.into_iter().map(|node| parse_vector_update(node.into_fields()));
+    list.into_iter().map(|node| parse_update(node.into_fields())).chain(vector).collect()
 }
 
-fn one_vector(mut update: Fields) -> Result<IndexUpdate, ApiError> {
+fn parse_vector_update(mut update: Fields) -> Result<IndexUpdate, ApiError> {
     match (update.take_fields("Create"), update.take_fields("Delete")) {
         (Some(create), None) => Ok(IndexUpdate::CreateVector(create)),
         (None, Some(delete)) => Ok(IndexUpdate::DeleteVector(name_of(&delete))),
-        _ => {
-            Err(invalid_parameter("A VectorIndexUpdate must have exactly one of Create and Delete"))
-        }
+        _ => Err(invalid_parameter_error(
+            "A VectorIndexUpdate must have exactly one of Create and Delete",
+        )),
     }
 }
 
-fn one(mut update: Fields) -> Result<IndexUpdate, ApiError> {
+fn parse_update(mut update: Fields) -> Result<IndexUpdate, ApiError> {
     let create = update.take_fields("Create");
     let change = update.take_fields("Update");
     match (create, change, update.take_fields("Delete")) {
-        (None, None, None) => Err(invalid_parameter(
+        (None, None, None) => Err(invalid_parameter_error(
             "One of GlobalSecondaryIndexUpdate.Update, GlobalSecondaryIndexUpdate.Create, \
              GlobalSecondaryIndexUpdate.Delete must not be null",
         )),
@@ -77,28 +79,28 @@ fn one(mut update: Fields) -> Result<IndexUpdate, ApiError> {
         (None, None, Some(mut delete)) => {
             Ok(IndexUpdate::Delete(delete.take_text("IndexName").unwrap_or_default()))
         }
-        _ => Err(invalid_parameter(
+        _ => Err(invalid_parameter_error(
             "Only one global secondary index action is allowed per GlobalSecondaryIndexUpdate \
              object",
         )),
     }
 }
 
-/// What the updates change of a table with this billing mode from now on, and the definitions of
-/// attributes that are new.
-pub fn changes(
+/// Validates the updates, and returns the new attribute definitions and the index changes. `billing` is the table's
+/// billing mode after the request.
+pub fn to_index_changes(
     updates: Vec<IndexUpdate>,
-    stated: Vec<KeyAttribute>,
+    specified: Vec<KeyAttribute>,
     table: &TableRecord,
     billing: BillingMode,
 ) -> Result<(Vec<KeyAttribute>, Vec<IndexChange>), ApiError> {
-    check_together(&updates, !stated.is_empty())?;
-    let attributes = all_attributes(&stated, table);
+    check_combination(&updates, !specified.is_empty())?;
+    let attributes = all_attributes(&specified, table);
     let mut changes: Vec<IndexChange> = Vec::new();
     for update in updates {
-        let change = change(update, &attributes, table, billing)?;
+        let change = to_index_change(update, &attributes, table, billing)?;
         if let IndexChange::Create(new) = &change {
-            check_types(new, &stated)?;
+            check_types(new, &specified)?;
         }
         changes.push(change);
     }
@@ -122,22 +124,22 @@ pub fn changes(
         })
     };
     let is_new = |attribute: &KeyAttribute| !table.definition.attributes.contains(attribute);
-    let added = attributes.into_iter().filter(|one| is_new(one) && used(one)).collect();
+    let added = attributes.into_iter().filter(|entry| is_new(entry) && used(entry)).collect();
     Ok((added, changes))
 }
 
-/// Refuses updates that do not go into one request. This comes before what is wrong with one of them.
-fn check_together(updates: &[IndexUpdate], states_attributes: bool) -> Result<(), ApiError> {
+/// Refuses updates that cannot be combined in one request. This check precedes the validation of each update.
+fn check_combination(updates: &[IndexUpdate], states_attributes: bool) -> Result<(), ApiError> {
     let mut named = BTreeMap::new();
     for update in updates {
         let (name, action) = update.named();
         if matches!(update, IndexUpdate::Create(_)) && !states_attributes {
-            return Err(invalid_parameter(format!(
+            return Err(invalid_parameter_error(format!(
                 "AttributeDefinitions is not specified for index: {name}"
             )));
         }
         if let Some((name, _)) = named.remove_entry(&name) {
-            return Err(invalid_parameter(format!(
+            return Err(invalid_parameter_error(format!(
                 "Only one global secondary index update per index is allowed simultaneously. \
                  Index: {name}"
             )));
@@ -145,26 +147,28 @@ fn check_together(updates: &[IndexUpdate], states_attributes: bool) -> Result<()
         named.insert(name, action);
     }
     let online = named.values().filter(|action| **action != IndexAction::Update).count();
-    if online > 1 { Err(one_index_at_a_time()) } else { Ok(()) }
+    if online > 1 { Err(concurrent_index_change_error()) } else { Ok(()) }
 }
 
-/// Refuses more throughput than an index may have.
+/// Refuses index throughput that exceeds the quota.
 pub fn check_quotas(changes: &[IndexChange], region: &str) -> Result<(), ApiError> {
     changes.iter().try_for_each(|change| {
-        let asked = match change {
-            IndexChange::Create(new) => quotas::Asked {
+        let requested = match change {
+            IndexChange::Create(new) => quotas::RequestedThroughput {
                 throughput: new.throughput,
                 on_demand: new.on_demand,
                 warm: new.warm,
             },
-            IndexChange::Update { throughput, on_demand, warm, .. } => quotas::Asked {
-                throughput: *throughput,
-                on_demand: on_demand.applied_to(OnDemandMaximum::default()),
-                warm: *warm,
-            },
-            IndexChange::Delete(_) => quotas::Asked::default(),
+            IndexChange::Update { throughput, on_demand, warm, .. } => {
+                quotas::RequestedThroughput {
+                    throughput: *throughput,
+                    on_demand: on_demand.applied_to(OnDemandMaximum::default()),
+                    warm: *warm,
+                }
+            }
+            IndexChange::Delete(_) => quotas::RequestedThroughput::default(),
         };
-        quotas::check(&asked, Of::Index(change.name()), region)
+        quotas::check(&requested, Owner::Index(change.name()), region)
     })
 }
 
@@ -175,52 +179,53 @@ pub fn check_decreases(
     now_ms: u64,
 ) -> Result<(), ApiError> {
     changes.iter().try_for_each(|change| match (change, table.index(change.name())) {
-        (IndexChange::Update { throughput, .. }, Some(index)) => {
-            let lowered = (index.throughput_decreases, index.throughput_lowered_ms);
-            change_limits::check_decrease(
-                (index.definition.throughput, *throughput),
-                lowered,
-                now_ms,
-            )
-        }
+        (IndexChange::Update { throughput, .. }, Some(index)) => change_limits::check_decrease(
+            index.definition.throughput,
+            *throughput,
+            index.throughput_decreases,
+            index.throughput_lowered_ms,
+            now_ms,
+        ),
         (IndexChange::Update { .. } | IndexChange::Create(_) | IndexChange::Delete(_), _) => Ok(()),
     })
 }
 
 /// Refuses to leave an index of a provisioned table without throughput.
 fn check_throughputs(changes: &[IndexChange], table: &TableRecord) -> Result<(), ApiError> {
-    for one in table.definition.global_secondary_indexes().filter(|one| one.throughput.is_none()) {
-        let stated = changes.iter().any(|change| match change {
-            IndexChange::Delete(name) => *name == one.index.name,
+    for entry in
+        table.definition.global_secondary_indexes().filter(|entry| entry.throughput.is_none())
+    {
+        let specified = changes.iter().any(|change| match change {
+            IndexChange::Delete(name) => *name == entry.index.name,
             IndexChange::Update { name, throughput, .. } => {
-                *name == one.index.name && throughput.is_some()
+                *name == entry.index.name && throughput.is_some()
             }
             IndexChange::Create(_) => false,
         });
-        if !stated {
-            return Err(invalid_parameter(format!(
+        if !specified {
+            return Err(invalid_parameter_error(format!(
                 "ProvisionedThroughput must be specified for index: {}",
-                one.index.name
+                entry.index.name
             )));
         }
     }
     Ok(())
 }
 
-/// The table's attributes and those that the request states. The service passes over another type
-/// for one that the table knows.
-fn all_attributes(stated: &[KeyAttribute], table: &TableRecord) -> Vec<KeyAttribute> {
-    let is_new = |one: &&KeyAttribute| table.definition.kind_of(&one.name).is_none();
-    let known = table.definition.attributes.iter();
-    known.chain(stated.iter().filter(is_new)).cloned().collect()
+/// The table's attributes and those that the request adds. DynamoDB ignores a different type for an existing attribute.
+fn all_attributes(specified: &[KeyAttribute], table: &TableRecord) -> Vec<KeyAttribute> {
+    let is_new = |entry: &&KeyAttribute| table.definition.kind_of(&entry.name).is_none();
+    let existing = table.definition.attributes.iter();
+    existing.chain(specified.iter().filter(is_new)).cloned().collect()
 }
 
-/// Refuses a new index whose keys are stated with other types than the table knows.
-fn check_types(new: &GlobalIndexDefinition, stated: &[KeyAttribute]) -> Result<(), ApiError> {
+/// Refuses a new index whose key types differ from the table's attribute definitions.
+fn check_types(new: &GlobalIndexDefinition, specified: &[KeyAttribute]) -> Result<(), ApiError> {
     for key in new.index.attributes() {
-        if let Some(other) = stated.iter().find(|one| one.name == key.name && one.kind != key.kind)
+        if let Some(other) =
+            specified.iter().find(|entry| entry.name == key.name && entry.kind != key.kind)
         {
-            return Err(invalid_parameter(format!(
+            return Err(invalid_parameter_error(format!(
                 "Cannot change the type of attribute {} from {} to {}",
                 key.name,
                 key.kind.name(),
@@ -238,7 +243,7 @@ fn name_of(index: &Fields) -> String {
     }
 }
 
-fn no_index(index: &str, table: &TableRecord) -> ApiError {
+fn no_such_index_error(index: &str, table: &TableRecord) -> ApiError {
     ApiError::ResourceNotFound(format!(
         "Requested resource not found: Index {index} for table {}",
         table.name
@@ -246,15 +251,15 @@ fn no_index(index: &str, table: &TableRecord) -> ApiError {
 }
 
 fn is_vector(index: &str, table: &TableRecord) -> bool {
-    table.definition.vector_indexes().any(|(known, _)| known.name == index)
+    table.definition.vector_indexes().any(|(existing, _)| existing.name == index)
 }
 
-/// Refuses what is no global index of the table; `action` would be done to it.
+/// Refuses a local or vector index. `action` is the verb for the error message.
 fn check_global(index: &str, action: &str, table: &TableRecord) -> Result<(), ApiError> {
     if table.definition.local_indexes.iter().any(|local| local.name == index)
         || is_vector(index, table)
     {
-        return Err(invalid(format!(
+        return Err(validation_error(format!(
             "Cannot {action} an index that is not a GlobalSecondaryIndex: {index}"
         )));
     }
@@ -262,9 +267,9 @@ fn check_global(index: &str, action: &str, table: &TableRecord) -> Result<(), Ap
 }
 
 /// Refuses a second change of an index that is UPDATING.
-fn check_settled(index: &IndexRecord, table: &TableRecord) -> Result<(), ApiError> {
+fn check_not_updating(index: &IndexRecord, table: &TableRecord) -> Result<(), ApiError> {
     match index.status {
-        IndexStatus::Updating => Err(still_in_use(&format!(
+        IndexStatus::Updating => Err(resource_in_use_error(&format!(
             "Index is being updated. Table: {} Index: {}",
             table.name,
             index.name()
@@ -273,78 +278,89 @@ fn check_settled(index: &IndexRecord, table: &TableRecord) -> Result<(), ApiErro
     }
 }
 
-fn change(
+fn to_index_change(
     update: IndexUpdate,
     attributes: &[KeyAttribute],
     table: &TableRecord,
     billing: BillingMode,
 ) -> Result<IndexChange, ApiError> {
-    let known = |name: &str| table.definition.index_names().any(|known| known == name);
+    let existing = |name: &str| table.definition.index_names().any(|existing| existing == name);
     let created = |new: GlobalIndexDefinition| {
-        if known(&new.index.name) || table.index(&new.index.name).is_some() {
-            return Err(invalid("Attempting to create an index which already exists"));
+        if existing(&new.index.name) || table.index(&new.index.name).is_some() {
+            return Err(validation_error("Attempting to create an index which already exists"));
         }
         Ok(IndexChange::Create(new))
     };
     match update {
         IndexUpdate::Create(create) => {
-            let stated = Stated::take(create);
-            created(index_definitions::global_index(stated, attributes, billing, Asking::Update)?)
+            let specified = IndexSpec::take(create);
+            created(index_definitions::global_index(
+                specified,
+                attributes,
+                billing,
+                TableOperation::Update,
+            )?)
         }
         IndexUpdate::CreateVector(create) => {
             created(vector_definitions::parse(create, attributes)?)
         }
         IndexUpdate::DeleteVector(name) if is_vector(&name, table) => Ok(IndexChange::Delete(name)),
-        IndexUpdate::DeleteVector(name) if known(&name) => {
-            Err(invalid(format!("Cannot delete an index that is not a vector index: {name}")))
-        }
-        IndexUpdate::DeleteVector(name) => Err(no_index(&name, table)),
+        IndexUpdate::DeleteVector(name) if existing(&name) => Err(validation_error(format!(
+            "Cannot delete an index that is not a vector index: {name}"
+        ))),
+        IndexUpdate::DeleteVector(name) => Err(no_such_index_error(&name, table)),
         IndexUpdate::Delete(name) => {
             check_global(&name, "delete", table)?;
-            let known = table.index(&name).ok_or_else(|| no_index(&name, table))?;
-            check_settled(known, table)?;
+            let existing = table.index(&name).ok_or_else(|| no_such_index_error(&name, table))?;
+            check_not_updating(existing, table)?;
             Ok(IndexChange::Delete(name))
         }
         IndexUpdate::Update(mut change) => {
             let name = change.take_text("IndexName").unwrap_or_default();
-            let throughput = settings::throughput(&mut change)?;
+            let throughput = settings::take_throughput(&mut change)?;
             let has_warm = change.has("WarmThroughput");
-            let on_demand = settings::some_of(&mut change, "OnDemandThroughput");
-            let warm = settings::some_of(&mut change, "WarmThroughput");
+            let on_demand = settings::take_non_empty(&mut change, "OnDemandThroughput");
+            let warm = settings::take_non_empty(&mut change, "WarmThroughput");
             if has_warm && warm.is_none() {
-                return Err(invalid_parameter(format!(
+                return Err(invalid_parameter_error(format!(
                     "WarmThroughput must have at least one of ReadUnitsPerSecond or \
                      WriteUnitsPerSecond specified for index: {name}"
                 )));
             }
             check_global(&name, "update", table)?;
-            let current =
-                table.definition.global_index(&name).ok_or_else(|| no_index(&name, table))?;
-            table.index(&name).map_or(Ok(()), |known| check_settled(known, table))?;
-            let asks_other = on_demand.is_some() || warm.is_some();
-            if billing == BillingMode::PayPerRequest && (throughput.is_some() || !asks_other) {
-                return Err(invalid_parameter(format!(
+            let current = table
+                .definition
+                .global_index(&name)
+                .ok_or_else(|| no_such_index_error(&name, table))?;
+            table.index(&name).map_or(Ok(()), |existing| check_not_updating(existing, table))?;
+            let has_other_settings = on_demand.is_some() || warm.is_some();
+            if billing == BillingMode::PayPerRequest
+                && (throughput.is_some() || !has_other_settings)
+            {
+                return Err(invalid_parameter_error(format!(
                     "The only Updates for index: {name} when TableThroughputMode is \
                      PAY_PER_REQUEST can be to OnDemandThroughput, WarmThroughput"
                 )));
             }
-            if let (Some(asked), Some(now)) = (throughput, current.throughput)
-                && asked == now
+            if let (Some(requested), Some(now)) = (throughput, current.throughput)
+                && requested == now
             {
-                return Err(unchanged(&name, now));
+                return Err(unchanged_throughput_error(&name, now));
             }
-            let at_first = settings::warm_at_first(billing, current.throughput);
-            let (of, now) = (Of::Index(&name), current.warm.unwrap_or(at_first));
-            let on_demand = settings::on_demand(on_demand, billing, Asking::Update, of)?;
-            let warm = settings::warm(warm, now, billing, Asking::Update, of)?;
+            let default_warm_units = settings::default_warm(billing, current.throughput);
+            let owner = Owner::Index(&name);
+            let now = current.warm.unwrap_or(default_warm_units);
+            let on_demand =
+                settings::parse_on_demand(on_demand, billing, TableOperation::Update, owner)?;
+            let warm = settings::parse_warm(warm, now, billing, TableOperation::Update, owner)?;
             Ok(IndexChange::Update { throughput, on_demand, warm, name })
         }
     }
 }
 
-fn unchanged(index: &str, current: Throughput) -> ApiError {
+fn unchanged_throughput_error(index: &str, current: Throughput) -> ApiError {
     let Throughput { read_units, write_units } = current;
-    invalid(format!(
+    validation_error(format!(
         "The provisioned throughput for the index {index} will not change. The requested value \
          equals the current value. Current ReadCapacityUnits provisioned for the index: \
          {read_units}. Requested ReadCapacityUnits: {read_units}. Current WriteCapacityUnits \

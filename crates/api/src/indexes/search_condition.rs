@@ -9,16 +9,16 @@ use meridian_model::{
 };
 use meridian_wire::ApiError;
 
-use crate::errors::invalid;
+use crate::errors::validation_error;
 
-/// As measured on DynamoDB.
+/// The maximum number of terms in a condition, as measured on DynamoDB.
 const TERMS_MAX: usize = 50;
 
 #[derive(Default)]
 pub struct SearchCondition {
-    /// Set if the index has a HASH element.
+    /// The partition key value, if the index has a HASH element.
     pub partition: Option<AttributeValue>,
-    /// Names only inline filters.
+    /// The remaining condition, which refers only to INLINE_FILTER attributes.
     pub filter: Option<Condition>,
 }
 
@@ -28,10 +28,12 @@ impl SearchCondition {
         let Some(condition) = condition else {
             let missing =
                 "SearchConditionExpression must be provided when SearchSchema has a HASH key";
-            return hash.map_or(Ok(SearchCondition::default()), |_| Err(invalid(missing)));
+            return hash.map_or(Ok(SearchCondition::default()), |_| Err(validation_error(missing)));
         };
         if check_terms(condition.predicate(), index)? > TERMS_MAX {
-            return Err(refused(format!("It can have at most {TERMS_MAX} conditions")));
+            return Err(search_condition_error(format!(
+                "It can have at most {TERMS_MAX} conditions"
+            )));
         }
         let mut terms = conjuncts(condition.predicate());
         let partition = hash.map(|hash| take_partition(&mut terms, hash)).transpose()?;
@@ -47,8 +49,8 @@ impl SearchCondition {
     }
 }
 
-fn refused(reason: impl std::fmt::Display) -> ApiError {
-    invalid(format!("Invalid SearchConditionExpression: {reason}"))
+fn search_condition_error(reason: impl std::fmt::Display) -> ApiError {
+    validation_error(format!("Invalid SearchConditionExpression: {reason}"))
 }
 
 fn conjuncts(predicate: &Predicate) -> Vec<Predicate> {
@@ -71,10 +73,10 @@ fn take_partition(
     if let [Predicate::Compare { comparator: Comparator::Equal, left, right }] = &taken[..]
         && let (Operand::Value(value), _) | (_, Operand::Value(value)) = (left, right)
     {
-        KeyAttributes::check_partition_value(hash, value).map_err(refused)?;
+        KeyAttributes::check_partition_value(hash, value).map_err(search_condition_error)?;
         return Ok(AttributeValue::clone(value));
     }
-    Err(refused(format!(
+    Err(search_condition_error(format!(
         "The HASH key {} must be compared once, with = and outside OR and NOT",
         hash.name
     )))
@@ -83,8 +85,11 @@ fn take_partition(
 /// Returns the number of terms. Each must test one attribute of the search schema against values of its type.
 fn check_terms(predicate: &Predicate, index: &GlobalIndex) -> Result<usize, ApiError> {
     use Operand::{Path, Value};
-    let unsupported =
-        || refused("A condition must compare an attribute with values, or test whether it exists");
+    let unsupported = || {
+        search_condition_error(
+            "A condition must compare an attribute with values, or test whether it exists",
+        )
+    };
     let (path, values) = match predicate {
         Predicate::And(parts) | Predicate::Or(parts) => {
             return parts.iter().map(|part| check_terms(part, index)).sum();
@@ -100,7 +105,7 @@ fn check_terms(predicate: &Predicate, index: &GlobalIndex) -> Result<usize, ApiE
     let attribute =
         index.attributes().find(|it| *it.name == *path.attribute && path.steps.is_empty());
     let KeyAttribute { name, kind } = attribute.ok_or_else(|| {
-        refused(format!(
+        search_condition_error(format!(
             "Only top-level attributes of the SearchSchema can be used; attribute: {}",
             path.attribute
         ))
@@ -108,8 +113,9 @@ fn check_terms(predicate: &Predicate, index: &GlobalIndex) -> Result<usize, ApiE
     for value in values {
         let Value(value) = value else { return Err(unsupported()) };
         if KeyKind::of(value) != Some(*kind) {
-            let (expected, actual) = (kind.name(), value.type_name());
-            return Err(refused(format!(
+            let expected = kind.name();
+            let actual = value.type_name();
+            return Err(search_condition_error(format!(
                 "Type mismatch for attribute {name} expected: {expected} actual: {actual}"
             )));
         }

@@ -9,11 +9,11 @@ use meridian_model::{DistanceFunction, GlobalIndex, KeyAttribute, KeyAttributes,
 use meridian_wire::{ApiError, Fields, Node};
 
 use crate::backend::Backend;
-use crate::errors::{invalid, invalid_parameter};
+use crate::errors::{invalid_parameter_error, validation_error};
 use crate::indexes::index_definitions::{self, take_projection};
 use crate::tables::key_schema;
 
-// AWS: service quotas.
+// The limits of vector indexes (AWS: service quotas).
 const INDEXES_MAX: usize = 5;
 const DIMENSIONS_MAX: usize = 4096;
 const INLINE_FILTERS_MAX: usize = 18;
@@ -37,7 +37,7 @@ pub fn parse(
     let dimensions = fields.take_number("Dimensions").and_then(|it| usize::try_from(it).ok());
     let dimensions =
         dimensions.filter(|it| (1..=DIMENSIONS_MAX).contains(it)).ok_or_else(|| {
-            invalid_parameter(format!(
+            invalid_parameter_error(format!(
                 "Dimensions must be between 1 and {DIMENSIONS_MAX} for index: {name}"
             ))
         })?;
@@ -67,21 +67,26 @@ fn search_schema(
     elements: Vec<Node>,
     attributes: &[KeyAttribute],
 ) -> Result<(KeyAttributes, Vec<KeyAttribute>), ApiError> {
-    let (mut partition, mut all) = (Vec::new(), Vec::new());
+    let mut partition = Vec::new();
+    let mut all = Vec::new();
     for mut element in elements.into_iter().map(Node::into_fields) {
         let name = element.take_text("AttributeName").unwrap_or_default();
         let attribute = key_schema::find(attributes, &name).ok_or_else(|| {
-            invalid_parameter("One element in SearchSchema is not defined in attribute definitions")
+            invalid_parameter_error(
+                "One element in SearchSchema is not defined in attribute definitions",
+            )
         })?;
         if all.contains(attribute) {
-            return Err(invalid_parameter(format!("Duplicate attribute in SearchSchema: {name}")));
+            return Err(invalid_parameter_error(format!(
+                "Duplicate attribute in SearchSchema: {name}"
+            )));
         }
         all.push(attribute.clone());
         if element.take_text("SearchSchemaElementType").as_deref() == Some("HASH") {
             partition.push(attribute.clone());
         }
         if partition.len() > 1 || all.len() - partition.len() > INLINE_FILTERS_MAX {
-            return Err(invalid_parameter(format!(
+            return Err(invalid_parameter_error(format!(
                 "SearchSchema can have at most 1 HASH element and {INLINE_FILTERS_MAX} INLINE_FILTER \
                  elements for index: {index}"
             )));
@@ -92,25 +97,27 @@ fn search_schema(
 
 /// Checks the vector indexes of a new or changed table against the rest of its definition, and the feature level.
 pub fn check(backend: &dyn Backend, definition: &TableDefinition) -> Result<(), ApiError> {
-    definition.check_level(backend.feature_level()).map_err(|error| invalid(error.to_string()))?;
+    definition
+        .check_level(backend.feature_level())
+        .map_err(|error| validation_error(error.to_string()))?;
     if definition.vector_indexes().count() > INDEXES_MAX {
-        return Err(invalid_parameter(format!(
+        return Err(invalid_parameter_error(format!(
             "VectorIndex count exceeds the per-table limit of {INDEXES_MAX}"
         )));
     }
     for (index, VectorSpec { attribute, dimensions, .. }) in definition.vector_indexes() {
         check_billing(definition.billing, &index.name)?;
         if definition.index_names().filter(|name| *name == index.name).count() > 1 {
-            return Err(index_definitions::duplicate(&index.name));
+            return Err(index_definitions::duplicate_name_error(&index.name));
         }
         if definition.kind_of(attribute).is_some() {
-            return Err(invalid_parameter(format!(
+            return Err(invalid_parameter_error(format!(
                 "The vector attribute {attribute} cannot be a key or an element of a SearchSchema"
             )));
         }
         let mut others = definition.vector_indexes().map(|(_, other)| other);
         if others.any(|other| other.attribute == *attribute && other.dimensions != *dimensions) {
-            return Err(invalid_parameter(format!(
+            return Err(invalid_parameter_error(format!(
                 "All vector indexes on attribute {attribute} must have the same Dimensions"
             )));
         }
@@ -121,7 +128,7 @@ pub fn check(backend: &dyn Backend, definition: &TableDefinition) -> Result<(), 
 fn check_billing(billing: BillingMode, index: &str) -> Result<(), ApiError> {
     match billing {
         BillingMode::PayPerRequest => Ok(()),
-        BillingMode::Provisioned => Err(invalid_parameter(format!(
+        BillingMode::Provisioned => Err(invalid_parameter_error(format!(
             "BillingMode must be PAY_PER_REQUEST for a table with vector index: {index}"
         ))),
     }

@@ -21,22 +21,22 @@ use crate::backend::Consistency;
 const READ_UNIT_BYTES: usize = 4096;
 pub const WRITE_UNIT_BYTES: usize = 1024;
 
-/// `ReturnConsumedCapacity`.
+/// `ReturnConsumedCapacity`: the level of detail at which a response reports consumed capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Report {
+pub enum ReturnCapacity {
     /// NONE
     None,
     Total,
     Indexes,
 }
 
-impl Report {
+impl ReturnCapacity {
     /// Takes the parameter out of a request.
     pub fn take(fields: &mut Fields) -> Self {
         match fields.take_text("ReturnConsumedCapacity").as_deref() {
-            Some("TOTAL") => Report::Total,
-            Some("INDEXES") => Report::Indexes,
-            _ => Report::None,
+            Some("TOTAL") => ReturnCapacity::Total,
+            Some("INDEXES") => ReturnCapacity::Indexes,
+            _ => ReturnCapacity::None,
         }
     }
 
@@ -47,44 +47,48 @@ impl Report {
         found: &GetOutcome,
         consistency: Consistency,
     ) -> f64 {
-        if self == Report::None { 0.0 } else { item_read_units(table, found, consistency) }
+        if self == ReturnCapacity::None { 0.0 } else { item_read_units(table, found, consistency) }
     }
 
-    /// The vectors that a page must measure for this report.
+    /// The vector attributes whose sizes a page must measure to report its capacity.
     pub fn vectors(self, table: &TableRecord) -> IndexedVectors {
-        if self == Report::None { IndexedVectors::default() } else { table.indexed_vectors() }
-    }
-
-    /// Writes the member `ConsumedCapacity` of an answer about one table.
-    pub fn write(self, answer: &mut Object<'_>, table: &str, units: &Consumed) {
-        if self != Report::None {
-            self.write_one(answer.key("ConsumedCapacity"), table, units);
+        if self == ReturnCapacity::None {
+            IndexedVectors::default()
+        } else {
+            table.indexed_vectors()
         }
     }
 
-    /// Writes the member `ConsumedCapacity` of an answer about several tables.
-    pub fn write_list(self, answer: &mut Object<'_>, tables: &[(String, Consumed)]) {
-        if self == Report::None {
+    /// Writes `ConsumedCapacity` for a response about one table.
+    pub fn write(self, response: &mut Object<'_>, table: &str, units: &Consumed) {
+        if self != ReturnCapacity::None {
+            self.write_one(response.key("ConsumedCapacity"), table, units);
+        }
+    }
+
+    /// Writes `ConsumedCapacity` for a response about several tables.
+    pub fn write_list(self, response: &mut Object<'_>, tables: &[(String, Consumed)]) {
+        if self == ReturnCapacity::None {
             return;
         }
-        let mut list = Array::open(answer.key("ConsumedCapacity"));
+        let mut list = Array::open(response.key("ConsumedCapacity"));
         for (table, units) in tables {
             self.write_one(list.element(), table, units);
         }
         list.close();
     }
 
-    /// The same of a transaction, which tells of each number whether it is of reads or of writes.
-    pub fn write_list_of(
+    /// Writes `ConsumedCapacity` for a transaction, which also reports each value as read or write units.
+    pub fn write_transaction_list(
         self,
-        answer: &mut Object<'_>,
+        response: &mut Object<'_>,
         tables: &[(String, Consumed)],
         kind: Units,
     ) {
-        if self == Report::None {
+        if self == ReturnCapacity::None {
             return;
         }
-        let mut list = Array::open(answer.key("ConsumedCapacity"));
+        let mut list = Array::open(response.key("ConsumedCapacity"));
         for (table, units) in tables {
             self.write_of(list.element(), table, units, Some(kind));
         }
@@ -100,16 +104,16 @@ impl Report {
         let indexes = units.local.values().chain(units.global.values()).sum::<f64>();
         let all = units.table + indexes;
         object.decimal("CapacityUnits", all);
-        if self == Report::Indexes {
-            parts(&mut object, "GlobalSecondaryIndexes", &units.global, kind);
-            parts(&mut object, "LocalSecondaryIndexes", &units.local, kind);
+        if self == ReturnCapacity::Indexes {
+            write_indexes(&mut object, "GlobalSecondaryIndexes", &units.global, kind);
+            write_indexes(&mut object, "LocalSecondaryIndexes", &units.local, kind);
         }
-        told(&mut object, Units::Read, all, kind);
-        if self == Report::Indexes {
-            part(&mut object, "Table", units.table, kind);
+        write_typed_units(&mut object, Units::Read, all, kind);
+        if self == ReturnCapacity::Indexes {
+            write_capacity(&mut object, "Table", units.table, kind);
         }
         object.text("TableName", table);
-        if self == Report::Indexes && !units.vector.is_empty() {
+        if self == ReturnCapacity::Indexes && !units.vector.is_empty() {
             let mut indexes = Object::open(object.key("VectorIndexes"));
             for (name, bytes) in &units.vector {
                 let mut index = Object::open(indexes.key(name));
@@ -118,12 +122,12 @@ impl Report {
             }
             indexes.close();
         }
-        told(&mut object, Units::Write, all, kind);
+        write_typed_units(&mut object, Units::Write, all, kind);
         object.close();
     }
 }
 
-/// What capacity units are of.
+/// The kind of capacity units.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Units {
     /// `ReadCapacityUnits`
@@ -132,7 +136,7 @@ pub enum Units {
     Write,
 }
 
-fn told(object: &mut Object<'_>, which: Units, units: f64, kind: Option<Units>) {
+fn write_typed_units(object: &mut Object<'_>, which: Units, units: f64, kind: Option<Units>) {
     if kind == Some(which) {
         let name = match which {
             Units::Read => "ReadCapacityUnits",
@@ -142,26 +146,31 @@ fn told(object: &mut Object<'_>, which: Units, units: f64, kind: Option<Units>) 
     }
 }
 
-fn parts(object: &mut Object<'_>, name: &str, units: &BTreeMap<String, f64>, kind: Option<Units>) {
+fn write_indexes(
+    object: &mut Object<'_>,
+    name: &str,
+    units: &BTreeMap<String, f64>,
+    kind: Option<Units>,
+) {
     if units.is_empty() {
         return;
     }
     let mut indexes = Object::open(object.key(name));
     for (name, units) in units {
-        part(&mut indexes, name, *units, kind);
+        write_capacity(&mut indexes, name, *units, kind);
     }
     indexes.close();
 }
 
-fn part(object: &mut Object<'_>, name: &str, units: f64, kind: Option<Units>) {
+fn write_capacity(object: &mut Object<'_>, name: &str, units: f64, kind: Option<Units>) {
     let mut part = Object::open(object.key(name));
     part.decimal("CapacityUnits", units);
-    told(&mut part, Units::Read, units, kind);
-    told(&mut part, Units::Write, units, kind);
+    write_typed_units(&mut part, Units::Read, units, kind);
+    write_typed_units(&mut part, Units::Write, units, kind);
     part.close();
 }
 
-/// What a request cost: the table, and each index that it touched.
+/// The capacity that a request consumed on the table and on each index.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Consumed {
     /// Units of the table.
@@ -175,26 +184,25 @@ pub struct Consumed {
 }
 
 impl Consumed {
-    /// The cost of a write that was done.
+    /// The capacity consumed by an applied write.
     pub fn of_write(table: &TableRecord, done: &Done) -> Self {
         let local = table.definition.local_indexes.iter().map(|index| index.name.clone());
         let local = local.zip(done.local_units.iter().copied());
         let global = |is_vector: bool| {
-            touched(done.global_units.iter().filter_map(|(id, units)| {
+            nonzero_units(done.global_units.iter().filter_map(|(id, units)| {
                 let index = &table.indexes.iter().find(|index| index.id == *id)?.definition.index;
                 (index.is_vector() == is_vector).then(|| (index.name.clone(), *units))
             }))
         };
         Consumed {
             table: write_units(done.old_bytes, done.new_bytes),
-            local: touched(local),
+            local: nonzero_units(local),
             global: global(false),
             vector: global(true),
         }
     }
 
-    /// The cost of a write that was done or not: a condition that does not hold costs what its item
-    /// would, at least one unit.
+    /// The capacity consumed by a write with any outcome. A failed condition or a conflict costs one unit.
     pub fn of_outcome(table: &TableRecord, outcome: &WriteOutcome) -> Self {
         match outcome {
             WriteOutcome::Done(done) => Consumed::of_write(table, done),
@@ -215,7 +223,7 @@ impl Consumed {
         }
     }
 
-    /// Multiplies all of it.
+    /// Multiplies the units of the table and of its local and global indexes.
     pub fn scale(&mut self, factor: f64) {
         self.table *= factor;
         let indexes = self.local.values_mut().chain(self.global.values_mut());
@@ -224,12 +232,12 @@ impl Consumed {
 
     pub fn add(&mut self, other: Consumed) {
         self.table += other.table;
-        let parts = [
+        let by_index = [
             (&mut self.local, other.local),
             (&mut self.global, other.global),
             (&mut self.vector, other.vector),
         ];
-        for (own, other) in parts {
+        for (own, other) in by_index {
             for (name, units) in other {
                 *own.entry(name).or_default() += units;
             }
@@ -237,8 +245,8 @@ impl Consumed {
     }
 }
 
-/// The indexes that cost something.
-fn touched(units: impl Iterator<Item = (String, u32)>) -> BTreeMap<String, f64> {
+/// The indexes that consumed capacity.
+fn nonzero_units(units: impl Iterator<Item = (String, u32)>) -> BTreeMap<String, f64> {
     units.filter(|(_, units)| *units > 0).map(|(name, units)| (name, f64::from(units))).collect()
 }
 
@@ -248,9 +256,9 @@ impl From<f64> for Consumed {
     }
 }
 
-/// Returns the units of reading so many bytes at once.
+/// Returns the units of a single read of `bytes`.
 pub fn read_units(bytes: usize, consistency: Consistency) -> f64 {
-    at(whole(bytes, READ_UNIT_BYTES), consistency)
+    for_consistency(rounded_units(bytes, READ_UNIT_BYTES), consistency)
 }
 
 /// Returns the units of reading one item of a table.
@@ -266,24 +274,24 @@ pub fn item_read_units(table: &TableRecord, found: &GetOutcome, consistency: Con
     read_units(bytes, consistency)
 }
 
-/// Returns the units of writing one item: the larger of before and after counts.
+/// Returns the units of writing one item, based on the larger of its old and new sizes.
 fn write_units(old_bytes: usize, new_bytes: usize) -> f64 {
-    whole(old_bytes.max(new_bytes), WRITE_UNIT_BYTES)
+    rounded_units(old_bytes.max(new_bytes), WRITE_UNIT_BYTES)
 }
 
-/// Returns the units of reading so many blocks of 4 KB.
+/// Returns the units of reading a number of 4 KB blocks.
 pub fn block_units(blocks: u32, consistency: Consistency) -> f64 {
-    at(f64::from(blocks), consistency)
+    for_consistency(f64::from(blocks), consistency)
 }
 
-fn at(strong_units: f64, consistency: Consistency) -> f64 {
+fn for_consistency(strong_units: f64, consistency: Consistency) -> f64 {
     match consistency {
         Consistency::Strong => strong_units,
         Consistency::Eventual => strong_units / 2.0,
     }
 }
 
-fn whole(bytes: usize, unit: usize) -> f64 {
+fn rounded_units(bytes: usize, unit: usize) -> f64 {
     let units = u32::try_from(bytes.div_ceil(unit).max(1)).unwrap_or(u32::MAX);
     f64::from(units)
 }

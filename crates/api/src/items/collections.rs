@@ -11,49 +11,50 @@ use meridian_model::{AttributeValue, Item};
 use meridian_wire::json::{Array, Object};
 use meridian_wire::{Fields, write_item};
 
-/// `ReturnItemCollectionMetrics`.
+/// Whether a request asks for `ItemCollectionMetrics`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Collections {
-    wanted: bool,
+pub struct ReturnCollectionMetrics {
+    is_requested: bool,
 }
 
-impl Collections {
+impl ReturnCollectionMetrics {
     /// Takes the parameter out of a request.
     pub fn take(fields: &mut Fields) -> Self {
-        let wanted = fields.take_text("ReturnItemCollectionMetrics").as_deref() == Some("SIZE");
-        Collections { wanted }
+        let is_requested =
+            fields.take_text("ReturnItemCollectionMetrics").as_deref() == Some("SIZE");
+        ReturnCollectionMetrics { is_requested }
     }
 
-    /// Writes the member `ItemCollectionMetrics` of an answer about one item.
+    /// Writes the member `ItemCollectionMetrics` of a response about one item.
     pub fn write(
         self,
-        answer: &mut Object<'_>,
+        response: &mut Object<'_>,
         definition: &TableDefinition,
         partition: &AttributeValue,
     ) {
-        if self.wanted && !definition.local_indexes.is_empty() {
-            write_one(answer.key("ItemCollectionMetrics"), definition, partition);
+        if self.is_requested && !definition.local_indexes.is_empty() {
+            write_one(response.key("ItemCollectionMetrics"), definition, partition);
         }
     }
 
-    /// Writes the member `ItemCollectionMetrics` of an answer about items of several tables.
+    /// Writes the member `ItemCollectionMetrics` of a response about items of several tables.
     pub fn write_map<'a>(
         self,
-        answer: &mut Object<'_>,
+        response: &mut Object<'_>,
         tables: impl Iterator<Item = (&'a TableDefinition, &'a str, Vec<&'a AttributeValue>)>,
     ) {
         let mut tables =
             tables.filter(|(definition, ..)| !definition.local_indexes.is_empty()).peekable();
-        if !self.wanted || tables.peek().is_none() {
+        if !self.is_requested || tables.peek().is_none() {
             return;
         }
-        let mut object = Object::open(answer.key("ItemCollectionMetrics"));
+        let mut object = Object::open(response.key("ItemCollectionMetrics"));
         for (definition, name, partitions) in tables {
             let mut list = Array::open(object.key(name));
-            let mut told: Vec<&AttributeValue> = Vec::new();
+            let mut written: Vec<&AttributeValue> = Vec::new();
             for partition in partitions {
-                if !told.contains(&partition) {
-                    told.push(partition);
+                if !written.contains(&partition) {
+                    written.push(partition);
                     write_one(list.element(), definition, partition);
                 }
             }
@@ -63,8 +64,7 @@ impl Collections {
     }
 }
 
-/// The estimate is of the width that the service gives too: a collection of less than a GB. Larger
-/// ones are not measured.
+/// Always reports an estimate of 0 to 1 GB, which is as wide as DynamoDB's ranges. Larger collections are not measured.
 fn write_one(out: &mut Vec<u8>, definition: &TableDefinition, partition: &AttributeValue) {
     let mut object = Object::open(out);
     let name = definition.key.partition.name.clone();

@@ -10,5 +10,5 @@
 mod conditions;
 mod updates;
 
-pub use conditions::{expected, filter, key_in_filter, key_terms};
-pub use updates::{refused, updates};
+pub use conditions::{key_in_filter_error, take_expected, take_filter, take_key_terms};
+pub use updates::{refusal_error, take_updates};

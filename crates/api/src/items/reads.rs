@@ -1,4 +1,4 @@
-//! What Query and Scan share: selection, pages and the answer.
+//! What Query and Scan share: selection, pages and the response.
 //!
 //! # Invariants
 //!
@@ -20,38 +20,36 @@ use meridian_wire::json::{Array, Object};
 use meridian_wire::{ApiError, Fields, write_item};
 
 use crate::backend::{Backend, Consistency};
-use crate::errors::{backend as backend_error, invalid};
+use crate::errors::{RequestError, validation_error};
 use crate::indexes::index_source::Source;
-use crate::items::capacity::{Consumed, Report, block_units, read_units};
-use crate::items::projection::Wanted;
-use crate::request::long_work;
+use crate::items::capacity::{Consumed, ReturnCapacity, block_units, read_units};
+use crate::items::projection::Selection;
+use crate::request::long_work::{self, ResponseSize};
+use meridian_routing::fencing::Tokens;
 
-/// The keys of a page, in encoded form.
+/// The range of encoded keys that a page reads.
 pub type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
-/// What to read and how to answer it.
+/// The validated parameters of a Query or Scan.
 #[derive(Debug)]
 pub struct PageRead {
     /// The table as the request names it.
     pub name: String,
     pub bounds: Bounds,
-    /// From the highest key to the lowest.
+    /// Whether to read in descending key order.
     pub reverse: bool,
-    /// Most items before the filter.
+    /// The maximum number of items to evaluate, before filtering.
     pub limit: Option<u32>,
-    /// What items must satisfy.
     pub filter: Option<Condition>,
-    /// Which parts of items.
-    pub wanted: Wanted,
-    /// What of each item `Select` asks for.
+    pub selection: Selection,
     pub select: Select,
     pub consistency: Consistency,
-    /// What of the cost to tell.
-    pub report: Report,
+    /// The level of detail of `ConsumedCapacity`.
+    pub return_capacity: ReturnCapacity,
 }
 
 /// Takes `ConsistentRead`.
-pub fn consistency(fields: &mut Fields) -> Consistency {
+pub fn take_consistency(fields: &mut Fields) -> Consistency {
     match fields.take_flag("ConsistentRead") {
         Some(true) => Consistency::Strong,
         Some(false) | None => Consistency::Eventual,
@@ -59,42 +57,46 @@ pub fn consistency(fields: &mut Fields) -> Consistency {
 }
 
 /// Takes `Limit`, which the constraints keep at 1 or more.
-pub fn limit(fields: &mut Fields) -> Option<u32> {
+pub fn take_limit(fields: &mut Fields) -> Option<u32> {
     fields.take_number("Limit").map(|limit| u32::try_from(limit).unwrap_or(u32::MAX))
 }
 
 /// `Select`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Select {
-    /// What the projection names, or what the table or the index shows.
-    Shown,
+    /// The attributes of the request's projection, or else all that the table or index stores.
+    Projected,
     All,
     Count,
 }
 
 /// Takes `Select` and checks it against the projection.
-pub fn select(fields: &mut Fields, wanted: &Wanted, parameter: &str) -> Result<Select, ApiError> {
+pub fn take_select(
+    fields: &mut Fields,
+    selection: &Selection,
+    parameter: &str,
+) -> Result<Select, ApiError> {
     let select = fields.take_text("Select");
     match select.as_deref() {
-        Some("COUNT") if wanted.is_partial() => Err(invalid(format!(
+        Some("COUNT") if selection.is_partial() => Err(validation_error(format!(
             "Cannot specify the {parameter} when choosing to get only the Count"
         ))),
-        Some("ALL_ATTRIBUTES") if wanted.is_partial() => Err(invalid(format!(
+        Some("ALL_ATTRIBUTES") if selection.is_partial() => Err(validation_error(format!(
             "Cannot specify the {parameter} when choosing to get ALL_ATTRIBUTES"
         ))),
-        Some("SPECIFIC_ATTRIBUTES") if !wanted.is_partial() => Err(invalid(
+        Some("SPECIFIC_ATTRIBUTES") if !selection.is_partial() => Err(validation_error(
             "Must specify the AttributesToGet or ProjectionExpression when choosing to get \
              SPECIFIC_ATTRIBUTES",
         )),
-        Some("ALL_PROJECTED_ATTRIBUTES") if !fields.has("IndexName") => Err(invalid(
+        Some("ALL_PROJECTED_ATTRIBUTES") if !fields.has("IndexName") => Err(validation_error(
             "ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName",
         )),
-        Some("ALL_PROJECTED_ATTRIBUTES") if wanted.is_partial() => Err(invalid(format!(
-            "Cannot specify the {parameter} when choosing to get ALL_PROJECTED_ATTRIBUTES"
-        ))),
+        Some("ALL_PROJECTED_ATTRIBUTES") if selection.is_partial() => Err(validation_error(
+            format!("Cannot specify the {parameter} when choosing to get ALL_PROJECTED_ATTRIBUTES"),
+        )),
         Some("COUNT") => Ok(Select::Count),
         Some("ALL_ATTRIBUTES") => Ok(Select::All),
-        Some(_) | None => Ok(Select::Shown),
+        Some(_) | None => Ok(Select::Projected),
     }
 }
 
@@ -103,8 +105,8 @@ pub fn start_after(bounds: Bounds, start: Vec<u8>, reverse: bool) -> Bounds {
     if reverse { (bounds.0, Bound::Excluded(start)) } else { (Bound::Excluded(start), bounds.1) }
 }
 
-/// Tells whether an encoded key lies within bounds.
-pub fn within(bounds: &Bounds, key: &[u8]) -> bool {
+/// Whether an encoded key lies within bounds.
+pub fn is_within(bounds: &Bounds, key: &[u8]) -> bool {
     let above = match &bounds.0 {
         Bound::Included(start) => key >= start.as_slice(),
         Bound::Excluded(start) => key > start.as_slice(),
@@ -118,15 +120,16 @@ pub fn within(bounds: &Bounds, key: &[u8]) -> bool {
         }
 }
 
-/// Reads a page and writes the answer.
+/// Reads a page and writes the response.
 pub async fn run(
     backend: &dyn Backend,
     table: &Arc<TableRecord>,
     source: Source<'_>,
     read: PageRead,
-) -> Result<Vec<u8>, ApiError> {
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
     let count_only = read.select == Select::Count;
-    let whole = source.needs_items(read.select, read.wanted.names());
+    let whole = source.needs_items(read.select, read.selection.names());
     let request = PageRequest {
         start: read.bounds.0,
         end: read.bounds.1,
@@ -136,42 +139,48 @@ pub async fn run(
         filter: read.filter,
         count_only,
         index: source.local_read(whole),
-        vectors: read.report.vectors(table),
+        vectors: read.return_capacity.vectors(table),
     };
-    let page = backend.page(table, source.global_name(), request, read.consistency).await;
-    let page = page.map_err(backend_error)?;
+    let page = backend
+        .page(table, source.global_name(), request, read.consistency, fencing_tokens)
+        .await?;
     let last = last_key(source, &page)?;
-    long_work::encode_page(backend, (page.items.len(), page.bytes), || {
+    let size = ResponseSize { items: page.items.len(), bytes: page.bytes };
+    let response = long_work::encode_page(backend, size, || {
         let mut out = Vec::with_capacity(256);
-        let mut answer = Object::open(&mut out);
-        read.report.write(&mut answer, &read.name, &consumed(source, &page, read.consistency));
-        answer.number("Count", u64::from(page.count));
+        let mut response = Object::open(&mut out);
+        read.return_capacity.write(
+            &mut response,
+            &read.name,
+            &consumed_capacity(source, &page, read.consistency),
+        );
+        response.number("Count", u64::from(page.count));
         if !count_only {
-            let mut items = Array::open(answer.key("Items"));
+            let mut items = Array::open(response.key("Items"));
             for item in page.items {
-                read.wanted.write(items.element(), item)?;
+                read.selection.write(items.element(), item)?;
             }
             items.close();
         }
         if let Some(last) = last {
-            write_item(answer.key("LastEvaluatedKey"), &last);
+            write_item(response.key("LastEvaluatedKey"), &last);
         }
-        answer.number("ScannedCount", u64::from(page.scanned));
-        answer.close();
+        response.number("ScannedCount", u64::from(page.scanned));
+        response.close();
         Ok(out)
     })
-    .await
+    .await?;
+    Ok(response)
 }
 
-/// Reads the key of the last item evaluated; the backend made its bytes, so other ones are a fault
-/// of ours.
+/// Decodes the key of the last evaluated item. The backend encoded it, so a failure is an internal error.
 pub fn last_key(source: Source<'_>, page: &Page) -> Result<Option<Item>, ApiError> {
     let Some(bytes) = &page.resume else { return Ok(None) };
     source.key_of(bytes).map(Some).map_err(|_| ApiError::InternalServerError)
 }
 
-/// A page of an index costs what it shows, and each item that is read beside it.
-pub fn consumed(source: Source<'_>, page: &Page, consistency: Consistency) -> Consumed {
+/// The capacity consumed by a page. An index read is charged for its entries and for each item fetched from the table.
+pub fn consumed_capacity(source: Source<'_>, page: &Page, consistency: Consistency) -> Consumed {
     let units = read_units(page.capacity_bytes(), consistency);
     let of = |name: &str| BTreeMap::from([(name.to_owned(), units)]);
     match (source.index_name(), source.global_name()) {

@@ -13,9 +13,10 @@ use meridian_wire::{ApiError, Fields};
 
 use crate::backend::Backend;
 use crate::errors::{
-    backend as backend_error, expression, invalid, invalid_parameter, key as key_error,
+    RequestError, expression_error, invalid_parameter_error, key_error, validation_error,
 };
 use crate::indexes::index_definitions;
+use meridian_routing::fencing::Tokens;
 
 /// `ReturnValues`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,24 +47,24 @@ impl ReturnValues {
             ReturnValues::None => Ok(false),
             ReturnValues::AllOld => Ok(true),
             ReturnValues::UpdatedOld | ReturnValues::AllNew | ReturnValues::UpdatedNew => {
-                Err(invalid("ReturnValues can only be ALL_OLD or NONE"))
+                Err(validation_error("ReturnValues can only be ALL_OLD or NONE"))
             }
         }
     }
 }
 
 /// Takes `ReturnValuesOnConditionCheckFailure`.
-pub fn old_on_failure(fields: &mut Fields) -> bool {
+pub fn take_old_on_failure(fields: &mut Fields) -> bool {
     fields.take_text("ReturnValuesOnConditionCheckFailure").as_deref() == Some("ALL_OLD")
 }
 
-/// Refuses an item to put that is too large, or has a name that no request could write again.
+/// Refuses an item that is too large, or has an attribute name that is too long for later requests to use.
 pub fn check_put(item: &Item) -> Result<(), ApiError> {
     if item_bytes(item) > ITEM_BYTES_MAX {
-        return Err(invalid("Item size has exceeded the maximum allowed size"));
+        return Err(validation_error("Item size has exceeded the maximum allowed size"));
     }
     if item.keys().any(|name| name.chars().count() > ATTRIBUTE_CHARACTERS_MAX) {
-        return Err(invalid_parameter(format!(
+        return Err(invalid_parameter_error(format!(
             "The name of an attribute has more than {ATTRIBUTE_CHARACTERS_MAX} characters"
         )));
     }
@@ -78,14 +79,14 @@ pub fn key_of_put(
 ) -> Result<Key, ApiError> {
     let key = definition.key.key_of_item(item).map_err(key_error)?;
     if let Some(condition) = condition {
-        condition.check_keys(&definition.key).map_err(expression)?;
+        condition.check_keys(&definition.key).map_err(expression_error)?;
     }
     index_definitions::check_item(definition, item)?;
     Ok(key)
 }
 
-/// Says what is wrong with an update of which a value alone is larger than any item: that is so
-/// whether or not the value would be written, and before any condition.
+/// Refuses an update with a value that exceeds the maximum item size. The check precedes the condition, and applies
+/// even if the value would not be written.
 pub fn check_update(action: &Action) -> Result<(), Refusal> {
     let (Action::Update(update) | Action::UpdateExisting(update)) = action else { return Ok(()) };
     if update.values().into_iter().any(|value| value_bytes(value) > ITEM_BYTES_MAX) {
@@ -94,8 +95,8 @@ pub fn check_update(action: &Action) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// What an update does: one that only takes away makes no item where there is none, one that does
-/// nothing at all does.
+/// Chooses the action for an update. An update that only removes attributes does not create a missing item, but an
+/// empty update does.
 pub fn update_action(update: Update) -> Action {
     if update.only_removes() { Action::UpdateExisting(update) } else { Action::Update(update) }
 }
@@ -104,12 +105,13 @@ pub async fn write(
     backend: &dyn Backend,
     table: &Arc<TableRecord>,
     write: Write,
-) -> Result<Done, ApiError> {
-    write_with(backend, table, write, refused).await
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Done, RequestError> {
+    write_with(backend, table, write, refusal_error, fencing_tokens).await
 }
 
-pub fn refused(refusal: Refusal) -> ApiError {
-    invalid(refusal.to_string())
+pub fn refusal_error(refusal: Refusal) -> ApiError {
+    validation_error(refusal.to_string())
 }
 
 /// Like [`write()`], with the caller's error for a refusal.
@@ -117,15 +119,19 @@ pub async fn write_with(
     backend: &dyn Backend,
     table: &Arc<TableRecord>,
     write: Write,
-    refused: fn(Refusal) -> ApiError,
-) -> Result<Done, ApiError> {
-    check_update(&write.action).map_err(refused)?;
-    match backend.write(table, write).await.map_err(backend_error)? {
+    to_error: fn(Refusal) -> ApiError,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Done, RequestError> {
+    check_update(&write.action).map_err(to_error)?;
+    match backend.write(table, write, fencing_tokens).await? {
         WriteOutcome::Done(done) => Ok(done),
-        WriteOutcome::ConditionFailed { old, .. } => Err(ApiError::ConditionalCheckFailed(old)),
-        WriteOutcome::Refused(refusal) => Err(refused(refusal)),
+        WriteOutcome::ConditionFailed { old, .. } => {
+            Err(ApiError::ConditionalCheckFailed(old).into())
+        }
+        WriteOutcome::Refused(refusal) => Err(to_error(refusal).into()),
         WriteOutcome::Conflict => {
-            Err(ApiError::TransactionConflict("Transaction is ongoing for the item".to_owned()))
+            Err(ApiError::TransactionConflict("Transaction is ongoing for the item".to_owned())
+                .into())
         }
     }
 }

@@ -13,13 +13,18 @@ use meridian_wire::json::{Array, Object};
 use meridian_wire::{ApiError, Fields, table_name, write_item};
 
 use crate::backend::Backend;
-use crate::errors::invalid;
-use crate::items::capacity::{Consumed, Report};
-use crate::partiql::{self, One, Outcome, Plan, Request};
-use crate::request::long_work;
+use crate::errors::{RequestError, validation_error};
+use crate::items::capacity::{Consumed, ReturnCapacity};
+use crate::partiql::{self, Outcome, Plan, Request, SingleItem};
+use crate::request::long_work::{self, ResponseSize};
+use meridian_routing::fencing::Tokens;
 
-pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
-    let report = Report::take(&mut fields);
+pub async fn run(
+    backend: &dyn Backend,
+    mut fields: Fields,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
+    let return_capacity = ReturnCapacity::take(&mut fields);
     let list = fields.take_list("Statements").unwrap_or_default();
     let requests = list
         .into_iter()
@@ -28,21 +33,40 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
     let members: Vec<Member> = requests.into_iter().map(Member::read).collect();
     check_kinds(&members)?;
     let tables: Vec<Option<String>> = members.iter().map(Member::table).collect();
-    let outcomes = join_all(members.into_iter().map(|member| member.run(backend))).await;
-    // A router holds and resends only a request that failed as a whole.
-    let is_unavailable =
-        |outcome: &Result<_, _>| matches!(outcome, Err(ApiError::ServiceUnavailable(_)));
-    if crate::fencing::hold().is_some()
-        && outcomes.iter().all(is_unavailable)
-        && let Some(Err(error)) = outcomes.first()
+    let outcomes =
+        join_all(members.into_iter().map(|member| member.run(backend, fencing_tokens))).await;
+    if fencing_tokens.is_some()
+        && let Some(error) = hold_error(&outcomes)
     {
-        return Err(error.clone());
+        return Err(error);
     }
-    let size = (outcomes.len(), outcomes.iter().flatten().map(|one| one.read_bytes).sum());
-    long_work::encode(backend, size, move || Ok(answer(report, &tables, &outcomes))).await
+    let size = ResponseSize {
+        items: outcomes.len(),
+        bytes: outcomes.iter().flatten().map(|outcome| outcome.read_bytes).sum(),
+    };
+    let response = long_work::encode(backend, size, move || {
+        Ok(encode_response(return_capacity, &tables, &outcomes))
+    })
+    .await?;
+    Ok(response)
 }
 
-/// One statement of a batch, as far as it could be read.
+/// Returns the error with which a router holds and resends the whole batch. There is one only if
+/// every statement was refused as unavailable.
+fn hold_error(outcomes: &[Result<Outcome, RequestError>]) -> Option<RequestError> {
+    let mut hold = None;
+    for outcome in outcomes {
+        let failure = outcome.as_ref().err()?;
+        if !matches!(failure.error, ApiError::ServiceUnavailable(_)) {
+            return None;
+        }
+        hold = failure.hold.or(hold);
+    }
+    let first = outcomes.first()?.as_ref().err()?;
+    Some(first.clone().with_hold(Some(hold?)))
+}
+
+/// One statement of a batch, with the result of parsing it.
 struct Member {
     request: Request,
     statement: Result<Statement, ApiError>,
@@ -59,18 +83,28 @@ impl Member {
         self.statement.as_ref().ok().map(|statement| statement.table().to_owned())
     }
 
-    async fn run(self, backend: &dyn Backend) -> Result<Outcome, ApiError> {
-        let one = match partiql::plan(backend, self.statement?, self.request.old_on_failure)? {
-            Plan::One(read) => One::Read(read, self.request.consistency),
-            Plan::Write(write) => One::Write(write),
+    async fn run(
+        self,
+        backend: &dyn Backend,
+        fencing_tokens: Option<&Tokens>,
+    ) -> Result<Outcome, RequestError> {
+        let single_item = match partiql::plan(
+            backend,
+            self.statement?,
+            self.request.old_on_failure,
+            fencing_tokens,
+        )? {
+            Plan::SingleItem(read) => SingleItem::Read(read, self.request.consistency),
+            Plan::Write(write) => SingleItem::Write(write),
             Plan::Pages(_) => {
-                return Err(invalid(
+                return Err(validation_error(
                     "Select statements within BatchExecuteStatement must specify the primary key \
                      in the where clause.",
-                ));
+                )
+                .into());
             }
         };
-        partiql::run_one(backend, one).await
+        partiql::run_single_item(backend, single_item, fencing_tokens).await
     }
 }
 
@@ -80,17 +114,20 @@ fn check_kinds(members: &[Member]) -> Result<(), ApiError> {
     if kinds.all(|statement| Some(statement.reads()) == first) {
         return Ok(());
     }
-    Err(invalid("A batch must consist of read statements only or of write statements only"))
+    Err(validation_error(
+        "A batch must consist of read statements only or of write statements only",
+    ))
 }
 
-fn answer(
-    report: Report,
+fn encode_response(
+    return_capacity: ReturnCapacity,
     tables: &[Option<String>],
-    outcomes: &[Result<Outcome, ApiError>],
+    outcomes: &[Result<Outcome, RequestError>],
 ) -> Vec<u8> {
     let mut units: Vec<(String, Consumed)> = Vec::new();
     for (name, outcome) in tables.iter().zip(outcomes) {
-        let (Some(name), Ok(outcome)) = (name, outcome) else { continue };
+        let Some(name) = name else { continue };
+        let Ok(outcome) = outcome else { continue };
         match units.iter_mut().find(|(table, _)| table == name) {
             Some((_, sum)) => sum.add(outcome.consumed.clone()),
             None => units.push((name.clone(), outcome.consumed.clone())),
@@ -98,12 +135,12 @@ fn answer(
     }
     let mut out = Vec::with_capacity(256);
     let mut object = Object::open(&mut out);
-    report.write_list(&mut object, &units);
+    return_capacity.write_list(&mut object, &units);
     let mut responses = Array::open(object.key("Responses"));
     for (table, outcome) in tables.iter().zip(outcomes) {
         let mut response = Object::open(responses.element());
         match outcome {
-            Err(error) => write_error(response.key("Error"), error),
+            Err(failure) => write_error(response.key("Error"), &failure.error),
             Ok(Outcome { item: Some(item), .. }) => write_item(response.key("Item"), item),
             Ok(Outcome { item: None, .. }) => {}
         }
@@ -119,7 +156,7 @@ fn answer(
 
 fn write_error(out: &mut Vec<u8>, error: &ApiError) {
     let mut object = Object::open(out);
-    object.text("Code", code(error));
+    object.text("Code", error_code(error));
     if let ApiError::ConditionalCheckFailed(Some(item)) = error {
         write_item(object.key("Item"), item);
     }
@@ -130,7 +167,7 @@ fn write_error(out: &mut Vec<u8>, error: &ApiError) {
 }
 
 /// The code of an error within a batch (AWS API reference, `BatchStatementError`).
-fn code(error: &ApiError) -> &'static str {
+fn error_code(error: &ApiError) -> &'static str {
     match error {
         ApiError::Validation(_) | ApiError::IndexNotReadable(_) => "ValidationError",
         ApiError::ConditionalCheckFailed(_) => "ConditionalCheckFailed",
@@ -141,7 +178,7 @@ fn code(error: &ApiError) -> &'static str {
         ApiError::ProvisionedThroughputExceeded(..) => "ProvisionedThroughputExceeded",
         ApiError::TransactionConflict(_) => "TransactionConflict",
         ApiError::AccessDenied(_) => "AccessDenied",
-        // Surely not applied, to be sent again: the one code that says so.
+        // The statement was not applied and can be retried. No other code conveys that.
         ApiError::Throttling(..)
         | ApiError::ServiceUnavailable(_)
         | ApiError::RpoLimitReached(_)

@@ -19,13 +19,14 @@ use meridian_wire::json::{Array, Object};
 use meridian_wire::{ApiError, Fields, Node, Wording, write_item};
 
 use crate::backend::{Backend, BackendError, Consistency};
-use crate::errors::{backend as backend_error, invalid, key as key_error};
-use crate::items::capacity::{Consumed, Report};
-use crate::items::expressions::{Parameters, unused};
-use crate::items::projection::Wanted;
+use crate::errors::{RequestError, backend_error, key_error, validation_error};
+use crate::items::capacity::{Consumed, ReturnCapacity};
+use crate::items::expressions::{Parameters, reject_unused_placeholders};
+use crate::items::projection::Selection;
 use crate::items::reads;
 use crate::request::long_work;
 use crate::tables::table_lookup;
+use meridian_routing::fencing::Tokens;
 
 const PARAMETERS: Parameters = Parameters {
     expressions: &["ProjectionExpression"],
@@ -33,49 +34,60 @@ const PARAMETERS: Parameters = Parameters {
     wording: Wording::Current,
 };
 
-pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
-    let report = Report::take(&mut fields);
-    let requests = requests(&mut fields)?;
+pub async fn run(
+    backend: &dyn Backend,
+    mut fields: Fields,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
+    let return_capacity = ReturnCapacity::take(&mut fields);
+    let requests = take_requests(&mut fields)?;
     let mut reads = Vec::with_capacity(requests.len());
     for request in requests {
-        let table = table_lookup::serving(backend, &request.name)?;
+        let table = table_lookup::serving_table(backend, &request.name, fencing_tokens)?;
         reads.push(request.bind(table)?);
     }
-    let found = join_all(reads.iter().map(|read| read.run(backend))).await;
+    let found = join_all(reads.iter().map(|read| read.run(backend, fencing_tokens))).await;
+    let hold = found.iter().flatten().rev().find_map(|result| result.as_ref().err()?.hold());
     let size = long_work::size_of(found.iter().flatten().flatten());
-    long_work::encode(backend, size, || answer(report, &reads, found)).await
+    let response =
+        long_work::encode(backend, size, || encode_response(return_capacity, &reads, found)).await;
+    response.map_err(|error| RequestError::from(error).with_hold(hold))
 }
 
-/// What was found under each key of a table.
+/// The result for each requested key of a table.
 type Found = Vec<Result<GetOutcome, BackendError>>;
 
-fn answer(report: Report, reads: &[TableRead], found: Vec<Found>) -> Result<Vec<u8>, ApiError> {
-    let mut answer = Answer::default();
+fn encode_response(
+    return_capacity: ReturnCapacity,
+    reads: &[TableRead],
+    found: Vec<Found>,
+) -> Result<Vec<u8>, ApiError> {
+    let mut output = ResponseBuilder::default();
     for (read, found) in reads.iter().zip(found) {
-        answer.add(report, read, found)?;
+        output.add(return_capacity, read, found)?;
     }
-    answer.finish(report)
+    output.finish(return_capacity)
 }
 
-/// What is asked of one table.
+/// The reads requested from one table.
 struct Request {
-    /// As the request names the table.
+    /// The table name or ARN, as given in the request.
     name: String,
-    echo: Echo,
+    retry_parameters: RetryParameters,
     keys: Vec<Item>,
-    wanted: Wanted,
+    selection: Selection,
     consistency: Consistency,
 }
 
-/// What a client sends again with unprocessed keys.
+/// The parameters that are repeated in `UnprocessedKeys`.
 #[derive(Clone)]
-struct Echo {
+struct RetryParameters {
     projection: Option<String>,
     names: Vec<(String, String)>,
     attributes: Vec<String>,
 }
 
-fn requests(fields: &mut Fields) -> Result<Vec<Request>, ApiError> {
+fn take_requests(fields: &mut Fields) -> Result<Vec<Request>, ApiError> {
     let tables = fields.take_map("RequestItems").unwrap_or_default();
     let mut requests = Vec::with_capacity(tables.len());
     let mut count = 0;
@@ -83,7 +95,7 @@ fn requests(fields: &mut Fields) -> Result<Vec<Request>, ApiError> {
         let request = Request::take(&table, node.into_fields())?;
         count += request.keys.len();
         if count > BATCH_GET_KEYS_MAX {
-            return Err(invalid("Too many items requested for the BatchGetItem call"));
+            return Err(validation_error("Too many items requested for the BatchGetItem call"));
         }
         requests.push(request);
     }
@@ -92,33 +104,33 @@ fn requests(fields: &mut Fields) -> Result<Vec<Request>, ApiError> {
 
 impl Request {
     fn take(table: &str, mut fields: Fields) -> Result<Self, ApiError> {
-        let echo = Echo::of(&fields);
+        let retry_parameters = RetryParameters::of(&fields);
         let mut placeholders = PARAMETERS.placeholders(&mut fields)?;
         let keys = fields.take_list("Keys").unwrap_or_default();
         let keys = keys
             .into_iter()
-            .map(|key| key.into_item().checked(PARAMETERS.wording))
+            .map(|key| key.into_item().validate(PARAMETERS.wording))
             .collect::<Result<Vec<Item>, ApiError>>()?;
-        if (0..keys.len()).any(|at| keys[..at].contains(&keys[at])) {
-            return Err(invalid("Provided list of item keys contains duplicates"));
+        if (0..keys.len()).any(|index| keys[..index].contains(&keys[index])) {
+            return Err(validation_error("Provided list of item keys contains duplicates"));
         }
-        let wanted = Wanted::take(&mut fields, &mut placeholders)?;
-        unused(&placeholders)?;
-        let consistency = reads::consistency(&mut fields);
-        Ok(Request { name: table.to_owned(), echo, keys, wanted, consistency })
+        let selection = Selection::take(&mut fields, &mut placeholders)?;
+        reject_unused_placeholders(&placeholders)?;
+        let consistency = reads::take_consistency(&mut fields);
+        Ok(Request { name: table.to_owned(), retry_parameters, keys, selection, consistency })
     }
 
     fn bind(self, table: Arc<TableRecord>) -> Result<TableRead, ApiError> {
         let schema = &table.definition.key;
-        self.wanted.check_keys(schema)?;
-        let keys = self.keys.iter().map(|key| schema.key_exact(key).map_err(key_error));
+        self.selection.check_keys(schema)?;
+        let keys = self.keys.iter().map(|key| schema.parse_key(key).map_err(key_error));
         let keys = keys.collect::<Result<Vec<Key>, ApiError>>()?;
-        let Request { name, echo, wanted, consistency, .. } = self;
-        Ok(TableRead { name, table, echo, keys, wanted, consistency })
+        let Request { name, retry_parameters, selection, consistency, .. } = self;
+        Ok(TableRead { name, table, retry_parameters, keys, selection, consistency })
     }
 }
 
-impl Echo {
+impl RetryParameters {
     fn of(fields: &Fields) -> Self {
         let text = |node: &Node| node.clone().into_text();
         let projection = fields.get("ProjectionExpression").map(text);
@@ -132,52 +144,61 @@ impl Echo {
             Some(Node::List(names)) => names.iter().map(text).collect(),
             _ => Vec::new(),
         };
-        Echo { projection, names, attributes }
+        RetryParameters { projection, names, attributes }
     }
 }
 
 struct TableRead {
     name: String,
     table: Arc<TableRecord>,
-    echo: Echo,
+    retry_parameters: RetryParameters,
     keys: Vec<Key>,
-    wanted: Wanted,
+    selection: Selection,
     consistency: Consistency,
 }
 
 impl TableRead {
-    async fn run(&self, backend: &dyn Backend) -> Found {
-        let gets =
-            self.keys.iter().map(|key| backend.get(&self.table, key.clone(), self.consistency));
+    async fn run(&self, backend: &dyn Backend, fencing_tokens: Option<&Tokens>) -> Found {
+        let gets = self
+            .keys
+            .iter()
+            .map(|key| backend.get(&self.table, key.clone(), self.consistency, fencing_tokens));
         join_all(gets).await
     }
 }
 
 #[derive(Default)]
-struct Answer {
+struct ResponseBuilder {
     responses: Vec<(String, Vec<u8>)>,
     unprocessed: Vec<(String, Vec<u8>)>,
     units: Vec<(String, Consumed)>,
     bytes: usize,
-    answered: usize,
+    succeeded: usize,
     failed: Option<BackendError>,
 }
 
-impl Answer {
-    fn add(&mut self, report: Report, read: &TableRead, found: Found) -> Result<(), ApiError> {
-        let (mut items, mut left, mut units) = (Vec::new(), Vec::new(), 0.0);
+impl ResponseBuilder {
+    fn add(
+        &mut self,
+        return_capacity: ReturnCapacity,
+        read: &TableRead,
+        found: Found,
+    ) -> Result<(), ApiError> {
+        let mut items = Vec::new();
+        let mut remaining = Vec::new();
+        let mut units = 0.0;
         let mut list = Array::open(&mut items);
         for (key, found) in read.keys.iter().zip(found) {
             match found {
                 Ok(found) if self.bytes + found.bytes <= BATCH_BYTES_MAX => {
                     self.bytes += found.bytes;
-                    self.answered += 1;
-                    units += report.item_units(&read.table, &found, read.consistency);
+                    self.succeeded += 1;
+                    units += return_capacity.item_units(&read.table, &found, read.consistency);
                     if let Some(item) = found.item {
-                        read.wanted.write(list.element(), item)?;
+                        read.selection.write(list.element(), item)?;
                     }
                 }
-                Ok(_) => left.push(key),
+                Ok(_) => remaining.push(key),
                 Err(error @ (BackendError::ResourceNotFound | BackendError::Internal)) => {
                     return Err(backend_error(error));
                 }
@@ -187,58 +208,62 @@ impl Answer {
                     | BackendError::Exceeded(_)
                     | BackendError::Timeout
                     | BackendError::ShortOfDisk
+                    | BackendError::ArchiveUnreadable(_)
                     | BackendError::RpoLimit
                     | BackendError::NoQuorum
                     | BackendError::WriteRegion { .. }
-                    | BackendError::Incomplete { .. }
+                    | BackendError::IncompatibleTables(_)
+                    | BackendError::Incomplete
+                    | BackendError::Redirect(_)
+                    | BackendError::Hold(_)
                     | BackendError::Unavailable { .. }),
                 ) => {
                     self.failed = Some(error);
-                    left.push(key);
+                    remaining.push(key);
                 }
             }
         }
         list.close();
         let name = read.name.clone();
-        if !left.is_empty() {
-            self.unprocessed.push((name.clone(), read.again(&left)));
+        if !remaining.is_empty() {
+            self.unprocessed.push((name.clone(), read.encode_unprocessed(&remaining)));
         }
         self.responses.push((name.clone(), items));
         self.units.push((name, units.into()));
         Ok(())
     }
 
-    /// When nothing at all could be read, the request failed as a whole.
-    fn finish(self, report: Report) -> Result<Vec<u8>, ApiError> {
-        if let Some(error) = self.failed.filter(|_| self.answered == 0) {
+    /// Encodes the response. If every read failed, the whole request fails.
+    fn finish(self, return_capacity: ReturnCapacity) -> Result<Vec<u8>, ApiError> {
+        if let Some(error) = self.failed.filter(|_| self.succeeded == 0) {
             return Err(backend_error(error));
         }
         let mut out = Vec::with_capacity(self.bytes + 256);
-        let mut answer = Object::open(&mut out);
-        report.write_list(&mut answer, &self.units);
-        let mut responses = Object::open(answer.key("Responses"));
+        let mut output = Object::open(&mut out);
+        return_capacity.write_list(&mut output, &self.units);
+        let mut responses = Object::open(output.key("Responses"));
         for (table, items) in &self.responses {
             responses.key(table).extend_from_slice(items);
         }
         responses.close();
-        let mut unprocessed = Object::open(answer.key("UnprocessedKeys"));
+        let mut unprocessed = Object::open(output.key("UnprocessedKeys"));
         for (table, keys) in &self.unprocessed {
             unprocessed.key(table).extend_from_slice(keys);
         }
         unprocessed.close();
-        answer.close();
+        output.close();
         Ok(out)
     }
 }
 
 impl TableRead {
-    /// Writes the request for the keys that are left.
-    fn again(&self, keys: &[&Key]) -> Vec<u8> {
+    /// Encodes the `UnprocessedKeys` entry of this table.
+    fn encode_unprocessed(&self, keys: &[&Key]) -> Vec<u8> {
         let mut out = Vec::new();
         let mut object = Object::open(&mut out);
-        if !self.echo.attributes.is_empty() {
+        if !self.retry_parameters.attributes.is_empty() {
             let mut list = Array::open(object.key("AttributesToGet"));
-            for name in &self.echo.attributes {
+            for name in &self.retry_parameters.attributes {
                 meridian_wire::json::string(list.element(), name);
             }
             list.close();
@@ -246,9 +271,9 @@ impl TableRead {
         if self.consistency == Consistency::Strong {
             object.flag("ConsistentRead", true);
         }
-        if !self.echo.names.is_empty() {
+        if !self.retry_parameters.names.is_empty() {
             let mut names = Object::open(object.key("ExpressionAttributeNames"));
-            for (key, name) in &self.echo.names {
+            for (key, name) in &self.retry_parameters.names {
                 names.text(key, name);
             }
             names.close();
@@ -258,7 +283,7 @@ impl TableRead {
             write_item(list.element(), &key.to_item(&self.table.definition.key));
         }
         list.close();
-        if let Some(projection) = &self.echo.projection {
+        if let Some(projection) = &self.retry_parameters.projection {
             object.text("ProjectionExpression", projection);
         }
         object.close();
@@ -286,17 +311,17 @@ mod tests {
                     "ExpressionAttributeNames":{{"#a":"a"}}}}}}}}"##
             );
             let mut fields = read_request(Operation::BatchGetItem, body.as_bytes()).unwrap();
-            let report = Report::take(&mut fields);
-            let read = requests(&mut fields).unwrap().remove(0).bind(table(MAKE)).unwrap();
+            let return_capacity = ReturnCapacity::take(&mut fields);
+            let read = take_requests(&mut fields).unwrap().remove(0).bind(table(MAKE)).unwrap();
             let item = Item::from([("a".to_owned(), read.keys[1].partition.clone())]);
             let item = Some(meridian_model::LazyItem::Decoded(item));
             let found = vec![Err(BackendError::Timeout), Ok(GetOutcome { item, bytes: 2 })];
-            let told = answer(report, &[read], vec![found]).unwrap();
+            let encoded = encode_response(return_capacity, &[read], vec![found]).unwrap();
             let expected = format!(
                 r#"{{"Responses":{{"{name}":[{{"a":{{"S":"y"}}}}]}},"UnprocessedKeys":{{"{name}":{{"#
             ) + r##""ConsistentRead":true,"ExpressionAttributeNames":{"#a":"a"},"##
                 + r##""Keys":[{"a":{"S":"x"}}],"ProjectionExpression":"#a"}}}"##;
-            assert_eq!(String::from_utf8(told), Ok(expected));
+            assert_eq!(String::from_utf8(encoded), Ok(expected));
         }
     }
 }

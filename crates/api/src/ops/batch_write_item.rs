@@ -22,45 +22,52 @@ use meridian_wire::json::{Array, Object};
 use meridian_wire::{ApiError, Fields, Wording, write_item};
 
 use crate::backend::{Backend, BackendError};
-use crate::errors::{backend as backend_error, invalid, key as key_error};
+use crate::errors::{RequestError, backend_error, key_error, validation_error};
 use crate::indexes::index_definitions;
-use crate::items::capacity::{Consumed, Report};
-use crate::items::collections::Collections;
+use crate::items::capacity::{Consumed, ReturnCapacity};
+use crate::items::collections::ReturnCollectionMetrics;
 use crate::items::writes::check_put;
 use crate::tables::table_lookup;
+use meridian_routing::fencing::Tokens;
 
-pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
-    let report = Report::take(&mut fields);
-    let collections = Collections::take(&mut fields);
-    let requests = requests(&mut fields)?;
+pub async fn run(
+    backend: &dyn Backend,
+    mut fields: Fields,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
+    let return_capacity = ReturnCapacity::take(&mut fields);
+    let collections = ReturnCollectionMetrics::take(&mut fields);
+    let requests = take_requests(&mut fields)?;
     let mut writes: Vec<TableWrites> = Vec::new();
     for (name, requests) in requests {
-        let table = table_lookup::serving(backend, &name)?;
+        let table = table_lookup::serving_table(backend, &name, fencing_tokens)?;
         let bound = TableWrites::bind(name, table, requests)?;
-        // A table can stand there by its name and by its ARN.
-        if writes.iter().any(|known| known.shares_item(&bound)) {
-            return Err(duplicates());
+        // A request can list the same table twice, by name and by ARN.
+        if writes.iter().any(|existing| existing.shares_item(&bound)) {
+            return Err(duplicate_keys_error().into());
         }
         writes.push(bound);
     }
-    let outcomes = join_all(writes.iter().map(|table| table.run(backend))).await;
-    answer(report, collections, &writes, outcomes)
+    let outcomes = join_all(writes.iter().map(|table| table.run(backend, fencing_tokens))).await;
+    encode_response(return_capacity, collections, &writes, outcomes)
 }
 
-/// How each write of a table ended.
+/// The outcome of each write to a table.
 type Outcomes = Vec<Result<WriteOutcome, BackendError>>;
 
-fn answer(
-    report: Report,
-    collections: Collections,
+fn encode_response(
+    return_capacity: ReturnCapacity,
+    collections: ReturnCollectionMetrics,
     writes: &[TableWrites],
     outcomes: Vec<Outcomes>,
-) -> Result<Vec<u8>, ApiError> {
-    let mut answer = Answer::default();
+) -> Result<Vec<u8>, RequestError> {
+    let hold = outcomes.iter().flatten().rev().find_map(|result| result.as_ref().err()?.hold());
+    let mut output = ResponseBuilder::default();
     for (table, outcomes) in writes.iter().zip(outcomes) {
-        answer.add(table, outcomes)?;
+        output.add(table, outcomes)?;
     }
-    answer.finish(report, collections, writes)
+    let response = output.finish(return_capacity, collections, writes);
+    response.map_err(|error| RequestError::from(error).with_hold(hold))
 }
 
 /// One write of a request.
@@ -69,7 +76,7 @@ enum Request {
     Delete(Item),
 }
 
-fn requests(fields: &mut Fields) -> Result<Vec<(String, Vec<Request>)>, ApiError> {
+fn take_requests(fields: &mut Fields) -> Result<Vec<(String, Vec<Request>)>, ApiError> {
     let tables = fields.take_map("RequestItems").unwrap_or_default();
     let mut requests = Vec::with_capacity(tables.len());
     let mut count = 0;
@@ -77,7 +84,7 @@ fn requests(fields: &mut Fields) -> Result<Vec<(String, Vec<Request>)>, ApiError
         let list = node.into_list();
         count += list.len();
         if count > BATCH_WRITE_ITEMS_MAX {
-            return Err(invalid("Too many items requested for the BatchWriteItem call"));
+            return Err(validation_error("Too many items requested for the BatchWriteItem call"));
         }
         let list = list.into_iter().map(|node| Request::take(node.into_fields()));
         let list = list.collect::<Result<Vec<Request>, ApiError>>()?;
@@ -93,16 +100,16 @@ impl Request {
         match (put, delete) {
             (Some(mut put), None) => {
                 let item = put.take_item("Item").expect("Item is required by the constraints");
-                let item = item.checked(Wording::Older)?;
+                let item = item.validate(Wording::Older)?;
                 check_put(&item)?;
                 Ok(Request::Put(item))
             }
             (None, Some(mut delete)) => {
                 let key = delete.take_item("Key").expect("Key is required by the constraints");
-                key.checked(Wording::Older).map(Request::Delete)
+                key.validate(Wording::Older).map(Request::Delete)
             }
-            // The service words both alike.
-            (Some(_), Some(_)) | (None, None) => Err(invalid(
+            // DynamoDB uses the same message for both cases.
+            (Some(_), Some(_)) | (None, None) => Err(validation_error(
                 "Supplied AttributeValue has more than one datatypes set, must contain exactly \
                  one of the supported datatypes",
             )),
@@ -111,7 +118,7 @@ impl Request {
 }
 
 struct TableWrites {
-    /// As the request names the table.
+    /// The table name or ARN, as given in the request.
     name: String,
     table: Arc<TableRecord>,
     writes: Vec<(Key, Action)>,
@@ -128,14 +135,14 @@ impl TableWrites {
         for request in requests {
             let (key, action) = match request {
                 Request::Put(item) => (schema.key_of_item(&item), Action::Put(item)),
-                Request::Delete(key) => (schema.key_exact(&key), Action::Delete),
+                Request::Delete(key) => (schema.parse_key(&key), Action::Delete),
             };
             let key = key.map_err(batch_key_error)?;
             if let Action::Put(item) = &action {
                 index_definitions::check_item(&table.definition, item)?;
             }
-            if writes.iter().any(|(known, _)| *known == key) {
-                return Err(duplicates());
+            if writes.iter().any(|(existing, _)| *existing == key) {
+                return Err(duplicate_keys_error());
             }
             writes.push((key, action));
         }
@@ -143,30 +150,31 @@ impl TableWrites {
     }
 
     fn shares_item(&self, other: &TableWrites) -> bool {
-        let has = |key: &Key| other.writes.iter().any(|(known, _)| known == key);
+        let has = |key: &Key| other.writes.iter().any(|(existing, _)| existing == key);
         self.table.id == other.table.id && self.writes.iter().any(|(key, _)| has(key))
     }
 
-    async fn run(&self, backend: &dyn Backend) -> Outcomes {
+    async fn run(&self, backend: &dyn Backend, fencing_tokens: Option<&Tokens>) -> Outcomes {
         let writes = self.writes.iter().map(|(key, action)| {
-            let (key, action) = (key.clone(), action.clone());
+            let key = key.clone();
+            let action = action.clone();
             let write = Write { key, action, condition: None, returns: Returns::default() };
-            backend.write(&self.table, write)
+            backend.write(&self.table, write, fencing_tokens)
         });
         // `join_all` would poll every write whenever one partition responds.
         writes.collect::<FuturesOrdered<_>>().collect().await
     }
 }
 
-fn duplicates() -> ApiError {
-    invalid("Provided list of item keys contains duplicates")
+fn duplicate_keys_error() -> ApiError {
+    validation_error("Provided list of item keys contains duplicates")
 }
 
-/// A put whose key attributes are missing or of another type is told as a key that does not fit.
+/// Reports a missing or mistyped key attribute of a put as a schema mismatch.
 fn batch_key_error(error: KeyError) -> ApiError {
     key_error(match error {
-        KeyError::Missing(_) | KeyError::Mismatch { .. } => KeyError::NotTheSchema,
-        KeyError::NotTheSchema
+        KeyError::Missing(_) | KeyError::Mismatch { .. } => KeyError::SchemaMismatch,
+        KeyError::SchemaMismatch
         | KeyError::Vector(..)
         | KeyError::EmptyString(_)
         | KeyError::EmptyBinary(_)
@@ -177,27 +185,30 @@ fn batch_key_error(error: KeyError) -> ApiError {
 }
 
 #[derive(Default)]
-struct Answer {
+struct ResponseBuilder {
     unprocessed: Vec<(String, Vec<u8>)>,
     units: Vec<(String, Consumed)>,
     applied: usize,
     refused: Option<BackendError>,
 }
 
-impl Answer {
+impl ResponseBuilder {
     fn add(&mut self, table: &TableWrites, outcomes: Outcomes) -> Result<(), ApiError> {
-        let (mut left, mut units) = (Vec::new(), Consumed::default());
+        let mut remaining = Vec::new();
+        let mut units = Consumed::default();
         for (write, outcome) in table.writes.iter().zip(outcomes) {
             match outcome {
                 Ok(WriteOutcome::Done(done)) => {
                     self.applied += 1;
                     units.add(Consumed::of_write(&table.table, &done));
                 }
-                Ok(WriteOutcome::Refused(refusal)) => return Err(invalid(refusal.to_string())),
-                // The client asks again, as for a table that is busy.
+                Ok(WriteOutcome::Refused(refusal)) => {
+                    return Err(validation_error(refusal.to_string()));
+                }
+                // The client retries the write, as it does after throttling.
                 Ok(WriteOutcome::Conflict) => {
                     self.refused = Some(BackendError::Throttled);
-                    left.push(write);
+                    remaining.push(write);
                 }
                 // A batch has no conditions.
                 Ok(WriteOutcome::ConditionFailed { .. }) => {
@@ -208,14 +219,18 @@ impl Answer {
                     | BackendError::Overloaded
                     | BackendError::Exceeded(_)
                     | BackendError::ShortOfDisk
+                    | BackendError::ArchiveUnreadable(_)
                     | BackendError::RpoLimit
                     | BackendError::NoQuorum
                     | BackendError::WriteRegion { .. }
-                    | BackendError::Incomplete { .. }
+                    | BackendError::IncompatibleTables(_)
+                    | BackendError::Incomplete
+                    | BackendError::Redirect(_)
+                    | BackendError::Hold(_)
                     | BackendError::Unavailable { maybe_applied: false }),
                 ) => {
                     self.refused = Some(error);
-                    left.push(write);
+                    remaining.push(write);
                 }
                 Err(
                     error @ (BackendError::Unavailable { maybe_applied: true }
@@ -226,44 +241,44 @@ impl Answer {
             }
         }
         let name = table.name.clone();
-        if !left.is_empty() {
-            self.unprocessed.push((name.clone(), table.again(&left)));
+        if !remaining.is_empty() {
+            self.unprocessed.push((name.clone(), table.encode_unprocessed(&remaining)));
         }
         self.units.push((name, units));
         Ok(())
     }
 
-    /// When nothing at all was written, the request was refused as a whole.
+    /// Encodes the response. If no write was applied, the whole request fails.
     fn finish(
         self,
-        report: Report,
-        collections: Collections,
+        return_capacity: ReturnCapacity,
+        collections: ReturnCollectionMetrics,
         writes: &[TableWrites],
     ) -> Result<Vec<u8>, ApiError> {
         if let Some(error) = self.refused.filter(|_| self.applied == 0) {
             return Err(backend_error(error));
         }
         let mut out = Vec::new();
-        let mut answer = Object::open(&mut out);
-        report.write_list(&mut answer, &self.units);
-        let touched = writes.iter().map(|one| {
-            let partitions = one.writes.iter().map(|(key, _)| &key.partition).collect();
-            (&one.table.definition, one.name.as_str(), partitions)
+        let mut output = Object::open(&mut out);
+        return_capacity.write_list(&mut output, &self.units);
+        let touched = writes.iter().map(|entry| {
+            let partitions = entry.writes.iter().map(|(key, _)| &key.partition).collect();
+            (&entry.table.definition, entry.name.as_str(), partitions)
         });
-        collections.write_map(&mut answer, touched);
-        let mut unprocessed = Object::open(answer.key("UnprocessedItems"));
+        collections.write_map(&mut output, touched);
+        let mut unprocessed = Object::open(output.key("UnprocessedItems"));
         for (table, writes) in &self.unprocessed {
             unprocessed.key(table).extend_from_slice(writes);
         }
         unprocessed.close();
-        answer.close();
+        output.close();
         Ok(out)
     }
 }
 
 impl TableWrites {
-    /// Writes the requests that are left.
-    fn again(&self, writes: &[&(Key, Action)]) -> Vec<u8> {
+    /// Encodes the `UnprocessedItems` entry of this table.
+    fn encode_unprocessed(&self, writes: &[&(Key, Action)]) -> Vec<u8> {
         let mut out = Vec::new();
         let mut list = Array::open(&mut out);
         for (key, action) in writes {
@@ -289,13 +304,14 @@ mod tests {
 
     use super::*;
     use crate::tests::table;
+    use meridian_routing::fencing::Hold;
 
     const MAKE: &str = r#"{"TableName":"batches","BillingMode":"PAY_PER_REQUEST",
         "KeySchema":[{"AttributeName":"a","KeyType":"HASH"}],
         "AttributeDefinitions":[{"AttributeName":"a","AttributeType":"S"}]}"#;
 
-    /// What is answered when two puts and a delete end so; the request names the table like that.
-    fn told(name: &str, outcomes: [Option<BackendError>; 3]) -> Result<String, ApiError> {
+    /// The response to two puts and a delete with these outcomes, for a table with this name or ARN.
+    fn respond(name: &str, outcomes: [Option<BackendError>; 3]) -> Result<String, RequestError> {
         let body = format!(
             r#"{{"ReturnConsumedCapacity":"TOTAL","RequestItems":{{"{name}":[
                 {{"PutRequest":{{"Item":{{"a":{{"S":"x"}},"n":{{"N":"1"}}}}}}}},
@@ -303,40 +319,51 @@ mod tests {
                 {{"DeleteRequest":{{"Key":{{"a":{{"S":"z"}}}}}}}}]}}}}"#
         );
         let mut fields = read_request(Operation::BatchWriteItem, body.as_bytes())?;
-        let (report, collections) = (Report::take(&mut fields), Collections::take(&mut fields));
-        let (name, requests) = requests(&mut fields)?.remove(0);
+        let return_capacity = ReturnCapacity::take(&mut fields);
+        let collections = ReturnCollectionMetrics::take(&mut fields);
+        let (name, requests) = take_requests(&mut fields)?.remove(0);
         let writes = [TableWrites::bind(name, table(MAKE), requests)?];
         let outcomes = outcomes.map(|failed| match failed {
             None => Ok(WriteOutcome::Done(Done { new_bytes: 2, ..Done::default() })),
             Some(error) => Err(error),
         });
-        let told = answer(report, collections, &writes, vec![outcomes.into()])?;
-        Ok(String::from_utf8(told).expect("answers are JSON"))
+        let encoded =
+            encode_response(return_capacity, collections, &writes, vec![outcomes.into()])?;
+        Ok(String::from_utf8(encoded).expect("responses are JSON"))
     }
 
     #[test]
     fn writes_that_were_not_applied_are_unprocessed() {
         let unavailable = BackendError::Unavailable { maybe_applied: false };
         for name in ["batches", "arn:aws:dynamodb:eu-test-1:000000000000:table/batches"] {
-            let left = [Some(BackendError::Throttled), None, Some(unavailable.clone())];
+            let remaining = [Some(BackendError::Throttled), None, Some(unavailable.clone())];
             let expected = format!(
                 r#"{{"ConsumedCapacity":[{{"CapacityUnits":1.0,"TableName":"{name}"}}],"UnprocessedItems":{{"#
             ) + &format!(
                 r#""{name}":[{{"PutRequest":{{"Item":{{"a":{{"S":"x"}},"n":{{"N":"1"}}}}}}}},"#
             ) + r#"{"DeleteRequest":{"Key":{"a":{"S":"z"}}}}]}}"#;
-            assert_eq!(told(name, left), Ok(expected));
+            assert_eq!(respond(name, remaining), Ok(expected));
         }
     }
 
     #[test]
     fn a_batch_of_which_nothing_was_applied_is_refused() {
-        let refused = told("batches", [0; 3].map(|_| Some(BackendError::Throttled)));
-        assert_eq!(refused.unwrap_err().row().name, "ProvisionedThroughputExceededException");
+        let refused = respond("batches", [0; 3].map(|_| Some(BackendError::Throttled)));
+        assert_eq!(refused.unwrap_err().error.row().name, "ProvisionedThroughputExceededException");
+    }
+
+    #[test]
+    fn a_batch_is_held_only_if_nothing_was_applied() {
+        let held = || Some(BackendError::Hold(Hold::Fence));
+        let hold_of = |outcomes| respond("batches", outcomes).err().and_then(|error| error.hold);
+        assert_eq!(hold_of([held(), held(), Some(BackendError::ShortOfDisk)]), Some(Hold::Fence));
+        assert_eq!(hold_of([held(), None, held()]), None);
+        assert_eq!(hold_of([held(), Some(BackendError::Timeout), held()]), None);
     }
 
     #[test]
     fn an_unknown_write_makes_the_batch_unknown() {
-        let refused = told("batches", [None, Some(BackendError::Timeout), None]);
-        assert_eq!(refused.unwrap_err().row().name, "InternalServerError");
+        let refused = respond("batches", [None, Some(BackendError::Timeout), None]);
+        assert_eq!(refused.unwrap_err().error.row().name, "InternalServerError");
     }
 }

@@ -11,7 +11,7 @@ use meridian_wire::json::{Array, Object};
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::{Backend, ChangeError};
-use crate::errors::{self, invalid};
+use crate::errors::{self, validation_error};
 use crate::import_export::bulk_puts;
 use crate::import_export::jobs::{Kind, Page, check_account};
 use crate::request::context::RequestContext;
@@ -31,7 +31,8 @@ pub fn list(
     mut fields: Fields,
 ) -> Result<Vec<u8>, ApiError> {
     let page = Page::take(Kind::BulkOperation, &mut fields, "MaxResults")?;
-    let (all, oldest_ms) = (backend.bulk_puts(), backend.now_ms().saturating_sub(JOBS_KEPT_MS));
+    let all = backend.bulk_puts();
+    let oldest_ms = backend.now_ms().saturating_sub(JOBS_KEPT_MS);
     let older = all.range((Bound::Unbounded, page.after.map_or(Bound::Unbounded, Bound::Excluded)));
     let found: Vec<_> =
         older.rev().take_while(|(id, _)| id.at_ms >= oldest_ms).take(page.limit + 1).collect();
@@ -64,11 +65,11 @@ pub async fn cancel(
         // The retry of a request whose response was lost must not fail.
         Err(ChangeError::Region(Refusal::JobNotFound)) if was_cancelled() => "CANCELLED",
         Err(ChangeError::Region(Refusal::JobNotFound)) => {
-            return Err(invalid(format!(
+            return Err(validation_error(format!(
                 "The bulk operation has already ended and cannot be cancelled: {arn}"
             )));
         }
-        Err(error) => return Err(errors::change(error, &record.request.table_name)),
+        Err(error) => return Err(errors::table_change_error(error, &record.request.table_name)),
     };
     let mut out = Vec::new();
     let mut response = Object::open(&mut out);
@@ -82,13 +83,14 @@ fn find(
     context: &RequestContext,
     mut fields: Fields,
 ) -> Result<Shared<BulkRecord>, ApiError> {
-    let stated = fields.take_text("BulkOperationArn").unwrap_or_default();
-    let malformed = || invalid("Invalid Bulk operation ARN");
-    let arn = Arn::parse(&stated).ok_or_else(malformed)?;
+    let specified = fields.take_text("BulkOperationArn").unwrap_or_default();
+    let malformed = || validation_error("Invalid Bulk operation ARN");
+    let arn = Arn::parse(&specified).ok_or_else(malformed)?;
     let id = arn.resource.strip_prefix(bulk_puts::RESOURCE_PREFIX).ok_or_else(malformed)?;
     check_account(&arn)?;
-    // Policies were evaluated for the stated ARN, so no other spelling may find the operation.
-    let id = id.parse().ok().filter(|id| bulk_puts::arn(&context.region, id) == stated);
+    // Policies were evaluated for the ARN as given, so only the canonical ARN may find the
+    // operation.
+    let id = id.parse().ok().filter(|id| bulk_puts::arn(&context.region, id) == specified);
     let record = id.and_then(|id| backend.bulk_puts().get(&id).cloned());
-    record.ok_or_else(|| Kind::BulkOperation.unknown(&stated))
+    record.ok_or_else(|| Kind::BulkOperation.unknown_job_error(&specified))
 }

@@ -1,4 +1,4 @@
-//! CreateGlobalTable: the table of this region gets replicas in the others of the group.
+//! CreateGlobalTable: adds replicas of the local table in the other regions of `ReplicationGroup`.
 //!
 //! DynamoDB has not created global tables in this way since 2026. Here the operation does the same
 //! as `ReplicaUpdates`.
@@ -11,7 +11,7 @@ use meridian_control::table::TableStatus;
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::{Backend, ReplicaChange};
-use crate::errors::{in_use, invalid_parameter};
+use crate::errors::{invalid_parameter_error, table_status_error};
 use crate::global_tables::replica_updates::{change_members, check_region};
 use crate::global_tables::version_2017;
 use crate::request::context::RequestContext;
@@ -27,13 +27,15 @@ pub async fn run(
     for node in list {
         let region = node.into_fields().take_text("RegionName").unwrap_or_default();
         if let Some(twice) = regions.replace(region) {
-            return Err(invalid_parameter(format!(
+            return Err(invalid_parameter_error(format!(
                 "ReplicationGroup names the region {twice} more than once"
             )));
         }
     }
     if !regions.remove(&context.region) {
-        return Err(invalid_parameter("ReplicationGroup must name the region of this endpoint"));
+        return Err(invalid_parameter_error(
+            "ReplicationGroup must name the region of this endpoint",
+        ));
     }
     let table = backend.table(&name).ok_or_else(|| {
         ApiError::TableNotFound(format!(
@@ -42,14 +44,16 @@ pub async fn run(
         ))
     })?;
     if table.global.is_some() {
-        return Err(ApiError::GlobalTableAlreadyExists(version_2017::exists(&table)));
+        return Err(ApiError::GlobalTableAlreadyExists(version_2017::already_exists_message(
+            &table,
+        )));
     }
     if table.status != TableStatus::Active {
-        return Err(in_use(table.status, &name));
+        return Err(table_status_error(table.status, &name));
     }
     regions.iter().try_for_each(|region| check_region(region, backend))?;
     let changes = regions.into_iter().map(ReplicaChange::Create).collect();
     let table = change_members(backend, &table, changes, BTreeMap::new()).await?;
     let global = table.global.clone().ok_or(ApiError::InternalServerError)?;
-    Ok(version_2017::answer(context, &table, &global))
+    Ok(version_2017::encode_response(context, &table, &global))
 }

@@ -1,6 +1,6 @@
 //! CreateTable.
 //!
-//! Tested by the golden transcripts; the order of the checks is the service's.
+//! Tested by the golden transcripts; the order of the checks is DynamoDB's.
 
 use meridian_control::region::{ExpectedPolicy, LocalChange};
 use meridian_control::table::{
@@ -10,16 +10,18 @@ use meridian_model::{KeyAttribute, KeySchema};
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::{Backend, TableSize};
-use crate::errors::{being_used, change, in_use, invalid_parameter};
-use crate::indexes::index_definitions::Stated;
+use crate::errors::{
+    invalid_parameter_error, table_busy_error, table_change_error, table_status_error,
+};
+use crate::indexes::index_definitions::IndexSpec;
 use crate::indexes::{index_definitions, vector_definitions};
 use crate::policies::resource_policy;
 use crate::request::context::RequestContext;
 use crate::request::unsupported;
-use crate::tables::settings::{Asking, Of};
+use crate::tables::settings::{Owner, TableOperation};
 use crate::tables::{describe, key_schema, named_keys, quotas, settings, table_lookup, tags};
 
-const UNBUILT: [&str; 2] = ["GlobalTableSourceArn", "GlobalTableSettingsReplicationMode"];
+const UNSUPPORTED: [&str; 2] = ["GlobalTableSourceArn", "GlobalTableSettingsReplicationMode"];
 
 pub async fn run(
     backend: &dyn Backend,
@@ -27,54 +29,62 @@ pub async fn run(
     mut fields: Fields,
 ) -> Result<Vec<u8>, ApiError> {
     let name = table_lookup::take_name(&mut fields);
-    let mut definition = definition(&mut fields)?;
+    let mut definition = take_definition(&mut fields)?;
     vector_definitions::check(backend, &definition)?;
-    let own = own(backend, &mut fields)?;
-    let known = backend.table(&name);
-    if let Some(known) = known.filter(|known| known.status == TableStatus::Creating) {
-        return Err(match known.restore {
-            Some(_) => being_used(&name),
-            None => in_use(TableStatus::Creating, &name),
+    let local_settings = take_local_settings(backend, &mut fields)?;
+    let existing = backend.table(&name);
+    if let Some(existing) = existing.filter(|existing| existing.status == TableStatus::Creating) {
+        return Err(match existing.restore {
+            Some(_) => table_busy_error(&name),
+            None => table_status_error(TableStatus::Creating, &name),
         });
     }
     quotas::check_new(&definition, &context.region)?;
-    named_keys::choose_for(backend, &context.region, &mut definition)?;
-    let created = backend.create_table(&name, definition, own).await;
-    let table = created.map_err(|error| change(error, &name))?;
-    Ok(describe::answer("TableDescription", context, &table, TableSize::default()))
+    named_keys::resolve_for_new_table(backend, &context.region, &mut definition)?;
+    let created = backend.create_table(&name, definition, local_settings).await;
+    let table = created.map_err(|error| table_change_error(error, &name))?;
+    Ok(describe::encode_response("TableDescription", context, &table, TableSize::default()))
 }
 
 /// Takes the definition of a table out of a request.
-pub fn definition(fields: &mut Fields) -> Result<TableDefinition, ApiError> {
-    let billing = settings::billing(fields).unwrap_or(BillingMode::Provisioned);
-    let throughput = settings::throughput(fields)?;
+pub fn take_definition(fields: &mut Fields) -> Result<TableDefinition, ApiError> {
+    let billing = settings::take_billing(fields).unwrap_or(BillingMode::Provisioned);
+    let throughput = settings::take_throughput(fields)?;
     match (billing, throughput) {
         (BillingMode::PayPerRequest, Some(_)) => {
-            return Err(invalid_parameter(
+            return Err(invalid_parameter_error(
                 "Neither ReadCapacityUnits nor WriteCapacityUnits can be specified when \
                  BillingMode is PAY_PER_REQUEST",
             ));
         }
-        (BillingMode::Provisioned, None) => return Err(settings::throughput_required()),
+        (BillingMode::Provisioned, None) => return Err(settings::throughput_required_error()),
         (BillingMode::PayPerRequest, None) | (BillingMode::Provisioned, Some(_)) => {}
     }
-    let attributes = key_schema::attributes(fields)?;
+    let attributes = key_schema::take_attributes(fields)?;
     let key = key_schema(fields, &attributes)?;
-    unsupported::parameters(fields, &UNBUILT)?;
-    let local = index_definitions::stated(fields, "LocalSecondaryIndexes")?;
-    let global = index_definitions::stated(fields, "GlobalSecondaryIndexes")?;
+    unsupported::reject_parameters(fields, &UNSUPPORTED)?;
+    let local = index_definitions::take_list(fields, "LocalSecondaryIndexes")?;
+    let global = index_definitions::take_list(fields, "GlobalSecondaryIndexes")?;
     let vector_indexes = vector_definitions::take(fields, &attributes)?;
     check_keys(&attributes, &key, &local, &global, &vector_indexes)?;
-    let local_indexes = index_definitions::local(local, &attributes, &key)?;
-    let mut global_indexes = index_definitions::global(global, &attributes, billing)?;
+    let local_indexes = index_definitions::parse_local_indexes(local, &attributes, &key)?;
+    let mut global_indexes = index_definitions::parse_global_indexes(global, &attributes, billing)?;
     global_indexes.extend(vector_indexes);
-    index_definitions::check_together(&local_indexes, &global_indexes)?;
-    let stream = settings::stream(fields, Asking::Create)?.and_then(|stream| stream.view);
-    let on_demand = settings::some_of(fields, "OnDemandThroughput");
-    let on_demand = settings::on_demand(on_demand, billing, Asking::Create, Of::Table)?;
-    let warm = settings::some_of(fields, "WarmThroughput");
-    let at_first = settings::warm_at_first(billing, throughput);
-    let warm = settings::warm(warm, at_first, billing, Asking::Create, Of::Table)?;
+    index_definitions::check_combined_limits(&local_indexes, &global_indexes)?;
+    let stream =
+        settings::take_stream(fields, TableOperation::Create)?.and_then(|stream| stream.view);
+    let on_demand = settings::take_non_empty(fields, "OnDemandThroughput");
+    let on_demand =
+        settings::parse_on_demand(on_demand, billing, TableOperation::Create, Owner::Table)?;
+    let warm = settings::take_non_empty(fields, "WarmThroughput");
+    let default_warm_units = settings::default_warm(billing, throughput);
+    let warm = settings::parse_warm(
+        warm,
+        default_warm_units,
+        billing,
+        TableOperation::Create,
+        Owner::Table,
+    )?;
     Ok(TableDefinition {
         attributes,
         key,
@@ -83,34 +93,37 @@ pub fn definition(fields: &mut Fields) -> Result<TableDefinition, ApiError> {
         billing,
         throughput,
         stream,
-        class: settings::class(fields)?,
+        class: settings::take_class(fields)?,
         deletion_protection: fields.take_flag("DeletionProtectionEnabled").unwrap_or(false),
         on_demand: on_demand.applied_to(OnDemandMaximum::default()),
         warm,
-        encryption: settings::encryption(fields)?.applied_to(&None),
+        encryption: settings::take_encryption(fields)?.applied_to(&None),
         ttl: None,
         overrides: std::collections::BTreeMap::new(),
         scaling: Vec::new(),
     })
 }
 
-/// Refuses indexes with keys that are not defined, and attributes that are no key of the table or of
-/// an index. This comes before anything else that is to be said of indexes.
+/// Refuses undefined index key attributes, and attribute definitions that no key uses. This check precedes all other
+/// validation of indexes.
 fn check_keys(
     attributes: &[KeyAttribute],
     key: &KeySchema,
-    local: &[Stated],
-    global: &[Stated],
+    local: &[IndexSpec],
+    global: &[IndexSpec],
     vector: &[GlobalIndexDefinition],
 ) -> Result<(), ApiError> {
-    local.iter().try_for_each(|one| key_schema::check_elements(&one.keys, attributes))?;
-    global.iter().try_for_each(|one| key_schema::index_keys(&one.keys, attributes).map(drop))?;
-    // Each once, in order of their first use.
+    local.iter().try_for_each(|entry| key_schema::check_elements(&entry.keys, attributes))?;
+    global
+        .iter()
+        .try_for_each(|entry| key_schema::index_keys(&entry.keys, attributes).map(drop))?;
+    // The distinct key attributes, in order of first use.
     let mut used: Vec<&str> = Vec::new();
-    let stated = local.iter().chain(global).flat_map(|one| &one.keys).map(|one| &one.name);
-    let stated =
-        stated.chain(vector.iter().flat_map(|one| one.index.attributes()).map(|one| &one.name));
-    for name in key.attributes().map(|attribute| &attribute.name).chain(stated) {
+    let specified =
+        local.iter().chain(global).flat_map(|entry| &entry.keys).map(|entry| &entry.name);
+    let specified = specified
+        .chain(vector.iter().flat_map(|entry| entry.index.attributes()).map(|entry| &entry.name));
+    for name in key.attributes().map(|attribute| &attribute.name).chain(specified) {
         if !used.contains(&name.as_str()) {
             used.push(name);
         }
@@ -119,38 +132,41 @@ fn check_keys(
         return Ok(());
     }
     if local.is_empty() && global.is_empty() && vector.is_empty() {
-        return Err(invalid_parameter(
+        return Err(invalid_parameter_error(
             "Number of attributes in KeySchema does not exactly match number of attributes \
              defined in AttributeDefinitions",
         ));
     }
     let defined: Vec<&str> = attributes.iter().map(|attribute| attribute.name.as_str()).collect();
-    Err(invalid_parameter(format!(
+    Err(invalid_parameter_error(format!(
         "Some AttributeDefinitions are not used. AttributeDefinitions: [{}], keys used: [{}]",
         defined.join(", "),
         used.join(", ")
     )))
 }
 
-/// What belongs to this region's copy alone.
-fn own(backend: &dyn Backend, fields: &mut Fields) -> Result<Vec<LocalChange>, ApiError> {
-    let mut own = Vec::new();
+/// Takes the region-local settings: the tags and the resource policy.
+fn take_local_settings(
+    backend: &dyn Backend,
+    fields: &mut Fields,
+) -> Result<Vec<LocalChange>, ApiError> {
+    let mut local_settings = Vec::new();
     let tags = tags::take(fields)?;
     if !tags.is_empty() {
-        own.push(LocalChange::Tag(tags));
+        local_settings.push(LocalChange::Tag(tags));
     }
     if let Some(text) = fields.take_text("ResourcePolicy") {
-        let text = resource_policy::document(&text, false, backend.feature_level())?;
-        own.push(LocalChange::SetPolicy { text, expected: ExpectedPolicy::Any });
+        let text = resource_policy::validate_document(&text, false, backend.feature_level())?;
+        local_settings.push(LocalChange::SetPolicy { text, expected: ExpectedPolicy::Any });
     }
-    Ok(own)
+    Ok(local_settings)
 }
 
 fn key_schema(fields: &mut Fields, attributes: &[KeyAttribute]) -> Result<KeySchema, ApiError> {
-    let elements = key_schema::elements(fields);
+    let elements = key_schema::take_elements(fields);
     key_schema::check_elements(&elements, attributes)?;
     let mut found =
-        elements.iter().filter_map(|one| key_schema::find(attributes, &one.name)).cloned();
+        elements.iter().filter_map(|entry| key_schema::find(attributes, &entry.name)).cloned();
     let partition = found.next().expect("at least one key element, and it is defined");
     Ok(KeySchema { partition, sort: found.next() })
 }

@@ -7,13 +7,14 @@ use meridian_wire::json::Object;
 use meridian_wire::{ApiError, Fields, Wording, write_item};
 
 use crate::backend::Backend;
-use crate::errors::{enveloped, expression, key as key_error};
-use crate::items::capacity::{Consumed, Report};
-use crate::items::collections::Collections;
-use crate::items::expressions::{Parameters, condition, unused};
+use crate::errors::{RequestError, expression_error, key_error, with_validation_prefix};
+use crate::items::capacity::{Consumed, ReturnCapacity};
+use crate::items::collections::ReturnCollectionMetrics;
+use crate::items::expressions::{Parameters, reject_unused_placeholders, take_condition};
 use crate::items::legacy;
-use crate::items::writes::{ReturnValues, old_on_failure, write};
+use crate::items::writes::{ReturnValues, take_old_on_failure, write};
 use crate::tables::table_lookup;
+use meridian_routing::fencing::Tokens;
 
 const PARAMETERS: Parameters = Parameters {
     expressions: &["ConditionExpression"],
@@ -21,29 +22,34 @@ const PARAMETERS: Parameters = Parameters {
     wording: Wording::Current,
 };
 
-pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
-    let request = enveloped(Request::take(&mut fields))?;
-    let name = table_lookup::take_stated(&mut fields);
-    let report = Report::take(&mut fields);
-    let collections = Collections::take(&mut fields);
-    let table = table_lookup::serving(backend, &name)?;
+pub async fn run(
+    backend: &dyn Backend,
+    mut fields: Fields,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
+    let request = with_validation_prefix(Request::take(&mut fields))?;
+    let name = table_lookup::take_name_or_arn(&mut fields);
+    let return_capacity = ReturnCapacity::take(&mut fields);
+    let collections = ReturnCollectionMetrics::take(&mut fields);
+    let table = table_lookup::serving_table(backend, &name, fencing_tokens)?;
     let schema = &table.definition.key;
-    let key = schema.key_exact(&request.key).map_err(key_error)?;
+    let key = schema.parse_key(&request.key).map_err(key_error)?;
     if let Some(condition) = &request.condition {
-        condition.check_keys(schema).map_err(expression)?;
+        condition.check_keys(schema).map_err(expression_error)?;
     }
     let partition = key.partition.clone();
-    let (condition, returns) = (request.condition, request.returns);
+    let condition = request.condition;
+    let returns = request.returns;
     let delete = Write { key, action: Action::Delete, condition, returns };
-    let done = write(backend, &table, delete).await?;
+    let done = write(backend, &table, delete, fencing_tokens).await?;
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
+    let mut response = Object::open(&mut out);
     if let Some(old) = &done.old {
-        write_item(answer.key("Attributes"), old);
+        write_item(response.key("Attributes"), old);
     }
-    report.write(&mut answer, &name, &Consumed::of_write(&table, &done));
-    collections.write(&mut answer, &table.definition, &partition);
-    answer.close();
+    return_capacity.write(&mut response, &name, &Consumed::of_write(&table, &done));
+    collections.write(&mut response, &table.definition, &partition);
+    response.close();
     Ok(out)
 }
 
@@ -57,13 +63,13 @@ impl Request {
     fn take(fields: &mut Fields) -> Result<Self, ApiError> {
         let mut placeholders = PARAMETERS.placeholders(fields)?;
         let key = fields.take_item("Key").expect("Key is required by the constraints");
-        let key = key.checked(PARAMETERS.wording)?;
+        let key = key.validate(PARAMETERS.wording)?;
         let old = ReturnValues::take_old(fields)?;
-        let expected = legacy::expected(fields, PARAMETERS.wording)?;
-        let condition = condition(fields, ExpressionKind::Condition, &mut placeholders)?;
+        let expected = legacy::take_expected(fields, PARAMETERS.wording)?;
+        let condition = take_condition(fields, ExpressionKind::Condition, &mut placeholders)?;
         let condition = condition.or(expected);
-        unused(&placeholders)?;
-        let returns = Returns { old, new: false, old_on_failure: old_on_failure(fields) };
+        reject_unused_placeholders(&placeholders)?;
+        let returns = Returns { old, new: false, old_on_failure: take_old_on_failure(fields) };
         Ok(Request { key, condition, returns })
     }
 }

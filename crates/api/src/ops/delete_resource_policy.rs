@@ -7,25 +7,24 @@ use meridian_wire::{ApiError, Fields};
 use crate::backend::Backend;
 use crate::policies::resource_policy;
 use crate::tables::resources;
-use crate::tables::resources::Asks;
+use crate::tables::resources::ResourceAspect;
 
-/// Answers DeleteResourcePolicy with the revision that is gone; a table without policy has none,
-/// and that is no error.
+/// Returns the revision of the deleted policy. If there is no policy, the request succeeds without a revision.
 pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
-    let expected = resource_policy::expected(&mut fields, false)?;
-    let resource = resources::take(backend, &mut fields, Asks::Policy)?;
+    let expected = resource_policy::take_expected_revision(&mut fields, false)?;
+    let resource = resources::take(backend, &mut fields, ResourceAspect::Policy)?;
     let revision = resource.policy().map(|policy| policy.revision);
     let change = match resource.stream.clone() {
         None => LocalChange::DropPolicy(expected.policy),
         Some(label) => LocalChange::DropStreamPolicy { label, expected: expected.policy },
     };
-    let changed = backend.change_own(&resource.table.name, change).await;
-    changed.map_err(|error| resource_policy::refused(&resource, &expected, error))?;
+    let changed = backend.change_local_settings(&resource.table.name, change).await;
+    changed.map_err(|error| resource_policy::policy_change_error(&resource, &expected, error))?;
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
+    let mut response = Object::open(&mut out);
     if let Some(revision) = revision {
-        answer.text("RevisionId", &revision.to_string());
+        response.text("RevisionId", &revision.to_string());
     }
-    answer.close();
+    response.close();
     Ok(out)
 }

@@ -5,7 +5,7 @@ use meridian_control::table::TableStatus;
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::{Backend, ChangeError};
-use crate::errors::{being_used, change, table_not_found};
+use crate::errors::{table_busy_error, table_change_error, table_not_found_error};
 use crate::global_tables::strong;
 use crate::request::context::RequestContext;
 use crate::tables::{describe, in_use, table_lookup};
@@ -16,21 +16,21 @@ pub async fn run(
     mut fields: Fields,
 ) -> Result<Vec<u8>, ApiError> {
     let name = table_lookup::take_name(&mut fields);
-    let known = backend.table(&name).ok_or_else(|| table_not_found(&name))?;
-    if !backend.has_lost_quorum(&known) {
-        in_use::check_delete(&known)?;
-        strong::check_delete(&known)?;
+    let existing = backend.table(&name).ok_or_else(|| table_not_found_error(&name))?;
+    if !backend.has_lost_quorum(&existing) {
+        in_use::check_delete(&existing)?;
+        strong::check_delete(&existing)?;
     }
     let deleted = backend.delete_table(&name).await;
     let table = deleted.map_err(|error| match error {
-        // Its only other replicas are not filled yet.
+        // The table's only other replicas are still being backfilled.
         ChangeError::Region(Refusal::InUse { status: TableStatus::Updating })
-            if known.global.is_some() =>
+            if existing.global.is_some() =>
         {
-            being_used(&name)
+            table_busy_error(&name)
         }
-        error => change(error, &name),
+        error => table_change_error(error, &name),
     })?;
     let size = backend.table_size(&table).await;
-    Ok(describe::deleted(context, &table, size))
+    Ok(describe::delete_response(context, &table, size))
 }

@@ -8,7 +8,7 @@ use crate::tables::table_lookup;
 
 pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
     let name = table_lookup::take_name(&mut fields);
-    let table =
-        point_in_time::known(backend, &name).ok_or_else(|| point_in_time::not_found(&name))?;
+    let table = point_in_time::find_table(backend, &name)
+        .ok_or_else(|| point_in_time::table_not_found_error(&name))?;
     point_in_time::describe(backend, &table).await
 }

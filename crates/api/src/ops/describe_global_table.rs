@@ -14,10 +14,10 @@ pub fn run(
     mut fields: Fields,
 ) -> Result<Vec<u8>, ApiError> {
     let name = version_2017::take_name(&mut fields);
-    // As on the service, which says it twice here and once elsewhere.
+    // DynamoDB adds this redundant prefix only in this operation.
     let (table, global) = version_2017::find(backend, &name).map_err(|_| {
-        let absent = version_2017::absent(&name);
+        let absent = version_2017::not_found_message(&name);
         ApiError::GlobalTableNotFound(format!("Global table not found: {absent}"))
     })?;
-    Ok(version_2017::answer(context, &table, &global))
+    Ok(version_2017::encode_response(context, &table, &global))
 }

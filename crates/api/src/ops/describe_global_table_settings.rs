@@ -15,5 +15,5 @@ pub fn run(
 ) -> Result<Vec<u8>, ApiError> {
     let name = version_2017::take_name(&mut fields);
     let (table, global) = version_2017::find(backend, &name)?;
-    Ok(version_2017::settings(context, &table, &global))
+    Ok(version_2017::encode_settings(context, &table, &global))
 }

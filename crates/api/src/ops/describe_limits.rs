@@ -4,15 +4,15 @@ use meridian_wire::json::Object;
 
 use crate::tables::quotas::{ACCOUNT_UNITS, TABLE_UNITS};
 
-/// Answers DescribeLimits with the service's defaults.
+/// Returns DynamoDB's default quotas.
 pub fn run() -> Vec<u8> {
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
-    answer
+    let mut response = Object::open(&mut out);
+    response
         .number("AccountMaxReadCapacityUnits", ACCOUNT_UNITS)
         .number("AccountMaxWriteCapacityUnits", ACCOUNT_UNITS)
         .number("TableMaxReadCapacityUnits", TABLE_UNITS)
         .number("TableMaxWriteCapacityUnits", TABLE_UNITS);
-    answer.close();
+    response.close();
     out
 }

@@ -1,6 +1,6 @@
-//! DescribeTableReplicaAutoScaling: the settings that are stored; nothing scales by itself.
+//! DescribeTableReplicaAutoScaling: returns the stored settings, which never change capacity.
 //!
-//! Tested by `global_tables.txt`; of a global table by `api_tests/tables/scaling.rs`.
+//! Tested by `global_tables.txt`, and for a global table by `api_tests/tables/scaling.rs`.
 
 use meridian_wire::{ApiError, Fields};
 
@@ -17,6 +17,6 @@ pub fn run(
     let name = table_lookup::take_name(&mut fields);
     let found = version_2017::find(backend, &name);
     let (table, global) =
-        found.map_err(|_| ApiError::ResourceNotFound(version_2017::absent(&name)))?;
-    Ok(scaling::answer(context, &table, &global))
+        found.map_err(|_| ApiError::ResourceNotFound(version_2017::not_found_message(&name)))?;
+    Ok(scaling::encode_response(context, &table, &global))
 }

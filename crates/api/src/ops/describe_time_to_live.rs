@@ -5,23 +5,23 @@ use meridian_wire::json::Object;
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::Backend;
-use crate::errors::{invalid, table_not_found};
+use crate::errors::{table_not_found_error, validation_error};
 use crate::tables::describe::status_name;
 use crate::tables::table_lookup;
 
 pub fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
     let name = table_lookup::take_name(&mut fields);
-    let table = backend.table(&name).ok_or_else(|| table_not_found(&name))?;
+    let table = backend.table(&name).ok_or_else(|| table_not_found_error(&name))?;
     if let TableStatus::Creating | TableStatus::Deleting = table.status {
         let state = status_name(table.status);
-        return Err(invalid(format!(
+        return Err(validation_error(format!(
             "Cannot describe time to live while table is in {state} state: Current table state is \
              {state}"
         )));
     }
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
-    let mut description = Object::open(answer.key("TimeToLiveDescription"));
+    let mut response = Object::open(&mut out);
+    let mut description = Object::open(response.key("TimeToLiveDescription"));
     match &table.definition.ttl {
         None => description.text("TimeToLiveStatus", "DISABLED"),
         Some(attribute) => {
@@ -29,6 +29,6 @@ pub fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiErro
         }
     };
     description.close();
-    answer.close();
+    response.close();
     Ok(out)
 }

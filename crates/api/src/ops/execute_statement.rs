@@ -5,52 +5,70 @@ use meridian_wire::json::{Array, Object};
 use meridian_wire::{ApiError, Fields, write_item};
 
 use crate::backend::Backend;
-use crate::items::capacity::Report;
-use crate::items::projection::decoded;
+use crate::errors::RequestError;
+use crate::items::capacity::ReturnCapacity;
+use crate::items::projection::decode_item;
 use crate::items::reads;
-use crate::partiql::{self, Fingerprint, One, Plan, Request, Start};
-use crate::request::long_work;
+use crate::partiql::{self, Fingerprint, Plan, Request, SingleItem, Start};
+use crate::request::long_work::{self, ResponseSize};
+use meridian_routing::fencing::Tokens;
 
-pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
+pub async fn run(
+    backend: &dyn Backend,
+    mut fields: Fields,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
     let request = Request::take(&mut fields)?;
-    let (limit, report) = (reads::limit(&mut fields), Report::take(&mut fields));
+    let limit = reads::take_limit(&mut fields);
+    let return_capacity = ReturnCapacity::take(&mut fields);
     let token = fields.take_text("NextToken");
     let statement = request.statement()?;
     let name = statement.table().to_owned();
-    let plan = partiql::plan(backend, statement, request.old_on_failure)?;
-    let one = match plan {
+    let plan = partiql::plan(backend, statement, request.old_on_failure, fencing_tokens)?;
+    let single_item = match plan {
         Plan::Pages(pages) => {
             let fingerprint = Fingerprint::of(&request);
-            let place = token.map(|token| fingerprint.place(&token, &pages)).transpose()?;
-            let start = Start { place, limit, consistency: request.consistency, report };
-            let found = partiql::run_pages(backend, &pages, start).await?;
+            let cursor = token.map(|token| fingerprint.cursor(&token, &pages)).transpose()?;
+            let start = Start { cursor, limit, consistency: request.consistency, return_capacity };
+            let found = partiql::run_pages(backend, &pages, start, fencing_tokens).await?;
             let next = match found.next {
                 None => None,
-                Some((place, last)) => Some((last, fingerprint.token(&place, &pages)?)),
+                Some((cursor, last)) => Some((last, fingerprint.token(&cursor, &pages)?)),
             };
-            let size = (found.items.len(), found.bytes);
+            let size = ResponseSize { items: found.items.len(), bytes: found.bytes };
             let encode = || {
-                let shown =
-                    found.items.into_iter().map(|item| Ok(pages.columns.of(decoded(item)?)));
-                let items = shown.collect::<Result<Vec<Item>, ApiError>>()?;
-                Ok(answer(|object| report.write(object, &name, &found.consumed), &items, next))
+                let projected = found
+                    .items
+                    .into_iter()
+                    .map(|item| Ok(pages.columns.project(decode_item(item)?)));
+                let items = projected.collect::<Result<Vec<Item>, ApiError>>()?;
+                Ok(encode_response(
+                    |object| return_capacity.write(object, &name, &found.consumed),
+                    &items,
+                    next,
+                ))
             };
-            return long_work::encode_page(backend, size, encode).await;
+            return Ok(long_work::encode_page(backend, size, encode).await?);
         }
-        // A statement about one item never gives a token.
-        Plan::One(_) | Plan::Write(_) if token.is_some() => return Err(partiql::mismatch()),
-        Plan::One(read) => One::Read(read, request.consistency),
-        Plan::Write(write) => One::Write(write),
+        // A single-item statement never returns a token.
+        Plan::SingleItem(_) | Plan::Write(_) if token.is_some() => {
+            return Err(partiql::token_mismatch_error().into());
+        }
+        Plan::SingleItem(read) => SingleItem::Read(read, request.consistency),
+        Plan::Write(write) => SingleItem::Write(write),
     };
-    let outcome = partiql::run_one(backend, one).await?;
+    let outcome = partiql::run_single_item(backend, single_item, fencing_tokens).await?;
     let items = outcome.item.as_slice();
-    let capacity = |object: &mut Object<'_>| report.write(object, &name, &outcome.consumed);
-    let size = (items.len(), outcome.read_bytes);
-    long_work::encode(backend, size, || Ok(answer(capacity, items, None))).await
+    let capacity =
+        |object: &mut Object<'_>| return_capacity.write(object, &name, &outcome.consumed);
+    let size = ResponseSize { items: items.len(), bytes: outcome.read_bytes };
+    let response =
+        long_work::encode(backend, size, || Ok(encode_response(capacity, items, None))).await?;
+    Ok(response)
 }
 
-/// Writes the answer; `next` is the last key and the token.
-fn answer(
+/// Writes the response; `next` is the last key and the token.
+fn encode_response(
     capacity: impl FnOnce(&mut Object<'_>),
     items: &[Item],
     next: Option<(Item, String)>,

@@ -9,45 +9,52 @@ use meridian_wire::json::{Array, Object};
 use meridian_wire::{ApiError, Fields, write_item};
 
 use crate::backend::{Backend, Consistency};
-use crate::errors::invalid;
-use crate::items::capacity::{Consumed, Report, Units, read_units};
-use crate::items::projection::decoded;
-use crate::partiql::{self, OneRead, OneWrite, Plan, Request};
+use crate::errors::{RequestError, validation_error};
+use crate::items::capacity::{Consumed, ReturnCapacity, Units, read_units};
+use crate::items::projection::decode_item;
+use crate::partiql::{self, ItemRead, ItemWrite, Plan, Request};
 use crate::request::long_work;
 use crate::transactions::transact::{TransactGetOutcome, TransactToken, TransactWrite};
 use crate::transactions::transaction::{self, Written};
+use meridian_routing::fencing::Tokens;
 
-pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
+pub async fn run(
+    backend: &dyn Backend,
+    mut fields: Fields,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
     let token = transaction::take_token(&mut fields, "TransactStatements");
-    let report = Report::take(&mut fields);
+    let return_capacity = ReturnCapacity::take(&mut fields);
     let list = fields.take_list("TransactStatements").unwrap_or_default();
     let mut members = Vec::with_capacity(list.len());
     for node in list {
         let request = Request::take(&mut node.into_fields())?;
-        members.push((request.member()?, request.old_on_failure));
+        members.push((request.parse_in_transaction()?, request.old_on_failure));
     }
     check_kinds(&members)?;
     let names = members.iter().map(|(statement, _)| statement.table().to_owned()).collect();
-    let plans = members
-        .into_iter()
-        .map(|(statement, old_on_failure)| partiql::plan(backend, statement, old_on_failure));
-    let (mut reads, mut writes) = (Vec::new(), Vec::new());
-    for plan in transaction::all_refused(plans)? {
+    let plans = members.into_iter().map(|(statement, old_on_failure)| {
+        partiql::plan(backend, statement, old_on_failure, fencing_tokens)
+    });
+    let mut reads = Vec::new();
+    let mut writes = Vec::new();
+    for plan in transaction::cancel_on_key_errors(plans)? {
         match plan {
-            Plan::One(read) => reads.push(read),
+            Plan::SingleItem(read) => reads.push(read),
             Plan::Write(write) => writes.push(write),
             Plan::Pages(_) => {
-                return Err(invalid(
+                return Err(validation_error(
                     "Select statements within ExecuteTransaction must specify the primary key in \
                      the where clause.",
-                ));
+                )
+                .into());
             }
         }
     }
     if writes.is_empty() {
-        read(backend, reads, names, report).await
+        read(backend, reads, names, return_capacity, fencing_tokens).await
     } else {
-        write(backend, writes, names, (report, token)).await
+        write(backend, writes, names, return_capacity, token, fencing_tokens).await
     }
 }
 
@@ -56,7 +63,7 @@ fn check_kinds(members: &[(Statement, bool)]) -> Result<(), ApiError> {
     if members.iter().all(|(statement, _)| Some(statement.reads()) == first) {
         return Ok(());
     }
-    Err(invalid(
+    Err(validation_error(
         "The entire transaction must consist of either read statements or write statements. You \
          cannot mix both in one transaction.",
     ))
@@ -64,76 +71,87 @@ fn check_kinds(members: &[(Statement, bool)]) -> Result<(), ApiError> {
 
 async fn read(
     backend: &dyn Backend,
-    reads: Vec<OneRead>,
+    reads: Vec<ItemRead>,
     names: Vec<String>,
-    report: Report,
-) -> Result<Vec<u8>, ApiError> {
-    transaction::check_items(reads.iter().map(|one| (&one.table, &one.key)))?;
-    let asked = reads.iter().map(|one| (Arc::clone(&one.table), one.key.clone())).collect();
-    let outcome = backend.transact_get(asked).await.map_err(transaction::failed)?;
+    return_capacity: ReturnCapacity,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
+    transaction::check_items(reads.iter().map(|entry| (&entry.table, &entry.key)))?;
+    let requested =
+        reads.iter().map(|entry| (Arc::clone(&entry.table), entry.key.clone())).collect();
+    let outcome = backend.transact_get(requested, fencing_tokens).await?;
     let found = match outcome {
         TransactGetOutcome::Items(found) => found,
         TransactGetOutcome::Cancelled(reasons) => {
-            return Err(transaction::cancelled(reasons, &[]));
+            return Err(transaction::cancellation_error(reasons, &[]).into());
         }
     };
-    transaction::check_found(&found)?;
-    let parts = names.iter().zip(reads.iter().zip(&found)).map(|(name, (one, found))| {
-        (name.as_str(), Consumed::from(report.item_units(&one.table, found, Consistency::Strong)))
+    transaction::check_response_size(&found)?;
+    let parts = names.iter().zip(reads.iter().zip(&found)).map(|(name, (entry, found))| {
+        (
+            name.as_str(),
+            Consumed::from(return_capacity.item_units(&entry.table, found, Consistency::Strong)),
+        )
     });
-    let costs = transaction::costs(parts);
-    long_work::encode(backend, long_work::size_of(&found), || {
+    let costs = transaction::costs_by_table(parts);
+    let response = long_work::encode(backend, long_work::size_of(&found), || {
         let mut out = Vec::new();
-        let mut answer = Object::open(&mut out);
-        report.write_list_of(&mut answer, &costs, Units::Read);
-        let mut responses = Array::open(answer.key("Responses"));
-        for (one, found) in reads.into_iter().zip(found) {
+        let mut output = Object::open(&mut out);
+        return_capacity.write_transaction_list(&mut output, &costs, Units::Read);
+        let mut responses = Array::open(output.key("Responses"));
+        for (entry, found) in reads.into_iter().zip(found) {
             let mut response = Object::open(responses.element());
-            let item = found.item.map(decoded).transpose()?;
-            let shown = item.filter(|item| one.filter.as_ref().is_none_or(|f| f.matches(item)));
-            if let Some(item) = shown {
-                write_item(response.key("Item"), &one.columns.of(item));
+            let item = found.item.map(decode_item).transpose()?;
+            let matching =
+                item.filter(|item| entry.filter.as_ref().is_none_or(|f| f.matches(item)));
+            if let Some(item) = matching {
+                write_item(response.key("Item"), &entry.columns.project(item));
             }
             response.close();
         }
         responses.close();
-        answer.close();
+        output.close();
         Ok(out)
     })
-    .await
+    .await?;
+    Ok(response)
 }
 
 async fn write(
     backend: &dyn Backend,
-    writes: Vec<OneWrite>,
+    writes: Vec<ItemWrite>,
     names: Vec<String>,
-    (report, token): (Report, Option<TransactToken>),
-) -> Result<Vec<u8>, ApiError> {
-    if writes.iter().any(|one| one.returning.is_some()) {
-        return Err(invalid("RETURNING is not supported in ExecuteTransaction"));
+    return_capacity: ReturnCapacity,
+    token: Option<TransactToken>,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
+    if writes.iter().any(|entry| entry.returning.is_some()) {
+        return Err(validation_error("RETURNING is not supported in ExecuteTransaction").into());
     }
-    transaction::check_items(writes.iter().map(|one| (&one.table, &one.write.key)))?;
-    let inserts: Vec<bool> = writes.iter().map(|one| one.inserts).collect();
-    let tables: Vec<_> = writes.iter().map(|one| Arc::clone(&one.table)).collect();
-    let asked = writes.into_iter().map(|one| TransactWrite { table: one.table, write: one.write });
-    let written = transaction::write(backend, asked.collect(), &inserts, token).await?;
+    transaction::check_items(writes.iter().map(|entry| (&entry.table, &entry.write.key)))?;
+    let inserts: Vec<bool> = writes.iter().map(|entry| entry.inserts).collect();
+    let tables: Vec<_> = writes.iter().map(|entry| Arc::clone(&entry.table)).collect();
+    let requested =
+        writes.into_iter().map(|entry| TransactWrite { table: entry.table, write: entry.write });
+    let written =
+        transaction::write(backend, requested.collect(), &inserts, token, fencing_tokens).await?;
     let (units, costs) = match written {
-        Written::Now(done) => {
+        Written::Applied(done) => {
             let parts = names.iter().zip(tables.iter().zip(&done));
             let parts =
                 parts.map(|(name, (table, done))| (name.as_str(), Consumed::of_write(table, done)));
-            (Units::Write, transaction::costs(parts))
+            (Units::Write, transaction::costs_by_table(parts))
         }
-        Written::Before => {
+        Written::AlreadyApplied => {
             let units = || Consumed::from(read_units(0, Consistency::Strong));
             let parts = names.iter().map(|name| (name.as_str(), units()));
-            (Units::Read, transaction::costs(parts))
+            (Units::Read, transaction::costs_by_table(parts))
         }
     };
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
-    report.write_list_of(&mut answer, &costs, units);
-    Array::open(answer.key("Responses")).close();
-    answer.close();
+    let mut output = Object::open(&mut out);
+    return_capacity.write_transaction_list(&mut output, &costs, units);
+    Array::open(output.key("Responses")).close();
+    output.close();
     Ok(out)
 }

@@ -19,15 +19,15 @@ use meridian_wire::{ApiError, Fields};
 
 use crate::backend::Backend;
 use crate::backups::point_in_time;
-use crate::backups::timestamps::milliseconds;
-use crate::errors::invalid;
+use crate::backups::timestamps::timestamp_ms;
+use crate::errors::validation_error;
 use crate::import_export::filter::ExportFilter;
-use crate::import_export::jobs::{read_table_arn, take_encryption, take_place, take_token};
+use crate::import_export::jobs::{read_table_arn, take_encryption, take_location, take_token};
 use crate::import_export::{echo, exports};
 use crate::request::context::RequestContext;
 use crate::request::features;
 
-/// Shortest and longest time that an incremental export shows (AWS: 15 minutes, 24 hours).
+/// The minimum and maximum period of an incremental export (AWS: 15 minutes, 24 hours).
 const WINDOW_MS_MIN: u64 = 15 * 60 * 1000;
 const WINDOW_MS_MAX: u64 = 24 * 3600 * 1000;
 /// The largest `FilterSpecification` as JSON. DynamoDB allows 2 MB of values, but a log entry of several megabytes
@@ -41,49 +41,49 @@ pub async fn run(
 ) -> Result<Vec<u8>, ApiError> {
     let arn = fields.take_text("TableArn").unwrap_or_default();
     let now_ms = backend.now_ms();
-    let scope = scope(&mut fields)?;
-    let (filter, filter_json) = filter(backend, &mut fields)?.unzip();
+    let scope = take_scope(&mut fields)?;
+    let (filter, filter_json) = take_filter(backend, &mut fields)?.unzip();
     let mut request = request(backend, &mut fields, scope, filter_json)?;
     let name = read_table_arn(&arn)?;
     let not_found = || ApiError::TableNotFound(format!("Table not found: {arn}"));
-    let table = point_in_time::known(backend, name).ok_or_else(not_found)?;
+    let table = point_in_time::find_table(backend, name).ok_or_else(not_found)?;
     filter.unwrap_or_default().bind(&table.definition.key)?;
-    let begun_with =
-        |token: &str| begun_with(backend.exports(None, None, usize::MAX), token, now_ms);
-    let known = request.token.as_deref().and_then(begun_with);
-    request.scope = ended(scope, known, now_ms);
-    // The times of a request that is made again may be out of range by now.
-    if known.is_none() {
+    let scope_for_token =
+        |token: &str| scope_for_token(backend.exports(None, None, usize::MAX), token, now_ms);
+    let existing = request.token.as_deref().and_then(scope_for_token);
+    request.scope = with_default_end(scope, existing, now_ms);
+    // A retried request is not checked again, because its times may be out of range by now.
+    if existing.is_none() {
         check(backend, &table, request.scope, now_ms).await?;
     }
     let begun = backend.begin_export(&table, request).await;
-    let export = begun.map_err(|error| exports::refused(error, &arn))?;
+    let export = begun.map_err(|error| exports::start_error(error, &arn))?;
     Ok(exports::describe(context, &export))
 }
 
-/// The scope of the export that this token began, while the token counts. Whether the two requests are
-/// the same is seen where the export is begun.
-fn begun_with(exports: Vec<ExportRecord>, token: &str, now_ms: u64) -> Option<ExportScope> {
-    let is_it = |export: &ExportRecord| {
+/// The scope of the export that this token started, unless the token has expired. `Backend::begin_export` checks that
+/// the two requests are identical.
+fn scope_for_token(exports: Vec<ExportRecord>, token: &str, now_ms: u64) -> Option<ExportScope> {
+    let matches_token = |export: &ExportRecord| {
         let ended = export.ended.as_ref();
         export.request.token.as_deref() == Some(token)
             && ended.is_none_or(|(at_ms, _)| now_ms <= at_ms.saturating_add(TOKEN_KEPT_MS))
     };
-    exports.into_iter().find(is_it).map(|export| export.request.scope)
+    exports.into_iter().find(matches_token).map(|export| export.request.scope)
 }
 
-/// Ends an incremental export without `ExportToTime` after the longest time, where that is over. One that
-/// is known by its token ends as it did: else the same request would not be the same.
-fn ended(scope: ExportScope, known: Option<ExportScope>, now_ms: u64) -> ExportScope {
+/// Limits an incremental export without `ExportToTime` to the maximum period, if that period has passed. A retry keeps
+/// the end of the original export, so that the two requests compare equal.
+fn with_default_end(scope: ExportScope, existing: Option<ExportScope>, now_ms: u64) -> ExportScope {
     let ExportScope::Incremental { from_ms, to_ms: None, old_images } = scope else { return scope };
     let last_ms = from_ms.saturating_add(WINDOW_MS_MAX);
     let longest = ExportScope::Incremental { from_ms, to_ms: Some(last_ms), old_images };
-    let is_longest = known.map_or(last_ms < now_ms, |known| known == longest);
+    let is_longest = existing.map_or(last_ms < now_ms, |existing| existing == longest);
     if is_longest { longest } else { scope }
 }
 
 /// Takes `FilterSpecification`, and returns it both compiled and as it is stored.
-fn filter(
+fn take_filter(
     backend: &dyn Backend,
     fields: &mut Fields,
 ) -> Result<Option<(ExportFilter, String)>, ApiError> {
@@ -92,7 +92,7 @@ fn filter(
     let filter = ExportFilter::parse(specification.clone())?;
     let json = echo::to_json(&specification);
     if json.len() > FILTER_BYTES_MAX {
-        return Err(invalid(format!(
+        return Err(validation_error(format!(
             "Invalid Request: FilterSpecification exceeds {FILTER_BYTES_MAX} bytes of JSON"
         )));
     }
@@ -113,16 +113,16 @@ fn request(
         ExportFormat::DynamoDbJson
     };
     let (sse_algorithm, sse_key) = take_encryption(fields)?;
-    let to = take_place(fields, "S3Prefix", "s3Bucket")?;
+    let to = take_location(fields, "S3Prefix", "s3Bucket")?;
     Ok(ExportRequest { token, to, sse_algorithm, sse_key, scope, format, filter })
 }
 
-/// What is asked for, of whatever time.
-fn scope(fields: &mut Fields) -> Result<ExportScope, ApiError> {
-    let at_ms = milliseconds(fields.take("ExportTime"));
+/// Takes the export type and its times, without validating the times.
+fn take_scope(fields: &mut Fields) -> Result<ExportScope, ApiError> {
+    let at_ms = timestamp_ms(fields.take("ExportTime"));
     let specification = fields.take_fields("IncrementalExportSpecification");
     let kind = fields.take_text("ExportType");
-    let request = |text| Err(invalid(format!("Invalid Request: {text}")));
+    let request = |text| Err(validation_error(format!("Invalid Request: {text}")));
     match (kind.as_deref(), specification) {
         (None, None) | (Some("FULL_EXPORT"), None) => Ok(ExportScope::Full { at_ms }),
         (None, Some(_)) => request(
@@ -138,12 +138,12 @@ fn scope(fields: &mut Fields) -> Result<ExportScope, ApiError> {
              Export",
         ),
         (Some(_), Some(mut specification)) => {
-            let Some(from_ms) = milliseconds(specification.take("ExportFromTime")) else {
+            let Some(from_ms) = timestamp_ms(specification.take("ExportFromTime")) else {
                 return request(
                     "ExportFromTime must be provided in IncrementalExportSpecification",
                 );
             };
-            let to_ms = milliseconds(specification.take("ExportToTime"));
+            let to_ms = timestamp_ms(specification.take("ExportToTime"));
             let view = specification.take_text("ExportViewType");
             let old_images = view.as_deref() != Some("NEW_IMAGE");
             Ok(ExportScope::Incremental { from_ms, to_ms, old_images })
@@ -151,12 +151,12 @@ fn scope(fields: &mut Fields) -> Result<ExportScope, ApiError> {
     }
 }
 
-/// The second of a time: requests and answers show no more of it.
-fn second(ms: u64) -> u64 {
+/// Truncates a time to seconds, the precision of requests and responses.
+fn whole_seconds(ms: u64) -> u64 {
     ms / 1000
 }
 
-/// Holds the times to what can be exported.
+/// Checks that the requested times can be exported.
 async fn check(
     backend: &dyn Backend,
     table: &TableRecord,
@@ -178,25 +178,26 @@ async fn check(
             table.name
         )));
     }
-    check_resolved(backend, table, scope, now_ms).await?;
-    let asked_ms = match scope {
+    check_unambiguous(backend, table, scope, now_ms).await?;
+    let requested_ms = match scope {
         ExportScope::Full { at_ms: None } => return Ok(()),
         ExportScope::Full { at_ms: Some(at_ms) } => at_ms,
         ExportScope::Incremental { from_ms, .. } => from_ms,
     };
-    if asked_ms > now_ms || second(asked_ms) < second(recovery.since_ms) {
-        return Err(invalid_time("Export Time is invalid"));
+    if requested_ms > now_ms || whole_seconds(requested_ms) < whole_seconds(recovery.since_ms) {
+        return Err(invalid_time_error("Export Time is invalid"));
     }
-    let window =
-        point_in_time::window(backend, table, recovery, None).await?.ok_or_else(unavailable)?;
-    if second(asked_ms) < second(window.earliest_ms) {
-        return Err(unavailable());
+    let window = point_in_time::restorable_window(backend, table, recovery, None)
+        .await?
+        .ok_or_else(time_unavailable_error)?;
+    if whole_seconds(requested_ms) < whole_seconds(window.earliest_ms) {
+        return Err(time_unavailable_error());
     }
     Ok(())
 }
 
-/// Refuses the times that a step of the clocks has made ambiguous.
-async fn check_resolved(
+/// Refuses times that a clock step has made ambiguous.
+async fn check_unambiguous(
     backend: &dyn Backend,
     table: &TableRecord,
     scope: ExportScope,
@@ -207,9 +208,9 @@ async fn check_resolved(
         ExportScope::Incremental { from_ms, to_ms, .. } => vec![from_ms, to_ms.unwrap_or(now_ms)],
     };
     for at_ms in times_ms {
-        // If the archive cannot be read now, the export itself makes this check.
+        // If the archive cannot be read now, the export job performs this check later.
         if let Ok(Some(period)) = backend.ambiguous_period(None, table.id, at_ms).await {
-            return Err(invalid_time(format!("Export Time is invalid: {period}")));
+            return Err(invalid_time_error(format!("Export Time is invalid: {period}")));
         }
     }
     Ok(())
@@ -221,14 +222,14 @@ fn check_window(
     to_ms: Option<u64>,
     now_ms: u64,
 ) -> Result<(), ApiError> {
-    if second(from_ms) < second(table.created_ms) {
-        return Err(invalid_time(format!(
+    if whole_seconds(from_ms) < whole_seconds(table.created_ms) {
+        return Err(invalid_time_error(format!(
             "Incremental export period from time cannot be less than the table creation time : {}",
             date(from_ms)
         )));
     }
     if let Some(late) = to_ms.filter(|to_ms| *to_ms > now_ms) {
-        return Err(invalid_time(format!(
+        return Err(invalid_time_error(format!(
             "Incremental export period to time cannot be greater than the current time : {}",
             date(late)
         )));
@@ -236,23 +237,23 @@ fn check_window(
     let length = to_ms.unwrap_or(now_ms).saturating_sub(from_ms);
     let difference = "Difference between export period from time and export period to time is";
     if length < WINDOW_MS_MIN {
-        return Err(invalid_time(format!("{difference} less than 15 minutes")));
+        return Err(invalid_time_error(format!("{difference} less than 15 minutes")));
     }
     if length > WINDOW_MS_MAX {
-        return Err(invalid_time(format!("{difference} greater than 24 hours")));
+        return Err(invalid_time_error(format!("{difference} greater than 24 hours")));
     }
     Ok(())
 }
 
-fn invalid_time(text: impl Into<String>) -> ApiError {
+fn invalid_time_error(text: impl Into<String>) -> ApiError {
     ApiError::InvalidExportTime(text.into())
 }
 
-fn unavailable() -> ApiError {
-    invalid_time("Point in Time Recovery is not available for specified export time")
+fn time_unavailable_error() -> ApiError {
+    invalid_time_error("Point in Time Recovery is not available for specified export time")
 }
 
-/// `2015-05-20T23:46:10Z`.
+/// Formats a time like `2015-05-20T23:46:10Z`.
 fn date(ms: u64) -> String {
     let label = iso_label(ms);
     format!("{}Z", label.split_once('.').map_or(label.as_str(), |(seconds, _)| seconds))
@@ -261,7 +262,7 @@ fn date(ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use meridian_base::TableId;
-    use meridian_control::region::{BucketPlace, ExportOutcome, JobId};
+    use meridian_control::region::{BucketLocation, ExportOutcome, JobId};
 
     use super::*;
     use crate::tests::table;
@@ -278,7 +279,7 @@ mod tests {
                 "KeySchema":[{"AttributeName":"a","KeyType":"HASH"}],
                 "AttributeDefinitions":[{"AttributeName":"a","AttributeType":"S"}]}"#,
         );
-        let told = |from_ms, to_ms| match check_window(&table, from_ms, to_ms, NOW_MS) {
+        let message_of = |from_ms, to_ms| match check_window(&table, from_ms, to_ms, NOW_MS) {
             Ok(()) => String::new(),
             Err(ApiError::InvalidExportTime(text)) => text,
             Err(other) => panic!("{other:?}"),
@@ -304,7 +305,7 @@ mod tests {
                     .to_owned(),
             ),
         ] {
-            assert_eq!(told(from_ms, to_ms), text);
+            assert_eq!(message_of(from_ms, to_ms), text);
         }
     }
 
@@ -312,16 +313,22 @@ mod tests {
     fn without_an_end_it_is_of_a_day_at_most_and_again_what_it_was() {
         let of = |from_ms, to_ms| ExportScope::Incremental { from_ms, to_ms, old_images: true };
         let from_ms = NOW_MS - DAY_MS - 1;
-        assert_eq!(ended(of(from_ms, None), None, NOW_MS), of(from_ms, Some(NOW_MS - 1)));
-        assert_eq!(ended(of(NOW_MS - DAY_MS, None), None, NOW_MS), of(NOW_MS - DAY_MS, None));
+        assert_eq!(
+            with_default_end(of(from_ms, None), None, NOW_MS),
+            of(from_ms, Some(NOW_MS - 1))
+        );
+        assert_eq!(
+            with_default_end(of(NOW_MS - DAY_MS, None), None, NOW_MS),
+            of(NOW_MS - DAY_MS, None)
+        );
         // When that one was begun, the day was not over.
-        let known = Some(of(from_ms, None));
-        assert_eq!(ended(of(from_ms, None), known, NOW_MS), of(from_ms, None));
+        let existing = Some(of(from_ms, None));
+        assert_eq!(with_default_end(of(from_ms, None), existing, NOW_MS), of(from_ms, None));
     }
 
     /// An export that is under way.
     fn begun(at_ms: u64) -> ExportRecord {
-        let to = BucketPlace { bucket: "bucket".to_owned(), owner: None, prefix: None };
+        let to = BucketLocation { bucket: "bucket".to_owned(), owner: None, prefix: None };
         let scope = ExportScope::Full { at_ms: None };
         let token = Some("nightly".to_owned());
         ExportRecord {
@@ -347,13 +354,18 @@ mod tests {
         let export = |at_ms: u64| ExportRecord {
             ended: Some((
                 at_ms,
-                ExportOutcome::Completed { items: 0, billed_bytes: 0, last_ms: None },
+                ExportOutcome::Completed {
+                    items: 0,
+                    billed_bytes: 0,
+                    last_ms: None,
+                    complete_ms: None,
+                },
             )),
             ..begun(at_ms)
         };
-        let is_known = |at_ms| begun_with(vec![export(at_ms)], "nightly", NOW_MS).is_some();
+        let is_known = |at_ms| scope_for_token(vec![export(at_ms)], "nightly", NOW_MS).is_some();
         assert!(is_known(NOW_MS - 8 * HOUR_MS) && !is_known(NOW_MS - 8 * HOUR_MS - 1));
-        assert!(begun_with(vec![begun(0)], "nightly", NOW_MS).is_some(), "it has not ended");
-        assert!(begun_with(vec![begun(0)], "weekly", NOW_MS).is_none());
+        assert!(scope_for_token(vec![begun(0)], "nightly", NOW_MS).is_some(), "it has not ended");
+        assert!(scope_for_token(vec![begun(0)], "weekly", NOW_MS).is_none());
     }
 }

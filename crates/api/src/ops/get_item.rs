@@ -1,16 +1,17 @@
 //! GetItem.
 
 use meridian_wire::json::Object;
-use meridian_wire::{ApiError, Fields, Wording};
+use meridian_wire::{Fields, Wording};
 
 use crate::backend::Backend;
-use crate::errors::{backend as backend_error, key as key_error};
-use crate::items::capacity::Report;
-use crate::items::expressions::{Parameters, unused};
-use crate::items::projection::Wanted;
+use crate::errors::{RequestError, key_error};
+use crate::items::capacity::ReturnCapacity;
+use crate::items::expressions::{Parameters, reject_unused_placeholders};
+use crate::items::projection::Selection;
 use crate::items::reads;
-use crate::request::long_work;
+use crate::request::long_work::{self, ResponseSize};
 use crate::tables::table_lookup;
+use meridian_routing::fencing::Tokens;
 
 const PARAMETERS: Parameters = Parameters {
     expressions: &["ProjectionExpression"],
@@ -18,29 +19,39 @@ const PARAMETERS: Parameters = Parameters {
     wording: Wording::Current,
 };
 
-pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
+pub async fn run(
+    backend: &dyn Backend,
+    mut fields: Fields,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
     let mut placeholders = PARAMETERS.placeholders(&mut fields)?;
     let key = fields.take_item("Key").expect("Key is required by the constraints");
-    let key = key.checked(PARAMETERS.wording)?;
-    let wanted = Wanted::take(&mut fields, &mut placeholders)?;
-    unused(&placeholders)?;
-    let consistency = reads::consistency(&mut fields);
-    let report = Report::take(&mut fields);
-    let name = table_lookup::take_stated(&mut fields);
-    let table = table_lookup::serving(backend, &name)?;
+    let key = key.validate(PARAMETERS.wording)?;
+    let selection = Selection::take(&mut fields, &mut placeholders)?;
+    reject_unused_placeholders(&placeholders)?;
+    let consistency = reads::take_consistency(&mut fields);
+    let return_capacity = ReturnCapacity::take(&mut fields);
+    let name = table_lookup::take_name_or_arn(&mut fields);
+    let table = table_lookup::serving_table(backend, &name, fencing_tokens)?;
     let schema = &table.definition.key;
-    let key = schema.key_exact(&key).map_err(key_error)?;
-    wanted.check_keys(schema)?;
-    let found = backend.get(&table, key, consistency).await.map_err(backend_error)?;
-    long_work::encode(backend, (1, found.bytes), || {
+    let key = schema.parse_key(&key).map_err(key_error)?;
+    selection.check_keys(schema)?;
+    let found = backend.get(&table, key, consistency, fencing_tokens).await?;
+    let size = ResponseSize { items: 1, bytes: found.bytes };
+    let response = long_work::encode(backend, size, || {
         let mut out = Vec::with_capacity(256);
-        let mut answer = Object::open(&mut out);
-        report.write(&mut answer, &name, &report.item_units(&table, &found, consistency).into());
+        let mut response = Object::open(&mut out);
+        return_capacity.write(
+            &mut response,
+            &name,
+            &return_capacity.item_units(&table, &found, consistency).into(),
+        );
         if let Some(item) = found.item {
-            wanted.write(answer.key("Item"), item)?;
+            selection.write(response.key("Item"), item)?;
         }
-        answer.close();
+        response.close();
         Ok(out)
     })
-    .await
+    .await?;
+    Ok(response)
 }

@@ -6,15 +6,16 @@ use meridian_wire::json::{Array, Object};
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::Backend;
-use crate::errors::backend as backend_error;
+use crate::errors::backend_error;
 use crate::request::context::RequestContext;
-use crate::request::long_work;
+use crate::request::long_work::{self, ResponseSize};
 use crate::streams::records::Record;
 use crate::streams::{
-    ShardIterator, Stream, StreamChange, StreamRead, no_shard, take_limit, trimmed,
+    ShardIterator, Stream, StreamChange, StreamRead, no_such_shard_error, take_limit,
+    trimmed_data_error,
 };
 
-/// Most records of an answer (AWS: GetRecords).
+/// The maximum number of records in a response (AWS: GetRecords).
 const LIMIT_MAX: usize = 1000;
 
 pub async fn run(
@@ -26,17 +27,18 @@ pub async fn run(
     let limit = take_limit(&mut fields, LIMIT_MAX)?;
     let text = fields.take_text("ShardIterator").unwrap_or_default();
     let iterator = ShardIterator::parse(&text, now_ms)?;
-    let (shard, partition) = (iterator.shard, iterator.shard.partition);
+    let shard = iterator.shard;
+    let partition = iterator.shard.partition;
     let stream =
         Stream::find_for_shard(backend, context, &iterator.stream, Some(partition)).await?;
     if !stream.has_shard(shard, now_ms) {
-        return Err(no_shard(&stream.shard_id(shard), &iterator.stream));
+        return Err(no_such_shard_error(&stream.shard_id(shard), &iterator.stream));
     }
     let read = StreamRead { after: iterator.after, limit };
     let page = backend.stream_page(&stream.table, partition, read).await;
     let page = page.map_err(backend_error)?;
     if iterator.after < page.kept_after {
-        return Err(trimmed());
+        return Err(trimmed_data_error());
     }
     let next = page.changes.last().map_or(iterator.after, |last| last.position);
     let is_in_shard = |change: &&StreamChange| {
@@ -57,19 +59,20 @@ pub async fn run(
                 }
                 Some(_) | None => false,
             };
-    long_work::encode(backend, (changes.len(), page.bytes), || {
+    let size = ResponseSize { items: changes.len(), bytes: page.bytes };
+    long_work::encode(backend, size, || {
         let mut out = Vec::with_capacity(512);
-        let mut answer = Object::open(&mut out);
+        let mut response = Object::open(&mut out);
         if !is_over {
-            let next = ShardIterator { after: next, given_ms: now_ms, ..iterator };
-            answer.text("NextShardIterator", &next.print());
+            let next = ShardIterator { after: next, issued_ms: now_ms, ..iterator };
+            response.text("NextShardIterator", &next.encode());
         }
-        let mut records = Array::open(answer.key("Records"));
+        let mut records = Array::open(response.key("Records"));
         for change in changes {
             Record { region: &context.region, partition, change }.write(records.element(), &stream);
         }
         records.close();
-        answer.close();
+        response.close();
         Ok(out)
     })
     .await

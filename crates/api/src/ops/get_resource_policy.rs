@@ -6,15 +6,16 @@ use meridian_wire::{ApiError, Fields};
 use crate::backend::Backend;
 use crate::policies::{policy_form, resource_policy};
 use crate::tables::resources;
-use crate::tables::resources::Asks;
+use crate::tables::resources::ResourceAspect;
 
 pub fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
-    let resource = resources::take(backend, &mut fields, Asks::Policy)?;
-    let policy = resource.policy().ok_or_else(|| resource_policy::not_found(&resource.arn))?;
+    let resource = resources::take(backend, &mut fields, ResourceAspect::Policy)?;
+    let policy =
+        resource.policy().ok_or_else(|| resource_policy::not_found_error(&resource.arn))?;
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
-    answer.text("Policy", &policy_form::shown(&policy.text));
-    answer.text("RevisionId", &policy.revision.to_string());
-    answer.close();
+    let mut response = Object::open(&mut out);
+    response.text("Policy", &policy_form::canonical(&policy.text));
+    response.text("RevisionId", &policy.revision.to_string());
+    response.close();
     Ok(out)
 }

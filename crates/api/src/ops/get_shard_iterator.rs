@@ -7,9 +7,11 @@ use meridian_wire::json::Object;
 use meridian_wire::{ApiError, Fields, Node};
 
 use crate::backend::Backend;
-use crate::errors::{backend as backend_error, invalid, invalid_parameter};
+use crate::errors::{backend_error, invalid_parameter_error, validation_error};
 use crate::request::context::RequestContext;
-use crate::streams::{Shard, ShardIterator, Stream, no_shard, parse_shard_id, trimmed};
+use crate::streams::{
+    Shard, ShardIterator, Stream, no_such_shard_error, parse_shard_id, trimmed_data_error,
+};
 
 pub async fn run(
     backend: &dyn Backend,
@@ -27,15 +29,16 @@ pub async fn run(
     };
     let named = parse_shard_id(&shard).map(|(_, partition)| partition);
     let stream = Stream::find_for_shard(backend, context, &arn, named).await?;
-    let shard = stream.find_shard(&shard, now_ms).ok_or_else(|| no_shard(&shard, &arn))?;
+    let shard =
+        stream.find_shard(&shard, now_ms).ok_or_else(|| no_such_shard_error(&shard, &arn))?;
     let numbered = matches!(kind.as_str(), "AT_SEQUENCE_NUMBER" | "AFTER_SEQUENCE_NUMBER");
     if !numbered && number.is_some() {
-        return Err(invalid_parameter(format!(
+        return Err(invalid_parameter_error(format!(
             "SequenceNumber cannot be specified with ShardIteratorType {kind}"
         )));
     }
     if (kind == "AT_TIMESTAMP") != timestamp.is_some() {
-        return Err(invalid_parameter(
+        return Err(invalid_parameter_error(
             "Timestamp must be specified with ShardIteratorType AT_TIMESTAMP, and only with it",
         ));
     }
@@ -54,28 +57,30 @@ pub async fn run(
             before(from_ms).await.map_err(backend_error)?
         }
         (_, None) => {
-            return Err(invalid_parameter(format!(
+            return Err(invalid_parameter_error(format!(
                 "SequenceNumber must be specified with ShardIteratorType {kind}"
             )));
         }
         (kind, Some(number)) => match shard.position_of(&number) {
             Some(Shard::POSITION_MAX) => bounds.end,
-            Some(at) if at == Position(0) || at == stream.start(shard) => {
+            Some(position) if position == Position(0) || position == stream.start(shard) => {
                 before(0).await.map_err(backend_error)?
             }
-            Some(at) if at <= bounds.end => {
-                Position(at.0 - u64::from(kind == "AT_SEQUENCE_NUMBER"))
+            Some(position) if position <= bounds.end => {
+                Position(position.0 - u64::from(kind == "AT_SEQUENCE_NUMBER"))
             }
-            Some(_) | None => return Err(invalid(format!("Invalid SequenceNumber: {number}"))),
+            Some(_) | None => {
+                return Err(validation_error(format!("Invalid SequenceNumber: {number}")));
+            }
         },
     };
     if after < bounds.kept_after {
-        return Err(trimmed());
+        return Err(trimmed_data_error());
     }
-    let iterator = ShardIterator { stream: arn, shard, after, given_ms: now_ms };
+    let iterator = ShardIterator { stream: arn, shard, after, issued_ms: now_ms };
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
-    answer.text("ShardIterator", &iterator.print());
-    answer.close();
+    let mut response = Object::open(&mut out);
+    response.text("ShardIterator", &iterator.encode());
+    response.close();
     Ok(out)
 }

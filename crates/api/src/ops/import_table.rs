@@ -12,17 +12,17 @@ use meridian_wire::{ApiError, Fields, Node, Operation};
 
 use super::create_table;
 use crate::backend::Backend;
-use crate::errors::invalid;
-use crate::import_export::jobs::{mismatch, take_place, take_token};
+use crate::errors::validation_error;
+use crate::import_export::jobs::{pattern_mismatch_error, take_location, take_token};
 use crate::import_export::{echo, imports};
 use crate::indexes::vector_definitions;
 use crate::request::context::RequestContext;
 use crate::request::features;
 use crate::tables::{named_keys, quotas, table_lookup};
 
-/// The constraint of a delimiter, as the service tells it.
+/// The valid CSV delimiters, as they appear in DynamoDB's error message.
 const DELIMITERS: &str = ",;:|\t ";
-/// That of a column's name: ASCII that can be printed, but for a comma and a quote.
+/// The pattern of a column name: printable ASCII except commas and double quotes.
 const COLUMN_PATTERN: &str = r"[\x20-\x21\x23-\x2B\x2D-\x7E]*";
 
 pub async fn run(
@@ -33,21 +33,21 @@ pub async fn run(
     let token = take_token(&mut fields)?;
     let source = fields.take_fields("S3BucketSource");
     let mut source = source.expect("S3BucketSource is required by the constraints");
-    let from = take_place(&mut source, "S3KeyPrefix", "s3BucketSource.s3Bucket")?;
+    let from = take_location(&mut source, "S3KeyPrefix", "s3BucketSource.s3Bucket")?;
     let format = format(&mut fields)?;
     if format == ImportFormat::Ion {
         features::require(backend, Feature::Ion)?;
     }
     let compression = imports::take_compression(&mut fields);
-    let stated = fields.take_fields("TableCreationParameters");
-    let stated = stated.expect("TableCreationParameters is required by the constraints");
-    let parameters = echo::to_json(&stated);
-    let mut stated = stated.moved_to(Operation::CreateTable);
-    let table_name = table_lookup::take_name(&mut stated);
-    let mut definition = Box::new(create_table::definition(&mut stated)?);
+    let specified = fields.take_fields("TableCreationParameters");
+    let specified = specified.expect("TableCreationParameters is required by the constraints");
+    let parameters = echo::to_json(&specified);
+    let mut specified = specified.moved_to(Operation::CreateTable);
+    let table_name = table_lookup::take_name(&mut specified);
+    let mut definition = Box::new(create_table::take_definition(&mut specified)?);
     vector_definitions::check(backend, &definition)?;
     quotas::check_new(&definition, &context.region)?;
-    named_keys::choose_for(backend, &context.region, &mut definition)?;
+    named_keys::resolve_for_new_table(backend, &context.region, &mut definition)?;
     let request = ImportRequest {
         token,
         from,
@@ -58,7 +58,7 @@ pub async fn run(
         parameters,
     };
     let begun = backend.begin_import(request).await;
-    let import = begun.map_err(|error| imports::refused(error, &table_name))?;
+    let import = begun.map_err(|error| imports::start_error(error, &table_name))?;
     Ok(imports::describe(context, &import))
 }
 
@@ -76,11 +76,12 @@ fn format(fields: &mut Fields) -> Result<ImportFormat, ApiError> {
             let header: Option<Vec<String>> =
                 header.map(|list| list.into_iter().map(Node::into_text).collect());
             let names = header.as_deref().unwrap_or_default();
-            names.iter().enumerate().try_for_each(|(at, name)| check_column(at, name))?;
-            check_header(names).map_err(|what| invalid(format!("Invalid Request: {what}")))?;
+            names.iter().enumerate().try_for_each(|(index, name)| check_column(index, name))?;
+            check_header(names)
+                .map_err(|reason| validation_error(format!("Invalid Request: {reason}")))?;
             Ok(ImportFormat::Csv { delimiter, header })
         }
-        _ if csv.is_some() => Err(invalid(format!(
+        _ if csv.is_some() => Err(validation_error(format!(
             "Invalid Request: Unsupported InputFormatOptions for the given input format: {name}."
         ))),
         "ION" => Ok(ImportFormat::Ion),
@@ -92,15 +93,19 @@ fn delimiter(text: &str) -> Result<char, ApiError> {
     let mut characters = text.chars();
     match (characters.next(), characters.next()) {
         (Some(one), None) if DELIMITERS.contains(one) => Ok(one),
-        _ => Err(mismatch(text, "inputFormatOptions.csv.delimiter", &format!("[{DELIMITERS}]"))),
+        _ => Err(pattern_mismatch_error(
+            text,
+            "inputFormatOptions.csv.delimiter",
+            &format!("[{DELIMITERS}]"),
+        )),
     }
 }
 
-/// Holds the name of a column, counted from 0, to its constraint.
-fn check_column(at: usize, name: &str) -> Result<(), ApiError> {
+/// Validates the name of the column at a zero-based index.
+fn check_column(index: usize, name: &str) -> Result<(), ApiError> {
     if name.bytes().all(|byte| matches!(byte, b' '..=b'~') && !b"\",".contains(&byte)) {
         return Ok(());
     }
-    let path = format!("inputFormatOptions.csv.headerList.{}.member", at + 1);
-    Err(mismatch(name, &path, COLUMN_PATTERN))
+    let path = format!("inputFormatOptions.csv.headerList.{}.member", index + 1);
+    Err(pattern_mismatch_error(name, &path, COLUMN_PATTERN))
 }

@@ -5,7 +5,7 @@
 //! Tested by `kinesis.txt`, and by `tests/operations/triggers/test_kinesis.py`.
 
 use crate::backend::{Backend, ChangeError};
-use crate::errors::{self, invalid, invalid_parameter, table_not_found};
+use crate::errors::{self, invalid_parameter_error, table_not_found_error, validation_error};
 use crate::request::features;
 use crate::streams::records::precision_name;
 use crate::tables::table_lookup;
@@ -27,9 +27,9 @@ pub fn describe(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, Ap
     let mut response = Object::open(&mut out);
     let mut list = Array::open(response.key("KinesisDataStreamDestinations"));
     if let Some(destination) = &table.own.kinesis {
-        let mut one = Object::open(list.element());
+        let mut entry = Object::open(list.element());
         if let Some(precision) = destination.precision {
-            one.text(PRECISION, precision_name(precision));
+            entry.text(PRECISION, precision_name(precision));
         }
         let status = match destination.status {
             KinesisStatus::Enabling => "ENABLING",
@@ -38,12 +38,12 @@ pub fn describe(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, Ap
             KinesisStatus::Disabled => "DISABLED",
             KinesisStatus::EnableFailed(_) => "ENABLE_FAILED",
         };
-        one.text("DestinationStatus", status);
+        entry.text("DestinationStatus", status);
         if let KinesisStatus::EnableFailed(reason) = &destination.status {
-            one.text("DestinationStatusDescription", reason);
+            entry.text("DestinationStatusDescription", reason);
         }
-        one.text("StreamArn", &destination.stream_arn);
-        one.close();
+        entry.text("StreamArn", &destination.stream_arn);
+        entry.close();
     }
     list.close();
     response.text("TableName", &table.name);
@@ -53,7 +53,8 @@ pub fn describe(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, Ap
 
 pub async fn enable(backend: &dyn Backend, fields: Fields) -> Result<Vec<u8>, ApiError> {
     let request = Request::take(backend, fields, ENABLE_CONFIGURATION).await?;
-    let (stream_arn, precision) = (request.stream_arn.clone(), request.precision);
+    let stream_arn = request.stream_arn.clone();
+    let precision = request.precision;
     let change = KinesisChange::Enable { stream_arn, precision, at_ms: backend.now_ms() };
     let rule = "EnableKinesisStreamingDestination must be DISABLED or ENABLE_FAILED to perform ENABLE operation.";
     request.apply(backend, Some(change), rule, "ENABLING").await
@@ -61,7 +62,7 @@ pub async fn enable(backend: &dyn Backend, fields: Fields) -> Result<Vec<u8>, Ap
 
 pub async fn disable(backend: &dyn Backend, fields: Fields) -> Result<Vec<u8>, ApiError> {
     if fields.has(ENABLE_CONFIGURATION) {
-        return Err(invalid(format!(
+        return Err(validation_error(format!(
             "Stream cannot be disabled using {ENABLE_CONFIGURATION} parameters"
         )));
     }
@@ -77,10 +78,10 @@ pub async fn update(backend: &dyn Backend, fields: Fields) -> Result<Vec<u8>, Ap
     let request = Request::take(backend, fields, UPDATE_CONFIGURATION).await?;
     let Request { table, stream_arn, .. } = &request;
     let precision = request.precision.ok_or_else(|| {
-        invalid_parameter(format!("{UPDATE_CONFIGURATION} must specify {PRECISION}"))
+        invalid_parameter_error(format!("{UPDATE_CONFIGURATION} must specify {PRECISION}"))
     })?;
     if request.active().is_some_and(|it| it.precision == Some(precision)) {
-        return Err(invalid(format!(
+        return Err(validation_error(format!(
             "Invalid Request: Precision is already set to the desired value of {} for tableId: {}, kdsArn: {stream_arn}",
             precision_name(precision),
             crate::tables::describe::uuid_of(table.id.0)
@@ -96,7 +97,7 @@ pub async fn update(backend: &dyn Backend, fields: Fields) -> Result<Vec<u8>, Ap
 
 fn take_table(backend: &dyn Backend, fields: &mut Fields) -> Result<Arc<TableRecord>, ApiError> {
     let name = table_lookup::take_name(fields);
-    backend.table(&name).ok_or_else(|| table_not_found(&name))
+    backend.table(&name).ok_or_else(|| table_not_found_error(&name))
 }
 
 struct Request {
@@ -114,8 +115,8 @@ impl Request {
         configuration: &'static str,
     ) -> Result<Request, ApiError> {
         features::require(backend, Feature::Delivery)?;
-        // The client may have seen the status at another node.
-        backend.catch_up().await.map_err(errors::backend)?;
+        // Refresh the catalog, because the client may have seen a newer status at another node.
+        backend.catch_up().await.map_err(errors::backend_error)?;
         let name = fields.take_fields(configuration).and_then(|mut it| it.take_text(PRECISION));
         let precision = [Precision::Millisecond, Precision::Microsecond]
             .into_iter()
@@ -131,11 +132,12 @@ impl Request {
 
     fn active(&self) -> Option<&KinesisDestination> {
         self.table
-            .live_kinesis()
+            .enabled_kinesis_destination()
             .filter(|it| it.stream_arn == self.stream_arn && it.status == KinesisStatus::Active)
     }
 
-    /// Reports `rule` if there is no change, or if the destination's status does not allow it.
+    /// Applies a change. `rule` is the error text if `change` is `None`, or if the destination's
+    /// status does not allow the change.
     async fn apply(
         &self,
         backend: &dyn Backend,
@@ -144,14 +146,14 @@ impl Request {
         status: &str,
     ) -> Result<Vec<u8>, ApiError> {
         let wrong_state = || {
-            invalid(format!(
+            validation_error(format!(
                 "Table is not in a valid state to enable Kinesis Streaming Destination: {rule}"
             ))
         };
         backend.change_kinesis(&self.table, change.ok_or_else(wrong_state)?).await.map_err(
             |error| match error {
                 ChangeError::Region(Refusal::Stale) => wrong_state(),
-                error => errors::change(error, &self.table.name),
+                error => errors::table_change_error(error, &self.table.name),
             },
         )?;
         let mut out = Vec::new();

@@ -8,7 +8,7 @@ use crate::import_export::exports;
 use crate::import_export::jobs::{Kind, Page, read_table_arn};
 use crate::request::context::RequestContext;
 
-/// Answers ListExports: the newest first. Those of a named table are not listed once it is gone.
+/// Lists exports, newest first. Filtering by a deleted table returns none.
 pub fn run(
     backend: &dyn Backend,
     context: &RequestContext,
@@ -23,19 +23,19 @@ pub fn run(
         },
     };
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
-    let mut list = Array::open(answer.key("ExportSummaries"));
+    let mut response = Object::open(&mut out);
+    let mut list = Array::open(response.key("ExportSummaries"));
     for export in found.iter().take(page.limit) {
-        let mut one = Object::open(list.element());
-        one.text("ExportArn", &exports::export_arn(&context.region, export));
-        one.text("ExportStatus", exports::status(export));
-        one.text("ExportType", exports::type_name(export));
-        one.close();
+        let mut entry = Object::open(list.element());
+        entry.text("ExportArn", &exports::export_arn(&context.region, export));
+        entry.text("ExportStatus", exports::status(export));
+        entry.text("ExportType", exports::type_name(export));
+        entry.close();
     }
     list.close();
     if let Some(last) = page.last(&found) {
-        answer.text("NextToken", &page.token(last.id));
+        response.text("NextToken", &page.token(last.id));
     }
-    answer.close();
+    response.close();
     Ok(out)
 }

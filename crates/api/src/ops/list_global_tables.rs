@@ -7,7 +7,7 @@ use meridian_wire::json::{Array, Object};
 
 use crate::backend::Backend;
 
-/// Most tables of one answer (AWS: ListGlobalTables).
+/// The maximum number of tables in a response (AWS: ListGlobalTables).
 const TABLES_MAX: usize = 100;
 
 pub fn run(backend: &dyn Backend, mut fields: Fields) -> Vec<u8> {
@@ -21,30 +21,30 @@ pub fn run(backend: &dyn Backend, mut fields: Fields) -> Vec<u8> {
     let has_region = |replicas: &std::collections::BTreeMap<String, _>| {
         region.as_ref().is_none_or(|region| replicas.contains_key(region))
     };
-    // One more than asked tells whether there is a next page.
+    // One extra table shows whether there is a next page.
     let mut found: Vec<_> =
         tables.filter(|(_, global)| has_region(&global.replicas)).take(limit + 1).collect();
     let more = found.len() > limit;
     found.truncate(limit);
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
-    let mut list = Array::open(answer.key("GlobalTables"));
+    let mut response = Object::open(&mut out);
+    let mut list = Array::open(response.key("GlobalTables"));
     for (name, global) in &found {
-        let mut one = Object::open(list.element());
-        one.text("GlobalTableName", name);
-        let mut group = Array::open(one.key("ReplicationGroup"));
+        let mut entry = Object::open(list.element());
+        entry.text("GlobalTableName", name);
+        let mut group = Array::open(entry.key("ReplicationGroup"));
         for region in global.replicas.keys() {
             let mut replica = Object::open(group.element());
             replica.text("RegionName", region);
             replica.close();
         }
         group.close();
-        one.close();
+        entry.close();
     }
     list.close();
     if let Some((last, _)) = found.last().filter(|_| more) {
-        answer.text("LastEvaluatedGlobalTableName", last);
+        response.text("LastEvaluatedGlobalTableName", last);
     }
-    answer.close();
+    response.close();
     out
 }

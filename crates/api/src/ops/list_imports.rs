@@ -8,7 +8,7 @@ use crate::import_export::imports;
 use crate::import_export::jobs::{Kind, Page, read_table_arn};
 use crate::request::context::RequestContext;
 
-/// Answers ListImports: the newest first. Those of a named table are listed also when it is gone.
+/// Lists imports, newest first. Filtering by a deleted table still returns its imports.
 pub fn run(
     backend: &dyn Backend,
     context: &RequestContext,
@@ -19,15 +19,15 @@ pub fn run(
     let table = arn.as_deref().map(read_table_arn).transpose()?;
     let found = backend.imports(table, page.after, page.limit + 1);
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
-    let mut list = Array::open(answer.key("ImportSummaryList"));
+    let mut response = Object::open(&mut out);
+    let mut list = Array::open(response.key("ImportSummaryList"));
     for import in found.iter().take(page.limit) {
         imports::summarize(list.element(), context, import);
     }
     list.close();
     if let Some(last) = page.last(&found) {
-        answer.text("NextToken", &page.token(last.id));
+        response.text("NextToken", &page.token(last.id));
     }
-    answer.close();
+    response.close();
     Ok(out)
 }

@@ -9,10 +9,10 @@ use crate::backend::Backend;
 use crate::request::context::RequestContext;
 use crate::streams::{Stream, check_arn, take_limit};
 
-/// Most streams of a page (AWS: ListStreams).
+/// The maximum number of streams in a response (AWS: ListStreams).
 const PAGE_MAX: usize = 100;
 
-/// Answers ListStreams: the streams in the order of their ARNs.
+/// Lists streams in the order of their ARNs.
 pub fn run(
     backend: &dyn Backend,
     context: &RequestContext,
@@ -33,22 +33,22 @@ pub fn run(
         .map(|stream| (stream.arn(context), stream))
         .filter(|(arn, _)| *arn > after)
         .collect();
-    streams.sort_by(|one, two| one.0.cmp(&two.0));
+    streams.sort_by(|entry, right| entry.0.cmp(&right.0));
     let more = streams.len() > limit;
     streams.truncate(limit);
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
+    let mut response = Object::open(&mut out);
     if let Some((last, _)) = streams.last().filter(|_| more) {
-        answer.text("LastEvaluatedStreamArn", last);
+        response.text("LastEvaluatedStreamArn", last);
     }
-    let mut list = Array::open(answer.key("Streams"));
+    let mut list = Array::open(response.key("Streams"));
     for (arn, stream) in &streams {
-        let mut one = Object::open(list.element());
-        one.text("StreamArn", arn).text("StreamLabel", &stream.record.label());
-        one.text("TableName", &stream.table.name);
-        one.close();
+        let mut entry = Object::open(list.element());
+        entry.text("StreamArn", arn).text("StreamLabel", &stream.record.label());
+        entry.text("TableName", &stream.table.name);
+        entry.close();
     }
     list.close();
-    answer.close();
+    response.close();
     Ok(out)
 }

@@ -5,20 +5,20 @@ use meridian_wire::{ApiError, Fields};
 
 use crate::backend::Backend;
 use crate::tables::resources;
-use crate::tables::resources::Asks;
+use crate::tables::resources::ResourceAspect;
 
-/// Answers ListTagsOfResource: all tags on one page, in the order of their keys.
+/// Returns all tags in one page, sorted by key.
 pub fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
-    let resource = resources::take(backend, &mut fields, Asks::Tags)?;
+    let resource = resources::take(backend, &mut fields, ResourceAspect::Tags)?;
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
-    let mut list = Array::open(answer.key("Tags"));
+    let mut response = Object::open(&mut out);
+    let mut list = Array::open(response.key("Tags"));
     for (key, value) in &resource.table.own.tags {
-        let mut one = Object::open(list.element());
-        one.text("Key", key).text("Value", value);
-        one.close();
+        let mut entry = Object::open(list.element());
+        entry.text("Key", key).text("Value", value);
+        entry.close();
     }
     list.close();
-    answer.close();
+    response.close();
     Ok(out)
 }

@@ -1,19 +1,28 @@
 //! ProbeTable, which only Meridian has: tests whether a table accepts writes, without changing it.
 
 use meridian_control::feature_level::Feature;
+use meridian_wire::Fields;
 use meridian_wire::json::Object;
-use meridian_wire::{ApiError, Fields};
 
 use crate::backend::Backend;
-use crate::errors::{backend as backend_error, invalid};
+use crate::errors::{RequestError, validation_error};
 use crate::tables::table_lookup;
+use meridian_routing::fencing::Tokens;
 
-pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
+pub async fn run(
+    backend: &dyn Backend,
+    mut fields: Fields,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
     let allowed = backend.feature_level().require(Feature::TableProbes);
-    allowed.map_err(|error| invalid(error.to_string()))?;
-    let table = table_lookup::serving(backend, &table_lookup::take_stated(&mut fields))?;
+    allowed.map_err(|error| validation_error(error.to_string()))?;
+    let table = table_lookup::serving_table(
+        backend,
+        &table_lookup::take_name_or_arn(&mut fields),
+        fencing_tokens,
+    )?;
     let limit = fields.take_number("Limit").and_then(|limit| usize::try_from(limit).ok());
-    let probed = backend.probe(&table, limit.unwrap_or(1)).await.map_err(backend_error)?;
+    let probed = backend.probe(&table, limit.unwrap_or(1), fencing_tokens).await?;
     let mut out = Vec::new();
     let mut response = Object::open(&mut out);
     response.number("PartitionCount", probed as u64);

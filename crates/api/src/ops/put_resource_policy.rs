@@ -12,10 +12,9 @@ use crate::backend::Backend;
 use crate::policies::resource_policy::Expected;
 use crate::policies::{policy_form, resource_policy};
 use crate::tables::resources;
-use crate::tables::resources::{Asks, Resource};
+use crate::tables::resources::{Resource, ResourceAspect};
 
-/// Answers PutResourcePolicy with the revision of the policy: of the one that is there, where it says the
-/// same.
+/// Returns the revision of the policy. If an equivalent policy is already stored, its revision is kept.
 pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
     let arn = match fields.get("ResourceArn") {
         Some(Node::Text(arn)) => arn.as_str(),
@@ -23,18 +22,18 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
     };
     let is_of_stream = arn.contains("/stream/");
     let text = fields.take_text("Policy").unwrap_or_default();
-    let text = resource_policy::document(&text, is_of_stream, backend.feature_level())?;
-    let expected = resource_policy::expected(&mut fields, true)?;
-    let resource = resources::take(backend, &mut fields, Asks::Policy)?;
-    let known = unchanged(backend, &resource, &text, &expected).await?;
+    let text = resource_policy::validate_document(&text, is_of_stream, backend.feature_level())?;
+    let expected = resource_policy::take_expected_revision(&mut fields, true)?;
+    let resource = resources::take(backend, &mut fields, ResourceAspect::Policy)?;
+    let known = revision_if_unchanged(backend, &resource, &text, &expected).await?;
     let revision = match known {
         Some(revision) => revision,
         None => put(backend, &resource, text, &expected).await?,
     };
     let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
-    answer.text("RevisionId", &revision.to_string());
-    answer.close();
+    let mut response = Object::open(&mut out);
+    response.text("RevisionId", &revision.to_string());
+    response.close();
     Ok(out)
 }
 
@@ -48,13 +47,14 @@ async fn put(
         None => LocalChange::SetPolicy { text, expected: expected.policy },
         Some(label) => LocalChange::SetStreamPolicy { label, text, expected: expected.policy },
     };
-    let changed = backend.change_own(&resource.table.name, change).await;
-    let table = changed.map_err(|error| resource_policy::refused(resource, expected, error))?;
+    let changed = backend.change_local_settings(&resource.table.name, change).await;
+    let table =
+        changed.map_err(|error| resource_policy::policy_change_error(resource, expected, error))?;
     Ok(table.own.last_revision)
 }
 
-/// The revision of the policy that is there, if it is the expected one and says the same.
-async fn unchanged(
+/// The revision of the stored policy, if that policy is the expected one and is equivalent to `text`.
+async fn revision_if_unchanged(
     backend: &dyn Backend,
     resource: &Resource,
     text: &str,
@@ -71,11 +71,11 @@ async fn unchanged(
     if resource.policy().filter(is_same).is_none() {
         return Ok(None);
     }
-    // This node may be behind. What it shows after a change, even one of nothing, is not.
+    // This node's catalog may be stale. Committing an empty change returns the current table.
     let nothing = LocalChange::Untag(Vec::new());
-    let current = backend.change_own(&resource.table.name, nothing).await;
+    let current = backend.change_local_settings(&resource.table.name, nothing).await;
     let current: Arc<TableRecord> =
-        current.map_err(|error| resource_policy::refused(resource, expected, error))?;
+        current.map_err(|error| resource_policy::policy_change_error(resource, expected, error))?;
     let policy = current.own.policy_of(resource.stream.as_deref()).filter(is_same);
     Ok(policy.map(|policy| policy.revision))
 }

@@ -7,13 +7,14 @@
 //!
 //! - Times are compared to the second, as they are displayed. A time in the first or last second of
 //!   the window is clamped to the restorable part of that second.
-//! - A refused request makes no table.
+//! - A name stands for the table that had it at the requested time, if that time is archived.
+//! - A refused request creates no table.
 //!
 //! Tested by `point_in_time.txt` and `api_tests/backups.rs`.
 
 use std::sync::Arc;
 
-use meridian_control::region::{LaterSettings, Refusal, RestoreSource, TableRecord};
+use meridian_control::region::{DeferredSettings, Refusal, RestoreSource, TableRecord};
 use meridian_control::table::TableDefinition;
 use meridian_control::time::iso_label;
 use meridian_wire::arn::{arn_region, table_arn};
@@ -21,16 +22,16 @@ use meridian_wire::{ApiError, Fields, table_name};
 
 use crate::backend::{Backend, ChangeError, TableSize};
 use crate::backups::point_in_time;
-use crate::backups::point_in_time::{ArchivedTable, Restorable};
-use crate::backups::restores::{Overrides, taken};
-use crate::backups::timestamps::milliseconds;
-use crate::errors::{backend as unanswered, change, invalid, invalid_parameter};
+use crate::backups::point_in_time::{ArchivedTable, NamedTable, Restorable};
+use crate::backups::restores::{Overrides, target_exists_error};
+use crate::backups::timestamps::timestamp_ms;
+use crate::errors::{backend_error, invalid_parameter_error, table_change_error, validation_error};
 use crate::indexes::vector_definitions;
 use crate::request::context::RequestContext;
 use crate::tables::{describe, named_keys, quotas};
 
-/// Which time is asked for, ms since the Unix epoch.
-enum Asked {
+/// The requested restore time, in milliseconds since the Unix epoch.
+enum RestoreTime {
     Latest,
     At(u64),
 }
@@ -40,74 +41,74 @@ pub async fn run(
     context: &RequestContext,
     mut fields: Fields,
 ) -> Result<Vec<u8>, ApiError> {
-    let asked = asked(&mut fields)?;
-    let source = source(backend, context, &mut fields).await?;
-    let at_ms = moment(&source, backend, &asked).await?;
+    let requested = take_request(&mut fields)?;
+    let source = find_source(backend, context, &mut fields, &requested).await?;
+    let at_ms = resolve_time(&source, backend, &requested).await?;
     let mut definition = Overrides::take(&mut fields)?.applied_to(&source.definition(context))?;
     vector_definitions::check(backend, &definition)?;
     let target = fields.take_text("TargetTableName").unwrap_or_default();
     if let Some(table) = backend.table(&target) {
-        return Err(taken(&target, Some(&table)));
+        return Err(target_exists_error(&target, Some(&table)));
     }
     quotas::check_new(&definition, &context.region)?;
-    named_keys::choose_for(backend, &context.region, &mut definition)?;
+    named_keys::resolve_for_new_table(backend, &context.region, &mut definition)?;
     let from = source.restored_at(context, at_ms);
     let table = match backend.restore_table(&target, definition, from).await {
         Ok(table) => table,
         Err(ChangeError::Region(Refusal::TableExists { .. })) => {
-            return Err(taken(&target, backend.table(&target).as_deref()));
+            return Err(target_exists_error(&target, backend.table(&target).as_deref()));
         }
-        Err(error) => return Err(change(error, &target)),
+        Err(error) => return Err(table_change_error(error, &target)),
     };
-    Ok(describe::answer("TableDescription", context, &table, TableSize::default()))
+    Ok(describe::encode_response("TableDescription", context, &table, TableSize::default()))
 }
 
-fn asked(fields: &mut Fields) -> Result<Asked, ApiError> {
+fn take_request(fields: &mut Fields) -> Result<RestoreTime, ApiError> {
     let latest = fields.take_flag("UseLatestRestorableTime").unwrap_or(false);
-    match (milliseconds(fields.take("RestoreDateTime")), latest) {
-        (Some(_), true) => Err(invalid(
+    match (timestamp_ms(fields.take("RestoreDateTime")), latest) {
+        (Some(_), true) => Err(validation_error(
             "Invalid Request: Both RestoreDateTime and UseLatestRestorableTime cannot be set for \
              point-in-time restore request. Please specify either RestoreDateTime time or \
              UseLatestRestorableTime",
         )),
-        (Some(at_ms), false) => Ok(Asked::At(at_ms)),
-        (None, true) => Ok(Asked::Latest),
-        (None, false) => Err(invalid(
+        (Some(at_ms), false) => Ok(RestoreTime::At(at_ms)),
+        (None, true) => Ok(RestoreTime::Latest),
+        (None, false) => Err(validation_error(
             "Invalid Request: Either one of RestoreDateTime or UseLatestRestorableTime must be \
              specified, but not both",
         )),
     }
 }
 
-/// What is restored.
+/// The source table of a restore.
 enum Source {
     /// A table of this region.
-    Here(Arc<TableRecord>),
-    /// A table of that name of another region, whose archive is in the same object store.
-    Elsewhere(String, Box<ArchivedTable>),
+    Local(Arc<TableRecord>),
+    /// A table of another region whose archive is in the same object store, or one that had the name earlier.
+    Archived { region: String, name: String, table: Box<ArchivedTable> },
 }
 
 impl Source {
     fn name(&self) -> &str {
         match self {
-            Source::Here(table) => &table.name,
-            Source::Elsewhere(name, _) => name,
+            Source::Local(table) => &table.name,
+            Source::Archived { name, .. } => name,
         }
     }
 
-    /// What it is in its region.
+    /// The definition of the source table in its own region.
     fn definition(&self, context: &RequestContext) -> TableDefinition {
         match self {
-            Source::Here(table) => table.definition.in_region(&context.region),
-            Source::Elsewhere(_, table) => table.definition.in_region(&table.owner.region),
+            Source::Local(table) => table.definition.in_region(&context.region),
+            Source::Archived { region, table, .. } => table.definition.in_region(region),
         }
     }
 
-    /// Which of its times can be brought back.
+    /// The restorable window of the source table.
     async fn window(&self, backend: &dyn Backend) -> Result<Option<Restorable>, ApiError> {
         let table = match self {
-            Source::Here(table) => table,
-            Source::Elsewhere(_, table) => return Ok(table.times),
+            Source::Local(table) => table,
+            Source::Archived { table, .. } => return Ok(table.times),
         };
         let recovery = table.own.recovery.ok_or_else(|| {
             ApiError::PointInTimeRecoveryUnavailable(format!(
@@ -115,17 +116,17 @@ impl Source {
                 table.name
             ))
         })?;
-        point_in_time::window(backend, table, recovery, None).await
+        point_in_time::restorable_window(backend, table, recovery, None).await
     }
 
-    async fn check_resolved(&self, backend: &dyn Backend, at_ms: u64) -> Result<(), ApiError> {
+    async fn check_unambiguous(&self, backend: &dyn Backend, at_ms: u64) -> Result<(), ApiError> {
         let period = match self {
-            Source::Here(table) => backend.ambiguous_period(None, table.id, at_ms),
-            Source::Elsewhere(_, table) => {
-                backend.ambiguous_period(Some(table.owner.clone()), table.id, at_ms)
+            Source::Local(table) => backend.ambiguous_period(None, table.id, at_ms),
+            Source::Archived { table, .. } => {
+                backend.ambiguous_period(table.owner.clone(), table.id, at_ms)
             }
         };
-        match period.await.map_err(crate::errors::backend)? {
+        match period.await.map_err(crate::errors::backend_error)? {
             Some(period) => Err(ApiError::InvalidRestoreTime(format!(
                 "RestoreDateTime '{}' cannot be restored: {period}",
                 date(at_ms)
@@ -136,10 +137,8 @@ impl Source {
 
     fn restored_at(&self, context: &RequestContext, at_ms: u64) -> RestoreSource {
         let (owner, region, table) = match self {
-            Source::Here(table) => (None, &context.region, table.id),
-            Source::Elsewhere(_, table) => {
-                (Some(table.owner.clone()), &table.owner.region, table.id)
-            }
+            Source::Local(table) => (None, &context.region, table.id),
+            Source::Archived { region, table, .. } => (table.owner.clone(), region, table.id),
         };
         RestoreSource {
             table_arn: table_arn(region, self.name()),
@@ -149,10 +148,11 @@ impl Source {
             backup_arn: None,
             backup: None,
             at_ms,
-            later: LaterSettings::default(),
+            later: DeferredSettings::default(),
             is_scratch: false,
             job: None,
             test: None,
+            complete_ms: None,
         }
     }
 }
@@ -160,39 +160,45 @@ impl Source {
 /// Finds the source table. An ARN of another region refers to the table there if its archive is
 /// readable here. Otherwise it can only refer to the local replica of the same global table, because
 /// applications still name the old region after a failover.
-async fn source(
+async fn find_source(
     backend: &dyn Backend,
     context: &RequestContext,
     fields: &mut Fields,
+    requested: &RestoreTime,
 ) -> Result<Source, ApiError> {
-    let stated = (fields.take_text("SourceTableName"), fields.take_text("SourceTableArn"));
-    match stated {
-        (Some(_), Some(_)) => Err(invalid(
+    let at_ms = match requested {
+        RestoreTime::Latest => None,
+        RestoreTime::At(at_ms) => Some(*at_ms),
+    };
+    let specified = (fields.take_text("SourceTableName"), fields.take_text("SourceTableArn"));
+    match specified {
+        (Some(_), Some(_)) => Err(validation_error(
             "Invalid Request: Must provide exactly one of: sourceTableArn, sourceTableName",
         )),
-        (None, None) => {
-            Err(invalid("The parameter 'TableName' is required but was not present in the request"))
-        }
+        (None, None) => Err(validation_error(
+            "The parameter 'TableName' is required but was not present in the request",
+        )),
         (Some(name), None) => {
-            let found = point_in_time::known(backend, &name);
-            found.map(Source::Here).ok_or_else(|| point_in_time::not_found(&name))
+            let found = point_in_time::find_table(backend, &name);
+            let table = found.ok_or_else(|| point_in_time::table_not_found_error(&name))?;
+            local_source(backend, context, table, at_ms).await
         }
         (None, Some(arn)) => {
             if !arn.starts_with("arn:") {
-                return Err(invalid_parameter(format!("ARNs must start with 'arn:': {arn}")));
+                return Err(invalid_parameter_error(format!("ARNs must start with 'arn:': {arn}")));
             }
-            let (name, region) = (table_name(&arn), arn_region(&arn));
+            let name = table_name(&arn);
+            let region = arn_region(&arn);
             let other = region.filter(|region| *region != context.region);
-            if let Some(region) = other.filter(|region| backend.has_region(region)) {
-                let archived = backend.archived_in(region, name).await.map_err(unanswered)?;
-                if let Some(archived) = archived {
-                    return Ok(Source::Elsewhere(name.to_owned(), Box::new(archived)));
-                }
+            if let Some(region) = other.filter(|region| backend.has_region(region))
+                && let Some(source) = archived_source(backend, region, name, at_ms).await?
+            {
+                return Ok(source);
             }
-            let table = point_in_time::known(backend, name)
+            let table = point_in_time::find_table(backend, name)
                 .ok_or_else(|| ApiError::TableNotFound("Table not found".to_owned()))?;
             match other.filter(|region| !has_replica_in(&table, region)) {
-                None => Ok(Source::Here(table)),
+                None => local_source(backend, context, table, at_ms).await,
                 Some(region) => Err(ApiError::TableNotFound(format!(
                     "Table not found: the archive of {here} has no table '{name}' of region {region}. \
                      Send the request to that region, or use SourceTableName to restore the table \
@@ -204,15 +210,56 @@ async fn source(
     }
 }
 
+async fn archived_source(
+    backend: &dyn Backend,
+    region: &str,
+    name: &str,
+    at_ms: Option<u64>,
+) -> Result<Option<Source>, ApiError> {
+    match backend.archived_in(region, name, at_ms).await.map_err(backend_error)? {
+        NamedTable::Live => Ok(None),
+        NamedTable::Archived(table) => {
+            Ok(Some(Source::Archived { region: region.to_owned(), name: name.to_owned(), table }))
+        }
+        NamedTable::Protected => {
+            let at = date(at_ms.unwrap_or_default());
+            Err(ApiError::InvalidRestoreTime(format!(
+                "RestoreDateTime '{at}' belongs to an earlier table named '{name}', which this operation does not \
+                 restore because it or the present table has a resource policy. An operator can run `meridian admin \
+                 restore {name} NEW_NAME --at {at} --from-region {region} --in REGION`"
+            )))
+        }
+    }
+}
+
+/// A live table, unless another table or an earlier incarnation of the region had its name at `at_ms`.
+async fn local_source(
+    backend: &dyn Backend,
+    context: &RequestContext,
+    table: Arc<TableRecord>,
+    at_ms: Option<u64>,
+) -> Result<Source, ApiError> {
+    if at_ms.is_none() {
+        return Ok(Source::Local(table));
+    }
+    let earlier = archived_source(backend, &context.region, &table.name, at_ms).await?;
+    Ok(earlier.unwrap_or(Source::Local(table)))
+}
+
 fn has_replica_in(table: &TableRecord, region: &str) -> bool {
     table.global.as_ref().is_some_and(|all| all.statuses().any(|(it, _)| it == region))
 }
 
-async fn moment(source: &Source, backend: &dyn Backend, asked: &Asked) -> Result<u64, ApiError> {
+async fn resolve_time(
+    source: &Source,
+    backend: &dyn Backend,
+    requested: &RestoreTime,
+) -> Result<u64, ApiError> {
     let window = source.window(backend).await?;
-    // After the window, whose end is stored later than the periods that it covers.
-    if let Asked::At(at_ms) = asked {
-        source.check_resolved(backend, *at_ms).await?;
+    // This check follows the read of the window, because the window's end is stored after the ambiguous periods that it
+    // covers.
+    if let RestoreTime::At(at_ms) = requested {
+        source.check_unambiguous(backend, *at_ms).await?;
     }
     let window = window.ok_or_else(|| {
         ApiError::PointInTimeRecoveryUnavailable(format!(
@@ -220,17 +267,17 @@ async fn moment(source: &Source, backend: &dyn Backend, asked: &Asked) -> Result
             source.name()
         ))
     })?;
-    chosen(asked, window)
+    clamp_to_window(requested, window)
 }
 
-/// The moment that is restored: of the second that is asked for, what can be.
-fn chosen(asked: &Asked, window: Restorable) -> Result<u64, ApiError> {
-    match asked {
-        Asked::Latest => Ok(window.latest_ms),
-        Asked::At(at_ms) if within(*at_ms, window) => {
+/// Returns the time to restore, clamped to the restorable part of the requested second.
+fn clamp_to_window(requested: &RestoreTime, window: Restorable) -> Result<u64, ApiError> {
+    match requested {
+        RestoreTime::Latest => Ok(window.latest_ms),
+        RestoreTime::At(at_ms) if is_within(*at_ms, window) => {
             Ok((*at_ms).clamp(window.earliest_ms, window.latest_ms))
         }
-        Asked::At(at_ms) => Err(ApiError::InvalidRestoreTime(format!(
+        RestoreTime::At(at_ms) => Err(ApiError::InvalidRestoreTime(format!(
             "RestoreDateTime '{}' must be within EarliestRestorableDateTime '{}' and \
              LatestRestorableDateTime '{}'",
             date(*at_ms),
@@ -240,11 +287,11 @@ fn chosen(asked: &Asked, window: Restorable) -> Result<u64, ApiError> {
     }
 }
 
-fn within(at_ms: u64, window: Restorable) -> bool {
+fn is_within(at_ms: u64, window: Restorable) -> bool {
     (window.earliest_ms / 1000..=window.latest_ms / 1000).contains(&(at_ms / 1000))
 }
 
-/// `2015-05-20T23:46:10Z`.
+/// Formats a time like `2015-05-20T23:46:10Z`.
 fn date(ms: u64) -> String {
     let label = iso_label(ms);
     let seconds = label.split_once('.').map_or(label.as_str(), |(seconds, _)| seconds);
@@ -258,15 +305,15 @@ mod tests {
     #[test]
     fn a_time_is_out_of_range_or_becomes_what_can_be_restored_of_its_second() {
         let window = Restorable { earliest_ms: 1_770_000_000_123, latest_ms: 1_770_000_001_456 };
-        let at = |at_ms| chosen(&Asked::At(at_ms), window);
-        for (asked, restored) in [
+        let at = |at_ms| clamp_to_window(&RestoreTime::At(at_ms), window);
+        for (requested, restored) in [
             (1_770_000_000_000, 1_770_000_000_123),
             (1_770_000_000_500, 1_770_000_000_500),
             (1_770_000_001_999, 1_770_000_001_456),
         ] {
-            assert_eq!(at(asked), Ok(restored));
+            assert_eq!(at(requested), Ok(restored));
         }
-        assert_eq!(chosen(&Asked::Latest, window), Ok(window.latest_ms));
+        assert_eq!(clamp_to_window(&RestoreTime::Latest, window), Ok(window.latest_ms));
         assert!(at(1_769_999_999_999).is_err());
         let text = "RestoreDateTime '2026-02-02T02:40:02Z' must be within \
                     EarliestRestorableDateTime '2026-02-02T02:40:00Z' and LatestRestorableDateTime \

@@ -12,14 +12,15 @@ use meridian_model::Item;
 use meridian_wire::{ApiError, Fields, Wording};
 
 use crate::backend::Backend;
-use crate::errors::{expression, invalid};
+use crate::errors::{RequestError, expression_error, validation_error};
 use crate::indexes::index_source::Source;
-use crate::items::capacity::Report;
-use crate::items::expressions::{Parameters, condition, unused};
+use crate::items::capacity::ReturnCapacity;
+use crate::items::expressions::{Parameters, reject_unused_placeholders, take_condition};
 use crate::items::legacy;
-use crate::items::projection::Wanted;
+use crate::items::projection::Selection;
 use crate::items::reads::{self, Bounds, PageRead};
 use crate::tables::table_lookup;
+use meridian_routing::fencing::Tokens;
 
 const PARAMETERS: Parameters = Parameters {
     expressions: &["ProjectionExpression", "FilterExpression"],
@@ -27,63 +28,82 @@ const PARAMETERS: Parameters = Parameters {
     wording: Wording::Older,
 };
 
-pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
+pub async fn run(
+    backend: &dyn Backend,
+    mut fields: Fields,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
     let mut placeholders = PARAMETERS.placeholders(&mut fields)?;
     let start = fields.take_item("ExclusiveStartKey");
     let start = start
         .map(|start| start.into_value())
         .transpose()
-        .map_err(|fault| starting_key(&fault.text(PARAMETERS.wording)))?;
+        .map_err(|fault| invalid_start_key_error(&fault.text(PARAMETERS.wording)))?;
     let segment = Segment::take(&mut fields)?;
     let parameter =
         if fields.has("AttributesToGet") { "AttributesToGet" } else { "ProjectionExpression" };
-    let legacy_filter = legacy::filter(&mut fields, "ScanFilter", PARAMETERS.wording)?;
-    let filter = condition(&mut fields, ExpressionKind::Filter, &mut placeholders)?;
+    let legacy_filter = legacy::take_filter(&mut fields, "ScanFilter", PARAMETERS.wording)?;
+    let filter = take_condition(&mut fields, ExpressionKind::Filter, &mut placeholders)?;
     let filter = filter.or(legacy_filter);
-    let wanted = Wanted::take(&mut fields, &mut placeholders)?;
-    unused(&placeholders)?;
-    let select = reads::select(&mut fields, &wanted, parameter)?;
-    let (limit, report) = (reads::limit(&mut fields), Report::take(&mut fields));
-    let consistency = reads::consistency(&mut fields);
+    let selection = Selection::take(&mut fields, &mut placeholders)?;
+    reject_unused_placeholders(&placeholders)?;
+    let select = reads::take_select(&mut fields, &selection, parameter)?;
+    let limit = reads::take_limit(&mut fields);
+    let return_capacity = ReturnCapacity::take(&mut fields);
+    let consistency = reads::take_consistency(&mut fields);
 
-    let name = table_lookup::take_stated(&mut fields);
-    let table = table_lookup::serving(backend, &name)?;
+    let name = table_lookup::take_name_or_arn(&mut fields);
+    let table = table_lookup::serving_table(backend, &name, fencing_tokens)?;
     let source = Source::take(&mut fields, &table, consistency)?;
     let bounds = match start {
         None => segment.bounds(),
         Some(start) => {
-            let start = started(source, &segment, &start)?;
+            let start = check_start_key(source, &segment, &start)?;
             reads::start_after(segment.bounds(), start, false)
         }
     };
     let schema = source.keys();
-    wanted.check_keys(&schema)?;
+    selection.check_keys(&schema)?;
     if let Some(filter) = &filter {
-        filter.check_keys(&schema).map_err(expression)?;
+        filter.check_keys(&schema).map_err(expression_error)?;
     }
-    source.check_shown(select, wanted.names())?;
+    source.check_projected(select, selection.names())?;
     let filter = filter.map(|filter| source.filter(filter));
     let reverse = false;
-    let read =
-        PageRead { name, bounds, reverse, limit, filter, wanted, select, consistency, report };
-    reads::run(backend, &table, source, read).await
+    let read = PageRead {
+        name,
+        bounds,
+        reverse,
+        limit,
+        filter,
+        selection,
+        select,
+        consistency,
+        return_capacity,
+    };
+    reads::run(backend, &table, source, read, fencing_tokens).await
 }
 
-/// Checks `ExclusiveStartKey`; returns its bytes.
-fn started(source: Source<'_>, segment: &Segment, start: &Item) -> Result<Vec<u8>, ApiError> {
-    let encoded = source.start(start).map_err(|error| starting_key(&error.to_string()))?;
-    if reads::within(&segment.bounds(), &encoded) {
+/// Validates `ExclusiveStartKey`, and returns the encoded key.
+fn check_start_key(
+    source: Source<'_>,
+    segment: &Segment,
+    start: &Item,
+) -> Result<Vec<u8>, ApiError> {
+    let encoded =
+        source.start(start).map_err(|error| invalid_start_key_error(&error.to_string()))?;
+    if reads::is_within(&segment.bounds(), &encoded) {
         return Ok(encoded);
     }
-    Err(starting_key(&format!(
+    Err(invalid_start_key_error(&format!(
         "Invalid ExclusiveStartKey. Please use ExclusiveStartKey with correct Segment. \
          TotalSegments: {} Segment: {}",
         segment.total, segment.number
     )))
 }
 
-fn starting_key(why: &str) -> ApiError {
-    invalid(format!("The provided starting key is invalid: {why}"))
+fn invalid_start_key_error(reason: &str) -> ApiError {
+    validation_error(format!("The provided starting key is invalid: {reason}"))
 }
 
 /// One of `total` equal parts of the space of hashes.
@@ -98,15 +118,15 @@ impl Segment {
         let total = fields.take_number("TotalSegments");
         match (number, total) {
             (None, None) => Ok(Segment { number: 0, total: 1 }),
-            (Some(_), None) => Err(invalid(
+            (Some(_), None) => Err(validation_error(
                 "The TotalSegments parameter is required but was not present in the request when \
                  Segment parameter is present",
             )),
-            (None, Some(_)) => Err(invalid(
+            (None, Some(_)) => Err(validation_error(
                 "The Segment parameter is required but was not present in the request when \
                  parameter TotalSegments is present",
             )),
-            (Some(number), Some(total)) if number >= total => Err(invalid(format!(
+            (Some(number), Some(total)) if number >= total => Err(validation_error(format!(
                 "The Segment parameter is zero-based and must be less than parameter \
                  TotalSegments: Segment: {number} is not less than TotalSegments: {total}"
             ))),
@@ -121,20 +141,20 @@ impl Segment {
     fn bounds(&self) -> Bounds {
         let start = match self.number {
             0 => Bound::Unbounded,
-            number => Bound::Included(self.edge(number)),
+            number => Bound::Included(self.boundary(number)),
         };
         let end = match self.number + 1 {
             next if next == self.total => Bound::Unbounded,
-            next => Bound::Excluded(self.edge(next)),
+            next => Bound::Excluded(self.boundary(next)),
         };
         (start, end)
     }
 
-    /// The first hash of a segment, big-endian, as encoded keys begin.
-    fn edge(&self, number: u32) -> Vec<u8> {
-        let edge = (u128::from(number) << 64) / u128::from(self.total);
-        let edge = u64::try_from(edge).expect("a segment's number is below the total");
-        edge.to_be_bytes().to_vec()
+    /// The first hash of a segment, in the big-endian form with which encoded keys begin.
+    fn boundary(&self, number: u32) -> Vec<u8> {
+        let boundary = (u128::from(number) << 64) / u128::from(self.total);
+        let boundary = u64::try_from(boundary).expect("a segment's number is below the total");
+        boundary.to_be_bytes().to_vec()
     }
 }
 

@@ -12,19 +12,20 @@ use meridian_wire::json::{Array, Object};
 use meridian_wire::{ApiError, Fields, Wording};
 
 use crate::backend::Backend;
-use crate::errors::{self, invalid, invalid_parameter};
-use crate::indexes::index_source::unknown_index;
+use crate::errors::{RequestError, invalid_parameter_error, validation_error};
+use crate::indexes::index_source::unknown_index_error;
 use crate::indexes::search_condition::SearchCondition;
-use crate::items::capacity::Report;
-use crate::items::expressions::{Parameters, condition, unused};
-use crate::items::projection::{Wanted, decoded};
-use crate::request::long_work;
+use crate::items::capacity::ReturnCapacity;
+use crate::items::expressions::{Parameters, reject_unused_placeholders, take_condition};
+use crate::items::projection::{Selection, decode_item};
+use crate::request::long_work::{self, ResponseSize};
 use crate::tables::table_lookup;
+use meridian_routing::fencing::Tokens;
 
-/// AWS: service quotas.
+/// The maximum number of results (AWS: service quotas).
 const TOP_K_MAX: usize = 100;
 const REQUEST_BYTES_MIN: usize = 1024;
-/// With the value `exact`, this tag of a table disables approximate search.
+/// The table tag that disables approximate search if its value is `exact`.
 const MODE_TAG: &str = "meridian:vector-search";
 
 const PARAMETERS: Parameters = Parameters {
@@ -33,18 +34,27 @@ const PARAMETERS: Parameters = Parameters {
     wording: Wording::Current,
 };
 
-pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
+pub async fn run(
+    backend: &dyn Backend,
+    mut fields: Fields,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
     let mut placeholders = PARAMETERS.placeholders(&mut fields)?;
-    let condition = condition(&mut fields, ExpressionKind::SearchCondition, &mut placeholders)?;
-    let wanted = Wanted::take(&mut fields, &mut placeholders)?;
-    unused(&placeholders)?;
+    let condition =
+        take_condition(&mut fields, ExpressionKind::SearchCondition, &mut placeholders)?;
+    let selection = Selection::take(&mut fields, &mut placeholders)?;
+    reject_unused_placeholders(&placeholders)?;
     let top_k = fields.take_number("TopK").and_then(|it| usize::try_from(it).ok());
-    let top_k = top_k
-        .filter(|it| *it <= TOP_K_MAX)
-        .ok_or_else(|| invalid_parameter(format!("TopK must be between 1 and {TOP_K_MAX}")))?;
-    let report = Report::take(&mut fields);
+    let top_k = top_k.filter(|it| *it <= TOP_K_MAX).ok_or_else(|| {
+        invalid_parameter_error(format!("TopK must be between 1 and {TOP_K_MAX}"))
+    })?;
+    let return_capacity = ReturnCapacity::take(&mut fields);
 
-    let table = table_lookup::serving(backend, &table_lookup::take_stated(&mut fields))?;
+    let table = table_lookup::serving_table(
+        backend,
+        &table_lookup::take_name_or_arn(&mut fields),
+        fencing_tokens,
+    )?;
     let (record, vector) = take_index(&mut fields, &table)?;
     let index = &record.definition.index;
     let query = take_query(&mut fields, vector)?;
@@ -61,14 +71,19 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
         is_resumed: false,
         inline_filters: index.inline_filters().map(|it| it.name.clone()).collect(),
         condition: condition.filter,
-        attributes: stored_names(&wanted, index.shown(&table.definition.key), vector)?,
+        attributes: stored_names(
+            &selection,
+            index.projected_attributes(&table.definition.key),
+            vector,
+        )?,
     };
-    let page = backend.search_vectors(&table, record, request).await.map_err(errors::backend)?;
+    let page = backend.search_vectors(&table, record, request, fencing_tokens).await?;
     let bytes = page.bytes();
-    long_work::encode_page(backend, (page.hits.len(), bytes), || {
+    let size = ResponseSize { items: page.hits.len(), bytes };
+    let response = long_work::encode_page(backend, size, || {
         let mut out = Vec::new();
         let mut response = Object::open(&mut out);
-        if report != Report::None {
+        if return_capacity != ReturnCapacity::None {
             let bytes = (4 * vector.dimensions + bytes).max(REQUEST_BYTES_MIN);
             let mut capacity = Object::open(response.key("ConsumedCapacity"));
             capacity.decimal("VectorSearchRequestBytes", bytes as f64);
@@ -77,12 +92,13 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
         let mut results = Array::open(response.key("SearchResults"));
         page.hits
             .into_iter()
-            .try_for_each(|hit| write_hit(results.element(), hit, &wanted, vector))?;
+            .try_for_each(|hit| write_hit(results.element(), hit, &selection, vector))?;
         results.close();
         response.close();
         Ok(out)
     })
-    .await
+    .await?;
+    Ok(response)
 }
 
 /// The value of the HASH element that a request searches, if its index has one.
@@ -91,7 +107,8 @@ pub fn partition_value(
     mut fields: Fields,
 ) -> Result<Option<AttributeValue>, ApiError> {
     let mut placeholders = PARAMETERS.placeholders(&mut fields)?;
-    let condition = condition(&mut fields, ExpressionKind::SearchCondition, &mut placeholders)?;
+    let condition =
+        take_condition(&mut fields, ExpressionKind::SearchCondition, &mut placeholders)?;
     let (record, _) = take_index(&mut fields, table)?;
     Ok(SearchCondition::bind(condition.as_ref(), &record.definition.index)?.partition)
 }
@@ -104,11 +121,11 @@ fn take_index<'t>(
     let Some((_, vector)) = table.definition.vector_indexes().find(|(it, _)| it.name == name)
     else {
         if table.definition.index_names().any(|other| other == name) {
-            return Err(invalid(format!(
+            return Err(validation_error(format!(
                 "Cannot search an index that is not a vector index: {name}"
             )));
         }
-        return Err(unknown_index(&name));
+        return Err(unknown_index_error(&name));
     };
     match table.index(&name) {
         Some(record) if record.status == IndexStatus::Active => Ok((record, vector)),
@@ -120,43 +137,45 @@ fn take_index<'t>(
 
 fn take_query(fields: &mut Fields, vector: &VectorSpec) -> Result<Query, ApiError> {
     let list = fields.take_list("SearchVector").unwrap_or_default().into_iter();
-    let list = list.map(|node| node.into_value().checked(PARAMETERS.wording));
+    let list = list.map(|node| node.into_value().validate(PARAMETERS.wording));
     let components = vector
         .components(&AttributeValue::L(list.collect::<Result<_, _>>()?))
-        .map_err(|error| invalid_parameter(format!("Invalid SearchVector: {error}")))?;
+        .map_err(|error| invalid_parameter_error(format!("Invalid SearchVector: {error}")))?;
     Query::new(vector.distance, components).ok_or(ApiError::InternalServerError)
 }
 
 /// The names under which entries hold the requested attributes.
 fn stored_names(
-    wanted: &Wanted,
+    selection: &Selection,
     projected: Option<Vec<String>>,
     vector: &VectorSpec,
 ) -> Result<Vec<String>, ApiError> {
-    let stored = |name: &str| {
+    let stored_name = |name: &str| {
         if projected.as_ref().is_some_and(|all| !all.iter().any(|it| it == name)) {
-            return Err(invalid_parameter(format!(
+            return Err(invalid_parameter_error(format!(
                 "The vector index does not project the attribute {name}"
             )));
         }
         Ok(if name == vector.attribute { PACKED_VECTOR } else { name }.to_owned())
     };
-    wanted.names().map(stored).collect()
+    selection.names().map(stored_name).collect()
 }
 
 fn write_hit(
     out: &mut Vec<u8>,
     hit: Hit,
-    wanted: &Wanted,
+    selection: &Selection,
     vector: &VectorSpec,
 ) -> Result<(), ApiError> {
     let image = hit.item.ok_or_else(|| {
-        invalid("The search results exceed 16 MB. Reduce TopK, or use a ProjectionExpression.")
+        validation_error(
+            "The search results exceed 16 MB. Reduce TopK, or use a ProjectionExpression.",
+        )
     })?;
-    let mut item = decoded(LazyItem::Encoded(image))?;
+    let mut item = decode_item(LazyItem::Encoded(image))?;
     vector.restore_attribute(&mut item);
     let mut result = Object::open(out);
-    wanted.write(result.key("Item"), LazyItem::Decoded(item))?;
+    selection.write(result.key("Item"), LazyItem::Decoded(item))?;
     result.decimal("Score", hit.cost.score(vector.distance).into());
     result.close();
     Ok(())

@@ -12,8 +12,8 @@ use meridian_wire::{ApiError, Fields, Node};
 
 use crate::access::Sender;
 use crate::backend::{Backend, ChangeError};
-use crate::errors::{self, invalid, still_in_use};
-use crate::import_export::jobs::{take_encryption, take_place, take_token};
+use crate::errors::{self, resource_in_use_error, validation_error};
+use crate::import_export::jobs::{take_encryption, take_location, take_token};
 use crate::import_export::{bulk_puts, imports};
 use crate::request::context::RequestContext;
 use crate::request::features;
@@ -26,7 +26,7 @@ pub async fn run(
     fields: Fields,
 ) -> Result<Vec<u8>, ApiError> {
     features::require(backend, Feature::BulkPut)?;
-    let request = request(fields)?;
+    let request = parse_request(fields)?;
     let caller = sender.map(|sender| BulkCaller {
         access_key: sender.access_key.clone(),
         address: sender.address,
@@ -37,29 +37,30 @@ pub async fn run(
     if request.is_accelerated
         && backend.table(&table).is_some_and(|it| it.definition.vector_indexes().next().is_some())
     {
-        return Err(invalid(
+        return Err(validation_error(
             "Invalid Request: A table with a vector index cannot use the PerformanceTier ACCELERATED",
         ));
     }
     let started = backend.start_bulk_put(request, caller).await;
-    let record = started.map_err(|error| refused(error, &table))?;
+    let record = started.map_err(|error| start_error(error, &table))?;
     Ok(bulk_puts::describe(&context.region, &record))
 }
 
-fn request(mut fields: Fields) -> Result<BulkRequest, ApiError> {
-    let mut required = |name| fields.take_fields(name).expect("it is required by the constraints");
-    let (mut input, stated_output) =
-        (required("InputS3Configuration"), required("OutputS3Configuration"));
+fn parse_request(mut fields: Fields) -> Result<BulkRequest, ApiError> {
+    let mut required =
+        |name| fields.take_fields(name).expect("the member is required by the constraints");
+    let mut input = required("InputS3Configuration");
+    let stated_output = required("OutputS3Configuration");
     Ok(BulkRequest {
         token: take_token(&mut fields)?,
         table_name: table_lookup::take_name(&mut fields),
-        input: take_place(&mut input, "S3KeyPrefix", "inputS3Configuration.s3Bucket")?,
+        input: take_location(&mut input, "S3KeyPrefix", "inputS3Configuration.s3Bucket")?,
         format: match input.take_text("InputFormat").as_deref() {
             Some("ION") => ImportFormat::Ion,
             Some(_) | None => ImportFormat::DynamoDbJson,
         },
         compression: imports::take_compression(&mut input),
-        output: output(stated_output)?,
+        output: parse_output(stated_output)?,
         write_units_per_s_max: fields
             .take_number("MaxWriteRequestUnits")
             .and_then(|units| u64::try_from(units).ok()),
@@ -67,15 +68,15 @@ fn request(mut fields: Fields) -> Result<BulkRequest, ApiError> {
     })
 }
 
-fn output(mut fields: Fields) -> Result<BulkOutput, ApiError> {
+fn parse_output(mut fields: Fields) -> Result<BulkOutput, ApiError> {
     let types = fields.take_list("OutputType").unwrap_or_default();
     let types: Vec<String> = types.into_iter().map(Node::into_text).collect();
     let place = if fields.has("S3Bucket") {
-        Some(take_place(&mut fields, "S3KeyPrefix", "outputS3Configuration.s3Bucket")?)
-    } else if types.is_empty() && fields.present().next().is_none() {
+        Some(take_location(&mut fields, "S3KeyPrefix", "outputS3Configuration.s3Bucket")?)
+    } else if types.is_empty() && fields.present_names().next().is_none() {
         None
     } else {
-        return Err(invalid(
+        return Err(validation_error(
             "Invalid Request: OutputS3Configuration requires S3Bucket, unless it has only an empty OutputType",
         ));
     };
@@ -89,7 +90,7 @@ fn output(mut fields: Fields) -> Result<BulkOutput, ApiError> {
     })
 }
 
-fn refused(error: ChangeError, table: &str) -> ApiError {
+fn start_error(error: ChangeError, table: &str) -> ApiError {
     match error {
         ChangeError::Region(Refusal::OtherParameters) => ApiError::IdempotentParameterMismatch(
             "The ClientToken was already used for a bulk operation with different parameters"
@@ -99,8 +100,8 @@ fn refused(error: ChangeError, table: &str) -> ApiError {
             "Limit exceeded: at most {BULK_PUTS_MAX} bulk operations can be in progress in a region"
         )),
         ChangeError::Region(Refusal::IndexBusy) => {
-            still_in_use(&format!("An index is being created. Table: {table}"))
+            resource_in_use_error(&format!("An index is being created. Table: {table}"))
         }
-        other => errors::change(other, table),
+        other => errors::table_change_error(other, table),
     }
 }

@@ -8,7 +8,7 @@ use meridian_control::table::{GlobalSnapshot, TableStatus};
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::{Backend, ReplicaChange};
-use crate::errors::{in_use, invalid};
+use crate::errors::{table_status_error, validation_error};
 use crate::global_tables::replica_updates::{change_members, check_region};
 use crate::global_tables::version_2017;
 use crate::request::context::RequestContext;
@@ -20,10 +20,11 @@ pub async fn run(
 ) -> Result<Vec<u8>, ApiError> {
     let name = version_2017::take_name(&mut fields);
     let list = fields.take_list("ReplicaUpdates").unwrap_or_default();
-    let changes: Result<Vec<_>, _> = list.into_iter().map(|node| one(node.into_fields())).collect();
+    let changes: Result<Vec<_>, _> =
+        list.into_iter().map(|node| parse_update(node.into_fields())).collect();
     let changes = changes?;
     if changes.is_empty() {
-        return Err(unnamed());
+        return Err(invalid_update_error());
     }
     let (table, global) = version_2017::find(backend, &name)?;
     changes.iter().try_for_each(|change| check(change, &global))?;
@@ -32,25 +33,25 @@ pub async fn run(
         ReplicaChange::Delete(_) => Ok(()),
     })?;
     if table.status != TableStatus::Active {
-        return Err(in_use(table.status, &name));
+        return Err(table_status_error(table.status, &name));
     }
     let table = change_members(backend, &table, changes, BTreeMap::new()).await?;
     let global = table.global.clone().unwrap_or(global);
-    Ok(version_2017::answer(context, &table, &global))
+    Ok(version_2017::encode_response(context, &table, &global))
 }
 
-fn one(mut update: Fields) -> Result<ReplicaChange, ApiError> {
+fn parse_update(mut update: Fields) -> Result<ReplicaChange, ApiError> {
     let region = |mut action: Fields| action.take_text("RegionName").unwrap_or_default();
     match (update.take_fields("Create"), update.take_fields("Delete")) {
         (Some(create), None) => Ok(ReplicaChange::Create(region(create))),
         (None, Some(delete)) => Ok(ReplicaChange::Delete(region(delete))),
-        (Some(_), Some(_)) | (None, None) => Err(unnamed()),
+        (Some(_), Some(_)) | (None, None) => Err(invalid_update_error()),
     }
 }
 
-/// The service says no more than this.
-fn unnamed() -> ApiError {
-    invalid("One or more parameter values were invalid")
+/// DynamoDB's message has no further detail.
+fn invalid_update_error() -> ApiError {
+    validation_error("One or more parameter values were invalid")
 }
 
 fn check(change: &ReplicaChange, global: &GlobalSnapshot) -> Result<(), ApiError> {

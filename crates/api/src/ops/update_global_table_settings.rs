@@ -7,14 +7,14 @@ use meridian_control::table::{BillingMode, TableStatus, Throughput};
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::Backend;
-use crate::errors::{change, in_use, invalid_parameter};
+use crate::errors::{invalid_parameter_error, table_change_error, table_status_error};
 use crate::global_tables::version_2017;
 use crate::indexes::vector_definitions;
 use crate::request::context::RequestContext;
 use crate::request::unsupported;
 use crate::tables::settings;
 
-const UNBUILT: [&str; 3] = [
+const UNSUPPORTED: [&str; 3] = [
     "GlobalTableProvisionedWriteCapacityAutoScalingSettingsUpdate",
     "GlobalTableGlobalSecondaryIndexSettingsUpdate",
     "ReplicaSettingsUpdate",
@@ -27,15 +27,15 @@ pub async fn run(
 ) -> Result<Vec<u8>, ApiError> {
     let name = version_2017::take_name(&mut fields);
     let (table, global) = version_2017::find(backend, &name)?;
-    unsupported::parameters(&fields, &UNBUILT)?;
-    let billing = settings::billing_member(&mut fields, "GlobalTableBillingMode");
+    unsupported::reject_parameters(&fields, &UNSUPPORTED)?;
+    let billing = settings::take_billing_member(&mut fields, "GlobalTableBillingMode");
     let write = fields.take_number("GlobalTableProvisionedWriteCapacityUnits");
     let write = write.and_then(|units| u64::try_from(units).ok());
     let after = billing.unwrap_or(table.definition.billing);
     let throughput = match (after, write, table.definition.throughput) {
         (BillingMode::PayPerRequest, None, _) => None,
         (BillingMode::PayPerRequest, Some(_), _) => {
-            return Err(invalid_parameter(
+            return Err(invalid_parameter_error(
                 "GlobalTableProvisionedWriteCapacityUnits cannot be specified when BillingMode is \
                  PAY_PER_REQUEST",
             ));
@@ -48,7 +48,7 @@ pub async fn run(
             Some(Throughput { write_units, read_units: write_units })
         }
         (BillingMode::Provisioned, None, None) => {
-            return Err(invalid_parameter(
+            return Err(invalid_parameter_error(
                 "GlobalTableProvisionedWriteCapacityUnits must be specified when BillingMode is \
                  PROVISIONED",
             ));
@@ -60,13 +60,13 @@ pub async fn run(
         ..TableSettings::default()
     };
     if changed == TableSettings::default() {
-        return Ok(version_2017::settings(context, &table, &global));
+        return Ok(version_2017::encode_settings(context, &table, &global));
     }
     if table.status != TableStatus::Active {
-        return Err(in_use(table.status, &name));
+        return Err(table_status_error(table.status, &name));
     }
     vector_definitions::check(backend, &changed.applied_to(&table.definition))?;
     let changed = backend.update_table(&name, changed).await;
-    let table = changed.map_err(|error| change(error, &name))?;
-    Ok(version_2017::settings(context, &table, &global))
+    let table = changed.map_err(|error| table_change_error(error, &name))?;
+    Ok(version_2017::encode_settings(context, &table, &global))
 }

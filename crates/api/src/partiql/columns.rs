@@ -1,7 +1,7 @@
-//! What a `SELECT` shows of an item.
+//! The columns that a `SELECT` returns.
 //!
-//! A column is named by the last name of its path, as PartiQL has it: `a.b` is shown as `b`. One
-//! that ends in a list index is named by its place in the list of columns: `_1`, `_2`.
+//! As in PartiQL, a column is named after the last step of its path: `a.b` is returned as `b`. A path that ends in a
+//! list index is named after its position in the column list: `_1`, `_2`.
 //!
 //! Tested by `tests/golden/partiql_select.txt`.
 
@@ -9,30 +9,32 @@ use meridian_expression::{Path, Step};
 use meridian_model::{Item, KeyNames};
 use meridian_wire::ApiError;
 
-use crate::errors::invalid;
+use crate::errors::validation_error;
 
 /// How many columns may contain one value, which bounds the size of a row.
 const COPIES_MAX: usize = 4;
 
-/// The columns; all attributes when there are none.
+/// The named columns. An empty list selects all attributes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Columns(Vec<(String, Path)>);
 
 impl Columns {
-    /// Names the columns; refuses two of one name and paths into key attributes.
+    /// Names the columns. Refuses duplicate names and paths into key attributes.
     pub fn new(paths: Vec<Path>, keys: &dyn KeyNames) -> Result<Self, ApiError> {
         let mut columns: Vec<(String, Path)> = Vec::with_capacity(paths.len());
-        for (path, place) in paths.into_iter().zip(1..) {
+        for (path, position) in paths.into_iter().zip(1..) {
             if !path.steps.is_empty() && keys.contains(&path.attribute) {
-                return Err(invalid(format!(
+                return Err(validation_error(format!(
                     "Key attributes must be scalars; list random access '[]' and map lookup '.' \
                      are not allowed: Key: {}",
                     path.attribute
                 )));
             }
-            let name = name(&path, place);
+            let name = name(&path, position);
             if columns.iter().any(|(known, _)| *known == name) {
-                return Err(invalid(format!("Two columns of the statement are named {name}")));
+                return Err(validation_error(format!(
+                    "Two columns of the statement are named {name}"
+                )));
             }
             columns.push((name, path));
         }
@@ -41,7 +43,7 @@ impl Columns {
                 other.attribute == path.attribute && path.steps.starts_with(&other.steps)
             };
             if columns.iter().filter(|(_, other)| covers(other)).count() > COPIES_MAX {
-                return Err(invalid(format!(
+                return Err(validation_error(format!(
                     "More than {COPIES_MAX} columns of the statement contain the document path {path}"
                 )));
             }
@@ -49,13 +51,13 @@ impl Columns {
         Ok(Columns(columns))
     }
 
-    /// The attributes of which all or a part is shown; none when all of an item is.
+    /// The top-level attributes that the columns read. Empty for `SELECT *`.
     pub fn attributes(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(|(_, path)| &*path.attribute)
     }
 
-    /// Takes what is shown out of an item.
-    pub fn of(&self, item: Item) -> Item {
+    /// Projects an item onto the columns.
+    pub fn project(&self, item: Item) -> Item {
         if self.0.is_empty() {
             return item;
         }
@@ -66,10 +68,10 @@ impl Columns {
     }
 }
 
-fn name(path: &Path, place: usize) -> String {
+fn name(path: &Path, position: usize) -> String {
     match path.steps.last() {
         None => path.attribute.to_string(),
         Some(Step::Key(key)) => key.to_string(),
-        Some(Step::Index(_)) => format!("_{place}"),
+        Some(Step::Index(_)) => format!("_{position}"),
     }
 }

@@ -23,64 +23,64 @@ mod tests;
 mod token;
 mod writes;
 
-pub use one::{One, Outcome, run_one};
+pub use one::{Outcome, SingleItem, run_single_item};
 pub use pages::{Start, run_pages};
-pub use plan::{OneRead, OneWrite, Plan, plan};
-pub use token::{Fingerprint, mismatch};
+pub use plan::{ItemRead, ItemWrite, Plan, plan};
+pub use token::{Fingerprint, token_mismatch_error};
 
 use meridian_expression::partiql::{Statement, StatementError};
 use meridian_model::AttributeValue;
 use meridian_wire::{ApiError, Fields, Wording};
 
 use crate::backend::Consistency;
-use crate::errors::invalid;
+use crate::errors::validation_error;
 use crate::items::{reads, writes as item_writes};
 
-/// A statement as a request states it.
+/// An unparsed statement with its parameters.
 #[derive(Debug)]
 pub struct Request {
     pub text: String,
-    /// What its question marks stand for.
+    /// The values of the `?` placeholders.
     pub parameters: Vec<AttributeValue>,
-    /// How fresh a read must be.
     pub consistency: Consistency,
-    /// Whether a condition that fails answers with the item.
+    /// Whether a failed condition returns the item.
     pub old_on_failure: bool,
 }
 
 impl Request {
-    /// Takes the members of a request that state a statement.
+    /// Takes a statement and its options from a request.
     pub fn take(fields: &mut Fields) -> Result<Self, ApiError> {
         let parameters = fields.take_list("Parameters").unwrap_or_default();
         let parameters = parameters.into_iter().map(|node| node.into_value());
-        // A transaction always reads the newest.
-        let consistency = match fields.names("ConsistentRead") {
-            true => reads::consistency(fields),
+        // A transaction has no `ConsistentRead` member, and always reads strongly.
+        let consistency = match fields.shape_has_member("ConsistentRead") {
+            true => reads::take_consistency(fields),
             false => Consistency::Strong,
         };
         Ok(Request {
             consistency,
             text: fields.take_text("Statement").unwrap_or_default(),
             parameters: parameters
-                .map(|value| value.checked(Wording::Current))
+                .map(|value| value.validate(Wording::Current))
                 .collect::<Result<_, _>>()?,
-            old_on_failure: item_writes::old_on_failure(fields),
+            old_on_failure: item_writes::take_old_on_failure(fields),
         })
     }
 
-    /// Reads a statement that stands alone.
+    /// Parses a statement outside a transaction.
     pub fn statement(&self) -> Result<Statement, ApiError> {
-        match self.member()? {
+        match self.parse_in_transaction()? {
             Statement::Exists(_) => {
                 let alone = "EXISTS outside a transaction".to_owned();
-                Err(invalid(StatementError::Unsupported(alone).to_string()))
+                Err(validation_error(StatementError::Unsupported(alone).to_string()))
             }
             statement => Ok(statement),
         }
     }
 
-    /// Reads a member of a transaction.
-    pub fn member(&self) -> Result<Statement, ApiError> {
-        Statement::parse(&self.text, &self.parameters).map_err(|error| invalid(error.to_string()))
+    /// Parses a statement of a transaction.
+    pub fn parse_in_transaction(&self) -> Result<Statement, ApiError> {
+        Statement::parse(&self.text, &self.parameters)
+            .map_err(|error| validation_error(error.to_string()))
     }
 }

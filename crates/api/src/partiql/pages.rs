@@ -9,32 +9,32 @@
 use meridian_base::limits::PAGE_BYTES_MAX;
 use meridian_model::{Item, LazyItem};
 use meridian_partition::PageRequest;
-use meridian_wire::ApiError;
 
 use super::plan::Pages;
-use super::token::Place;
+use super::token::Cursor;
 use crate::backend::{Backend, Consistency};
-use crate::errors::backend as backend_error;
+use crate::errors::RequestError;
 use crate::indexes::index_source::Source;
-use crate::items::capacity::{Consumed, Report};
+use crate::items::capacity::{Consumed, ReturnCapacity};
 use crate::items::reads;
+use meridian_routing::fencing::Tokens;
 
-/// Most items of a page of several values of the partition key (AWS developer guide, "PartiQL
+/// The maximum number of items in a page that spans several partition key values (AWS developer guide, "PartiQL
 /// operators").
 const SEVERAL_VALUES_ITEMS_MAX: u32 = 10;
 
 /// Where a page begins and how much it may hold.
 #[derive(Debug)]
 pub struct Start {
-    /// The place that a token told.
-    pub place: Option<Place>,
+    /// The position decoded from `NextToken`.
+    pub cursor: Option<Cursor>,
     /// `Limit`
     pub limit: Option<u32>,
     pub consistency: Consistency,
-    pub report: Report,
+    pub return_capacity: ReturnCapacity,
 }
 
-/// A page.
+/// A page of results.
 #[derive(Debug)]
 pub struct Found {
     /// The items before their projection.
@@ -42,21 +42,23 @@ pub struct Found {
     /// The size of all items that were read.
     pub bytes: usize,
     pub consumed: Consumed,
-    /// Where to go on, and the key there.
-    pub next: Option<(Place, Item)>,
+    /// The position at which the next page resumes, and the key at that position.
+    pub next: Option<(Cursor, Item)>,
 }
 
 pub async fn run_pages(
     backend: &dyn Backend,
     pages: &Pages,
     start: Start,
-) -> Result<Found, ApiError> {
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Found, RequestError> {
     let source = Source::of(&pages.table, pages.index.as_deref(), start.consistency)?;
-    let whole = source.needs_items(reads::Select::Shown, pages.columns.attributes());
-    let several = (pages.ranges.len() > 1).then_some(SEVERAL_VALUES_ITEMS_MAX);
-    let mut limit = start.limit.into_iter().chain(several).min();
+    let whole = source.needs_items(reads::Select::Projected, pages.columns.attributes());
+    let items_max = (pages.ranges.len() > 1).then_some(SEVERAL_VALUES_ITEMS_MAX);
+    let mut limit = start.limit.into_iter().chain(items_max).min();
     let mut bytes_max = PAGE_BYTES_MAX;
-    let (first, mut after) = start.place.map_or((0, None), |place| (place.range, Some(place.key)));
+    let (first, mut after) =
+        start.cursor.map_or((0, None), |cursor| (cursor.range, Some(cursor.key)));
     let mut found =
         Found { items: Vec::new(), bytes: 0, consumed: Consumed::default(), next: None };
     for (number, bounds) in pages.ranges.iter().enumerate().skip(first) {
@@ -73,21 +75,23 @@ pub async fn run_pages(
             filter: pages.filter.clone(),
             count_only: false,
             index: source.local_read(whole),
-            vectors: start.report.vectors(&pages.table),
+            vectors: start.return_capacity.vectors(&pages.table),
         };
-        let page =
-            backend.page(&pages.table, source.global_name(), request, start.consistency).await;
-        let page = page.map_err(backend_error)?;
-        found.consumed.add(reads::consumed(source, &page, start.consistency));
+        let page = backend
+            .page(&pages.table, source.global_name(), request, start.consistency, fencing_tokens)
+            .await?;
+        found.consumed.add(reads::consumed_capacity(source, &page, start.consistency));
         let last = reads::last_key(source, &page)?;
         limit = limit.map(|limit| limit.saturating_sub(page.scanned));
         bytes_max = bytes_max.saturating_sub(page.bytes);
         found.bytes += page.bytes;
         found.items.extend(page.items);
         if let (Some(key), Some(last)) = (page.resume, last) {
-            let place = Place { range: number, key };
-            if goes_on(backend, pages, source, (&place, start.consistency)).await {
-                found.next = Some((place, last));
+            let cursor = Cursor { range: number, key };
+            if has_next_item(backend, pages, source, &cursor, start.consistency, fencing_tokens)
+                .await
+            {
+                found.next = Some((cursor, last));
             }
             break;
         }
@@ -95,17 +99,18 @@ pub async fn run_pages(
     Ok(found)
 }
 
-/// Tells whether an item stands behind a place, be it one that the filter keeps out. Where that
-/// cannot be read, there may be one.
-async fn goes_on(
+/// Whether any item follows a position, ignoring the filter. Returns true if the read fails.
+async fn has_next_item(
     backend: &dyn Backend,
     pages: &Pages,
     source: Source<'_>,
-    (place, consistency): (&Place, Consistency),
+    cursor: &Cursor,
+    consistency: Consistency,
+    fencing_tokens: Option<&Tokens>,
 ) -> bool {
-    for (number, bounds) in pages.ranges.iter().enumerate().skip(place.range) {
-        let (start, end) = match number == place.range {
-            true => reads::start_after(bounds.clone(), place.key.clone(), pages.reverse),
+    for (number, bounds) in pages.ranges.iter().enumerate().skip(cursor.range) {
+        let (start, end) = match number == cursor.range {
+            true => reads::start_after(bounds.clone(), cursor.key.clone(), pages.reverse),
             false => bounds.clone(),
         };
         let request = PageRequest {
@@ -119,7 +124,9 @@ async fn goes_on(
             index: source.local_read(false),
             vectors: Default::default(),
         };
-        let page = backend.page(&pages.table, source.global_name(), request, consistency).await;
+        let page = backend
+            .page(&pages.table, source.global_name(), request, consistency, fencing_tokens)
+            .await;
         if page.map_or(true, |page| page.scanned > 0) {
             return true;
         }

@@ -1,4 +1,4 @@
-//! Which operation a statement is.
+//! Maps a statement to the equivalent operation.
 
 use std::sync::Arc;
 
@@ -12,28 +12,27 @@ use meridian_wire::ApiError;
 use super::columns::Columns;
 use super::{select, writes};
 use crate::backend::Backend;
-use crate::errors::{WriteFault, expression};
+use crate::errors::{WriteFault, expression_error};
 use crate::items::reads::Bounds;
 use crate::tables::table_lookup;
+use meridian_routing::fencing::Tokens;
 
-/// What a statement asks of the backend.
+/// The backend calls that execute a statement.
 #[derive(Debug)]
 pub enum Plan {
     /// One item by its key.
-    One(OneRead),
+    SingleItem(ItemRead),
     /// Pages of the items of key ranges.
     Pages(Pages),
-    Write(OneWrite),
+    Write(ItemWrite),
 }
 
-/// GetItem, and a condition that its item must satisfy to be shown.
+/// A GetItem whose item is returned only if it satisfies the filter.
 #[derive(Debug)]
-pub struct OneRead {
+pub struct ItemRead {
     pub table: Arc<TableRecord>,
     pub key: Key,
-    /// What the item must satisfy.
     pub filter: Option<Condition>,
-    /// What is shown of it.
     pub columns: Columns,
 }
 
@@ -41,30 +40,28 @@ pub struct OneRead {
 #[derive(Debug)]
 pub struct Pages {
     pub table: Arc<TableRecord>,
-    /// The index to read; the table itself when there is none.
+    /// The index to read, or `None` for the table.
     pub index: Option<String>,
-    /// The values of the first partition attribute that are read; none for all of them.
+    /// The values of the first partition key attribute that are read, or `None` for a full scan.
     pub leading_keys: Option<Vec<AttributeValue>>,
     /// The ranges of encoded keys, in the order in which they are read; at least one.
     pub ranges: Vec<Bounds>,
-    /// Each range is one key of several that the statement names.
-    pub are_keys: bool,
-    /// Each range from its highest key to the lowest.
+    /// Whether each range is one of several keys that the statement lists.
+    pub has_listed_keys: bool,
+    /// Whether each range is read in descending key order.
     pub reverse: bool,
-    /// What items must satisfy.
     pub filter: Option<Condition>,
-    /// What is shown of them.
     pub columns: Columns,
 }
 
 /// PutItem, UpdateItem, DeleteItem, or the ConditionCheck of a transaction.
 #[derive(Debug)]
-pub struct OneWrite {
+pub struct ItemWrite {
     pub table: Arc<TableRecord>,
     pub write: Write,
-    /// What to answer with.
+    /// The `RETURNING` clause.
     pub returning: Option<Returning>,
-    /// Whether a condition that fails means that the item is there already.
+    /// Whether this is an INSERT, whose condition fails if the item already exists.
     pub inserts: bool,
 }
 
@@ -73,8 +70,9 @@ pub fn plan(
     backend: &dyn Backend,
     statement: Statement,
     old_on_failure: bool,
+    fencing_tokens: Option<&Tokens>,
 ) -> Result<Plan, WriteFault> {
-    let table = table_lookup::serving(backend, statement.table())?;
+    let table = table_lookup::serving_table(backend, statement.table(), fencing_tokens)?;
     plan_on(table, statement, old_on_failure)
 }
 
@@ -101,5 +99,5 @@ pub fn plan_on(
 
 /// Refuses a condition with paths into key attributes.
 pub fn check_condition(condition: &Condition, keys: &dyn KeyNames) -> Result<(), ApiError> {
-    condition.check_keys(keys).map_err(expression)
+    condition.check_keys(keys).map_err(expression_error)
 }

@@ -10,8 +10,8 @@
 //! - A Query cannot filter an index by an attribute that the index does not project. In a Scan such
 //!   an attribute is missing, also where the Scan is narrowed to the keys that an `OR` lists.
 //!
-//! Source: AWS developer guide, "PartiQL select statements", for what is a Scan; texts about
-//! `ORDER BY` are the service's as its clients report them. Tested by `partiql/tests.rs`.
+//! The AWS developer guide, "PartiQL select statements", defines which statements are Scans. The `ORDER BY` error
+//! messages are DynamoDB's, as reported by its users. Tested by `partiql/tests.rs`.
 
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -27,17 +27,17 @@ use meridian_model::{
 use meridian_wire::ApiError;
 
 use super::columns::Columns;
-use super::plan::{OneRead, Pages, Plan, check_condition};
+use super::plan::{ItemRead, Pages, Plan, check_condition};
 use super::terms::Terms;
 use crate::backend::Consistency;
-use crate::errors::{expression, invalid, key as key_error};
+use crate::errors::{expression_error, key_error, validation_error};
 use crate::indexes::index_source::Source;
 use crate::items::reads::{self, Bounds};
 
-/// Most values of the partition key in one statement (AWS developer guide, "PartiQL operators").
+/// The maximum number of values of the partition key in one statement (AWS developer guide, "PartiQL operators").
 const PARTITION_VALUES_MAX: usize = 50;
 
-/// Most key ranges of one statement: a token tells the number of one in a byte.
+/// The maximum number of key ranges in a statement. A token stores the index of a range in one byte.
 const RANGES_MAX: usize = 256;
 
 /// Plans a SELECT of a table.
@@ -54,47 +54,49 @@ pub fn plan(table: Arc<TableRecord>, statement: Select) -> Result<Plan, ApiError
     if statement.index.is_none()
         && let Some(key) = terms.take_key(&table.definition.key)
     {
-        let key = one_key(&table.definition.key, &key)?;
+        let key = parse_item_key(&table.definition.key, &key)?;
         let filter = terms.rest().map(Condition::new);
-        return Ok(Plan::One(OneRead { table, key, filter, columns }));
+        return Ok(Plan::SingleItem(ItemRead { table, key, filter, columns }));
     }
     let index = statement.index.clone();
     let mut leading_keys = None;
     let queried = partition_values(&keys, &mut terms);
     let is_query = queried.is_some();
-    let (ranges, reverse, are_keys) = match queried {
+    let (ranges, reverse, has_listed_keys) = match queried {
         Some(values) => {
-            leading_keys = Some(first_of(&values));
-            queries(&keys, values, &mut terms, (&statement.order, index.is_some()))?
+            leading_keys = Some(leading_values(&values));
+            query_ranges(&keys, values, &mut terms, &statement.order, index.is_some())?
         }
-        None if statement.order.is_empty() => match one_by_one(&keys, &terms, index.is_some()) {
-            Some((ranges, values)) => {
-                leading_keys = Some(values);
-                (ranges, false, true)
+        None if statement.order.is_empty() => {
+            match listed_key_ranges(&keys, &terms, index.is_some()) {
+                Some((ranges, values)) => {
+                    leading_keys = Some(values);
+                    (ranges, false, true)
+                }
+                None => (vec![(Bound::Unbounded, Bound::Unbounded)], false, false),
             }
-            None => (vec![(Bound::Unbounded, Bound::Unbounded)], false, false),
-        },
+        }
         None => {
-            return Err(invalid(
+            return Err(validation_error(
                 "Must have at least one non-optional hash key condition in WHERE clause when using \
                  ORDER BY clause.",
             ));
         }
     };
-    source.check_shown(reads::Select::Shown, columns.attributes())?;
+    source.check_projected(reads::Select::Projected, columns.attributes())?;
     let filter = match terms.rest().map(Condition::new) {
         Some(filter) if is_query => {
             source.check_filter(&filter)?;
             Some(filter)
         }
-        of_scan => of_scan.map(|filter| source.filter(filter)),
+        scan_filter => scan_filter.map(|filter| source.filter(filter)),
     };
     Ok(Plan::Pages(Pages {
         table,
         index,
         leading_keys,
         ranges,
-        are_keys,
+        has_listed_keys,
         reverse,
         filter,
         columns,
@@ -114,54 +116,55 @@ fn partition_values(keys: &KeyAttributes, terms: &mut Terms) -> Option<Vec<Vec<A
 }
 
 /// The first value of each key.
-fn first_of(keys: &[Vec<AttributeValue>]) -> Vec<AttributeValue> {
+fn leading_values(keys: &[Vec<AttributeValue>]) -> Vec<AttributeValue> {
     keys.iter().filter_map(|values| values.first().cloned()).collect()
 }
 
-/// The ranges of whole keys, one each, where the terms name nothing but some; with the first value of each.
-fn one_by_one(
+/// If the terms restrict the statement to a list of full keys, returns one range per key and each key's first value.
+fn listed_key_ranges(
     keys: &KeyAttributes,
     terms: &Terms,
-    of_index: bool,
+    is_index: bool,
 ) -> Option<(Vec<Bounds>, Vec<AttributeValue>)> {
     let attributes: Vec<KeyAttribute> = keys.all().cloned().collect();
     let found = terms.whole_keys(&attributes, RANGES_MAX)?;
-    let leading = first_of(&found);
+    let leading = leading_values(&found);
     let ranges = found.into_iter().map(|mut key| {
         let sort = key.split_off(keys.partition.len());
         let sort = keys.sort.iter().zip(sort);
         let sort = sort.map(|(one, value)| (one.name.clone(), SortCondition::Equal(value)));
-        // What cannot be a key is no fault here: it is compared with, and equals nothing.
-        range(keys, key, sort.collect(), of_index).ok()
+        // An invalid key value is not an error here. The filter compares it, and it matches nothing.
+        range(keys, key, sort.collect(), is_index).ok()
     });
     Some((ranges.collect::<Option<_>>()?, leading))
 }
 
-/// The ranges of values of the partition key, whether each is read backwards, and whether each is one key of
-/// several with that value. Takes what is said of the sort key out of the terms.
-fn queries(
+/// Returns the ranges for the partition key values, whether they are read in reverse, and whether each range is one of
+/// several listed keys. Removes the sort key conditions from `terms`.
+fn query_ranges(
     keys: &KeyAttributes,
     mut values: Vec<Vec<AttributeValue>>,
     terms: &mut Terms,
-    (order, of_index): (&[Order], bool),
+    order: &[Order],
+    is_index: bool,
 ) -> Result<(Vec<Bounds>, bool, bool), ApiError> {
     if values.len() > PARTITION_VALUES_MAX {
-        return Err(invalid(format!(
+        return Err(validation_error(format!(
             "The IN operator is provided with too many operands for a partition key; number of \
              operands: {}",
             values.len()
         )));
     }
-    let reverse = in_order(order, keys, &mut values)?;
-    let most = RANGES_MAX / values.len().max(1);
-    let mut sorts = sort_conditions(keys, terms, most);
+    let reverse = sort_partitions(order, keys, &mut values)?;
+    let max_values = RANGES_MAX / values.len().max(1);
+    let mut sorts = sort_conditions(keys, terms, max_values);
     if reverse {
         sorts.reverse();
     }
     let mut ranges = Vec::with_capacity(values.len() * sorts.len());
     for value in values {
         for sort in sorts.iter().filter(|sort| !matches_nothing(keys, &value, sort)) {
-            ranges.push(range(keys, value.clone(), sort.clone(), of_index)?);
+            ranges.push(range(keys, value.clone(), sort.clone(), is_index)?);
         }
     }
     Ok((ranges, reverse, sorts.len() > 1))
@@ -182,53 +185,53 @@ fn matches_nothing(
             .any(|(key, value)| KeyKind::of(value) != Some(key.kind))
 }
 
-/// Takes the conditions on the sort attributes that a range can say: equalities from the first one
-/// on, and one more of any kind. A choice of up to `most` values is a range for each, in order.
+/// Takes the sort key conditions that a range can express: equalities on the leading attributes, followed by one
+/// condition of any kind. A list of up to `max_values` alternatives yields one range per value, in order.
 fn sort_conditions(
     keys: &KeyAttributes,
     terms: &mut Terms,
-    most: usize,
+    max_values: usize,
 ) -> Vec<Vec<(String, SortCondition)>> {
     let mut found = Vec::new();
     for attribute in &keys.sort {
         let fits = |value: &AttributeValue| {
             KeyKind::of(value) == Some(attribute.kind) && check_sort_value(attribute, value).is_ok()
         };
-        if let Some(mut values) = terms.take_choice(&attribute.name, most, fits) {
-            values.sort_by(by_value);
+        if let Some(mut values) = terms.take_choice(&attribute.name, max_values, fits) {
+            values.sort_by(compare_key_values);
             let one = |value| (attribute.name.clone(), SortCondition::Equal(value));
             let ranges = values.into_iter().map(|value| [found.as_slice(), &[one(value)]].concat());
             return ranges.collect();
         }
         let Some(condition) = terms.take_sort(&attribute.name) else { break };
-        let goes_on = matches!(&condition, SortCondition::Equal(value) if fits(value));
+        let is_equality = matches!(&condition, SortCondition::Equal(value) if fits(value));
         found.push((attribute.name.clone(), condition));
-        if !goes_on {
+        if !is_equality {
             break;
         }
     }
     vec![found]
 }
 
-/// Reads the key of one item. What is wrong with it is told as of a key condition.
-fn one_key(schema: &KeySchema, key: &Item) -> Result<Key, ApiError> {
+/// Parses the key of one item. Errors have the messages of an invalid key condition.
+fn parse_item_key(schema: &KeySchema, key: &Item) -> Result<Key, ApiError> {
     let terms = key.iter().map(|(name, value)| (name.clone(), SortCondition::Equal(value.clone())));
-    KeyConditionTerms::new(terms.collect()).bind(&schema.into()).map_err(expression)?;
-    schema.key_exact(key).map_err(key_error)
+    KeyConditionTerms::new(terms.collect()).bind(&schema.into()).map_err(expression_error)?;
+    schema.parse_key(key).map_err(key_error)
 }
 
-/// The keys of one value of the partition key.
+/// The key range for one partition key value and its sort key conditions.
 fn range(
     keys: &KeyAttributes,
     values: Vec<AttributeValue>,
     sort: Vec<(String, SortCondition)>,
-    of_index: bool,
+    is_index: bool,
 ) -> Result<Bounds, ApiError> {
     let named = keys.partition.iter().zip(values);
     let equal = named.map(|(key, value)| (key.name.clone(), SortCondition::Equal(value)));
     let terms = equal.chain(sort).collect();
-    let bound = KeyConditionTerms::new(terms).bind(keys).map_err(expression)?;
-    Ok(if of_index { bound.index_bounds() } else { bound.bounds() })
+    let bound = KeyConditionTerms::new(terms).bind(keys).map_err(expression_error)?;
+    Ok(if is_index { bound.index_bounds() } else { bound.bounds() })
 }
 
 fn check_order(order: &[Order], has_where: bool, keys: &KeyAttributes) -> Result<(), ApiError> {
@@ -236,19 +239,21 @@ fn check_order(order: &[Order], has_where: bool, keys: &KeyAttributes) -> Result
         return Ok(());
     }
     if !has_where {
-        return Err(invalid("Must have WHERE clause in the statement when using ORDER BY clause."));
+        return Err(validation_error(
+            "Must have WHERE clause in the statement when using ORDER BY clause.",
+        ));
     }
     match order.iter().find(|one| !keys.contains(&one.attribute)) {
         None => Ok(()),
-        Some(one) => Err(invalid(format!(
+        Some(one) => Err(validation_error(format!(
             "Variable reference {} in ORDER BY clause must be part of the primary key",
             one.attribute
         ))),
     }
 }
 
-/// Puts the values of the partition key in order; returns whether each is read backwards.
-fn in_order(
+/// Sorts the partition key values, and returns whether each partition is read in reverse.
+fn sort_partitions(
     order: &[Order],
     keys: &KeyAttributes,
     values: &mut [Vec<AttributeValue>],
@@ -257,29 +262,33 @@ fn in_order(
         |one: &&Order| keys.partition.iter().any(|attribute| attribute.name == one.attribute);
     let first_is_sort = order.first().is_some_and(|one| !is_partition(&one));
     if first_is_sort && values.len() > 1 {
-        return Err(invalid(
+        return Err(validation_error(
             "ORDER BY a sort key is supported for one value of the partition key only, or behind \
              the partition key",
         ));
     }
-    // Several partition attributes have one value each, which is in order.
+    // A composite partition key has only one value, so it needs no sorting.
     if let Some(by_partition) = order.iter().find(is_partition) {
         values.sort_by(|one, two| {
-            let order =
-                one.first().zip(two.first()).map_or(Ordering::Equal, |(a, b)| by_value(a, b));
+            let order = one
+                .first()
+                .zip(two.first())
+                .map_or(Ordering::Equal, |(a, b)| compare_key_values(a, b));
             if by_partition.descending { order.reverse() } else { order }
         });
     }
     let mut by_sort = order.iter().filter(|one| !is_partition(one)).map(|one| one.descending);
     let first = by_sort.next().unwrap_or(false);
     if by_sort.any(|other| other != first) {
-        return Err(invalid("ORDER BY several sort attributes is supported in one direction only"));
+        return Err(validation_error(
+            "ORDER BY several sort attributes is supported in one direction only",
+        ));
     }
     Ok(first)
 }
 
 /// Orders key values of one kind.
-fn by_value(one: &AttributeValue, two: &AttributeValue) -> Ordering {
+fn compare_key_values(one: &AttributeValue, two: &AttributeValue) -> Ordering {
     match (one, two) {
         (AttributeValue::S(one), AttributeValue::S(two)) => one.cmp(two),
         (AttributeValue::N(one), AttributeValue::N(two)) => one.cmp(two),

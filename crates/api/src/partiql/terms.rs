@@ -1,4 +1,4 @@
-//! What a condition says of keys.
+//! Extracts key conditions from a `WHERE` clause.
 //!
 //! A condition is split at its outermost `AND`s. Terms that a key range can express are extracted,
 //! and the rest remains a condition.
@@ -35,7 +35,7 @@ impl Terms {
         }
     }
 
-    /// What was not taken out.
+    /// The conjunction of the terms that have not been taken.
     pub fn rest(self) -> Option<Predicate> {
         Predicate::all(self.parts)
     }
@@ -51,85 +51,86 @@ impl Terms {
     pub fn take_equal(&mut self, attributes: &[KeyAttribute]) -> Option<Vec<AttributeValue>> {
         let mut left = self.clone();
         let values =
-            attributes.iter().map(|attribute| left.take(|part| equal(part, &attribute.name)));
+            attributes.iter().map(|attribute| left.take(|part| as_equality(part, &attribute.name)));
         let values = values.collect::<Option<Vec<_>>>()?;
         *self = left;
         Some(values)
     }
 
-    /// Takes the values that an attribute may equal: of `=`, of `IN`, or of `OR`s of them. Each
-    /// value is told once, in the order of the text.
+    /// Takes the values that an attribute may equal, from `=`, `IN`, or an `OR` of those. Returns distinct values in
+    /// the order of the statement.
     pub fn take_values(&mut self, name: &str) -> Option<Vec<AttributeValue>> {
         let values = self
-            .take(|part| equal(part, name).map(|value| vec![value]))
-            .or_else(|| self.take(|part| any_of(part, name)))?;
-        let mut once: Vec<AttributeValue> = Vec::with_capacity(values.len());
+            .take(|part| as_equality(part, name).map(|value| vec![value]))
+            .or_else(|| self.take(|part| as_alternatives(part, name)))?;
+        let mut distinct: Vec<AttributeValue> = Vec::with_capacity(values.len());
         for value in values {
-            if !once.contains(&value) {
-                once.push(value);
+            if !distinct.contains(&value) {
+                distinct.push(value);
             }
         }
-        Some(once)
+        Some(distinct)
     }
 
-    /// Takes the values that a sort key may equal, where there is a choice of up to `most` of them and
-    /// `fits` lets each be one.
+    /// Takes the alternative values of a sort key, if there are at most `max_values` and all satisfy `fits`.
     pub fn take_choice(
         &mut self,
         name: &str,
-        most: usize,
+        max_values: usize,
         fits: impl Fn(&AttributeValue) -> bool,
     ) -> Option<Vec<AttributeValue>> {
-        if self.parts.iter().any(|part| equal(part, name).is_some()) {
+        if self.parts.iter().any(|part| as_equality(part, name).is_some()) {
             return None;
         }
         let mut left = self.clone();
         let values = left.take_values(name)?;
-        if values.len() > most || !values.iter().all(fits) {
+        if values.len() > max_values || !values.iter().all(fits) {
             return None;
         }
         *self = left;
         Some(values)
     }
 
-    /// The whole keys, up to `most`, that items may have, where an `OR` has at least one on each of
-    /// its sides. Nothing is taken out: the sides may say more.
+    /// Returns up to `max_values` full keys that items can match, if every branch of an `OR` specifies at least one. No
+    /// term is removed, because the branches may have further conditions.
     pub fn whole_keys(
         &self,
         attributes: &[KeyAttribute],
-        most: usize,
+        max_values: usize,
     ) -> Option<Vec<Vec<AttributeValue>>> {
         let of_part = |part: &Predicate| {
-            let Predicate::Or(sides) = part else { return None };
+            let Predicate::Or(branches) = part else { return None };
             let mut keys: Vec<Vec<AttributeValue>> = Vec::new();
-            for side in sides {
-                let mut side_terms = Terms { parts: Vec::new() };
-                side_terms.add(side);
-                for key in side_terms.keys(attributes, most)? {
+            for branch in branches {
+                let mut branch_terms = Terms { parts: Vec::new() };
+                branch_terms.add(branch);
+                for key in branch_terms.keys(attributes, max_values)? {
                     if !keys.contains(&key) {
                         keys.push(key);
                     }
                 }
             }
-            (keys.len() <= most).then_some(keys)
+            (keys.len() <= max_values).then_some(keys)
         };
         self.parts.iter().find_map(of_part)
     }
 
-    /// Every key that has one of the values that are said of each attribute.
+    /// The Cartesian product of the values that the terms allow for each attribute.
     fn keys(
         mut self,
         attributes: &[KeyAttribute],
-        most: usize,
+        max_values: usize,
     ) -> Option<Vec<Vec<AttributeValue>>> {
-        if let Some(keys) = self.whole_keys(attributes, most) {
+        if let Some(keys) = self.whole_keys(attributes, max_values) {
             return Some(keys);
         }
         let mut keys = vec![Vec::new()];
         for attribute in attributes {
             let values = self.take_values(&attribute.name)?;
-            let is_no_key = |value| value_bytes(value) > PARTITION_KEY_BYTES_MAX;
-            if keys.len().saturating_mul(values.len()) > most || values.iter().any(is_no_key) {
+            let is_too_long = |value| value_bytes(value) > PARTITION_KEY_BYTES_MAX;
+            if keys.len().saturating_mul(values.len()) > max_values
+                || values.iter().any(is_too_long)
+            {
                 return None;
             }
             let longer = |key: &Vec<AttributeValue>| {
@@ -143,17 +144,17 @@ impl Terms {
         Some(keys)
     }
 
-    /// Takes one condition on a sort key, an equality before any other.
+    /// Takes one condition on a sort key, preferring an equality.
     pub fn take_sort(&mut self, name: &str) -> Option<SortCondition> {
-        let equality = self.take(|part| equal(part, name).map(SortCondition::Equal));
-        equality.or_else(|| self.take(|part| range(part, name)))
+        let equality = self.take(|part| as_equality(part, name).map(SortCondition::Equal));
+        equality.or_else(|| self.take(|part| as_sort_condition(part, name)))
     }
 
-    /// Takes the first part out that `read` can read.
+    /// Removes the first term that `read` recognizes.
     fn take<T>(&mut self, read: impl Fn(&Predicate) -> Option<T>) -> Option<T> {
-        let (at, found) =
-            self.parts.iter().enumerate().find_map(|(at, part)| Some((at, read(part)?)))?;
-        self.parts.remove(at);
+        let (index, found) =
+            self.parts.iter().enumerate().find_map(|(index, part)| Some((index, read(part)?)))?;
+        self.parts.remove(index);
         Some(found)
     }
 }
@@ -162,8 +163,8 @@ fn is_attribute(path: &Path, name: &str) -> bool {
     path.steps.is_empty() && *path.attribute == *name
 }
 
-/// Reads `name comparator value`, whichever way round it is written.
-fn compared(part: &Predicate, name: &str) -> Option<(Comparator, AttributeValue)> {
+/// Recognizes a comparison of the named attribute with a value, in either operand order.
+fn as_comparison(part: &Predicate, name: &str) -> Option<(Comparator, AttributeValue)> {
     let Predicate::Compare { comparator, left, right } = part else { return None };
     match (left, right) {
         (Operand::Path(path), Operand::Value(value)) if is_attribute(path, name) => {
@@ -176,12 +177,12 @@ fn compared(part: &Predicate, name: &str) -> Option<(Comparator, AttributeValue)
     }
 }
 
-fn equal(part: &Predicate, name: &str) -> Option<AttributeValue> {
-    let (comparator, value) = compared(part, name)?;
+fn as_equality(part: &Predicate, name: &str) -> Option<AttributeValue> {
+    let (comparator, value) = as_comparison(part, name)?;
     (comparator == Comparator::Equal).then_some(value)
 }
 
-fn any_of(part: &Predicate, name: &str) -> Option<Vec<AttributeValue>> {
+fn as_alternatives(part: &Predicate, name: &str) -> Option<Vec<AttributeValue>> {
     match part {
         Predicate::In { operand: Operand::Path(path), list } if is_attribute(path, name) => {
             let values = list.iter().map(|operand| match operand {
@@ -191,14 +192,15 @@ fn any_of(part: &Predicate, name: &str) -> Option<Vec<AttributeValue>> {
             values.collect()
         }
         Predicate::Or(parts) => {
-            let values: Option<Vec<_>> = parts.iter().map(|part| any_of(part, name)).collect();
+            let values: Option<Vec<_>> =
+                parts.iter().map(|part| as_alternatives(part, name)).collect();
             values.map(|values| values.concat())
         }
-        part => equal(part, name).map(|value| vec![value]),
+        part => as_equality(part, name).map(|value| vec![value]),
     }
 }
 
-fn range(part: &Predicate, name: &str) -> Option<SortCondition> {
+fn as_sort_condition(part: &Predicate, name: &str) -> Option<SortCondition> {
     match part {
         Predicate::Between {
             operand: Operand::Path(path),
@@ -213,7 +215,7 @@ fn range(part: &Predicate, name: &str) -> Option<SortCondition> {
             Some(SortCondition::BeginsWith(AttributeValue::clone(prefix)))
         }
         part => {
-            let (comparator, value) = compared(part, name)?;
+            let (comparator, value) = as_comparison(part, name)?;
             match comparator {
                 Comparator::Equal => Some(SortCondition::Equal(value)),
                 Comparator::NotEqual => None,

@@ -10,7 +10,7 @@ use meridian_partition::Action;
 use meridian_wire::ApiError;
 
 use super::Plan;
-use super::plan::{OneWrite, Pages, plan_on};
+use super::plan::{ItemWrite, Pages, plan_on};
 use super::terms::Terms;
 use crate::tests::table;
 
@@ -33,7 +33,7 @@ fn pages(where_clause: &str) -> Pages {
     }
 }
 
-fn write(text: &str) -> OneWrite {
+fn write(text: &str) -> ItemWrite {
     match planned(text) {
         Ok(Plan::Write(write)) => write,
         other => panic!("{text}: {other:?}"),
@@ -77,7 +77,7 @@ fn terms_are_taken_out() {
 #[test]
 fn the_whole_key_is_one_read() {
     let one = planned("SELECT * FROM \"t-1\" WHERE x = 1 AND sk = 2 AND 'a' = pk");
-    let Ok(Plan::One(read)) = one else { panic!("{one:?}") };
+    let Ok(Plan::SingleItem(read)) = one else { panic!("{one:?}") };
     assert_eq!(read.key.sort, Some(number("2")));
     assert_eq!(read.filter.expect("x").to_string(), "#n0 = :v0");
 }
@@ -122,7 +122,7 @@ fn reads_are_no_wider_than_they_must() {
 fn writes_state_what_must_be_there() {
     let insert = write("INSERT INTO \"t-1\" VALUE {'pk': 'a', 'sk': 1}");
     assert!(insert.inserts && matches!(insert.write.action, Action::Put(_)));
-    let condition = |write: &OneWrite| write.write.condition.as_ref().map(ToString::to_string);
+    let condition = |write: &ItemWrite| write.write.condition.as_ref().map(ToString::to_string);
     assert_eq!(condition(&insert).as_deref(), Some("attribute_not_exists(#n0)"));
 
     let update = write("UPDATE \"t-1\" SET x = 1 WHERE pk = 'a' AND y = 2 AND sk = 1");
@@ -138,7 +138,8 @@ fn too_many_ranges_are_a_filter() {
     let numbers = |count: usize| (0..count).map(|n| n.to_string()).collect::<Vec<_>>().join(", ");
     for (partitions, values, ranges) in [(1, 100, 100), (2, 100, 200), (3, 100, 3), (50, 5, 250)] {
         let partitions: Vec<String> = (0..partitions).map(|n| format!("'p{n}'")).collect();
-        let (partitions, values) = (partitions.join(", "), numbers(values));
+        let partitions = partitions.join(", ");
+        let values = numbers(values);
         let pages = pages(&format!("WHERE pk IN [{partitions}] AND sk IN [{values}]"));
         assert_eq!((pages.ranges.len(), pages.filter.is_some()), (ranges, ranges == 3));
     }

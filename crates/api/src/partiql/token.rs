@@ -19,30 +19,30 @@ use xxhash_rust::xxh64::xxh64;
 use super::Request;
 use super::plan::Pages;
 use crate::backend::Consistency;
-use crate::errors::invalid;
+use crate::errors::validation_error;
 use crate::indexes::index_source::Source;
 use crate::items::reads;
 
-/// For a plan whose ranges release 0.1.0 also reads.
+/// The token version of a plan whose ranges are the same as in release 0.1.0.
 const VERSION: u8 = 1;
-/// For a plan that reads key by key where release 0.1.0 reads one range. That release rejects such
-/// a token.
+/// The token version of a plan that reads listed keys separately, where release 0.1.0 reads one
+/// range. That release rejects such a token.
 const VERSION_OF_KEYS: u8 = 2;
 
 fn version(pages: &Pages) -> u8 {
-    if pages.are_keys { VERSION_OF_KEYS } else { VERSION }
+    if pages.has_listed_keys { VERSION_OF_KEYS } else { VERSION }
 }
 
-/// What tells one statement with its parameters from others.
+/// A hash of a statement and its parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fingerprint([u8; 8]);
 
-/// A place in the ranges of a plan.
+/// A position in the ranges of a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
-    /// The number of the range.
+pub struct Cursor {
+    /// The index of the range.
     pub range: usize,
-    /// The encoded key after which to go on.
+    /// The encoded key after which the read resumes.
     pub key: Vec<u8>,
 }
 
@@ -57,43 +57,43 @@ impl Fingerprint {
         Fingerprint(xxh64(&bytes, 0).to_be_bytes())
     }
 
-    pub fn token(self, place: &Place, pages: &Pages) -> Result<String, ApiError> {
+    pub fn token(self, cursor: &Cursor, pages: &Pages) -> Result<String, ApiError> {
         // A plan has at most 256 ranges.
-        let range = u8::try_from(place.range).map_err(|_| ApiError::InternalServerError)?;
+        let range = u8::try_from(cursor.range).map_err(|_| ApiError::InternalServerError)?;
         let mut bytes = vec![version(pages)];
         bytes.extend_from_slice(&self.0);
         bytes.push(range);
-        bytes.extend_from_slice(&place.key);
+        bytes.extend_from_slice(&cursor.key);
         Ok(STANDARD.encode(bytes))
     }
 
-    /// Reads a token that was given for a plan of this statement.
-    pub fn place(self, token: &str, pages: &Pages) -> Result<Place, ApiError> {
-        let bytes = STANDARD.decode(token).map_err(|_| malformed())?;
+    /// Decodes a token, and checks that it was issued for this statement.
+    pub fn cursor(self, token: &str, pages: &Pages) -> Result<Cursor, ApiError> {
+        let bytes = STANDARD.decode(token).map_err(|_| malformed_token_error())?;
         let Some((_, rest)) = bytes.split_first().filter(|(first, _)| **first == version(pages))
         else {
-            return Err(malformed());
+            return Err(malformed_token_error());
         };
-        let (fingerprint, rest) = rest.split_at_checked(8).ok_or_else(malformed)?;
+        let (fingerprint, rest) = rest.split_at_checked(8).ok_or_else(malformed_token_error)?;
         if fingerprint != self.0 {
-            return Err(mismatch());
+            return Err(token_mismatch_error());
         }
-        let [range, key @ ..] = rest else { return Err(malformed()) };
+        let [range, key @ ..] = rest else { return Err(malformed_token_error()) };
         let range = usize::from(*range);
-        let bounds = pages.ranges.get(range).ok_or_else(malformed)?;
+        let bounds = pages.ranges.get(range).ok_or_else(malformed_token_error)?;
         let source = Source::of(&pages.table, pages.index.as_deref(), Consistency::Eventual)?;
-        if source.key_of(key).is_err() || !reads::within(bounds, key) {
-            return Err(malformed());
+        if source.key_of(key).is_err() || !reads::is_within(bounds, key) {
+            return Err(malformed_token_error());
         }
-        Ok(Place { range, key: key.to_vec() })
+        Ok(Cursor { range, key: key.to_vec() })
     }
 }
 
-/// Says that a token belongs to another statement.
-pub fn mismatch() -> ApiError {
-    invalid("NextToken does not match request")
+/// The error for a token of another statement.
+pub fn token_mismatch_error() -> ApiError {
+    validation_error("NextToken does not match request")
 }
 
-fn malformed() -> ApiError {
-    invalid("The provided NextToken is invalid")
+fn malformed_token_error() -> ApiError {
+    validation_error("The provided NextToken is invalid")
 }

@@ -7,9 +7,9 @@
 
 use serde_json::{Map, Value};
 
-/// `Version` of a document that states none (AWS: policy elements).
+/// The default `Version` of a document (AWS: policy elements).
 const VERSION: &str = "2008-10-17";
-/// The order of members; others follow.
+/// The canonical order of members. Unlisted members follow.
 const DOCUMENT: [&str; 3] = ["Version", "Id", "Statement"];
 const STATEMENT: [&str; 9] = [
     "Sid",
@@ -25,21 +25,22 @@ const STATEMENT: [&str; 9] = [
 /// Digits of an account's id.
 const ACCOUNT_DIGITS: usize = 12;
 
-/// A document as it is shown.
-pub fn shown(text: &str) -> String {
-    let Some(mut document) = read(text) else { return text.to_owned() };
+/// Returns the canonical form of a document.
+pub fn canonical(text: &str) -> String {
+    let Some(mut document) = parse_normalized(text) else { return text.to_owned() };
     document.entry("Version").or_insert_with(|| VERSION.into());
     Value::Object(in_order(document, &DOCUMENT)).to_string()
 }
 
-/// True for two documents that the service takes for one. One that states no `Version` is another than
-/// one that states what it means.
+/// Whether DynamoDB considers two documents equal. A document without a `Version` differs from one that specifies the
+/// default.
 pub fn is_same(one: &str, other: &str) -> bool {
-    let (one, other) = (read(one), read(other));
+    let one = parse_normalized(one);
+    let other = parse_normalized(other);
     one.is_some() && one == other
 }
 
-fn read(text: &str) -> Option<Map<String, Value>> {
+fn parse_normalized(text: &str) -> Option<Map<String, Value>> {
     let mut document: Map<String, Value> = serde_json::from_str(text).ok()?;
     if let Some(statements) = document.remove("Statement") {
         let statements = match statements {
@@ -51,33 +52,33 @@ fn read(text: &str) -> Option<Map<String, Value>> {
     Some(document)
 }
 
-fn statement(stated: Value) -> Value {
-    let Value::Object(members) = stated else { return stated };
+fn statement(specified: Value) -> Value {
+    let Value::Object(members) = specified else { return specified };
     let member = |(name, value): (String, Value)| {
         let value = match (name.as_str(), value) {
-            ("Principal" | "NotPrincipal", Value::Object(kinds)) => {
-                Value::Object(kinds.into_iter().map(principals).collect())
-            }
+            ("Principal" | "NotPrincipal", Value::Object(kinds)) => Value::Object(
+                kinds.into_iter().map(|(kind, specified)| principals(kind, specified)).collect(),
+            ),
             ("Condition", Value::Object(operators)) => operators
                 .into_iter()
                 .map(|(operator, keys)| match keys {
                     Value::Object(keys) => {
-                        let keys = keys.into_iter().map(|(key, value)| (key, single(value)));
+                        let keys = keys.into_iter().map(|(key, value)| (key, unwrap_single(value)));
                         (operator, Value::Object(keys.collect()))
                     }
                     other => (operator, other),
                 })
                 .collect::<Map<_, _>>()
                 .into(),
-            (_, value) => single(value),
+            (_, value) => unwrap_single(value),
         };
         (name, value)
     };
     Value::Object(in_order(members.into_iter().map(member).collect(), &STATEMENT))
 }
 
-/// The principals of one kind.
-fn principals((kind, stated): (String, Value)) -> (String, Value) {
+/// Normalizes the principals of one kind.
+fn principals(kind: String, specified: Value) -> (String, Value) {
     let is_account =
         |text: &str| text.len() == ACCOUNT_DIGITS && text.bytes().all(|byte| byte.is_ascii_digit());
     let named = |one: Value| match one {
@@ -86,15 +87,15 @@ fn principals((kind, stated): (String, Value)) -> (String, Value) {
         }
         other => other,
     };
-    let named = match single(stated) {
+    let named = match unwrap_single(specified) {
         Value::Array(list) => list.into_iter().map(named).collect(),
         one => named(one),
     };
     (kind, named)
 }
 
-/// A list of one element as that element.
-fn single(value: Value) -> Value {
+/// Unwraps a list that has a single element.
+fn unwrap_single(value: Value) -> Value {
     match value {
         Value::Array(mut list) if list.len() == 1 => list.remove(0),
         other => other,

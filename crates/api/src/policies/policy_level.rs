@@ -24,13 +24,13 @@ fn check_extended(policy: &Policy, level: FeatureLevel) -> Result<(), NotFinaliz
     }
 }
 
-/// Returns an equivalent of an archived resource policy that may be stored at this level; none if the
-/// policy itself may be. A restore must not depend on finalizing an upgrade.
+/// Rewrites an archived resource policy into an equivalent that this feature level allows, so that
+/// a restore does not depend on finalizing an upgrade. Returns `None` if no rewrite is needed.
 pub fn downgraded(text: &str, level: FeatureLevel) -> Option<String> {
     let policy =
         Policy::of_resource(text).ok().filter(|policy| check_extended(policy, level).is_err())?;
     let mut document: Map<String, Value> = serde_json::from_str(text).ok()?;
-    // A statement that is not in a list is the only one, and so the extended one.
+    // If `Statement` is not a list, its single statement is the unsupported one, and stays removed.
     if let Some(Value::Array(statements)) = document.remove("Statement") {
         let is_kept = |position| !policy.extended_statements().contains(&position);
         let kept = statements.into_iter().enumerate().filter(|(position, _)| is_kept(*position));
@@ -72,7 +72,8 @@ mod tests {
             assert_eq!(check(&Policy::of_resource(&text).unwrap(), level), Ok(()));
             serde_json::from_str::<Value>(&text).ok()
         };
-        let (old, mixed) = (FeatureLevel::BASELINE, json!([other, deny, other]));
+        let old = FeatureLevel::BASELINE;
+        let mixed = json!([other, deny, other]);
         assert_eq!(at(old, mixed.clone()), Some(json!({"Id": "a", "Statement": [deny]})));
         assert_eq!(at(old, json!([other])), Some(json!({"Id": "a"})));
         assert_eq!(at(old, other), Some(json!({"Id": "a"})));

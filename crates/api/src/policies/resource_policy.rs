@@ -12,16 +12,16 @@ use meridian_wire::{ApiError, Fields};
 use serde_json::Value;
 
 use crate::backend::ChangeError;
-use crate::errors::{invalid, invalid_parameter};
+use crate::errors::{invalid_parameter_error, validation_error};
 use crate::policies::policy_level;
-use crate::tables::resources::{Asks, Resource};
+use crate::tables::resources::{Resource, ResourceAspect};
 
-/// Shortest id of a principal: an account's (AWS: policy elements).
+/// The minimum length of a principal id, which is that of an account id (AWS: policy elements).
 const PRINCIPAL_CHARACTERS_MIN: usize = 12;
-/// What `ExpectedRevisionId` says of a table without policy (AWS: PutResourcePolicy).
+/// The `ExpectedRevisionId` that requires the table to have no policy (AWS: PutResourcePolicy).
 const NO_POLICY: &str = "NO_POLICY";
 
-/// Actions that a policy of a table can be about (AWS: operations supported by resource-based policies).
+/// The actions allowed in a table policy (AWS: operations supported by resource-based policies).
 const TABLE_ACTIONS: [&str; 39] = [
     "BatchGetItem",
     "BatchWriteItem",
@@ -63,63 +63,68 @@ const TABLE_ACTIONS: [&str; 39] = [
     "UpdateTableReplicaAutoScaling",
     "UpdateTimeToLive",
 ];
-/// Those that only a policy of a stream can be about.
+/// The actions allowed only in a stream policy.
 const STREAM_ACTIONS: [&str; 3] = ["DescribeStream", "GetRecords", "GetShardIterator"];
 
-/// Checks a document of a table, or of a stream: JSON, an object, of at most 20 KB, with statements that
-/// the service takes and that the feature level allows. Returns it as it is kept: without spaces between
-/// its parts.
-pub fn document(text: &str, is_of_stream: bool, level: FeatureLevel) -> Result<String, ApiError> {
+/// Validates a table or stream policy. It must be a JSON object of at most 20 KB, with statements that DynamoDB accepts
+/// and the feature level allows. Returns the stored form, which has no whitespace outside strings.
+pub fn validate_document(
+    text: &str,
+    is_of_stream: bool,
+    level: FeatureLevel,
+) -> Result<String, ApiError> {
     if text.len() > DOCUMENT_BYTES_MAX {
-        return Err(invalid_parameter(format!(
+        return Err(invalid_parameter_error(format!(
             "Maximum policy size of {DOCUMENT_BYTES_MAX} bytes exceeded"
         )));
     }
     let kept = compact(text);
     if kept == "null" {
-        return Err(wrong("This text appears not to be a policy"));
+        return Err(invalid_document_error("This text appears not to be a policy"));
     }
     let document = serde_json::from_str::<serde_json::Map<String, Value>>(text)
-        .map_err(|_| wrong("This policy contains invalid Json"))?;
+        .map_err(|_| invalid_document_error("This policy contains invalid Json"))?;
     if document.is_empty() {
-        return Err(wrong("Syntax error at position (1,3)"));
+        return Err(invalid_document_error("Syntax error at position (1,3)"));
     }
     let statements = match document.get("Statement") {
         Some(Value::Array(statements)) if statements.is_empty() => {
-            return Err(wrong("Could not parse the policy: Statement is empty!"));
+            return Err(invalid_document_error("Could not parse the policy: Statement is empty!"));
         }
         Some(Value::Array(statements)) => statements.as_slice(),
-        Some(one) => std::slice::from_ref(one),
+        Some(single) => std::slice::from_ref(single),
         None => &[],
     };
     statements.iter().try_for_each(check_fields)?;
     check_ids(statements)?;
     check_actions(statements, is_of_stream)?;
-    if !statements.iter().all(has_principals) {
-        return Err(invalid_parameter("Invalid principal in policy document."));
+    if !statements.iter().all(has_valid_principals) {
+        return Err(invalid_parameter_error("Invalid principal in policy document."));
     }
     if statements.iter().any(is_unbounded) {
-        return Err(invalid(
+        return Err(validation_error(
             "Resource-based policy grants unbounded access in one or more elements. Please revise the \
              policy to ensure least-privilege form of access",
         ));
     }
-    let policy = Policy::of_resource(text).map_err(|error| wrong(&error.to_string()))?;
-    policy_level::check(&policy, level).map_err(|error| wrong(&error.to_string()))?;
+    let policy =
+        Policy::of_resource(text).map_err(|error| invalid_document_error(&error.to_string()))?;
+    policy_level::check(&policy, level)
+        .map_err(|error| invalid_document_error(&error.to_string()))?;
     Ok(kept)
 }
 
-fn wrong(what: &str) -> ApiError {
-    invalid_parameter(format!("Invalid policy document: {what}"))
+fn invalid_document_error(reason: &str) -> ApiError {
+    invalid_parameter_error(format!("Invalid policy document: {reason}"))
 }
 
 fn check_fields(statement: &Value) -> Result<(), ApiError> {
     let has = |names: &[&str]| names.iter().any(|name| statement.get(name).is_some());
     if !has(&["Effect"]) {
-        return Err(wrong("Missing required field Effect"));
+        return Err(invalid_document_error("Missing required field Effect"));
     }
     if !has(&["Resource", "NotResource"]) {
-        return Err(wrong("Missing required field Resource"));
+        return Err(invalid_document_error("Missing required field Resource"));
     }
     Ok(())
 }
@@ -130,7 +135,7 @@ fn check_ids(statements: &[Value]) -> Result<(), ApiError> {
     if ids.all(|id| known.insert(id)) {
         return Ok(());
     }
-    Err(wrong("The Statement Ids in the policy are not unique"))
+    Err(invalid_document_error("The Statement Ids in the policy are not unique"))
 }
 
 /// Rejects DynamoDB actions that cannot appear in a table or stream policy. Wildcard actions and
@@ -154,34 +159,39 @@ fn check_actions(statements: &[Value], is_of_stream: bool) -> Result<(), ApiErro
     if invalid.is_empty() {
         return Ok(());
     }
-    Err(wrong(&format!("The following action names are invalid: {}", invalid.join(", "))))
+    Err(invalid_document_error(&format!(
+        "The following action names are invalid: {}",
+        invalid.join(", ")
+    )))
 }
 
-/// False where somebody is named who cannot be a principal. Nobody is looked up.
-fn has_principals(statement: &Value) -> bool {
+/// Whether all principals of a statement are well formed. Their existence is not checked.
+fn has_valid_principals(statement: &Value) -> bool {
     let is_id = |text: &str| {
         let is_digit = |byte: u8| byte.is_ascii_digit() || byte.is_ascii_uppercase();
         text.len() >= PRINCIPAL_CHARACTERS_MIN && text.bytes().all(is_digit)
     };
-    let is_one = |text: &&str| *text == "*" || text.starts_with("arn:") || is_id(text);
+    let is_principal = |text: &&str| *text == "*" || text.starts_with("arn:") || is_id(text);
     let named = ["Principal", "NotPrincipal"].into_iter().filter_map(|name| statement.get(name));
     named.into_iter().all(|named| match named {
-        Value::Object(kinds) => kinds.get("AWS").is_none_or(|all| texts(all).iter().all(is_one)),
+        Value::Object(kinds) => {
+            kinds.get("AWS").is_none_or(|all| texts(all).iter().all(is_principal))
+        }
         other => other.as_str() == Some("*"),
     })
 }
 
-/// True for what lets everybody in, without any condition.
+/// Whether a statement allows every principal unconditionally.
 fn is_unbounded(statement: &Value) -> bool {
     let allows = statement.get("Effect").and_then(Value::as_str) == Some("Allow");
     let principal = statement.get("Principal");
-    let anybody =
-        principal.and_then(|one| if one.is_string() { Some(one) } else { one.get("AWS") });
+    let anybody = principal
+        .and_then(|single| if single.is_string() { Some(single) } else { single.get("AWS") });
     let is_anybody = anybody.is_some_and(|who| texts(who).contains(&"*"));
     allows && is_anybody && statement.get("Condition").is_none()
 }
 
-/// A text, or the texts of a list.
+/// The strings in a value that is a string or a list.
 fn texts(value: &Value) -> Vec<&str> {
     match value {
         Value::String(text) => vec![text],
@@ -190,9 +200,10 @@ fn texts(value: &Value) -> Vec<&str> {
     }
 }
 
-/// Leaves out the spaces outside strings.
+/// Removes whitespace outside strings.
 fn compact(json: &str) -> String {
-    let (mut in_string, mut is_escaped) = (false, false);
+    let mut in_string = false;
+    let mut is_escaped = false;
     let is_kept = |c: &char| {
         let kept = in_string || !c.is_ascii_whitespace();
         if *c == '"' && !is_escaped {
@@ -205,7 +216,7 @@ fn compact(json: &str) -> String {
 }
 
 /// Takes `ExpectedRevisionId`. `NO_POLICY` is for PutResourcePolicy alone.
-pub fn expected(fields: &mut Fields, is_put: bool) -> Result<Expected, ApiError> {
+pub fn take_expected_revision(fields: &mut Fields, is_put: bool) -> Result<Expected, ApiError> {
     let Some(text) = fields.take_text("ExpectedRevisionId") else {
         return Ok(Expected { policy: ExpectedPolicy::Any, text: String::new() });
     };
@@ -214,7 +225,7 @@ pub fn expected(fields: &mut Fields, is_put: bool) -> Result<Expected, ApiError>
         Err(_) if is_put && text == NO_POLICY => ExpectedPolicy::Absent,
         // A deletion treats other text as an unknown revision. Revisions are times, so none is 0.
         Err(_) if !is_put && text != NO_POLICY => ExpectedPolicy::Revision(0),
-        Err(_) => return Err(invalid(format!("Invalid ExpectedRevisionId: {text}"))),
+        Err(_) => return Err(validation_error(format!("Invalid ExpectedRevisionId: {text}"))),
     };
     Ok(Expected { policy, text })
 }
@@ -222,31 +233,40 @@ pub fn expected(fields: &mut Fields, is_put: bool) -> Result<Expected, ApiError>
 /// `ExpectedRevisionId`.
 pub struct Expected {
     pub policy: ExpectedPolicy,
-    /// As the client wrote it.
+    /// The value as the client sent it.
     text: String,
 }
 
-/// Says that there is no policy, or not the one that was expected.
-pub fn not_found(arn: &str) -> ApiError {
+/// The error for a policy that is missing or has an unexpected revision.
+pub fn not_found_error(arn: &str) -> ApiError {
     ApiError::PolicyNotFound(format!(
         "Resource-based policy not found for the provided ResourceArn: {arn}"
     ))
 }
 
-/// Words a refused change of a policy.
-pub fn refused(resource: &Resource, expected: &Expected, error: ChangeError) -> ApiError {
+/// Converts the error of a policy change.
+pub fn policy_change_error(
+    resource: &Resource,
+    expected: &Expected,
+    error: ChangeError,
+) -> ApiError {
     let ChangeError::Region(Refusal::OtherPolicy) = error else {
-        return resource.refused(error, Asks::Policy);
+        return resource.change_error(error, ResourceAspect::Policy);
     };
-    let ExpectedPolicy::Revision(_) = expected.policy else { return not_found(&resource.arn) };
-    let (table, revision) = (&resource.table.name, &expected.text);
+    let ExpectedPolicy::Revision(_) = expected.policy else {
+        return not_found_error(&resource.arn);
+    };
+    let table = &resource.table.name;
+    let revision = &expected.text;
     let found = match resource.policy() {
         None => format!("table {table} has no associated policy."),
         Some(_) => {
             format!("the policy associated to target table {table} has another revision id.")
         }
     };
-    not_found(&format!("Requested update for policy with revision id {revision}, but {found}"))
+    not_found_error(&format!(
+        "Requested update for policy with revision id {revision}, but {found}"
+    ))
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 /// Where a request is served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestContext {
-    /// The serving region's name; it stands in every ARN.
+    /// The name of the serving region, which appears in every ARN.
     pub region: String,
-    /// Host and port under which this node is reached: what DescribeEndpoints answers.
+    /// The host and port of this node, which DescribeEndpoints returns.
     pub endpoint: String,
     /// Whether an import or export needs a policy that allows its `s3:` actions. A deny always applies.
     pub require_s3_permissions: bool,

@@ -15,21 +15,38 @@ use meridian_wire::{ApiError, Fields, Operation, read_request};
 
 use crate::access::Sender;
 use crate::backend::Backend;
+use crate::errors::RequestError;
 use crate::request::context::RequestContext;
 use crate::request::{long_work, subjects};
 use crate::tables::table_lookup;
 use crate::{access, ops};
+use meridian_routing::fencing::Tokens;
 
-/// Answers a request by its `X-Amz-Target` header. Without a sender everything is allowed: no access keys are
-/// configured. `resources` takes the names of what the request is about, whatever comes of it.
+/// Handles a request for the operation in its `X-Amz-Target` header. `sender` is `None` if no access keys are
+/// configured, and every request is then allowed. `resources` receives the names of the resources that the request
+/// refers to, even if the request fails.
 pub async fn handle(
     backend: &dyn Backend,
     context: &RequestContext,
     sender: Option<&Sender>,
     target: &str,
     body: &[u8],
-    mut resources: Option<&mut BTreeSet<String>>,
+    resources: Option<&mut BTreeSet<String>>,
 ) -> Result<Vec<u8>, ApiError> {
+    let result = handle_with_tokens(backend, context, sender, target, body, resources, None).await;
+    result.map_err(|failure| failure.error)
+}
+
+/// As [`handle`], for a sender that may be a router. Only a request with fencing tokens is held or redirected.
+pub async fn handle_with_tokens(
+    backend: &dyn Backend,
+    context: &RequestContext,
+    sender: Option<&Sender>,
+    target: &str,
+    body: &[u8],
+    mut resources: Option<&mut BTreeSet<String>>,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
     let operation = Operation::from_target(target).ok_or(ApiError::UnknownOperation)?;
     let mut has_caught_up = reads_catalog(operation);
     if has_caught_up && backend.out_of_service().is_none() {
@@ -37,22 +54,30 @@ pub async fn handle(
         let _ = backend.catch_up().await;
     }
     loop {
-        let result = attempt(backend, context, sender, operation, body, resources.take()).await;
-        let is_doubtful = !has_caught_up && result.as_ref().is_err_and(may_be_stale);
-        if !is_doubtful || backend.catch_up().await.is_err() {
-            return result;
+        let result =
+            attempt(backend, context, sender, operation, body, resources.take(), fencing_tokens)
+                .await;
+        let needs_fresh_catalog =
+            !has_caught_up && result.as_ref().is_err_and(|failure| may_be_stale(&failure.error));
+        if !needs_fresh_catalog || backend.catch_up().await.is_err() {
+            return result.map_err(|failure| match fencing_tokens {
+                Some(_) => failure,
+                None => failure.error.into(),
+            });
         }
         has_caught_up = true;
     }
 }
 
-/// Endpoint discovery precedes item requests, which never wait for the region group.
+/// Whether the catalog must be refreshed before an operation. DescribeEndpoints is exempt because
+/// SDKs call it before item requests, which never wait for the region group.
 fn reads_catalog(operation: Operation) -> bool {
-    !operation.is_about_items()
+    !operation.is_data_plane()
         && !matches!(operation, Operation::DescribeEndpoints | Operation::DescribeLimits)
 }
 
-/// Whether an error denies a resource that another node may already have reported as ready. SDKs retry none of these.
+/// Whether an error reports a missing resource that another node may already have reported as ready. SDKs retry none of
+/// these errors.
 fn may_be_stale(error: &ApiError) -> bool {
     matches!(
         error,
@@ -74,29 +99,30 @@ async fn attempt(
     operation: Operation,
     body: &[u8],
     resources: Option<&mut BTreeSet<String>>,
-) -> Result<Vec<u8>, ApiError> {
-    if let Some(why) = backend.out_of_service() {
-        return Err(ApiError::ServiceUnavailable(why));
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
+    if let Some(reason) = backend.out_of_service() {
+        return Err(ApiError::ServiceUnavailable(reason).into());
     }
     let fields = long_work::parse(backend, body.len(), || read_request(operation, body)).await?;
     if let Some(resources) = resources {
         subjects::add(resources, &fields);
     }
-    if let Some(why) = backend.unconfirmed_catalog()
-        && !subjects::are_known(backend, operation, &fields)
+    if let Some(reason) = backend.unconfirmed_catalog_reason()
+        && !subjects::are_tables_known(backend, operation, &fields)
     {
-        return Err(ApiError::ServiceUnavailable(why));
+        return Err(ApiError::ServiceUnavailable(reason).into());
     }
     table_lookup::check_regions(backend, &fields)?;
-    access::check(backend, context, sender, (operation, &fields))?;
+    access::check(backend, context, sender, operation, &fields, fencing_tokens)?;
     if backend.lacks_policies() {
         subjects::check_policies_known(backend, context, operation, &fields)?;
     }
     // Every request initializes and copies this future, so only the most frequent operations are part of it.
     match operation {
-        Operation::GetItem => ops::get_item::run(backend, fields).await,
-        Operation::PutItem => ops::put_item::run(backend, fields).await,
-        _ => run(backend, context, sender, operation, fields).await,
+        Operation::GetItem => ops::get_item::run(backend, fields, fencing_tokens).await,
+        Operation::PutItem => ops::put_item::run(backend, fields, fencing_tokens).await,
+        _ => run(backend, context, sender, operation, fields, fencing_tokens).await,
     }
 }
 
@@ -107,22 +133,32 @@ async fn run(
     sender: Option<&Sender>,
     operation: Operation,
     fields: Fields,
-) -> Result<Vec<u8>, ApiError> {
-    match operation {
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Vec<u8>, RequestError> {
+    // The operations that read or write items return early, because only their errors can have a hold or a redirect.
+    let result = match operation {
         Operation::BatchExecuteStatement => {
-            ops::batch_execute_statement::run(backend, fields).await
+            return ops::batch_execute_statement::run(backend, fields, fencing_tokens).await;
         }
-        Operation::BatchGetItem => ops::batch_get_item::run(backend, fields).await,
-        Operation::BatchWriteItem => ops::batch_write_item::run(backend, fields).await,
+        Operation::BatchGetItem => {
+            return ops::batch_get_item::run(backend, fields, fencing_tokens).await;
+        }
+        Operation::BatchWriteItem => {
+            return ops::batch_write_item::run(backend, fields, fencing_tokens).await;
+        }
         Operation::CreateBackup => ops::create_backup::run(backend, context, fields).await,
-        Operation::DeleteBackup => ops::delete_backup::run(backend, context, fields).await,
-        Operation::DescribeBackup => ops::describe_backup::run(backend, context, fields),
-        Operation::ListBackups => ops::list_backups::run(backend, context, fields),
+        Operation::DeleteBackup => ops::delete_backup::run(backend, context, sender, fields).await,
+        Operation::DescribeBackup => {
+            ops::describe_backup::run(backend, context, sender, fields).await
+        }
+        Operation::ListBackups => ops::list_backups::run(backend, context, fields).await,
         Operation::CreateGlobalTable => {
             ops::create_global_table::run(backend, context, fields).await
         }
         Operation::CreateTable => ops::create_table::run(backend, context, fields).await,
-        Operation::DeleteItem => ops::delete_item::run(backend, fields).await,
+        Operation::DeleteItem => {
+            return ops::delete_item::run(backend, fields, fencing_tokens).await;
+        }
         Operation::DeleteResourcePolicy => ops::delete_resource_policy::run(backend, fields).await,
         Operation::DeleteTable => ops::delete_table::run(backend, context, fields).await,
         Operation::DescribeContinuousBackups => {
@@ -161,28 +197,40 @@ async fn run(
         Operation::DescribeLimits => Ok(ops::describe_limits::run()),
         Operation::DescribeTable => ops::describe_table::run(backend, context, fields).await,
         Operation::DescribeTimeToLive => ops::describe_time_to_live::run(backend, fields),
-        Operation::ExecuteStatement => ops::execute_statement::run(backend, fields).await,
-        Operation::GetItem => ops::get_item::run(backend, fields).await,
+        Operation::ExecuteStatement => {
+            return ops::execute_statement::run(backend, fields, fencing_tokens).await;
+        }
+        Operation::GetItem => return ops::get_item::run(backend, fields, fencing_tokens).await,
         Operation::GetResourcePolicy => ops::get_resource_policy::run(backend, fields),
         Operation::ListContributorInsights => ops::list_contributor_insights::run(backend, fields),
         Operation::ListTables => Ok(ops::list_tables::run(backend, fields)),
         Operation::ListTagsOfResource => ops::list_tags_of_resource::run(backend, fields),
-        Operation::PutItem => ops::put_item::run(backend, fields).await,
-        Operation::ProbeTable => ops::probe_table::run(backend, fields).await,
+        Operation::PutItem => return ops::put_item::run(backend, fields, fencing_tokens).await,
+        Operation::ProbeTable => {
+            return ops::probe_table::run(backend, fields, fencing_tokens).await;
+        }
         Operation::PutResourcePolicy => ops::put_resource_policy::run(backend, fields).await,
-        Operation::Query => ops::query::run(backend, fields).await,
+        Operation::Query => return ops::query::run(backend, fields, fencing_tokens).await,
         Operation::RestoreTableFromBackup => {
-            ops::restore_table_from_backup::run(backend, context, fields).await
+            ops::restore_table_from_backup::run(backend, context, sender, fields).await
         }
         Operation::RestoreTableToPointInTime => {
             ops::restore_table_to_point_in_time::run(backend, context, fields).await
         }
-        Operation::Scan => ops::scan::run(backend, fields).await,
-        Operation::SearchVectors => ops::search_vectors::run(backend, fields).await,
+        Operation::Scan => return ops::scan::run(backend, fields, fencing_tokens).await,
+        Operation::SearchVectors => {
+            return ops::search_vectors::run(backend, fields, fencing_tokens).await;
+        }
         Operation::TagResource => ops::tag_resource::run(backend, fields).await,
-        Operation::ExecuteTransaction => ops::execute_transaction::run(backend, fields).await,
-        Operation::TransactGetItems => ops::transact_get_items::run(backend, fields).await,
-        Operation::TransactWriteItems => ops::transact_write_items::run(backend, fields).await,
+        Operation::ExecuteTransaction => {
+            return ops::execute_transaction::run(backend, fields, fencing_tokens).await;
+        }
+        Operation::TransactGetItems => {
+            return ops::transact_get_items::run(backend, fields, fencing_tokens).await;
+        }
+        Operation::TransactWriteItems => {
+            return ops::transact_write_items::run(backend, fields, fencing_tokens).await;
+        }
         Operation::DescribeStream => ops::describe_stream::run(backend, context, fields).await,
         Operation::GetRecords => ops::get_records::run(backend, context, fields).await,
         Operation::GetShardIterator => ops::get_shard_iterator::run(backend, context, fields).await,
@@ -194,8 +242,12 @@ async fn run(
         Operation::UpdateContributorInsights => {
             ops::update_contributor_insights::run(backend, fields).await
         }
-        Operation::UpdateItem => ops::update_item::run(backend, fields).await,
-        Operation::UpdateTable => ops::update_table::run(backend, context, fields).await,
+        Operation::UpdateItem => {
+            return ops::update_item::run(backend, fields, fencing_tokens).await;
+        }
+        Operation::UpdateTable => {
+            return ops::update_table::run(backend, context, fields, fencing_tokens).await;
+        }
         Operation::UpdateTableReplicaAutoScaling => {
             ops::update_table_replica_auto_scaling::run(backend, context, fields).await
         }
@@ -218,5 +270,6 @@ async fn run(
         Operation::ImportTable => ops::import_table::run(backend, context, fields).await,
         Operation::ListExports => ops::list_exports::run(backend, context, fields),
         Operation::ListImports => ops::list_imports::run(backend, context, fields),
-    }
+    };
+    Ok(result?)
 }

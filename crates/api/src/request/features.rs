@@ -4,8 +4,8 @@ use meridian_control::feature_level::Feature;
 use meridian_wire::ApiError;
 
 use crate::backend::Backend;
-use crate::errors::invalid;
+use crate::errors::validation_error;
 
 pub fn require(backend: &dyn Backend, feature: Feature) -> Result<(), ApiError> {
-    backend.feature_level().require(feature).map_err(|error| invalid(error.to_string()))
+    backend.feature_level().require(feature).map_err(|error| validation_error(error.to_string()))
 }

@@ -9,6 +9,13 @@ use crate::backend::{Backend, LongWork};
 const OVERLOADED: &str =
     "Too many large reads are in progress on this node. Send the request again later.";
 
+/// The number and the total size of the items in a response.
+#[derive(Clone, Copy)]
+pub struct ResponseSize {
+    pub items: usize,
+    pub bytes: usize,
+}
+
 /// Parses a request body of the given size.
 pub async fn parse<T: Send>(
     backend: &dyn Backend,
@@ -23,19 +30,20 @@ pub async fn parse<T: Send>(
     }
 }
 
-/// Decodes or encodes items that were read. It may refuse, so it must not follow a write.
+/// Decodes or encodes items that were read. It may fail with a throttling error, so it must not
+/// follow a write.
 pub async fn encode<T: Send>(
     backend: &dyn Backend,
-    (items, bytes): (usize, usize),
+    size: ResponseSize,
     work: impl FnOnce() -> Result<T, ApiError> + Send,
 ) -> Result<T, ApiError> {
-    encode_as(backend, LongWork::EncodeItems, (items, bytes), work).await
+    encode_as(backend, LongWork::EncodeItems, size, work).await
 }
 
-/// The same for a page of a Query or Scan, which yields to point requests.
+/// Like [`encode`], for a page of a Query or Scan, which yields to point requests.
 pub async fn encode_page<T: Send>(
     backend: &dyn Backend,
-    size: (usize, usize),
+    size: ResponseSize,
     work: impl FnOnce() -> Result<T, ApiError> + Send,
 ) -> Result<T, ApiError> {
     encode_as(backend, LongWork::EncodePage, size, work).await
@@ -44,19 +52,23 @@ pub async fn encode_page<T: Send>(
 async fn encode_as<T: Send>(
     backend: &dyn Backend,
     kind: fn(usize) -> LongWork,
-    (items, bytes): (usize, usize),
+    size: ResponseSize,
     work: impl FnOnce() -> Result<T, ApiError> + Send,
 ) -> Result<T, ApiError> {
-    if items > 0 && is_long_work(items, bytes) {
-        Box::pin(run(backend, kind(bytes), work)).await
+    if size.items > 0 && is_long_work(size.items, size.bytes) {
+        Box::pin(run(backend, kind(size.bytes), work)).await
     } else {
         work()
     }
 }
 
-/// The number and the total size of the items.
-pub fn size_of<'f>(found: impl IntoIterator<Item = &'f GetOutcome>) -> (usize, usize) {
-    found.into_iter().fold((0, 0), |(items, bytes), one| (items + 1, bytes + one.bytes))
+pub fn size_of<'f>(found: impl IntoIterator<Item = &'f GetOutcome>) -> ResponseSize {
+    let mut size = ResponseSize { items: 0, bytes: 0 };
+    for outcome in found {
+        size.items += 1;
+        size.bytes += outcome.bytes;
+    }
+    size
 }
 
 async fn run<T: Send>(

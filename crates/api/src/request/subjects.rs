@@ -64,7 +64,7 @@ pub fn add(resources: &mut BTreeSet<String>, fields: &Fields) {
             }
             ("Statement", Node::Text(_)) => {
                 let request = Request::take(&mut fields.clone());
-                if let Ok(statement) = request.and_then(|request| request.member()) {
+                if let Ok(statement) = request.and_then(|request| request.parse_in_transaction()) {
                     name(statement.table());
                 }
             }
@@ -90,14 +90,16 @@ pub fn add(resources: &mut BTreeSet<String>, fields: &Fields) {
 }
 
 /// Whether a request can be answered from a catalog that may lack tables: it names tables, and all are known.
-pub fn are_known(backend: &dyn Backend, operation: Operation, fields: &Fields) -> bool {
+pub fn are_tables_known(backend: &dyn Backend, operation: Operation, fields: &Fields) -> bool {
     let tables = tables_of(fields);
-    // Endpoint discovery precedes item requests.
+    // SDKs call DescribeEndpoints before item requests, so it must not wait for the catalog.
     operation == Operation::DescribeEndpoints
         || !tables.is_empty() && tables.iter().all(|name| backend.table(name).is_some())
 }
 
-/// Refuses a request that the missing policy of one of its tables might deny, unless it only describes or supplies one.
+/// Refuses a request for a table that has not yet inherited its resource policy, because that
+/// policy might deny the request. Describing the table and getting or putting its policy remain
+/// allowed.
 pub fn check_policies_known(
     backend: &dyn Backend,
     context: &RequestContext,

@@ -5,13 +5,13 @@
 use meridian_wire::{ApiError, Fields};
 
 /// Refuses a request that uses one of the named parameters.
-pub fn parameters(fields: &Fields, names: &[&str]) -> Result<(), ApiError> {
+pub fn reject_parameters(fields: &Fields, names: &[&str]) -> Result<(), ApiError> {
     match names.iter().find(|name| fields.has(name)) {
         None => Ok(()),
-        Some(name) => Err(parameter(name)),
+        Some(name) => Err(parameter_error(name)),
     }
 }
 
-pub fn parameter(name: &str) -> ApiError {
+pub fn parameter_error(name: &str) -> ApiError {
     ApiError::Validation(format!("The parameter {name} is not supported by this server."))
 }

@@ -22,25 +22,25 @@ use meridian_base::{Cause, PartitionId, Position, hex};
 use meridian_control::region::{StreamRecord, TableRecord};
 use meridian_model::Item;
 use meridian_partition::ChangeRecord;
-use meridian_partition::record::item_of;
+use meridian_partition::record::decode_image;
 use meridian_wire::arn::{Arn, arn_region, stream_arn};
 use meridian_wire::{ApiError, Fields};
 use xxhash_rust::xxh64::xxh64;
 
 use crate::backend::{Backend, BackendError};
-use crate::errors::invalid;
+use crate::errors::validation_error;
 use crate::request::context::RequestContext;
 
 /// How long an iterator can be used, ms (AWS: GetShardIterator, 15 minutes).
 const ITERATOR_MS_MAX: u64 = 15 * 60 * 1000;
 const ITERATOR_FORMAT: u8 = 1;
 
-/// Refuses what is not the ARN of a stream; returns its table's name.
+/// Validates a stream ARN, and returns its table name.
 pub fn check_arn(arn: &str) -> Result<&str, ApiError> {
     let named = Arn::parse(arn).and_then(Arn::table_resource);
     match named.and_then(|resource| resource.split_once("/stream/")) {
         Some((table, label)) if !table.is_empty() && !label.is_empty() => Ok(table),
-        Some(_) | None => Err(invalid("Invalid StreamArn")),
+        Some(_) | None => Err(validation_error("Invalid StreamArn")),
     }
 }
 
@@ -48,30 +48,30 @@ pub fn check_arn(arn: &str) -> Result<&str, ApiError> {
 pub(crate) fn take_limit(fields: &mut Fields, maximum: usize) -> Result<usize, ApiError> {
     let Some(limit) = fields.take_number("Limit") else { return Ok(maximum) };
     usize::try_from(limit).ok().filter(|limit| *limit <= maximum).ok_or_else(|| {
-        invalid(format!(
+        validation_error(format!(
             "1 validation error detected: Value '{limit}' at 'limit' failed to satisfy constraint: \
              Member must have value less than or equal to {maximum}"
         ))
     })
 }
 
-/// What to read of a partition's changes.
+/// A request for a partition's changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamRead {
-    /// Changes after this position.
+    /// The exclusive start position.
     pub after: Position,
-    /// So many at most; none to learn where the log begins and ends.
+    /// The maximum number of changes. Zero reads only the bounds of the log.
     pub limit: usize,
 }
 
-/// Some of a partition's changes.
+/// A page of a partition's changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamPage {
     /// Changes after this position are kept.
     pub kept_after: Position,
-    /// The position of the last change, as of a moment after the request came.
+    /// The position of the last change, read after the request arrived.
     pub end: Position,
-    /// The changes, in order; none where the position is before those that are kept.
+    /// The changes in order. Empty if the requested position has been trimmed.
     pub changes: Vec<StreamChange>,
     /// The stored size of their images.
     pub bytes: usize,
@@ -81,7 +81,7 @@ pub struct StreamPage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamChange {
     pub position: Position,
-    /// When it was committed, ms since the epoch.
+    /// The commit time, in milliseconds since the Unix epoch.
     pub commit_ms: u64,
     pub cause: Cause,
     /// The item before, if there was one.
@@ -93,8 +93,8 @@ pub struct StreamChange {
 impl StreamChange {
     /// Returns `None` if an image is damaged.
     pub fn decode(record: &ChangeRecord) -> Option<StreamChange> {
-        let [old, new] =
-            [&record.old, &record.new].map(|image| image.as_deref().map(item_of).transpose().ok());
+        let [old, new] = [&record.old, &record.new]
+            .map(|image| image.as_deref().map(decode_image).transpose().ok());
         let ChangeRecord { position, commit_ms, cause, .. } = *record;
         Some(StreamChange { position, commit_ms, cause, old: old?, new: new? })
     }
@@ -126,7 +126,7 @@ impl Stream {
         arn: &str,
     ) -> Result<Stream, ApiError> {
         let table = backend.table(check_arn(arn)?);
-        // Consumers record a shard that is not found as finished, so a stream that may exist is never reported so.
+        // Consumers treat a missing shard as finished, so a stream that may exist is never reported as missing.
         if let Some(home) = arn_region(arn)
             && home != context.region
             && backend.has_nodes_in(home)
@@ -159,7 +159,7 @@ impl Stream {
         if partition.is_none_or(|partition| stream.has_partition(partition)) {
             return Ok(stream);
         }
-        backend.catch_up().await.map_err(crate::errors::backend)?;
+        backend.catch_up().await.map_err(crate::errors::backend_error)?;
         Stream::find(backend, context, arn)
     }
 
@@ -188,7 +188,7 @@ impl Stream {
         Ok(backend.stream_page(&self.table, partition, read).await?.changes.pop())
     }
 
-    /// The last position within `bounds` that was committed before a time, or their beginning.
+    /// The last position within `bounds` that was committed before a time, or the start of `bounds` if there is none.
     pub async fn last_before(
         &self,
         backend: &dyn Backend,
@@ -197,13 +197,15 @@ impl Stream {
         before_ms: u64,
     ) -> Result<Position, BackendError> {
         // Commit times never decrease. The binary search begins with the end of the log.
-        let (mut last, mut end, mut at) = (bounds.kept_after.0, bounds.end.0, bounds.end.0);
+        let mut last = bounds.kept_after.0;
+        let mut end = bounds.end.0;
+        let mut probe = bounds.end.0;
         while last < end && before_ms > 0 {
-            match self.change_at(backend, partition, at).await? {
-                Some(change) if change.commit_ms >= before_ms => end = at - 1,
-                Some(_) | None => last = at,
+            match self.change_at(backend, partition, probe).await? {
+                Some(change) if change.commit_ms >= before_ms => end = probe - 1,
+                Some(_) | None => last = probe,
             }
-            at = last + end.saturating_sub(last).div_ceil(2);
+            probe = last + end.saturating_sub(last).div_ceil(2);
         }
         Ok(Position(last))
     }
@@ -214,7 +216,8 @@ impl Stream {
         backend: &dyn Backend,
         partition: PartitionId,
     ) -> Result<Position, BackendError> {
-        let (bounds, end_ms) = (self.bounds(backend, partition).await?, self.record.end_ms());
+        let bounds = self.bounds(backend, partition).await?;
+        let end_ms = self.record.end_ms();
         let Position(mut last) =
             self.last_before(backend, partition, &bounds, end_ms.unwrap_or(u64::MAX)).await?;
         while last > bounds.kept_after.0 {
@@ -239,22 +242,22 @@ impl Stream {
     }
 }
 
-/// Where reading a shard goes on.
+/// The position at which a consumer resumes reading a shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardIterator {
     pub stream: String,
     pub shard: Shard,
-    /// Changes after this position.
+    /// The exclusive start position.
     pub after: Position,
-    /// When it was given out, ms since the epoch.
-    pub given_ms: u64,
+    /// The time at which the iterator was issued, in milliseconds since the Unix epoch.
+    pub issued_ms: u64,
 }
 
 impl ShardIterator {
-    /// The form that clients keep.
-    pub fn print(&self) -> String {
+    /// Encodes the iterator as an opaque string for clients.
+    pub fn encode(&self) -> String {
         let mut bytes = vec![ITERATOR_FORMAT];
-        for part in [self.shard.partition.0, self.shard.ordinal(self.after), self.given_ms] {
+        for part in [self.shard.partition.0, self.shard.ordinal(self.after), self.issued_ms] {
             bytes.extend_from_slice(&part.to_be_bytes());
         }
         bytes.extend_from_slice(&self.checksum(&bytes).to_be_bytes());
@@ -265,10 +268,11 @@ impl ShardIterator {
         xxh64(self.stream.as_bytes(), xxh64(bytes, 0))
     }
 
-    /// Reads that form; tells that it is too old where it is.
+    /// Decodes an iterator, and refuses one that has expired.
     pub fn parse(text: &str, now_ms: u64) -> Result<Self, ApiError> {
-        let iterator = ShardIterator::read(text).ok_or_else(|| invalid("Invalid ShardIterator"))?;
-        if iterator.given_ms.saturating_add(ITERATOR_MS_MAX) < now_ms {
+        let iterator =
+            ShardIterator::read(text).ok_or_else(|| validation_error("Invalid ShardIterator"))?;
+        if iterator.issued_ms.saturating_add(ITERATOR_MS_MAX) < now_ms {
             return Err(ApiError::ExpiredIterator(
                 "The shard iterator has expired and can no longer be used to retrieve stream \
                  records."
@@ -282,23 +286,24 @@ impl ShardIterator {
         let (stream, digits) = text.rsplit_once("|1|")?;
         let bytes = hex::decode(digits);
         let bytes = bytes.filter(|bytes| bytes.len() == 33 && bytes[0] == ITERATOR_FORMAT)?;
-        let number = |at: usize| Some(u64::from_be_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
+        let number =
+            |probe: usize| Some(u64::from_be_bytes(bytes.get(probe..probe + 8)?.try_into().ok()?));
         let (shard, after) = Shard::at_ordinal(PartitionId(number(1)?), number(9)?);
         let iterator =
-            ShardIterator { stream: stream.to_owned(), shard, after, given_ms: number(17)? };
+            ShardIterator { stream: stream.to_owned(), shard, after, issued_ms: number(17)? };
         (iterator.checksum(&bytes[..25]) == number(25)?).then_some(iterator)
     }
 }
 
-/// Says that a shard is unknown.
-pub fn no_shard(shard: &str, stream: &str) -> ApiError {
+/// The error for an unknown shard.
+pub fn no_such_shard_error(shard: &str, stream: &str) -> ApiError {
     ApiError::ResourceNotFound(format!(
         "Requested resource not found: Shard does not exist: {shard} in stream {stream}"
     ))
 }
 
-/// Says that what is asked for is not kept any more.
-pub fn trimmed() -> ApiError {
+/// The error for records that have been trimmed.
+pub fn trimmed_data_error() -> ApiError {
     ApiError::TrimmedDataAccess(
         "The operation attempted to read past the oldest stream record in a shard.".to_owned(),
     )
@@ -314,16 +319,16 @@ mod tests {
             stream: "arn:a|1|b".to_owned(),
             shard: Shard { partition: PartitionId(17), period: 3 },
             after: Shard::POSITION_MAX,
-            given_ms: 5,
+            issued_ms: 5,
         };
-        let text = iterator.print();
+        let text = iterator.encode();
         assert_eq!(ShardIterator::parse(&text, 5 + ITERATOR_MS_MAX), Ok(iterator));
         let old = ShardIterator::parse(&text, 6 + ITERATOR_MS_MAX);
         assert!(matches!(old, Err(ApiError::ExpiredIterator(_))), "{old:?}");
-        for at in 0..text.len() {
+        for probe in 0..text.len() {
             let mut damaged = text.clone();
-            let other = if &text[at..=at] == "0" { "1" } else { "0" };
-            damaged.replace_range(at..=at, other);
+            let other = if &text[probe..=probe] == "0" { "1" } else { "0" };
+            damaged.replace_range(probe..=probe, other);
             assert!(ShardIterator::parse(&damaged, 5).is_err(), "{damaged}");
         }
         for wrong in ["", "x", "|1|", "a|1|00", "a|1|\u{e9}\u{e9}"] {

@@ -30,7 +30,7 @@ pub(crate) fn precision_name(precision: Precision) -> &'static str {
     }
 }
 
-/// 32 hexadecimal digits.
+/// Hashes bytes into 32 hexadecimal digits.
 pub fn digest(bytes: &[u8]) -> String {
     format!("{:016x}{:016x}", xxh64(bytes, 0), xxh64(bytes, 1))
 }
@@ -44,12 +44,13 @@ pub fn uuid(bytes: &[u8]) -> String {
 impl Record<'_> {
     pub(crate) fn write(&self, out: &mut Vec<u8>, stream: &Stream) {
         let mut record = Object::open(out);
-        self.write_stream_members(&mut record, stream, ("", None));
+        self.write_stream_members(&mut record, stream, "", None);
         self.write_identity(&mut record, API_IDENTITY);
         record.close();
     }
 
-    /// The sequence number of the record in an event. It increases for each item, also from one table of a name to the next.
+    /// The sequence number of the record in an event. It increases for each item, even when a table is succeeded by
+    /// another with the same name.
     pub fn event_number(&self, stream: &Stream) -> String {
         let StreamChange { position, commit_ms, .. } = *self.change;
         let shard = stream.shard_at(self.partition, commit_ms);
@@ -63,7 +64,7 @@ impl Record<'_> {
     pub fn write_event(&self, out: &mut Vec<u8>, stream: &Stream, number: &str) {
         let mut record = Object::open(out);
         // One handler can receive the records of several regions, whose sequence numbers may be equal.
-        self.write_stream_members(&mut record, stream, (self.region, Some(number)));
+        self.write_stream_members(&mut record, stream, self.region, Some(number));
         record.text(
             "eventSourceARN",
             &stream_arn(self.region, &stream.table.name, &stream.record.label()),
@@ -111,7 +112,8 @@ impl Record<'_> {
         &self,
         record: &mut Object<'_>,
         stream: &Stream,
-        (id_scope, event_number): (&str, Option<&str>),
+        id_scope: &str,
+        event_number: Option<&str>,
     ) {
         let StreamChange { position, commit_ms, .. } = *self.change;
         let number = stream.shard_at(self.partition, commit_ms).sequence_number(position);
@@ -130,8 +132,8 @@ impl Record<'_> {
 
     /// Writes the keys and the images of a view, and returns their size.
     fn write_images(&self, out: &mut Object<'_>, table: &TableRecord, view: StreamView) -> u64 {
-        let (keys, (old, new)) =
-            (keys_of(&table.definition.key, self.change), shown(view, self.change));
+        let keys = keys_of(&table.definition.key, self.change);
+        let (old, new) = images_of(view, self.change);
         let mut bytes = 0;
         for (name, item) in [("Keys", Some(&keys)), ("NewImage", new), ("OldImage", old)] {
             if let Some(item) = item {
@@ -167,8 +169,9 @@ fn keys_of(schema: &KeySchema, change: &StreamChange) -> Item {
 }
 
 /// The images that a view shows, the old one first.
-fn shown(view: StreamView, change: &StreamChange) -> (Option<&Item>, Option<&Item>) {
-    let (old, new) = (change.old.as_ref(), change.new.as_ref());
+fn images_of(view: StreamView, change: &StreamChange) -> (Option<&Item>, Option<&Item>) {
+    let old = change.old.as_ref();
+    let new = change.new.as_ref();
     match view {
         StreamView::KeysOnly => (None, None),
         StreamView::NewImage => (None, new),

@@ -9,15 +9,16 @@
 //! Tested below, and by `cluster_tests/delivery/shards.rs` of `meridian-node`.
 
 use super::Stream;
-use meridian_base::{CLOCK_APART_MS_MAX, PartitionId, Position};
+use meridian_base::{CLOCK_SKEW_MS_MAX, PartitionId, Position};
 use meridian_control::region::{STREAM_KEPT_MS, Sealed};
 use std::ops::Range;
 
 /// The number of partitions and of positions that sequence numbers distinguish.
 const PARTITIONS: u64 = 10_u64.pow(15);
 const POSITIONS: u64 = 10_u64.pow(14);
-/// After this time, a period has begun on the clock of every leader, also in another region.
-const LISTING_DELAY_MS: u64 = 2 * CLOCK_APART_MS_MAX;
+/// The delay from the start of a period until its shard is listed. By then, the period has begun on
+/// the clock of every leader in every region.
+const LISTING_DELAY_MS: u64 = 2 * CLOCK_SKEW_MS_MAX;
 const ENDING_DELAY_MS: u64 = 2 * LISTING_DELAY_MS;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +28,7 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// Above the position of every change.
+    /// A position greater than that of any change.
     pub const POSITION_MAX: Position = Position(POSITIONS - 1);
 
     /// Combines the period and a position.
@@ -56,7 +57,8 @@ impl Shard {
     /// The position that a sequence number of this shard names, in either form.
     pub fn position_of(self, sequence_number: &str) -> Option<Position> {
         if sequence_number.starts_with('2') {
-            let (time_ms, position) = (sequence_number.get(1..15)?, sequence_number.get(15..29)?);
+            let time_ms = sequence_number.get(1..15)?;
+            let position = sequence_number.get(15..29)?;
             let position = Position(position.parse().ok()?);
             return (self.successor_number(time_ms.parse().ok()?, position) == sequence_number)
                 .then_some(position);
@@ -126,9 +128,10 @@ impl Stream {
         self.record.period_at(first_ms)..self.record.period_at(last_ms) + 1
     }
 
-    /// In the order of their ids.
+    /// The listed shards, in the order of their ids.
     pub(crate) fn shards(&self, now_ms: u64) -> Vec<Shard> {
-        let partitions = self.table.partitions.iter().copied().chain(self.table.retired());
+        let partitions =
+            self.table.partitions.iter().copied().chain(self.table.retired_partitions());
         let of = |partition| {
             self.periods(partition, now_ms).map(move |period| Shard { partition, period })
         };
@@ -137,8 +140,8 @@ impl Stream {
         all
     }
 
-    /// Whether a shard can be read. That includes those after the last: another node may have listed one, by its clock
-    /// or before it learned of a split.
+    /// Whether a shard can be read. This includes shards after the last listed one, because another node may have
+    /// listed them with a faster clock or before it learned of a split.
     pub(crate) fn has_shard(&self, shard: Shard, now_ms: u64) -> bool {
         self.has_partition(shard.partition)
             && shard.period >= self.periods(shard.partition, now_ms).start
@@ -154,7 +157,8 @@ impl Stream {
         shard.period + 1 < self.periods(shard.partition, now_ms).end
     }
 
-    /// The end of a shard's period, once its readers may be sent to the next shard.
+    /// The end of a shard's period, or `None` until it is safe to send the shard's readers to the
+    /// next shard.
     pub(crate) fn due_end_ms(&self, shard: Shard, now_ms: u64) -> Option<u64> {
         self.record
             .period_end_ms(shard.period)

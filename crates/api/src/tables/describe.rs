@@ -24,61 +24,61 @@ use meridian_wire::json::{Array, Object, string};
 
 use crate::backend::TableSize;
 use crate::request::context::RequestContext;
-use crate::tables::pending_changes::{self, Underway};
+use crate::tables::pending_changes::{self, PendingChanges};
 use crate::tables::settings;
 
-/// The key that the service manages for an account.
-pub const OWN_KEY: &str = "alias/aws/dynamodb";
+/// The alias of the AWS managed key.
+pub const AWS_MANAGED_KEY: &str = "alias/aws/dynamodb";
 
-/// Answers with one member that describes a table.
-pub fn answer(
+/// Returns a response with a table description under the name `member`.
+pub fn encode_response(
     member: &str,
     context: &RequestContext,
     table: &TableRecord,
     size: TableSize,
 ) -> Vec<u8> {
-    whole(member, context, table, size, &Underway::default())
+    wrap_description(member, context, table, size, &PendingChanges::default())
 }
 
-/// Answers DescribeTable. The encryption is shown as `UPDATING` while a node lacks the key.
-pub fn answer_describe(
+/// Returns the DescribeTable response. The encryption is shown as `UPDATING` while a node lacks the key.
+pub fn describe_response(
     context: &RequestContext,
     table: &TableRecord,
     size: TableSize,
     awaits_key: bool,
 ) -> Vec<u8> {
-    let underway = Underway { encryption: awaits_key, ..Underway::default() };
-    whole("Table", context, table, size, &underway)
+    let pending = PendingChanges { encryption: awaits_key, ..PendingChanges::default() };
+    wrap_description("Table", context, table, size, &pending)
 }
 
-/// Answers a change of a table's settings: what it was before, and what it is now.
-pub fn answer_update(
+/// Returns the UpdateTable response, given the table before and after the change.
+pub fn update_response(
     context: &RequestContext,
     before: &TableRecord,
     after: &TableRecord,
     size: TableSize,
 ) -> Vec<u8> {
-    let (table, underway) = pending_changes::shown(before, after);
-    whole("TableDescription", context, &table, size, &underway)
+    let (table, pending) = pending_changes::table_for_response(before, after);
+    wrap_description("TableDescription", context, &table, size, &pending)
 }
 
-fn whole(
+fn wrap_description(
     member: &str,
     context: &RequestContext,
     table: &TableRecord,
     size: TableSize,
-    underway: &Underway,
+    pending: &PendingChanges,
 ) -> Vec<u8> {
     let mut out = Vec::with_capacity(1024);
     let mut object = Object::open(&mut out);
-    write(object.key(member), context, table, size, Some(underway));
+    write(object.key(member), context, table, size, Some(pending));
     object.close();
     out
 }
 
-/// Answers DeleteTable: as on the service without the table's key, its attributes, its age and its global
-/// indexes.
-pub fn deleted(context: &RequestContext, table: &TableRecord, size: TableSize) -> Vec<u8> {
+/// Returns the DeleteTable response. As in DynamoDB, it omits the key schema, attribute definitions, creation time and
+/// global indexes.
+pub fn delete_response(context: &RequestContext, table: &TableRecord, size: TableSize) -> Vec<u8> {
     let mut out = Vec::with_capacity(1024);
     let mut object = Object::open(&mut out);
     write(object.key("TableDescription"), context, table, size, None);
@@ -86,40 +86,40 @@ pub fn deleted(context: &RequestContext, table: &TableRecord, size: TableSize) -
     out
 }
 
-/// Without `whole` it is the answer to DeleteTable.
+/// Writes a table description. If `full` is `None`, writes the shorter form for DeleteTable.
 fn write(
     out: &mut Vec<u8>,
     context: &RequestContext,
-    everywhere: &TableRecord,
+    stored: &TableRecord,
     size: TableSize,
-    whole: Option<&Underway>,
+    full: Option<&PendingChanges>,
 ) {
-    let table = &everywhere.in_region(&context.region);
-    let nothing = Underway::default();
-    let underway = whole.unwrap_or(&nothing);
+    let table = &stored.in_region(&context.region);
+    let no_changes = PendingChanges::default();
+    let pending = full.unwrap_or(&no_changes);
     let mut object = Object::open(out);
-    if whole.is_some() {
-        keys(&mut object, table);
+    if full.is_some() {
+        write_keys(&mut object, table);
     }
-    billing(&mut object, table, size.at_ms, underway);
-    if whole.is_some() {
+    write_billing(&mut object, table, size.at_ms, pending);
+    if full.is_some() {
         object.seconds("CreationDateTime", table.created_ms);
     }
     object.flag("DeletionProtectionEnabled", table.definition.deletion_protection);
-    replicas::write(&mut object, context, everywhere);
-    if whole.is_some() {
-        global_indexes(&mut object, context, table, &size, underway);
+    replicas::write(&mut object, context, stored);
+    if full.is_some() {
+        write_global_indexes(&mut object, context, table, &size, pending);
     }
     object.number("ItemCount", size.table.items);
-    on_demand_changed(&mut object, table.definition.on_demand, underway.dropped);
-    if underway.encryption {
-        encryption_underway(&mut object, context, table.definition.encryption.as_ref());
+    on_demand_changed(&mut object, table.definition.on_demand, pending.dropped);
+    if pending.encryption {
+        encryption_updating(&mut object, context, table.definition.encryption.as_ref());
     } else {
-        encryption(&mut object, context, table.definition.encryption.as_ref());
+        write_encryption(&mut object, context, table.definition.encryption.as_ref());
     }
-    stream(&mut object, context, table);
-    local_indexes(&mut object, context, table, &size);
-    restore(&mut object, table, size.at_ms);
+    write_stream(&mut object, context, table);
+    write_local_indexes(&mut object, context, table, &size);
+    write_restore_summary(&mut object, table, size.at_ms);
     object.text("TableArn", &table_arn(&context.region, &table.name));
     if let Some(class) = table.definition.class {
         let mut summary = Object::open(object.key("TableClassSummary"));
@@ -130,18 +130,24 @@ fn write(
     object.text("TableName", &table.name);
     object.number("TableSizeBytes", size.table.bytes);
     object.text("TableStatus", status_name(replicas::table_status(context, table)));
-    if whole.is_some() {
+    if full.is_some() {
         vector_indexes::write(&mut object, context, table, &size);
     }
     let definition = &table.definition;
-    let capacity = (definition.billing, definition.throughput);
-    let is_active = table.status == TableStatus::Active && !underway.warm;
-    warm(&mut object, definition.warm, capacity, table.status, is_active);
+    let is_active = table.status == TableStatus::Active && !pending.warm;
+    write_warm(
+        &mut object,
+        definition.warm,
+        definition.billing,
+        definition.throughput,
+        table.status,
+        is_active,
+    );
     object.close();
 }
 
-/// As on the service, only while it lasts: a table that was restored is a table like any other.
-fn restore(object: &mut Object<'_>, table: &TableRecord, now_ms: u64) {
+/// Writes `RestoreSummary`. As in DynamoDB, it is present only while the restore is in progress.
+fn write_restore_summary(object: &mut Object<'_>, table: &TableRecord, now_ms: u64) {
     let Some(restore) = &table.restore else { return };
     match table.status {
         TableStatus::Creating => {}
@@ -154,8 +160,8 @@ fn restore(object: &mut Object<'_>, table: &TableRecord, now_ms: u64) {
         summary.text("SourceBackupArn", backup);
     }
     summary.text("SourceTableArn", &restore.source.table_arn);
-    // Beyond the service's answer, where there is something to tell.
-    if let Some(restored) = restore.restored() {
+    // `RestoreProgress` is a Meridian extension, present once the progress is known.
+    if let Some(restored) = restore.total_progress() {
         let mut progress = Object::open(summary.key("RestoreProgress"));
         progress.number("ItemCount", restored.items);
         if let Some(seconds) = restored.seconds_left(now_ms.saturating_sub(table.created_ms)) {
@@ -168,23 +174,24 @@ fn restore(object: &mut Object<'_>, table: &TableRecord, now_ms: u64) {
     summary.close();
 }
 
-/// Writes `WarmThroughput`. A table that is being created shows only what was stated.
-pub fn warm(
+/// Writes `WarmThroughput`. A table that is being created has it only if the request specified it.
+pub fn write_warm(
     object: &mut Object<'_>,
-    stated: Option<Throughput>,
-    (billing, throughput): (BillingMode, Option<Throughput>),
+    specified: Option<Throughput>,
+    billing: BillingMode,
+    throughput: Option<Throughput>,
     table: TableStatus,
     is_active: bool,
 ) {
-    if stated.is_none() && table == TableStatus::Creating {
+    if specified.is_none() && table == TableStatus::Creating {
         return;
     }
-    let warm = settings::warm_shown(stated, billing, throughput);
-    let mut shown = Object::open(object.key("WarmThroughput"));
-    shown.number("ReadUnitsPerSecond", warm.read_units);
-    shown.text("Status", if is_active { "ACTIVE" } else { "UPDATING" });
-    shown.number("WriteUnitsPerSecond", warm.write_units);
-    shown.close();
+    let warm = settings::effective_warm(specified, billing, throughput);
+    let mut json = Object::open(object.key("WarmThroughput"));
+    json.number("ReadUnitsPerSecond", warm.read_units);
+    json.text("Status", if is_active { "ACTIVE" } else { "UPDATING" });
+    json.number("WriteUnitsPerSecond", warm.write_units);
+    json.close();
 }
 
 /// A global index with its `IndexStatus` and `Backfilling`.
@@ -230,12 +237,12 @@ impl<'t> ListedIndex<'t> {
     }
 }
 
-fn global_indexes(
+fn write_global_indexes(
     object: &mut Object<'_>,
     context: &RequestContext,
     table: &TableRecord,
     size: &TableSize,
-    underway: &Underway,
+    pending: &PendingChanges,
 ) {
     let all = ListedIndex::all(table, false);
     if all.is_empty() {
@@ -246,13 +253,13 @@ fn global_indexes(
     for listed in all {
         let ListedIndex { definition, status, .. } = listed;
         let index = &definition.index;
-        let mut one = Object::open(list.element());
-        listed.write_state(&mut one, context, &table.name, size);
-        key_schema(&mut one, &index.keys);
-        let dropped = underway.dropped_of_indexes.get(&index.name).copied().unwrap_or_default();
-        on_demand_changed(&mut one, definition.on_demand, dropped);
-        projection(&mut one, &index.projection);
-        let mut throughput = Object::open(one.key("ProvisionedThroughput"));
+        let mut entry = Object::open(list.element());
+        listed.write_state(&mut entry, context, &table.name, size);
+        write_key_schema(&mut entry, &index.keys);
+        let dropped = pending.dropped_of_indexes.get(&index.name).copied().unwrap_or_default();
+        on_demand_changed(&mut entry, definition.on_demand, dropped);
+        write_projection(&mut entry, &index.projection);
+        let mut throughput = Object::open(entry.key("ProvisionedThroughput"));
         let record = table.index(&index.name);
         throughput_times(
             &mut throughput,
@@ -260,39 +267,46 @@ fn global_indexes(
             record.and_then(|known| known.throughput_lowered_ms),
         );
         let decreases = record.map_or(0, |known| {
-            let (count, last) = (known.throughput_decreases, known.throughput_lowered_ms);
+            let count = known.throughput_decreases;
+            let last = known.throughput_lowered_ms;
             decreases_today(count, last, now_ms)
         });
         throughput.number("NumberOfDecreasesToday", u64::from(decreases));
         throughput.number("ReadCapacityUnits", definition.throughput.map_or(0, |t| t.read_units));
         throughput.number("WriteCapacityUnits", definition.throughput.map_or(0, |t| t.write_units));
         throughput.close();
-        let capacity = (table.definition.billing, definition.throughput);
-        let is_made = match status {
+        let is_created = match status {
             IndexStatus::Active | IndexStatus::Updating => true,
             IndexStatus::Creating | IndexStatus::Deleting => false,
         };
-        let is_warm = is_made && !underway.warm_indexes.contains(&index.name);
-        warm(&mut one, definition.warm, capacity, table.status, is_warm);
-        one.close();
+        let is_warm = is_created && !pending.warm_indexes.contains(&index.name);
+        write_warm(
+            &mut entry,
+            definition.warm,
+            table.definition.billing,
+            definition.throughput,
+            table.status,
+            is_warm,
+        );
+        entry.close();
     }
     list.close();
 }
 
 /// Writes `Projection`.
-pub fn projection(object: &mut Object<'_>, stated: &IndexProjection) {
+pub fn write_projection(object: &mut Object<'_>, specified: &IndexProjection) {
     let mut projection = Object::open(object.key("Projection"));
-    if let IndexProjection::Include(names) = stated {
+    if let IndexProjection::Include(names) = specified {
         let mut list = Array::open(projection.key("NonKeyAttributes"));
         let sorted: BTreeSet<&String> = names.iter().collect();
         sorted.into_iter().for_each(|name| string(list.element(), name));
         list.close();
     }
-    projection.text("ProjectionType", projection_name(stated));
+    projection.text("ProjectionType", projection_name(specified));
     projection.close();
 }
 
-fn local_indexes(
+fn write_local_indexes(
     object: &mut Object<'_>,
     context: &RequestContext,
     table: &TableRecord,
@@ -304,14 +318,14 @@ fn local_indexes(
     }
     let mut list = Array::open(object.key("LocalSecondaryIndexes"));
     for index in &definition.local_indexes {
-        let mut one = Object::open(list.element());
-        one.text("IndexArn", &index_arn(&context.region, &table.name, &index.name));
+        let mut entry = Object::open(list.element());
+        entry.text("IndexArn", &index_arn(&context.region, &table.name, &index.name));
         let size = size.indexes.get(&index.name).copied().unwrap_or_default();
-        one.text("IndexName", &index.name).number("IndexSizeBytes", size.bytes);
-        one.number("ItemCount", size.items);
-        key_schema(&mut one, &(&index.schema(&definition.key)).into());
-        projection(&mut one, &index.projection);
-        one.close();
+        entry.text("IndexName", &index.name).number("IndexSizeBytes", size.bytes);
+        entry.number("ItemCount", size.items);
+        write_key_schema(&mut entry, &(&index.schema(&definition.key)).into());
+        write_projection(&mut entry, &index.projection);
+        entry.close();
     }
     list.close();
 }
@@ -324,119 +338,127 @@ fn projection_name(projection: &IndexProjection) -> &'static str {
     }
 }
 
-/// Writes `OnDemandThroughput`, where there is a maximum.
-pub fn on_demand(object: &mut Object<'_>, maximum: OnDemandMaximum) {
+/// Writes `OnDemandThroughput` if a maximum is set.
+pub fn write_on_demand(object: &mut Object<'_>, maximum: OnDemandMaximum) {
     on_demand_changed(object, maximum, OnDemandMaximum::default());
 }
 
-/// Writes `OnDemandThroughput` with -1 for a maximum that the request took away.
+/// Writes `OnDemandThroughput`, with -1 for a maximum that the request removed.
 fn on_demand_changed(object: &mut Object<'_>, maximum: OnDemandMaximum, dropped: OnDemandMaximum) {
     if maximum.is_none() && dropped.is_none() {
         return;
     }
-    let mut shown = Object::open(object.key("OnDemandThroughput"));
+    let mut json = Object::open(object.key("OnDemandThroughput"));
     for (name, units, dropped) in [
         ("MaxReadRequestUnits", maximum.read_units, dropped.read_units),
         ("MaxWriteRequestUnits", maximum.write_units, dropped.write_units),
     ] {
         match (units, dropped) {
-            (Some(units), _) => drop(shown.number(name, units)),
-            (None, Some(_)) => shown.key(name).extend_from_slice(b"-1"),
+            (Some(units), _) => drop(json.number(name, units)),
+            (None, Some(_)) => json.key(name).extend_from_slice(b"-1"),
             (None, None) => {}
         }
     }
-    shown.close();
+    json.close();
 }
 
-/// Writes `SSEDescription`. A table with the key that the service owns shows nothing, as on AWS.
-pub fn encryption(
+/// Writes `SSEDescription`. As in DynamoDB, it is omitted for a table with the AWS owned key.
+pub fn write_encryption(
     object: &mut Object<'_>,
     context: &RequestContext,
     encryption: Option<&Encryption>,
 ) {
     let Some(encryption) = encryption else { return };
-    let mut shown = Object::open(object.key("SSEDescription"));
-    shown.text("KMSMasterKeyArn", &encryption_key(&context.region, encryption.key.as_deref()));
-    shown.text("SSEType", "KMS").text("Status", "ENABLED");
-    shown.close();
+    let mut json = Object::open(object.key("SSEDescription"));
+    json.text("KMSMasterKeyArn", &encryption_key(&context.region, encryption.key.as_deref()));
+    json.text("SSEType", "KMS").text("Status", "ENABLED");
+    json.close();
 }
 
-/// True for the key that the service manages for an account.
-pub fn is_own_key(stated: Option<&str>) -> bool {
-    stated.is_none_or(|key| key.ends_with(OWN_KEY))
+/// Whether a key is the AWS managed key.
+pub fn is_aws_managed_key(specified: Option<&str>) -> bool {
+    specified.is_none_or(|key| key.ends_with(AWS_MANAGED_KEY))
 }
 
 /// Writes `SSEDescription` for a table that had the given encryption and is being re-encrypted.
-fn encryption_underway(
+fn encryption_updating(
     object: &mut Object<'_>,
     context: &RequestContext,
     before: Option<&Encryption>,
 ) {
-    let mut shown = Object::open(object.key("SSEDescription"));
+    let mut json = Object::open(object.key("SSEDescription"));
     if let Some(before) = before {
-        shown.text("KMSMasterKeyArn", &encryption_key(&context.region, before.key.as_deref()));
-        shown.text("SSEType", "KMS");
+        json.text("KMSMasterKeyArn", &encryption_key(&context.region, before.key.as_deref()));
+        json.text("SSEType", "KMS");
     }
-    shown.text("Status", "UPDATING");
-    shown.close();
+    json.text("Status", "UPDATING");
+    json.close();
 }
 
-/// The ARN of the key that a table is encrypted with. An alias, the service's own too, is shown as
-/// the key behind it, of which there is one a region: here it is made up of the alias.
-pub fn encryption_key(region: &str, stated: Option<&str>) -> String {
-    let stated = stated.map(key_name::as_given);
+/// The ARN of a table's encryption key. DynamoDB resolves an alias, including that of the AWS managed key, to a
+/// regional key id. Here that id is derived from the region and the alias.
+pub fn encryption_key(region: &str, specified: Option<&str>) -> String {
+    let specified = specified.map(key_name::without_marker);
     let alias = |text: &str| text.starts_with("alias/") || text.contains(":alias/");
-    match stated {
+    match specified {
         Some(key) if !alias(key) => key_arn(region, key),
         Some(_) | None => {
-            let named = stated.unwrap_or(OWN_KEY).rsplit("alias/").next().unwrap_or_default();
+            let named =
+                specified.unwrap_or(AWS_MANAGED_KEY).rsplit("alias/").next().unwrap_or_default();
             let of_region = AttributeValue::S(format!("{region}/{named}"));
             key_arn(region, &uuid_of(partition_hash(&of_region)))
         }
     }
 }
 
-fn keys(object: &mut Object<'_>, table: &TableRecord) {
+fn write_keys(object: &mut Object<'_>, table: &TableRecord) {
     let mut list = Array::open(object.key("AttributeDefinitions"));
     let mut attributes: Vec<_> = table.definition.attributes.iter().collect();
-    attributes.sort_by(|one, other| one.name.cmp(&other.name));
+    attributes.sort_by(|entry, other| entry.name.cmp(&other.name));
     for attribute in attributes {
-        let mut one = Object::open(list.element());
-        one.text("AttributeName", &attribute.name).text("AttributeType", attribute.kind.name());
-        one.close();
+        let mut entry = Object::open(list.element());
+        entry.text("AttributeName", &attribute.name).text("AttributeType", attribute.kind.name());
+        entry.close();
     }
     list.close();
-    key_schema(object, &(&table.definition.key).into());
+    write_key_schema(object, &(&table.definition.key).into());
 }
 
 /// Writes `KeySchema`.
-pub fn key_schema(object: &mut Object<'_>, keys: &KeyAttributes) {
+pub fn write_key_schema(object: &mut Object<'_>, keys: &KeyAttributes) {
     let mut list = Array::open(object.key("KeySchema"));
     let partition = keys.partition.iter().map(|attribute| (attribute, "HASH"));
     let sort = keys.sort.iter().map(|attribute| (attribute, "RANGE"));
     for (attribute, kind) in partition.chain(sort) {
-        let mut one = Object::open(list.element());
-        one.text("AttributeName", &attribute.name).text("KeyType", kind);
-        one.close();
+        let mut entry = Object::open(list.element());
+        entry.text("AttributeName", &attribute.name).text("KeyType", kind);
+        entry.close();
     }
     list.close();
 }
 
-/// A provisioned table that never was anything else shows no summary, as on AWS.
-fn billing(object: &mut Object<'_>, table: &TableRecord, now_ms: u64, underway: &Underway) {
+/// Writes the billing mode and throughput. As in DynamoDB, a table that has always been provisioned has no
+/// `BillingModeSummary`.
+fn write_billing(
+    object: &mut Object<'_>,
+    table: &TableRecord,
+    now_ms: u64,
+    pending: &PendingChanges,
+) {
     let definition = &table.definition;
     if definition.billing == BillingMode::PayPerRequest || table.pay_per_request_ms.is_some() {
         let mut summary = Object::open(object.key("BillingModeSummary"));
         summary.text("BillingMode", billing_name(definition.billing));
-        let is_told = table.status != TableStatus::Creating && !underway.is_update;
-        if let Some(since) = table.pay_per_request_ms.filter(|_| is_told) {
+        let shows_time = table.status != TableStatus::Creating && !pending.is_update;
+        if let Some(since) = table.pay_per_request_ms.filter(|_| shows_time) {
             summary.seconds("LastUpdateToPayPerRequestDateTime", since);
         }
         summary.close();
     }
     let mut throughput = Object::open(object.key("ProvisionedThroughput"));
     throughput_times(&mut throughput, table.throughput_raised_ms, table.throughput_lowered_ms);
-    let (count, last) = (table.throughput_decreases, table.throughput_lowered_ms);
+    let count = table.throughput_decreases;
+    let last = table.throughput_lowered_ms;
     let decreases = decreases_today(count, last, now_ms);
     throughput.number("NumberOfDecreasesToday", u64::from(decreases));
     throughput.number("ReadCapacityUnits", definition.throughput.map_or(0, |t| t.read_units));
@@ -453,7 +475,7 @@ fn throughput_times(throughput: &mut Object<'_>, raised_ms: Option<u64>, lowered
     }
 }
 
-fn stream(object: &mut Object<'_>, context: &RequestContext, table: &TableRecord) {
+fn write_stream(object: &mut Object<'_>, context: &RequestContext, table: &TableRecord) {
     if let Some(label) = table.stream_label() {
         object.text("LatestStreamArn", &stream_arn(&context.region, &table.name, &label));
         object.text("LatestStreamLabel", &label);
@@ -509,7 +531,7 @@ pub fn index_status_name(status: IndexStatus) -> &'static str {
     }
 }
 
-/// Shows a number in the form that clients expect of a TableId or a key: a UUID.
+/// Formats a number as a UUID, which clients expect for a `TableId` or a key id.
 pub fn uuid_of(id: u64) -> String {
     let high = scramble(id);
     let low = scramble(high ^ id);
@@ -541,8 +563,8 @@ mod tests {
         let id = own.strip_prefix("arn:aws:kms:eu-west-1:000000000000:key/").expect("a key");
         assert_eq!(id.split('-').map(str::len).collect::<Vec<_>>(), [8, 4, 4, 4, 12]);
         assert_eq!(encryption_key("eu-west-1", Some("alias/aws/dynamodb")), own);
-        let (other, elsewhere) =
-            (encryption_key("eu-west-1", Some("alias/mine")), encryption_key("us-east-1", None));
+        let other = encryption_key("eu-west-1", Some("alias/mine"));
+        let elsewhere = encryption_key("us-east-1", None);
         assert!(other != own && elsewhere != own, "{other} {elsewhere}");
         assert!(encryption_key("x", Some("12-34")).ends_with(":key/12-34"));
     }

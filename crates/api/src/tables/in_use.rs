@@ -12,10 +12,10 @@ use meridian_control::strong::Phase;
 use meridian_control::table::{IndexStatus, TableStatus};
 use meridian_wire::ApiError;
 
-use crate::errors::{in_use, one_index_at_a_time, still_in_use};
+use crate::errors::{concurrent_index_change_error, resource_in_use_error, table_status_error};
 use crate::tables::describe::class_name;
 
-/// What a request asks to be done to a global index.
+/// The action that a request applies to a global index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IndexAction {
     Create,
@@ -23,136 +23,149 @@ pub enum IndexAction {
     Delete,
 }
 
-/// What a request asks to change of a table, as far as it can be in the way of another change.
+/// The requested changes that can conflict with a change in progress.
 #[derive(Debug, Default)]
-pub struct Asked {
+pub struct RequestedChanges {
     /// Provisioned throughput, or the billing mode.
     pub iops: bool,
     pub stream: bool,
     pub class: bool,
     pub on_demand: bool,
-    /// Replicas, or what they have of their own.
+    /// Replicas or their overrides.
     pub replicas: bool,
     /// Global indexes, by name.
     pub indexes: Vec<(String, IndexAction)>,
 }
 
-/// Refuses what cannot be done now.
-pub fn check(table: &TableRecord, asked: &Asked) -> Result<(), ApiError> {
+/// Refuses changes that conflict with a change in progress.
+pub fn check(table: &TableRecord, requested: &RequestedChanges) -> Result<(), ApiError> {
     match table.status {
         TableStatus::Active if is_reverting(table) => {}
-        TableStatus::Active => return asked.check_indexes(table),
+        TableStatus::Active => return requested.check_indexes(table),
         TableStatus::Creating | TableStatus::Deleting => {
-            return Err(in_use(table.status, &table.name));
+            return Err(table_status_error(table.status, &table.name));
         }
         TableStatus::Updating => {}
     }
     if table.global.is_some() {
-        return Err(in_use_somewhere());
+        return Err(global_table_in_use_error());
     }
-    asked.check_indexes(table)?;
-    asked.check_beside_index(table)?;
+    requested.check_indexes(table)?;
+    requested.check_during_index_change(table)?;
     if let Some(changing) = table.changing {
-        asked.check_beside(changing, table)?;
+        requested.check_during_table_change(changing, table)?;
     }
-    let is_update = |one: &(String, IndexAction)| one.1 == IndexAction::Update;
-    let waits = asked.iops || asked.stream || asked.class || asked.on_demand || asked.replicas;
-    if waits || !asked.indexes.iter().all(is_update) {
-        return Err(in_use(table.status, &table.name));
+    let is_update = |change: &(String, IndexAction)| change.1 == IndexAction::Update;
+    let conflicts = requested.iops
+        || requested.stream
+        || requested.class
+        || requested.on_demand
+        || requested.replicas;
+    if conflicts || !requested.indexes.iter().all(is_update) {
+        return Err(table_status_error(table.status, &table.name));
     }
     match table.changing {
-        Some(_) if !asked.indexes.is_empty() => Err(in_use(table.status, &table.name)),
+        Some(_) if !requested.indexes.is_empty() => {
+            Err(table_status_error(table.status, &table.name))
+        }
         Some(_) | None => Ok(()),
     }
 }
 
-/// Refuses to delete a table that is not ACTIVE, with all its indexes.
+/// Refuses to delete a table unless it and all its indexes are ACTIVE.
 pub fn check_delete(table: &TableRecord) -> Result<(), ApiError> {
     let is_updating = match table.status {
         TableStatus::Active => is_reverting(table),
         TableStatus::Updating => true,
         TableStatus::Creating | TableStatus::Deleting => {
-            return Err(in_use(table.status, &table.name));
+            return Err(table_status_error(table.status, &table.name));
         }
     };
     if is_updating && table.global.is_some() {
-        return Err(in_use_somewhere());
+        return Err(global_table_in_use_error());
     }
     let is_busy = |index: &IndexRecord| index.status != IndexStatus::Active;
-    if table.indexes.iter().any(is_busy) || allocating(table).next().is_some() {
-        return Err(still_in_use(
+    if table.indexes.iter().any(is_busy) || allocating_indexes(table).next().is_some() {
+        return Err(resource_in_use_error(
             "Cannot delete table while indexes are being created, updated, or deleted.",
         ));
     }
     match table.changing {
         _ if !is_updating => Ok(()),
-        Some(Changing::Stream) => {
-            Err(still_in_use("Cannot delete table while stream is being enabled/disabled."))
-        }
+        Some(Changing::Stream) => Err(resource_in_use_error(
+            "Cannot delete table while stream is being enabled/disabled.",
+        )),
         Some(Changing::Throughput | Changing::Billing | Changing::Class) | None => {
-            Err(still_in_use(&format!("Table: {} is in the process of being updated.", table.name)))
+            Err(resource_in_use_error(&format!(
+                "Table: {} is in the process of being updated.",
+                table.name
+            )))
         }
     }
 }
 
-/// Whether a strong table is becoming regional. Its conversion blocks nothing, because that state also lasts for as
-/// long as one of its regions is removed.
+/// Whether a strong table is being converted back to a regional table. The opposite conversion
+/// blocks no change, because a table also stays in that phase while one of its regions is removed.
 fn is_reverting(table: &TableRecord) -> bool {
     let strong = table.global.as_ref().and_then(|global| global.strong.as_ref());
     strong.is_some_and(|strong| strong.phase != Phase::Shared)
 }
 
-impl Asked {
-    /// Refuses a second change of an index, and one of a second index.
+impl RequestedChanges {
+    /// Refuses to change an index that is already changing, and to create an index while another is being created or
+    /// deleted.
     fn check_indexes(&self, table: &TableRecord) -> Result<(), ApiError> {
-        let place = |index: &str| format!("Table: {} Index: {index}", table.name);
-        let allocating: Vec<&str> = allocating(table).collect();
+        let location = |index: &str| format!("Table: {} Index: {index}", table.name);
+        let allocating: Vec<&str> = allocating_indexes(table).collect();
         for (index, action) in &self.indexes {
-            let known = table.index(index).map(|known| known.status);
+            let existing = table.index(index).map(|existing| existing.status);
             let is_allocated = !allocating.contains(&index.as_str());
-            match (action, known) {
+            match (action, existing) {
                 (_, Some(IndexStatus::Deleting)) => {
-                    let place = place(index);
-                    return Err(still_in_use(&format!("Index is being deleted. {place}")));
+                    let location = location(index);
+                    return Err(resource_in_use_error(&format!(
+                        "Index is being deleted. {location}"
+                    )));
                 }
                 (IndexAction::Delete, _) if !is_allocated => {
-                    return Err(still_in_use(&format!(
+                    return Err(resource_in_use_error(&format!(
                         "Index creation is in resource allocation phase. Retry deletion during \
                          backfilling phase or when the index is active. {}",
-                        place(index)
+                        location(index)
                     )));
                 }
                 (IndexAction::Update, _) if !is_allocated => {
-                    return Err(still_in_use(&format!(
+                    return Err(resource_in_use_error(&format!(
                         "Index is being created but is not backfilling yet. {}",
-                        place(index)
+                        location(index)
                     )));
                 }
                 (IndexAction::Create | IndexAction::Delete | IndexAction::Update, _) => {}
             }
         }
-        let is_create = |one: &(String, IndexAction)| one.1 == IndexAction::Create;
-        if self.indexes.iter().any(is_create) && online(table).next().is_some() {
-            return Err(one_index_at_a_time());
+        let is_create = |change: &(String, IndexAction)| change.1 == IndexAction::Create;
+        if self.indexes.iter().any(is_create) && changing_indexes(table).next().is_some() {
+            return Err(concurrent_index_change_error());
         }
         Ok(())
     }
 
-    /// Refuses what cannot be changed beside an index that comes or goes.
-    fn check_beside_index(&self, table: &TableRecord) -> Result<(), ApiError> {
-        let is_going = |index: &&IndexRecord| index.status == IndexStatus::Deleting;
-        let going = table.indexes.iter().filter(is_going).map(IndexRecord::name);
-        let what = match (self.iops, self.stream) {
+    /// Refuses changes that conflict with the creation or deletion of an index.
+    fn check_during_index_change(&self, table: &TableRecord) -> Result<(), ApiError> {
+        let is_deleting = |index: &&IndexRecord| index.status == IndexStatus::Deleting;
+        let deleting = table.indexes.iter().filter(is_deleting).map(IndexRecord::name);
+        let setting = match (self.iops, self.stream) {
             (true, _) => "table IOPS",
             (false, true) => "stream status",
             (false, false) => return Ok(()),
         };
-        for (names, doing) in
-            [(allocating(table).collect::<Vec<_>>(), "created"), (going.collect(), "deleted")]
-        {
+        for (names, verb) in [
+            (allocating_indexes(table).collect::<Vec<_>>(), "created"),
+            (deleting.collect(), "deleted"),
+        ] {
             if !names.is_empty() {
-                return Err(still_in_use(&format!(
-                    "Can't change {what} when an index is being {doing}. Table: {} Indexes: [{}]",
+                return Err(resource_in_use_error(&format!(
+                    "Can't change {setting} when an index is being {verb}. Table: {} Indexes: [{}]",
                     table.name,
                     names.join(", ")
                 )));
@@ -161,8 +174,12 @@ impl Asked {
         Ok(())
     }
 
-    /// Refuses what cannot be changed beside another change of the table.
-    fn check_beside(&self, changing: Changing, table: &TableRecord) -> Result<(), ApiError> {
+    /// Refuses changes that conflict with a change of the table's settings.
+    fn check_during_table_change(
+        &self,
+        changing: Changing,
+        table: &TableRecord,
+    ) -> Result<(), ApiError> {
         let name = &table.name;
         let stream = || {
             let label = table.stream_label().unwrap_or_default();
@@ -173,7 +190,7 @@ impl Asked {
             let class = table.definition.class.map_or("STANDARD", class_name);
             format!("TableClassUpdateInProgress: {class}")
         };
-        let why = match changing {
+        let reason = match changing {
             Changing::Throughput | Changing::Billing if self.iops => {
                 format!("Table IOPS are currently being updated. Table: {name}")
             }
@@ -213,30 +230,30 @@ impl Asked {
                 return Ok(());
             }
         };
-        Err(still_in_use(&why))
+        Err(resource_in_use_error(&reason))
     }
 }
 
-/// The indexes that are to be made and are not being filled yet.
-fn allocating(table: &TableRecord) -> impl Iterator<Item = &str> {
-    let wanted = table.definition.global_indexes.iter().map(|one| one.index.name.as_str());
+/// The indexes that are being created and are not backfilling yet.
+fn allocating_indexes(table: &TableRecord) -> impl Iterator<Item = &str> {
+    let wanted = table.definition.global_indexes.iter().map(|change| change.index.name.as_str());
     wanted.filter(|name| match table.index(name) {
         None => true,
-        Some(known) => known.status == IndexStatus::Creating && !known.backfilling,
+        Some(existing) => existing.status == IndexStatus::Creating && !existing.backfilling,
     })
 }
 
-/// The indexes that come or go.
-fn online(table: &TableRecord) -> impl Iterator<Item = &str> {
-    let known = table.indexes.iter().filter(|index| match index.status {
+/// The indexes that are being created or deleted.
+fn changing_indexes(table: &TableRecord) -> impl Iterator<Item = &str> {
+    let existing = table.indexes.iter().filter(|index| match index.status {
         IndexStatus::Creating | IndexStatus::Deleting => true,
         IndexStatus::Active | IndexStatus::Updating => false,
     });
-    allocating(table).chain(known.map(IndexRecord::name))
+    allocating_indexes(table).chain(existing.map(IndexRecord::name))
 }
 
-/// The service says no more than this of a table with replicas.
-fn in_use_somewhere() -> ApiError {
+/// DynamoDB's message for a global table has no further detail.
+fn global_table_in_use_error() -> ApiError {
     ApiError::ResourceInUse("The resource which you are attempting to change is in use.".to_owned())
 }
 
@@ -256,13 +273,16 @@ mod tests {
         ));
         table.indexes[0].status = IndexStatus::Creating;
         table.indexes[0].backfilling = true;
-        let of = |name: &str, action| Asked {
+        let of = |name: &str, action| RequestedChanges {
             indexes: vec![(name.to_owned(), action)],
-            ..Asked::default()
+            ..RequestedChanges::default()
         };
-        assert_eq!(check(&table, &of("second", IndexAction::Create)), Err(one_index_at_a_time()));
+        assert_eq!(
+            check(&table, &of("second", IndexAction::Create)),
+            Err(concurrent_index_change_error())
+        );
         assert_eq!(check(&table, &of("new", IndexAction::Delete)), Ok(()));
-        let why = "Cannot delete table while indexes are being created, updated, or deleted.";
-        assert_eq!(check_delete(&table), Err(still_in_use(why)));
+        let reason = "Cannot delete table while indexes are being created, updated, or deleted.";
+        assert_eq!(check_delete(&table), Err(resource_in_use_error(reason)));
     }
 }

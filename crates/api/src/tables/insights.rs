@@ -1,4 +1,4 @@
-//! The switches of Contributor Insights, of tables and of global indexes, as they are shown.
+//! The Contributor Insights settings of tables and global indexes.
 //!
 //! Tested by `contributor_insights.txt`.
 
@@ -10,15 +10,15 @@ use meridian_wire::ApiError;
 use meridian_wire::json::Object;
 
 use crate::backend::Backend;
-use crate::errors::{invalid, table_not_found};
+use crate::errors::{table_not_found_error, validation_error};
 
-/// Finds the table, and the index where one is named.
-pub fn table(
+/// Finds the table, and checks that the index exists if one is named.
+pub fn find_table(
     backend: &dyn Backend,
     name: &str,
     index: Option<&str>,
 ) -> Result<Arc<TableRecord>, ApiError> {
-    let table = backend.table(name).ok_or_else(|| table_not_found(name))?;
+    let table = backend.table(name).ok_or_else(|| table_not_found_error(name))?;
     match index {
         Some(index) if !is_known(&table, index) => Err(ApiError::ResourceNotFound(format!(
             "Requested resource not found: Index: {index} not found for table: {name}"
@@ -27,41 +27,41 @@ pub fn table(
     }
 }
 
-/// An index that is to be made is not known before it is filled.
+/// Whether an index exists and, if it is new, has started its backfill.
 fn is_known(table: &TableRecord, index: &str) -> bool {
     table
         .global_secondary_indexes()
-        .find(|known| known.name() == index)
-        .is_some_and(|known| known.status != IndexStatus::Creating || known.backfilling)
+        .find(|existing| existing.name() == index)
+        .is_some_and(|existing| existing.status != IndexStatus::Creating || existing.backfilling)
 }
 
-/// Refuses to turn it on for what is not made yet.
-pub fn check_made(table: &TableRecord, index: Option<&str>) -> Result<(), ApiError> {
-    let is_made = match index {
+/// Refuses to enable Contributor Insights for a table or index that is still being created.
+pub fn check_created(table: &TableRecord, index: Option<&str>) -> Result<(), ApiError> {
+    let is_created = match index {
         None => table.status != TableStatus::Creating,
         Some(index) => {
-            table.index(index).is_some_and(|known| known.status != IndexStatus::Creating)
+            table.index(index).is_some_and(|existing| existing.status != IndexStatus::Creating)
         }
     };
-    if is_made {
+    if is_created {
         return Ok(());
     }
     let status = if index.is_some() { "IndexStatus" } else { "TableStatus" };
-    Err(invalid(format!(
+    Err(validation_error(format!(
         "Table or Index is not in a valid state to update Key Access Insights: {status} must be \
          ACTIVE to enable ContributorInsights."
     )))
 }
 
-/// The switch of a table or of an index of it; none as long as nobody touched it.
-pub fn of(table: &TableRecord, index: Option<&str>) -> Option<Insights> {
+/// The setting of a table or one of its indexes, or `None` if it has never been changed.
+pub fn setting_of(table: &TableRecord, index: Option<&str>) -> Option<Insights> {
     match index {
         None => table.own.insights,
         Some(index) => table.own.index_insights.get(index).copied(),
     }
 }
 
-/// Writes what every answer shows of a switch.
+/// Writes the members that all Contributor Insights responses share.
 pub fn write(
     object: &mut Object<'_>,
     table: &TableRecord,
@@ -79,8 +79,8 @@ pub fn write(
     object.text("TableName", &table.name);
 }
 
-/// The status of a switch that has settled.
-pub fn settled(mode: Option<InsightsMode>) -> &'static str {
+/// The status once a change has completed.
+pub fn final_status(mode: Option<InsightsMode>) -> &'static str {
     if mode.is_some() { "ENABLED" } else { "DISABLED" }
 }
 

@@ -11,76 +11,82 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_control::region::{IndexRecord, TableRecord};
 use meridian_control::table::{GlobalSnapshot, IndexStatus, OnDemandMaximum, TableStatus};
 
-use crate::tables::settings::warm_shown;
+use crate::tables::settings::effective_warm;
 
-/// What a description shows as changing, beside the table's own status.
+/// The settings that a description reports as changing, in addition to the table's status.
 #[derive(Debug, Default)]
-pub struct Underway {
-    /// The description answers UpdateTable.
+pub struct PendingChanges {
+    /// Whether the description is the response to UpdateTable.
     pub is_update: bool,
     pub encryption: bool,
     /// The table's warm throughput.
     pub warm: bool,
-    /// That of global indexes, by name.
+    /// The global indexes whose warm throughput is changing.
     pub warm_indexes: BTreeSet<String>,
-    /// On-demand maxima of the table that are taken away.
+    /// The table's on-demand maxima that are being removed.
     pub dropped: OnDemandMaximum,
-    /// Those of global indexes, by name.
+    /// The on-demand maxima that are being removed from global indexes, by index name.
     pub dropped_of_indexes: BTreeMap<String, OnDemandMaximum>,
 }
 
-/// The maxima that there are no more.
-fn dropped(before: OnDemandMaximum, after: OnDemandMaximum) -> OnDemandMaximum {
+/// The maxima that the change removed.
+fn removed_maxima(before: OnDemandMaximum, after: OnDemandMaximum) -> OnDemandMaximum {
     OnDemandMaximum {
         read_units: before.read_units.filter(|_| after.read_units.is_none()),
         write_units: before.write_units.filter(|_| after.write_units.is_none()),
     }
 }
 
-/// The table as the answer to its change shows it, and what is changing.
-pub fn shown(before: &TableRecord, after: &TableRecord) -> (TableRecord, Underway) {
+/// Returns the table as the UpdateTable response shows it, and the changes reported as pending.
+pub fn table_for_response(
+    before: &TableRecord,
+    after: &TableRecord,
+) -> (TableRecord, PendingChanges) {
     let mut table = after.clone();
-    let mut underway = Underway { is_update: true, ..Underway::default() };
+    let mut pending = PendingChanges { is_update: true, ..PendingChanges::default() };
     let warm = |table: &TableRecord| {
         let definition = &table.definition;
-        warm_shown(definition.warm, definition.billing, definition.throughput)
+        effective_warm(definition.warm, definition.billing, definition.throughput)
     };
     if warm(before) != warm(after) {
         table.definition.warm = Some(warm(before));
-        underway.warm = true;
+        pending.warm = true;
     }
-    underway.encryption = before.encryption_changed_ms != after.encryption_changed_ms;
-    if underway.encryption {
+    pending.encryption = before.encryption_changed_ms != after.encryption_changed_ms;
+    if pending.encryption {
         table.definition.encryption.clone_from(&before.definition.encryption);
     }
     table.definition.class = before.definition.class;
     table.definition.overrides.clone_from(&before.definition.overrides);
-    // The first replica makes the table a global one that has none yet.
-    let none = |made: &GlobalSnapshot| GlobalSnapshot { replicas: BTreeMap::new(), ..made.clone() };
-    table.global = before.global.clone().or_else(|| after.global.as_ref().map(none));
-    let is_billed_alike = before.definition.billing == after.definition.billing;
-    if is_billed_alike {
-        underway.dropped = dropped(before.definition.on_demand, after.definition.on_demand);
+    // When the first replica is added, the response shows a global table without replicas.
+    let without_replicas = |snapshot: &GlobalSnapshot| GlobalSnapshot {
+        replicas: BTreeMap::new(),
+        ..snapshot.clone()
+    };
+    table.global = before.global.clone().or_else(|| after.global.as_ref().map(without_replicas));
+    let is_same_billing = before.definition.billing == after.definition.billing;
+    if is_same_billing {
+        pending.dropped = removed_maxima(before.definition.on_demand, after.definition.on_demand);
         table.definition.throughput = before.definition.throughput;
         table.throughput_raised_ms = before.throughput_raised_ms;
         table.throughput_lowered_ms = before.throughput_lowered_ms;
         table.throughput_decreases = before.throughput_decreases;
     }
-    show_indexes(before, &mut table, &mut underway, is_billed_alike);
-    (table, underway)
+    show_indexes(before, &mut table, &mut pending, is_same_billing);
+    (table, pending)
 }
 
 fn show_indexes(
     before: &TableRecord,
     table: &mut TableRecord,
-    underway: &mut Underway,
-    is_billed_alike: bool,
+    pending: &mut PendingChanges,
+    is_same_billing: bool,
 ) {
-    // An index without entries may be gone already, and a new one filled.
-    for (place, old) in before.indexes.iter().enumerate() {
+    // An empty index may already have been deleted, and a new one may already have been backfilled.
+    for (position, old) in before.indexes.iter().enumerate() {
         if table.index(old.name()).is_none() {
-            let going = IndexRecord { status: IndexStatus::Deleting, ..old.clone() };
-            table.indexes.insert(place.min(table.indexes.len()), going);
+            let deleting = IndexRecord { status: IndexStatus::Deleting, ..old.clone() };
+            table.indexes.insert(position.min(table.indexes.len()), deleting);
             table.status = TableStatus::Updating;
         }
     }
@@ -94,18 +100,18 @@ fn show_indexes(
         if index.status == IndexStatus::Active && new.is_updated_from(&old.definition) {
             index.status = IndexStatus::Updating;
         }
-        if !is_billed_alike {
+        if !is_same_billing {
             continue;
         }
-        let maxima = dropped(old.definition.on_demand, new.on_demand);
-        underway.dropped_of_indexes.insert(new.index.name.clone(), maxima);
+        let maxima = removed_maxima(old.definition.on_demand, new.on_demand);
+        pending.dropped_of_indexes.insert(new.index.name.clone(), maxima);
         index.definition.throughput = old.definition.throughput;
         index.throughput_raised_ms = old.throughput_raised_ms;
         index.throughput_lowered_ms = old.throughput_lowered_ms;
         index.throughput_decreases = old.throughput_decreases;
         if new.warm != old.definition.warm {
             index.definition.warm = old.definition.warm;
-            underway.warm_indexes.insert(new.index.name);
+            pending.warm_indexes.insert(new.index.name);
         }
     }
 }

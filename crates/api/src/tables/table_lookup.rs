@@ -14,8 +14,8 @@ use meridian_wire::arn::arn_region;
 use meridian_wire::{ApiError, Fields, Node, table_name};
 
 use crate::backend::Backend;
-use crate::errors::{enveloped, invalid, not_found};
-use crate::fencing;
+use crate::errors::{resource_not_found_error, validation_error, with_validation_prefix};
+use meridian_routing::fencing::Tokens;
 
 /// Takes `TableName` out of a request; it may be an ARN.
 pub fn take_name(fields: &mut Fields) -> String {
@@ -23,50 +23,61 @@ pub fn take_name(fields: &mut Fields) -> String {
     table_name(&text).to_owned()
 }
 
-/// Takes `TableName` as it is stated, name or ARN: so the answers about items name the table too.
-pub fn take_stated(fields: &mut Fields) -> String {
+/// Takes `TableName` unchanged, as a name or an ARN, because the responses of item operations repeat it in that form.
+pub fn take_name_or_arn(fields: &mut Fields) -> String {
     fields.take_text("TableName").unwrap_or_default()
 }
 
 /// Refuses a request that names a table of a region which the cluster does not have.
 pub fn check_regions(backend: &dyn Backend, fields: &Fields) -> Result<(), ApiError> {
-    match elsewhere(backend, fields) {
+    match unknown_region_table(backend, fields) {
         None => Ok(()),
-        Some(name) => enveloped(Err(invalid(format!("Invalid AWS region in '{name}'")))),
+        Some(name) => {
+            with_validation_prefix(Err(validation_error(format!("Invalid AWS region in '{name}'"))))
+        }
     }
 }
 
 /// The first table of a request whose region the cluster does not have.
-fn elsewhere<'f>(backend: &dyn Backend, fields: &'f Fields) -> Option<&'f str> {
-    let is_elsewhere = |name: &&str| arn_region(name).is_some_and(|of| !backend.has_region(of));
+fn unknown_region_table<'f>(backend: &dyn Backend, fields: &'f Fields) -> Option<&'f str> {
+    let has_unknown_region =
+        |name: &&str| arn_region(name).is_some_and(|region| !backend.has_region(region));
     fields.nodes().find_map(|(member, node)| match (member, node) {
-        ("TableName", Node::Text(name)) => Some(name.as_str()).filter(is_elsewhere),
+        ("TableName", Node::Text(name)) => Some(name.as_str()).filter(has_unknown_region),
         ("RequestItems", Node::Map(entries)) => {
-            entries.iter().map(|(name, _)| name.as_str()).find(is_elsewhere)
+            entries.iter().map(|(name, _)| name.as_str()).find(has_unknown_region)
         }
-        ("TransactItems", Node::List(list)) => list.iter().find_map(|one| match one {
-            Node::Fields(one) => elsewhere(backend, one),
+        ("TransactItems", Node::List(list)) => list.iter().find_map(|part| match part {
+            Node::Fields(part) => unknown_region_table(backend, part),
             _ => None,
         }),
-        ("Put" | "Delete" | "Update" | "ConditionCheck" | "Get", Node::Fields(one)) => {
-            elsewhere(backend, one)
+        ("Put" | "Delete" | "Update" | "ConditionCheck" | "Get", Node::Fields(part)) => {
+            unknown_region_table(backend, part)
         }
         _ => None,
     })
 }
 
 /// Returns a table that serves items, by its name or ARN.
-pub fn serving(backend: &dyn Backend, stated: &str) -> Result<Arc<TableRecord>, ApiError> {
-    backend.table(table_name(stated)).filter(|table| takes_items(table)).ok_or_else(not_found)
+pub fn serving_table(
+    backend: &dyn Backend,
+    specified: &str,
+    fencing_tokens: Option<&Tokens>,
+) -> Result<Arc<TableRecord>, ApiError> {
+    backend
+        .table(table_name(specified))
+        .filter(|table| accepts_item_requests(table, fencing_tokens))
+        .ok_or_else(resource_not_found_error)
 }
 
-/// Whether a table accepts item requests. A replica that is being added forwards them. So does one that is being removed,
-/// for a router, which would otherwise turn to another replica before that has the last writes of this one.
-pub fn takes_items(table: &TableRecord) -> bool {
+/// Whether a table accepts item requests. A replica that is being added forwards them. A replica that is being removed
+/// forwards a router's requests, because the router would otherwise switch to another replica before that replica has
+/// received this one's last writes.
+pub fn accepts_item_requests(table: &TableRecord, fencing_tokens: Option<&Tokens>) -> bool {
     let Some(global) = table.global.as_ref().filter(|global| global.strong.is_none()) else {
         return table.serves();
     };
     table.status != TableStatus::Deleting
-        || fencing::current().is_some()
+        || fencing_tokens.is_some()
             && global.replicas.values().any(|status| *status == ReplicaStatus::Active)
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use meridian_control::region::TAGS_MAX;
 use meridian_wire::{ApiError, Fields};
 
-use crate::errors::invalid;
+use crate::errors::validation_error;
 
 /// Longest key and longest value, characters (AWS: tagging restrictions).
 const KEY_CHARS_MAX: usize = 128;
 const VALUE_CHARS_MAX: usize = 256;
-/// Keys that begin so belong to the service.
+/// The key prefix that AWS reserves.
 const RESERVED: &str = "aws:";
 
 /// Takes `Tags`; the constraints of their lengths are checked already.
@@ -23,40 +23,45 @@ pub fn take(fields: &mut Fields) -> Result<BTreeMap<String, String>, ApiError> {
         let value = tag.take_text("Value");
         if !value.as_ref().is_some_and(|value| is_well_formed(value, VALUE_CHARS_MAX)) {
             let value = value.as_deref().unwrap_or("null");
-            return Err(invalid(format!("The Tag Value provided is invalid, Value: {value}")));
+            return Err(validation_error(format!(
+                "The Tag Value provided is invalid, Value: {value}"
+            )));
         }
-        let (key, value) = (key.unwrap_or_default(), value.unwrap_or_default());
+        let key = key.unwrap_or_default();
+        let value = value.unwrap_or_default();
         if tags.insert(key.clone(), value).is_some() {
-            return Err(invalid(format!(
+            return Err(validation_error(format!(
                 "Duplicate Tag Keys provided as input: Duplicate Tag Key found {key}"
             )));
         }
     }
     if tags.len() > TAGS_MAX {
-        return Err(too_many());
+        return Err(too_many_tags_error());
     }
     Ok(tags)
 }
 
-/// Refuses a key that cannot be one, or is the service's own.
+/// Refuses an invalid or reserved tag key.
 pub fn check_key(key: Option<&str>) -> Result<(), ApiError> {
     let Some(key) = key.filter(|key| !key.is_empty() && is_well_formed(key, KEY_CHARS_MAX)) else {
         let key = key.unwrap_or("null");
-        return Err(invalid(format!("The Tag Key provided is invalid, Key: {key}")));
+        return Err(validation_error(format!("The Tag Key provided is invalid, Key: {key}")));
     };
     if key.to_ascii_lowercase().starts_with(RESERVED) {
-        return Err(invalid(format!("Tag Key cannot be prefixed with {RESERVED}, Key: {key}")));
+        return Err(validation_error(format!(
+            "Tag Key cannot be prefixed with {RESERVED}, Key: {key}"
+        )));
     }
     Ok(())
 }
 
-/// Letters and digits of any script, spaces, and some signs (AWS: tagging restrictions).
+/// Whether a text has only letters and digits of any script, spaces and certain symbols (AWS: tagging restrictions).
 fn is_well_formed(text: &str, chars_max: usize) -> bool {
     let fits = |c: char| c.is_alphanumeric() || c == ' ' || "+-=._:/@".contains(c);
     text.chars().count() <= chars_max && text.chars().all(fits)
 }
 
-/// Says that a table would have more tags than it may.
-pub fn too_many() -> ApiError {
-    invalid("Number of Tags exceed the current limit for the provided ResourceArn")
+/// The error for exceeding the tag limit of a table.
+pub fn too_many_tags_error() -> ApiError {
+    validation_error("Number of Tags exceed the current limit for the provided ResourceArn")
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use meridian_wire::{ApiError, Fault, Retry};
 
 use crate::backend::{BackendError, Exceeded};
-use crate::errors::backend;
+use crate::errors::backend_error;
 use crate::transactions::transact::CancelReason;
-use crate::transactions::transaction::cancelled;
+use crate::transactions::transaction::cancellation_error;
 
 #[test]
 fn an_unknown_outcome_is_a_server_error_that_says_so() {
@@ -16,7 +16,7 @@ fn an_unknown_outcome_is_a_server_error_that_says_so() {
         BackendError::Internal,
         BackendError::Unavailable { maybe_applied: true },
     ] {
-        let row = backend(error).row();
+        let row = backend_error(error).row();
         assert_eq!((row.name, row.fault), ("InternalServerError", Fault::Server));
         assert_eq!(row.retry, Retry::Unknown);
     }
@@ -27,15 +27,16 @@ fn what_was_not_applied_can_be_sent_again() {
     for (error, name) in [
         (BackendError::Unavailable { maybe_applied: false }, "ServiceUnavailableException"),
         (BackendError::ShortOfDisk, "ServiceUnavailableException"),
+        (BackendError::ArchiveUnreadable("denied".to_owned()), "ServiceUnavailableException"),
         (BackendError::NoQuorum, "ServiceUnavailableException"),
         (BackendError::RpoLimit, "ServiceUnavailableException"),
         (BackendError::Overloaded, "ThrottlingException"),
         (BackendError::Throttled, "ProvisionedThroughputExceededException"),
     ] {
-        let row = backend(error).row();
+        let row = backend_error(error).row();
         assert_eq!((row.name, row.retry), (name, Retry::Later));
     }
-    let gone = backend(BackendError::ResourceNotFound);
+    let gone = backend_error(BackendError::ResourceNotFound);
     assert_eq!(gone, ApiError::ResourceNotFound("Requested resource not found".into()));
 }
 
@@ -48,7 +49,7 @@ fn a_limit_of_throughput_cancels_a_transaction() {
         let limit =
             Exceeded { resource: "arn".to_owned(), of_index: false, of_writes: true, on_demand };
         let reasons = vec![None, Some(CancelReason::Exceeded(Arc::new(limit)))];
-        let told = cancelled(reasons, &[false, false]);
+        let told = cancellation_error(reasons, &[false, false]);
         let ApiError::TransactionCanceled(reasons) = told else { panic!("{told:?}") };
         assert_eq!((reasons[0].code, reasons[1].code), ("None", code));
         assert!(reasons[1].message.as_deref().is_some_and(|told| told.starts_with(text)));

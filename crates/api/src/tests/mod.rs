@@ -13,14 +13,14 @@ use meridian_control::region::{Command, Done, PartitionPlacement, RegionState, T
 use meridian_model::KeyRange;
 use meridian_wire::{Operation, read_request};
 
-use crate::ops::create_table::definition;
+use crate::ops::create_table::take_definition;
 use crate::tables::table_lookup;
 
 /// The table that a CreateTable request makes, ACTIVE, as the region group has it.
 pub(crate) fn table(body: &str) -> Arc<TableRecord> {
     let mut fields = read_request(Operation::CreateTable, body.as_bytes()).expect("well formed");
     let name = table_lookup::take_name(&mut fields);
-    let definition = definition(&mut fields).expect("a table that can be made");
+    let definition = take_definition(&mut fields).expect("a table that can be made");
     let mut region = RegionState::new();
     let mut apply = |command: Command| {
         let next = LogIndex(region.applied().0 + 1);

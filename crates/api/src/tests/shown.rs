@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use meridian_control::region::{LaterSettings, Restore, RestoreSource, Restored, TableRecord};
+use meridian_control::region::{DeferredSettings, Restore, RestoreSource, Restored, TableRecord};
 use meridian_control::table::{IndexStatus, TableStatus};
 
 use super::table;
@@ -23,7 +23,7 @@ fn what_was_changed_at_once_is_still_shown_changing() {
     for (before, after, status) in
         [(&*with, &without, IndexStatus::Deleting), (&without, &*with, IndexStatus::Creating)]
     {
-        let (shown, _) = crate::tables::pending_changes::shown(before, after);
+        let (shown, _) = crate::tables::pending_changes::table_for_response(before, after);
         let statuses: Vec<_> = shown.indexes.iter().map(|one| (one.name(), one.status)).collect();
         assert_eq!(statuses, [("idx", status)]);
         assert_eq!(shown.status, TableStatus::Updating);
@@ -42,10 +42,11 @@ fn a_table_reports_its_restore_progress() {
         backup_arn: None,
         backup: None,
         at_ms: 1,
-        later: LaterSettings::default(),
+        later: DeferredSettings::default(),
         is_scratch: false,
         job: None,
         test: None,
+        complete_ms: None,
     };
     let restored = Restored { items: 3, bytes: 25, bytes_total: 100 };
     table.restore = Some(Restore {
@@ -63,7 +64,9 @@ fn a_table_reports_its_restore_progress() {
         endpoint: "localhost:8000".to_owned(),
         require_s3_permissions: true,
     };
-    let shown = String::from_utf8(crate::tables::describe::answer("Table", &context, &table, size));
+    let shown = String::from_utf8(crate::tables::describe::encode_response(
+        "Table", &context, &table, size,
+    ));
     let expected =
         r#""RestoreProgress":{"ItemCount":3,"SecondsLeft":30,"SizeBytes":25,"TotalSizeBytes":100}"#;
     assert!(shown.as_ref().is_ok_and(|shown| shown.contains(expected)), "{shown:?}");

@@ -12,12 +12,11 @@ use crate::backend::Exceeded;
 #[derive(Debug, Clone)]
 pub struct TransactWrite {
     pub table: Arc<TableRecord>,
-    /// What to do, under which condition. `returns.old_on_failure` asks for the item of a condition
-    /// that fails.
+    /// The action and its condition. `returns.old_on_failure` requests the item if the condition fails.
     pub write: Write,
 }
 
-/// `ClientRequestToken`, with what makes two requests the same.
+/// A `ClientRequestToken`, with a fingerprint that identifies the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransactToken {
     pub token: String,
@@ -25,39 +24,39 @@ pub struct TransactToken {
     pub fingerprint: u64,
 }
 
-/// Why an action kept a transaction from being done.
+/// The reason why an action cancelled a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CancelReason {
-    /// Its item does not satisfy its condition; with the item, where it was asked for and exists.
+    /// The condition failed. Contains the item if it was requested and exists.
     ConditionFailed(Option<Item>),
-    /// It is the caller's mistake, which only evaluation finds.
+    /// Evaluation found a client error.
     Refused(Refusal),
-    /// Another transaction holds its item.
+    /// Another transaction has an intent on the item.
     Conflict,
     /// A limit of throughput is reached.
     Exceeded(Arc<Exceeded>),
 }
 
-/// The answer to a transaction that writes.
+/// The outcome of a write transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TransactWriteOutcome {
-    /// All actions were done; with what each did, in the order of the request.
+    /// All actions were applied. Contains their results in request order.
     Done(Vec<Done>),
-    /// They were done before, by a request with the same token.
-    DoneBefore,
-    /// None was done; with a reason for each action that is to blame, in the order of the request.
+    /// An earlier request with the same token applied the actions.
+    AlreadyApplied,
+    /// No action was applied. Contains a reason for each action that failed, in request order.
     Cancelled(Vec<Option<CancelReason>>),
-    /// A request with the same token had other parameters.
-    OtherParameters,
+    /// A request with the same token had different parameters.
+    ParameterMismatch,
     /// A request with the same token is under way.
     InProgress,
 }
 
-/// The answer to a transaction that reads.
+/// The outcome of a read transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TransactGetOutcome {
-    /// The items, all of one moment, in the order of the request.
+    /// A consistent snapshot of the items, in request order.
     Items(Vec<GetOutcome>),
-    /// There was no such moment; with a reason for each item that is to blame.
+    /// No consistent snapshot could be read. Contains a reason for each item that prevented it.
     Cancelled(Vec<Option<CancelReason>>),
 }

@@ -17,30 +17,31 @@ use crate::format::names::ObjectName;
 use meridian_base::Position;
 use std::collections::BTreeMap;
 
-/// Fewer than this many small segments side by side stay as they are.
+/// The minimum number of consecutive small segments that are compacted.
 const RUN_MIN: usize = 16;
-/// From this size in the store on, in bytes, a segment stays as it is.
+/// Only segments whose stored size is below this are compacted.
 const SMALL_BYTES: u64 = 1024 * 1024;
 
-/// The segments of one partition that another one stands for, each with the one that reaches farthest.
-pub fn superseded(segments: &[ObjectName]) -> BTreeMap<ObjectName, ObjectName> {
+/// Maps each segment of one partition that another segment contains to the containing segment that extends farthest.
+pub fn superseded_segments(segments: &[ObjectName]) -> BTreeMap<ObjectName, ObjectName> {
     let mut sorted: Vec<_> =
         segments.iter().filter_map(|name| Some((name.range()?, *name))).collect();
-    // Of those that begin together the longest is first.
+    // Among segments with the same first position, the longest sorts first.
     sorted.sort_unstable_by_key(|((first, last), _)| (*first, std::cmp::Reverse(*last)));
     let mut found = BTreeMap::new();
     let mut farthest: Option<(Position, ObjectName)> = None;
     for ((_, last), name) in sorted {
         match farthest {
-            Some((reached, holder)) if last <= reached => drop(found.insert(name, holder)),
+            Some((reached, container)) if last <= reached => drop(found.insert(name, container)),
             _ => farthest = Some((last, name)),
         }
     }
     found
 }
 
-/// Runs of small segments of one partition, given with their sizes and none of them superseded.
-pub fn runs(segments: &[(ObjectName, u64)]) -> Vec<Vec<ObjectName>> {
+/// Finds the runs of consecutive small segments to compact. `segments` are those of one partition, with their sizes,
+/// and none may be superseded.
+pub fn compactable_runs(segments: &[(ObjectName, u64)]) -> Vec<Vec<ObjectName>> {
     let mut small: Vec<_> = segments
         .iter()
         .filter(|(_, bytes)| *bytes < SMALL_BYTES)

@@ -11,10 +11,10 @@ fn log(first: u64, last: u64) -> ObjectName {
 #[test]
 fn what_a_longer_segment_holds_is_superseded() {
     let segments = [log(1, 5), log(1, 3), log(4, 5), log(4, 8), log(6, 6), log(9, 9)];
-    let found = superseded(&segments);
+    let found = superseded_segments(&segments);
     let expected = [(log(1, 3), log(1, 5)), (log(4, 5), log(4, 8)), (log(6, 6), log(4, 8))];
     assert_eq!(found, expected.into());
-    assert!(superseded(&[log(1, 5), log(3, 8)]).is_empty());
+    assert!(superseded_segments(&[log(1, 5), log(3, 8)]).is_empty());
 }
 
 #[test]
@@ -27,10 +27,10 @@ fn runs_are_of_small_segments_side_by_side() {
     segments.push((log(2 * many + 2, 2 * many + 2), SMALL_BYTES));
     segments.extend(one_each(2 * many + 3, many - 1));
     segments.reverse();
-    let found = runs(&segments);
+    let found = compactable_runs(&segments);
     let expected = |from: u64| one_each(from, many).map(|(name, _)| name).collect::<Vec<_>>();
     assert_eq!(found, [expected(1), expected(many + 2)]);
     // Two leaders cut these differently.
     let overlapping: Vec<_> = (1..40).map(|at| (log(at, at + 1), 100)).collect();
-    assert!(runs(&overlapping).is_empty());
+    assert!(compactable_runs(&overlapping).is_empty());
 }

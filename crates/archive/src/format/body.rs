@@ -13,14 +13,14 @@ use meridian_base::codec::{DecodeError, Reader};
 const FORMAT: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
 
-/// What a sealed object holds, so that one kind is never read as another.
+/// The type tag of a sealed object, which prevents one kind from being read as another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A segment of a change log.
     Segment,
-    /// Items of a base.
+    /// A chunk of a base backup.
     Chunk,
-    /// The end of a base.
+    /// The end object of a base backup.
     End,
     /// How far a partition is archived.
     Watermark,
@@ -38,6 +38,8 @@ pub(crate) enum Kind {
     Manifest,
     /// The objects of one partition that such a backup needs.
     Pin,
+    /// When a region had the writes of the others.
+    Receipts,
 }
 
 impl Kind {
@@ -54,20 +56,21 @@ impl Kind {
             Kind::BundleIndex => 9,
             Kind::Manifest => 10,
             Kind::Pin => 11,
+            Kind::Receipts => 12,
         }
     }
 
-    /// Starts the plain bytes of an object of this kind.
+    /// Returns a buffer with the header of the plaintext: this kind and the format.
     pub(crate) fn start(self) -> Vec<u8> {
-        self.start_in(FORMAT)
+        self.start_with_format(FORMAT)
     }
 
-    pub(crate) fn start_in(self, format: u8) -> Vec<u8> {
+    pub(crate) fn start_with_format(self, format: u8) -> Vec<u8> {
         vec![self.to_u8(), format]
     }
 }
 
-/// Reads the plain bytes of an object and says where it failed.
+/// A reader of an object's plaintext, whose errors name the object and the offset.
 #[derive(Debug)]
 pub(crate) struct Body<'a> {
     object: &'a str,
@@ -76,18 +79,17 @@ pub(crate) struct Body<'a> {
 }
 
 impl<'a> Body<'a> {
-    /// Starts behind the kind and the format, which must be the expected ones. `reader` stands at the
-    /// front of the object.
+    /// Reads and validates the kind and the format. `reader` must be at the start of the object.
     pub(crate) fn new(
         object: &'a str,
         reader: Reader<'a>,
         kind: Kind,
     ) -> Result<Self, ArchiveError> {
-        Ok(Body::up_to(object, reader, kind, FORMAT)?.0)
+        Ok(Body::new_up_to_format(object, reader, kind, FORMAT)?.0)
     }
 
-    /// The same for a kind with several formats; also returns the format.
-    pub(crate) fn up_to(
+    /// Like [`Body::new`], but accepts every format up to `newest`, and also returns the format.
+    pub(crate) fn new_up_to_format(
         object: &'a str,
         reader: Reader<'a>,
         kind: Kind,
@@ -95,11 +97,11 @@ impl<'a> Body<'a> {
     ) -> Result<(Self, u8), ArchiveError> {
         let mut body = Body { object, bytes: reader.rest().len(), reader };
         if body.read(Reader::u8)? != kind.to_u8() {
-            return Err(damaged(object, 0, "its type does not match its name"));
+            return Err(damaged_error(object, 0, "its type does not match its name"));
         }
         let format = body.read(Reader::u8)?;
         if !(FORMAT..=newest).contains(&format) {
-            return Err(damaged(object, 1, "its format is unknown"));
+            return Err(damaged_error(object, 1, "its format is unknown"));
         }
         Ok((body, format))
     }
@@ -109,17 +111,20 @@ impl<'a> Body<'a> {
         read: impl FnOnce(&mut Reader<'a>) -> Result<T, DecodeError>,
     ) -> Result<T, ArchiveError> {
         let offset = self.offset();
-        read(&mut self.reader).map_err(|error| damaged(self.object, offset, error.to_string()))
+        read(&mut self.reader)
+            .map_err(|error| damaged_error(self.object, offset, error.to_string()))
     }
 
-    /// Reads a `var`.
+    /// Reads a varint.
     pub(crate) fn var(&mut self) -> Result<u64, ArchiveError> {
-        self.read(Reader::var)
+        self.read(Reader::varint)
     }
 
-    /// Reads a `var` of 32 bits.
+    /// Reads a varint that must fit in 32 bits.
     pub(crate) fn var32(&mut self) -> Result<u32, ArchiveError> {
-        self.read(|reader| u32::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("number")))
+        self.read(|reader| {
+            u32::try_from(reader.varint()?).map_err(|_| DecodeError::Unknown("number"))
+        })
     }
 
     /// Reads a byte string.
@@ -127,25 +132,25 @@ impl<'a> Body<'a> {
         self.read(|reader| Ok(reader.bytes()?.to_vec()))
     }
 
-    /// How many bytes were read.
+    /// The number of bytes that have been read.
     pub(crate) fn offset(&self) -> usize {
         self.bytes.saturating_sub(self.reader.rest().len())
     }
 
-    /// The error that the value at `offset` is wrong.
-    pub(crate) fn damaged(&self, offset: usize, what: impl Into<String>) -> ArchiveError {
-        damaged(self.object, offset, what)
+    /// The error for an invalid value at `offset`.
+    pub(crate) fn damaged_error(&self, offset: usize, what: impl Into<String>) -> ArchiveError {
+        damaged_error(self.object, offset, what)
     }
 
-    /// Checks that nothing is left.
+    /// Checks that no bytes remain.
     pub(crate) fn end(&self) -> Result<(), ArchiveError> {
         let end = self.reader.end();
-        end.map_err(|error| damaged(self.object, self.offset(), error.to_string()))
+        end.map_err(|error| damaged_error(self.object, self.offset(), error.to_string()))
     }
 }
 
-/// The error that an object's bytes are wrong at `offset`.
-pub(crate) fn damaged(object: &str, offset: usize, what: impl Into<String>) -> ArchiveError {
+/// The error for an object that is damaged at `offset`.
+pub(crate) fn damaged_error(object: &str, offset: usize, what: impl Into<String>) -> ArchiveError {
     ArchiveError::Damaged { object: object.to_owned(), offset, what: what.into() }
 }
 
@@ -156,7 +161,7 @@ pub(crate) fn put_checksum(out: &mut Vec<u8>) {
 }
 
 /// Validates the magic, checksum and format, and returns the bytes before the checksum.
-pub(crate) fn checked<'a>(
+pub(crate) fn validate_envelope<'a>(
     object: &str,
     bytes: &'a [u8],
     magic: [u8; 4],
@@ -164,18 +169,18 @@ pub(crate) fn checked<'a>(
 ) -> Result<&'a [u8], ArchiveError> {
     let (body, sum) = bytes
         .split_last_chunk::<CHECKSUM_BYTES>()
-        .ok_or_else(|| damaged(object, bytes.len(), "the data is truncated"))?;
+        .ok_or_else(|| damaged_error(object, bytes.len(), "the data is truncated"))?;
     let (found, rest) = body
         .split_first_chunk::<4>()
-        .ok_or_else(|| damaged(object, bytes.len(), "the data is truncated"))?;
+        .ok_or_else(|| damaged_error(object, bytes.len(), "the data is truncated"))?;
     if *found != magic {
-        return Err(damaged(object, 0, "it does not have the header of an archive object"));
+        return Err(damaged_error(object, 0, "it does not have the header of an archive object"));
     }
     if u32::from_be_bytes(*sum) != crc32fast::hash(body) {
-        return Err(damaged(object, body.len(), "the checksum does not match"));
+        return Err(damaged_error(object, body.len(), "the checksum does not match"));
     }
     match rest.first() {
         Some(found) if *found == format => Ok(body),
-        _ => Err(damaged(object, magic.len(), "its format is unknown")),
+        _ => Err(damaged_error(object, magic.len(), "its format is unknown")),
     }
 }

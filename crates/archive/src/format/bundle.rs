@@ -8,10 +8,10 @@
 //! Tested below and by the samples.
 
 use crate::error::ArchiveError;
-use crate::format::body::{Body, Kind, damaged};
+use crate::format::body::{Body, Kind, damaged_error};
 use crate::format::meta::{SleepingWatermarks, Watermark};
 use crate::format::names::ObjectName;
-use meridian_base::codec::{Reader, put_bytes, put_var};
+use meridian_base::codec::{Reader, put_bytes, put_varint};
 use meridian_base::{Position, TableId};
 use std::ops::Range;
 
@@ -24,7 +24,8 @@ const HEADER_BYTES: u64 = 9;
 pub struct BundledSegment {
     pub table: TableId,
     pub first: Position,
-    /// The watermark that holds once this segment and all earlier ones are stored. Its position is the last one.
+    /// The watermark that applies once this segment and all earlier ones are stored. Its position is the segment's
+    /// last.
     pub watermark: Watermark,
     /// The length of the sealed segment.
     pub bytes: u64,
@@ -37,11 +38,12 @@ impl BundledSegment {
     }
 }
 
+/// The table of contents of a bundle.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BundleIndex {
-    /// The node's whole list, so that readers of watermarks need only its newest bundle.
+    /// All watermarks of the node, so that a reader needs only the node's newest bundle.
     pub watermarks: SleepingWatermarks,
-    /// In the order in which they follow the index.
+    /// The segments, in the order in which they are stored after the index.
     pub segments: Vec<BundledSegment>,
 }
 
@@ -49,22 +51,22 @@ impl BundleIndex {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Kind::BundleIndex.start();
         put_bytes(&mut out, &self.watermarks.encode());
-        put_var(&mut out, self.segments.len() as u64);
+        put_varint(&mut out, self.segments.len() as u64);
         for segment in &self.segments {
-            put_var(&mut out, segment.table.0);
-            put_var(&mut out, segment.first.0);
+            put_varint(&mut out, segment.table.0);
+            put_varint(&mut out, segment.first.0);
             segment.watermark.put(&mut out);
-            put_var(&mut out, segment.bytes);
+            put_varint(&mut out, segment.bytes);
         }
         out
     }
 
-    /// Reads the plain content of the index of `object`. Error: `Damaged`.
+    /// Decodes the plaintext of the index of `object`, or fails with `Damaged`.
     pub fn decode(object: &str, bytes: &[u8]) -> Result<Self, ArchiveError> {
         let mut body = Body::new(object, Reader::new(bytes), Kind::BundleIndex)?;
         let watermarks = SleepingWatermarks::decode(object, &body.bytes()?)?;
         let mut segments = Vec::new();
-        for _ in 0..body.read(Reader::len)? {
+        for _ in 0..body.read(Reader::length_prefix)? {
             segments.push(BundledSegment {
                 table: TableId(body.var()?),
                 first: Position(body.var()?),
@@ -83,11 +85,11 @@ pub fn bundle_head(sealed_index: &[u8]) -> Vec<u8> {
     [&PREAMBLE[..], &length.to_be_bytes(), sealed_index].concat()
 }
 
-/// Where the sealed index is, given the first bytes of a bundle. Error: `Damaged`.
+/// Returns the byte range of the sealed index, given the first bytes of a bundle, or fails with `Damaged`.
 pub fn bundle_index_range(object: &str, start: &[u8]) -> Result<Range<u64>, ArchiveError> {
     let length = start.strip_prefix(&PREAMBLE).and_then(<[u8]>::first_chunk::<4>);
-    let length =
-        length.ok_or_else(|| damaged(object, 0, "it does not have the header of a bundle"))?;
+    let length = length
+        .ok_or_else(|| damaged_error(object, 0, "it does not have the header of a bundle"))?;
     Ok(HEADER_BYTES..HEADER_BYTES + u64::from(u32::from_be_bytes(*length)))
 }
 

@@ -11,19 +11,19 @@ use crate::format::body::{Body, Kind};
 use crate::format::meta::{TableMeta, Watermark};
 use crate::format::names::ObjectName;
 use crate::format::split::Split;
-use meridian_base::codec::{Reader, put_bytes, put_var};
+use meridian_base::codec::{Reader, put_bytes, put_varint};
 use meridian_base::{BackupId, PartitionId, Position, TableId};
 
 /// The objects of one partition that a backup needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pin {
-    /// The position of the base backup, or of the partition's birth if it continues its parent.
+    /// The position of the base backup or, if the partition continues its parent's history, of the split.
     pub start: Position,
-    /// None if it continues its parent.
+    /// The base backup; `None` if the partition continues its parent's history.
     pub base: Option<BaseBackupEnd>,
-    /// In order, each with its size in the store.
+    /// The segments in order, each with its size in the store.
     pub segments: Vec<(ObjectName, u64)>,
-    /// The end of these objects.
+    /// The position and time up to which these objects cover the partition.
     pub watermark: Watermark,
 }
 
@@ -33,29 +33,32 @@ impl Pin {
         ObjectName::Pin { partition, backup, base: self.start, last }
     }
 
-    /// The plain content of the object.
+    /// Encodes the object's plaintext.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Kind::Pin.start();
         self.watermark.put(&mut out);
-        put_var(&mut out, self.start.0);
+        put_varint(&mut out, self.start.0);
         put_bytes(&mut out, &self.base.map(|base| base.encode()).unwrap_or_default());
-        put_var(&mut out, self.segments.len() as u64);
+        put_varint(&mut out, self.segments.len() as u64);
         for (name, bytes) in &self.segments {
             let (first, last) = name.range().unwrap_or_default();
-            [first.0, last.0, *bytes].into_iter().for_each(|value| put_var(&mut out, value));
+            [first.0, last.0, *bytes].into_iter().for_each(|value| put_varint(&mut out, value));
         }
         out
     }
 
-    /// Reads the plain content of `object`. Error: `Damaged`.
+    /// Decodes the plaintext of `object`, or fails with `Damaged`.
     pub fn decode(object: &str, bytes: &[u8]) -> Result<Self, ArchiveError> {
         let mut body = Body::new(object, Reader::new(bytes), Kind::Pin)?;
-        let (watermark, start) = (Watermark::read(&mut body)?, Position(body.var()?));
+        let watermark = Watermark::read(&mut body)?;
+        let start = Position(body.var()?);
         let base = Some(body.bytes()?).filter(|bytes| !bytes.is_empty());
         let base = base.map(|bytes| BaseBackupEnd::decode(object, &bytes)).transpose()?;
-        let (partition, mut segments) = (watermark.partition, Vec::new());
-        for _ in 0..body.read(Reader::len)? {
-            let (first, last) = (Position(body.var()?), Position(body.var()?));
+        let partition = watermark.partition;
+        let mut segments = Vec::new();
+        for _ in 0..body.read(Reader::length_prefix)? {
+            let first = Position(body.var()?);
+            let last = Position(body.var()?);
             segments.push((ObjectName::Log { partition, first, last }, body.var()?));
         }
         body.end()?;
@@ -63,6 +66,7 @@ impl Pin {
     }
 }
 
+/// Describes a backup that consists of objects of its table's archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
     pub table: TableId,
@@ -76,35 +80,37 @@ pub struct Manifest {
 
 impl Manifest {
     /// The name of a partition's pin among the objects of the table.
-    pub fn pin(&self, backup: BackupId, of: PartitionId) -> Option<ObjectName> {
-        let at = self.pins.binary_search_by_key(&of, |(partition, ..)| *partition).ok()?;
-        let (partition, base, last) = *self.pins.get(at)?;
+    pub fn pin(&self, backup: BackupId, partition_id: PartitionId) -> Option<ObjectName> {
+        let index =
+            self.pins.binary_search_by_key(&partition_id, |(partition, ..)| *partition).ok()?;
+        let (partition, base, last) = *self.pins.get(index)?;
         Some(ObjectName::Pin { partition, backup, base, last })
     }
 
-    /// The plain content of the object.
+    /// Encodes the object's plaintext.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Kind::Manifest.start();
-        put_var(&mut out, self.table.0);
+        put_varint(&mut out, self.table.0);
         put_bytes(&mut out, &self.meta.encode());
-        put_var(&mut out, self.splits.len() as u64);
+        put_varint(&mut out, self.splits.len() as u64);
         self.splits.iter().for_each(|split| put_bytes(&mut out, &split.encode()));
-        put_var(&mut out, self.pins.len() as u64);
+        put_varint(&mut out, self.pins.len() as u64);
         for (partition, base, last) in &self.pins {
-            [partition.0, base.0, last.0].into_iter().for_each(|value| put_var(&mut out, value));
+            [partition.0, base.0, last.0].into_iter().for_each(|value| put_varint(&mut out, value));
         }
         out
     }
 
-    /// Reads the plain content of `object`. Error: `Damaged`.
+    /// Decodes the plaintext of `object`, or fails with `Damaged`.
     pub fn decode(object: &str, bytes: &[u8]) -> Result<Self, ArchiveError> {
         let mut body = Body::new(object, Reader::new(bytes), Kind::Manifest)?;
-        let (table, meta) = (TableId(body.var()?), TableMeta::decode(object, &body.bytes()?)?);
+        let table = TableId(body.var()?);
+        let meta = TableMeta::decode(object, &body.bytes()?)?;
         let mut manifest = Manifest { table, meta, splits: Vec::new(), pins: Vec::new() };
-        for _ in 0..body.read(Reader::len)? {
+        for _ in 0..body.read(Reader::length_prefix)? {
             manifest.splits.push(Split::decode(object, &body.bytes()?)?);
         }
-        for _ in 0..body.read(Reader::len)? {
+        for _ in 0..body.read(Reader::length_prefix)? {
             let partition = PartitionId(body.var()?);
             manifest.pins.push((partition, Position(body.var()?), Position(body.var()?)));
         }

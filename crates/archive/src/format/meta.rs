@@ -7,28 +7,28 @@ mod tests;
 
 use crate::error::ArchiveError;
 use crate::format::body::{Body, Kind};
-use meridian_base::change::{put_image, read_image};
-use meridian_base::codec::{Reader, put_bytes, put_var};
+use meridian_base::change::{put_optional_bytes, read_optional_bytes};
+use meridian_base::codec::{Reader, put_bytes, put_varint};
 use meridian_base::{PartitionId, Position, TableId};
 use meridian_model::KeyRange;
 use std::collections::BTreeMap;
 
-/// The format of the meta object of a table that has split. Releases that know no splits refuse it.
+/// The format of the meta object of a table with a split partition. Releases that predate splits reject it.
 const SPLIT_FORMAT: u8 = 2;
 
-/// How far a partition is archived. Everything committed at or before `commit_ms` stands at or
-/// before `position`, and every change up to `position` is in a base or in a segment.
+/// How far a partition is archived. Every change committed at or before `commit_ms` is at or before `position`, and
+/// every change up to `position` is in a base backup or in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Watermark {
     pub partition: PartitionId,
-    /// The last position that is archived for sure.
+    /// The last position that is known to be archived.
     pub position: Position,
-    /// The latest time that can be restored, ms since the epoch.
+    /// The latest time that can be restored, in ms since the epoch.
     pub commit_ms: u64,
 }
 
 impl Watermark {
-    /// The plain content of the object.
+    /// Encodes the object's plaintext.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Kind::Watermark.start();
         self.put(&mut out);
@@ -36,12 +36,12 @@ impl Watermark {
     }
 
     pub(super) fn put(&self, out: &mut Vec<u8>) {
-        put_var(out, self.partition.0);
-        put_var(out, self.position.0);
-        put_var(out, self.commit_ms);
+        put_varint(out, self.partition.0);
+        put_varint(out, self.position.0);
+        put_varint(out, self.commit_ms);
     }
 
-    /// Reads the plain content of `object`. Error: `Damaged`.
+    /// Decodes the plaintext of `object`, or fails with `Damaged`.
     pub fn decode(object: &str, bytes: &[u8]) -> Result<Self, ArchiveError> {
         let mut body = Body::new(object, Reader::new(bytes), Kind::Watermark)?;
         let watermark = Watermark::read(&mut body)?;
@@ -58,28 +58,29 @@ impl Watermark {
     }
 }
 
-/// The watermarks that one node moves for partitions that sleep, each with its table.
+/// The watermarks that one node advances for sleeping partitions, each with its table.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SleepingWatermarks(pub BTreeMap<PartitionId, (TableId, Watermark)>);
 
 impl SleepingWatermarks {
-    /// The plain content of the object.
+    /// Encodes the object's plaintext.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Kind::Sleeping.start();
-        put_var(&mut out, self.0.len() as u64);
+        put_varint(&mut out, self.0.len() as u64);
         for (table, watermark) in self.0.values() {
-            put_var(&mut out, table.0);
+            put_varint(&mut out, table.0);
             watermark.put(&mut out);
         }
         out
     }
 
-    /// Reads the plain content of `object`. Error: `Damaged`.
+    /// Decodes the plaintext of `object`, or fails with `Damaged`.
     pub fn decode(object: &str, bytes: &[u8]) -> Result<Self, ArchiveError> {
         let mut body = Body::new(object, Reader::new(bytes), Kind::Sleeping)?;
         let mut all = BTreeMap::new();
-        for _ in 0..body.read(Reader::len)? {
-            let (table, watermark) = (TableId(body.var()?), Watermark::read(&mut body)?);
+        for _ in 0..body.read(Reader::length_prefix)? {
+            let table = TableId(body.var()?);
+            let watermark = Watermark::read(&mut body)?;
             all.insert(watermark.partition, (table, watermark));
         }
         body.end()?;
@@ -91,9 +92,9 @@ impl SleepingWatermarks {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArchivedPartition {
     pub partition: PartitionId,
-    /// First encoded key of its range.
+    /// The first encoded key of the range.
     pub start: Vec<u8>,
-    /// First encoded key after it; `None` is the end of the table.
+    /// The exclusive end of the range; `None` is the end of the table.
     pub end: Option<Vec<u8>>,
 }
 
@@ -103,65 +104,66 @@ impl ArchivedPartition {
     }
 }
 
-/// What a table was from some time on.
+/// The description of a table from a point in time onward.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TableMeta {
-    /// From when on it holds, ms since the epoch.
+    /// The time from which the description applies, in ms since the epoch.
     pub at_ms: u64,
     pub name: String,
-    /// The table's definition, opaque here.
+    /// The encoded definition of the table, which this crate does not interpret.
     pub definition: Vec<u8>,
     pub partitions: Vec<ArchivedPartition>,
-    /// The settings that the region's copy alone has, opaque here; empty where they were not kept.
-    pub own: Vec<u8>,
-    /// When the table was created, if any of its partitions comes from a split. A replica that is deleted and
-    /// added again has the same prefix, and this tells the two lineages apart.
+    /// The encoded settings that are specific to this region's replica of the table; empty if they were not archived.
+    pub local_settings: Vec<u8>,
+    /// When the table was created, if any of its partitions comes from a split. A replica that is deleted and added
+    /// again has the same prefix, and this time distinguishes the two lineages.
     pub lineage_ms: Option<u64>,
 }
 
 impl TableMeta {
-    /// The plain content of the object.
+    /// Encodes the object's plaintext.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Kind::Meta.start();
         if let Some(lineage_ms) = self.lineage_ms {
-            out = Kind::Meta.start_in(SPLIT_FORMAT);
-            put_var(&mut out, lineage_ms);
+            out = Kind::Meta.start_with_format(SPLIT_FORMAT);
+            put_varint(&mut out, lineage_ms);
         }
-        put_var(&mut out, self.at_ms);
+        put_varint(&mut out, self.at_ms);
         put_bytes(&mut out, self.name.as_bytes());
         put_bytes(&mut out, &self.definition);
-        put_var(&mut out, self.partitions.len() as u64);
+        put_varint(&mut out, self.partitions.len() as u64);
         for partition in &self.partitions {
-            put_var(&mut out, partition.partition.0);
+            put_varint(&mut out, partition.partition.0);
             put_bytes(&mut out, &partition.start);
-            put_image(&mut out, partition.end.as_deref());
+            put_optional_bytes(&mut out, partition.end.as_deref());
         }
-        if !self.own.is_empty() {
-            put_bytes(&mut out, &self.own);
+        if !self.local_settings.is_empty() {
+            put_bytes(&mut out, &self.local_settings);
         }
         out
     }
 
-    /// Reads the plain content of `object`. Error: `Damaged`.
+    /// Decodes the plaintext of `object`, or fails with `Damaged`.
     pub fn decode(object: &str, bytes: &[u8]) -> Result<Self, ArchiveError> {
-        let (mut body, format) = Body::up_to(object, Reader::new(bytes), Kind::Meta, SPLIT_FORMAT)?;
+        let (mut body, format) =
+            Body::new_up_to_format(object, Reader::new(bytes), Kind::Meta, SPLIT_FORMAT)?;
         let mut meta = TableMeta {
             lineage_ms: (format == SPLIT_FORMAT).then(|| body.var()).transpose()?,
             at_ms: body.var()?,
             name: body.read(|reader| Ok(reader.str()?.to_owned()))?,
             definition: body.bytes()?,
             partitions: Vec::new(),
-            own: Vec::new(),
+            local_settings: Vec::new(),
         };
-        for _ in 0..body.read(Reader::len)? {
+        for _ in 0..body.read(Reader::length_prefix)? {
             meta.partitions.push(ArchivedPartition {
                 partition: PartitionId(body.var()?),
                 start: body.bytes()?,
-                end: body.read(read_image)?.map(Vec::from),
+                end: body.read(read_optional_bytes)?.map(Vec::from),
             });
         }
         if body.end().is_err() {
-            meta.own = body.bytes()?;
+            meta.local_settings = body.bytes()?;
         }
         body.end()?;
         Ok(meta)

@@ -6,6 +6,7 @@ pub(crate) mod bundle;
 pub(crate) mod manifest;
 pub(crate) mod meta;
 pub(crate) mod names;
+pub(crate) mod receipts;
 #[cfg(test)]
 pub(crate) mod samples;
 pub(crate) mod sealed;

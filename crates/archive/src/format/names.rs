@@ -1,5 +1,5 @@
-//! Names of objects: `<cluster>/<region>/tables/<table>/`, or `<cluster>/<region>/backups/<backup>/`,
-//! and what follows for each kind.
+//! Object names: the prefix `<cluster>/<region>/tables/<table>/` or `<cluster>/<region>/backups/<backup>/`, and a
+//! suffix that depends on the kind of object.
 //!
 //! Numbers that order objects are zero-padded, so that name order is numeric order.
 //!
@@ -21,9 +21,9 @@ use std::str::FromStr;
 pub enum ObjectName {
     /// A wrapped data key.
     Key { number: u32 },
-    /// What the table was from a time on.
+    /// The description of the table from a point in time onward.
     Meta {
-        /// That time, ms since the epoch.
+        /// The time from which the description applies, in ms since the epoch.
         at_ms: u64,
     },
     /// How a partition was split.
@@ -36,46 +36,48 @@ pub enum ObjectName {
         /// The position of its last change.
         last: Position,
     },
-    /// Items of a base.
+    /// A chunk of a base backup.
     BaseBackupChunk {
         partition: PartitionId,
         position: Position,
         /// The chunk's number, from 0.
         chunk: u32,
     },
-    /// The end of a base.
+    /// The end object of a base backup.
     BaseBackupEnd { partition: PartitionId, position: Position },
-    /// Says of a base that something is lost of what was written before it, since the base before.
+    /// A gap marker: some changes between the preceding base backup and the one at `position` are lost.
     BaseAfterGap { partition: PartitionId, position: Position },
     /// How far a partition is archived.
     Watermark { partition: PartitionId },
-    /// How far the sleeping partitions are archived that a node speaks for; of [`Subject::REGION`].
+    /// The watermarks of the sleeping partitions for which a node is responsible. Belongs to [`Subject::REGION`].
     Sleeping {
         node: NodeId,
         /// True for the copy that is written less often.
         is_spare: bool,
     },
-    /// The newest changes and the watermarks of a node's partitions; of [`Subject::REGION`].
+    /// The newest changes and the watermarks of a node's partitions. Belongs to [`Subject::REGION`].
     Bundle { node: NodeId, sequence: u64 },
-    /// What makes a backup share the objects of its table; of a [`Subject::Backup`].
+    /// The manifest of a backup that shares the objects of its table. Belongs to a [`Subject::Backup`].
     Manifest,
     /// A backup needs the base backup at `base`, and the changes after it up to `last`.
     Pin { partition: PartitionId, backup: BackupId, base: Position, last: Position },
     /// An empty marker: the region's leader of a term is choosing a backup's objects, so none may be deleted.
     Pending { backup: BackupId, term: u64 },
-    /// An empty marker: a history is being deleted since this time, so no backup may choose its objects.
+    /// An empty marker: the deletion of a history began at this time, so no backup may use that history's objects.
     Deleting { at_ms: u64 },
     /// An empty marker: the clocks were set back, so the writes from `from_ms` on may have commit times up to `until_ms`.
     ClockStep { from_ms: u64, until_ms: u64 },
+    /// The region's [`ReceiptLog`](crate::ReceiptLog).
+    Receipts,
 }
 
 impl ObjectName {
-    /// What all names of a partition's objects begin with.
+    /// The common prefix of the names of a partition's objects.
     pub fn partition_prefix(partition: PartitionId) -> String {
         format!("p{partition}/")
     }
 
-    /// Reads a name under the table's prefix; `None` for what no object is called.
+    /// Parses a name relative to the table's prefix; `None` if it is not a valid object name.
     pub fn parse(text: &str) -> Option<Self> {
         let parts: Vec<&str> = text.split('/').collect();
         let name = match *parts.as_slice() {
@@ -97,6 +99,7 @@ impl ObjectName {
                 ObjectName::Bundle { node: NodeId(number(node)?), sequence: number(sequence)? }
             }
             ["manifest"] => ObjectName::Manifest,
+            ["receipts"] => ObjectName::Receipts,
             ["pending", ids] => {
                 let (backup, term) = ids.split_once('-')?;
                 ObjectName::Pending { backup: BackupId(number(backup)?), term: number(term)? }
@@ -119,30 +122,29 @@ impl ObjectName {
             [folder, "watermark"] => ObjectName::Watermark { partition: partition_of(folder)? },
             [folder, "log", range] => {
                 let (first, last) = range.split_once('-')?;
-                let (first, last) = (position(first)?, position(last)?);
-                let ordered = Position(1) <= first && first <= last;
-                ordered.then_some(ObjectName::Log {
-                    partition: partition_of(folder)?,
-                    first,
-                    last,
-                })?
+                let first = position(first)?;
+                let last = position(last)?;
+                if first < Position(1) || last < first {
+                    return None;
+                }
+                ObjectName::Log { partition: partition_of(folder)?, first, last }
             }
-            [folder, "base", at, "end"] => ObjectName::BaseBackupEnd {
+            [folder, "base", base, "end"] => ObjectName::BaseBackupEnd {
                 partition: partition_of(folder)?,
-                position: position(at)?,
+                position: position(base)?,
             },
-            [folder, "base", at, "anew"] => ObjectName::BaseAfterGap {
+            [folder, "base", base, "anew"] => ObjectName::BaseAfterGap {
                 partition: partition_of(folder)?,
-                position: position(at)?,
+                position: position(base)?,
             },
-            [folder, "base", at, chunk] => ObjectName::BaseBackupChunk {
+            [folder, "base", base, chunk] => ObjectName::BaseBackupChunk {
                 partition: partition_of(folder)?,
-                position: position(at)?,
+                position: position(base)?,
                 chunk: chunk.parse().ok()?,
             },
             _ => return None,
         };
-        // Signs, and zeros too many or too few, make another name.
+        // Accept only the canonical spelling, without a sign or different zero padding.
         (name.to_string() == text).then_some(name)
     }
 
@@ -154,7 +156,7 @@ impl ObjectName {
         }
     }
 
-    /// The partition whose object it is; none for those of the whole table.
+    /// The partition to which the object belongs; `None` for an object of the whole table.
     pub fn partition(&self) -> Option<PartitionId> {
         match *self {
             ObjectName::Key { .. }
@@ -165,7 +167,8 @@ impl ObjectName {
             | ObjectName::Manifest
             | ObjectName::Pending { .. }
             | ObjectName::Deleting { .. }
-            | ObjectName::ClockStep { .. } => None,
+            | ObjectName::ClockStep { .. }
+            | ObjectName::Receipts => None,
             ObjectName::Log { partition, .. }
             | ObjectName::Pin { partition, .. }
             | ObjectName::BaseBackupChunk { partition, .. }
@@ -201,6 +204,7 @@ impl fmt::Display for ObjectName {
             ObjectName::Pin { partition, backup, base, last } => {
                 write!(f, "p{partition}/pins/{backup}-{}-{}", base.0, last.0)
             }
+            ObjectName::Receipts => f.write_str("receipts"),
             ObjectName::Pending { backup, term } => write!(f, "pending/{backup}-{term}"),
             ObjectName::Deleting { at_ms } => write!(f, "deleting/{at_ms:020}"),
             ObjectName::ClockStep { from_ms, until_ms } => {
@@ -226,35 +230,33 @@ fn number<T: FromStr>(text: &str) -> Option<T> {
     text.parse().ok()
 }
 
-/// What objects are of.
+/// The table or backup to which a set of objects belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// The history of a table.
     Table(TableId),
-    /// A table as it was at one moment.
+    /// A backup of a table at one point in time.
     Backup(BackupId),
 }
 
 impl Subject {
-    /// What concerns all tables of a region. No table has this id; under it, the data keys are found by whatever
-    /// changes the master key of tables, in any release.
+    /// The subject of the objects that concern all tables of a region. No table has this id. Using a table id lets the
+    /// master key rotation of every release find the region's data keys.
     pub const REGION: Subject = Subject::Table(TableId(0));
 }
 
-/// What the names of all objects of a subject in one region begin with. Displays without the slash
-/// at its end.
+/// The common prefix of the names of a subject's objects in one region. It is displayed without a trailing slash.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Prefix {
     /// The cluster's name, without a slash.
     pub cluster: String,
     /// The region's name, without a slash.
     pub region: String,
-    /// What it is of.
     pub subject: Subject,
 }
 
 impl Prefix {
-    /// Reads a prefix; `None` for what is none.
+    /// Parses a prefix; `None` if it is not valid.
     pub fn parse(text: &str) -> Option<Self> {
         let parts: Vec<&str> = text.split('/').collect();
         let (cluster, region, subject) = match *parts.as_slice() {
@@ -271,21 +273,21 @@ impl Prefix {
         (named && prefix.to_string() == text).then_some(prefix)
     }
 
-    /// Reads the whole name of an object of any subject.
-    pub fn split(whole: &str) -> Option<(Prefix, ObjectName)> {
-        let (at, _) = whole.match_indices('/').nth(3)?;
-        let prefix = Prefix::parse(whole.get(..at)?)?;
-        prefix.parse_object(whole).map(|name| (prefix, name))
+    /// Splits the full name of an object into its prefix and its relative name.
+    pub fn split(full_name: &str) -> Option<(Prefix, ObjectName)> {
+        let (offset, _) = full_name.match_indices('/').nth(3)?;
+        let prefix = Prefix::parse(full_name.get(..offset)?)?;
+        prefix.parse_object(full_name).map(|name| (prefix, name))
     }
 
-    /// The whole name of an object of this subject.
+    /// The full name of an object of this subject.
     pub fn object(&self, name: &ObjectName) -> String {
         format!("{self}/{name}")
     }
 
-    /// Reads a whole name; `None` for what is no object of this subject.
-    pub fn parse_object(&self, whole: &str) -> Option<ObjectName> {
-        ObjectName::parse(whole.strip_prefix(&self.to_string())?.strip_prefix('/')?)
+    /// Parses a full name; `None` if it does not name an object of this subject.
+    pub fn parse_object(&self, full_name: &str) -> Option<ObjectName> {
+        ObjectName::parse(full_name.strip_prefix(&self.to_string())?.strip_prefix('/')?)
     }
 }
 

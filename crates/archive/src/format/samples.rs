@@ -75,7 +75,7 @@ fn meta() -> TableMeta {
         name: "orders".to_owned(),
         definition: b"{}".to_vec(),
         partitions: vec![partition(16, b"", Some(&[0x80])), partition(17, &[0x80], None)],
-        own: Vec::new(),
+        local_settings: Vec::new(),
         lineage_ms: None,
     }
 }
@@ -162,7 +162,8 @@ fn the_index_of_a_bundle_is_still_read_and_written() {
 
 #[test]
 fn a_manifest_and_a_pin_are_still_read_and_written() {
-    let (first, last) = (Position(300), Position(302));
+    let first = Position(300);
+    let last = Position(302);
     let pin = Pin {
         start: end().position,
         base: Some(end()),

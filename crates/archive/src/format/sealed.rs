@@ -14,26 +14,26 @@
 mod tests;
 
 use crate::error::ArchiveError;
-use crate::format::body::{checked, damaged, put_checksum};
+use crate::format::body::{damaged_error, put_checksum, validate_envelope};
 use crate::keys::{DataKey, NONCE_BYTES, array};
 use meridian_base::packed::{pack, unpack};
 
-/// Largest plain content of an object: 64 MiB.
+/// The maximum size of an object's plaintext.
 pub const PLAIN_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 const MAGIC: [u8; 4] = *b"MRDA";
 const FORMAT: u8 = 1;
-const NUMBER_AT: usize = 5;
-const NONCE_AT: usize = NUMBER_AT + 4;
-/// Magic, format, data key, nonce.
-const HEADER_BYTES: usize = NONCE_AT + NONCE_BYTES;
+const KEY_NUMBER_OFFSET: usize = 5;
+const NONCE_OFFSET: usize = KEY_NUMBER_OFFSET + 4;
+/// The size of the header: magic, format, number of the data key, and nonce.
+const HEADER_BYTES: usize = NONCE_OFFSET + NONCE_BYTES;
 
-/// The sealed form of `plain` for the object `name`, which is the whole name with the table's
-/// prefix. `nonce` is new and random.
+/// Compresses and encrypts `plain` for the object `name`, which is the full name including the prefix. `nonce` must be
+/// fresh and random.
 ///
 /// # Panics
 ///
-/// When `plain` is longer than [`PLAIN_BYTES_MAX`]: who cuts segments and chunks keeps below it.
+/// If `plain` is longer than [`PLAIN_BYTES_MAX`]. The writers of segments and chunks stay below that limit.
 pub fn seal(key: &DataKey, name: &str, nonce: [u8; NONCE_BYTES], plain: &[u8]) -> Vec<u8> {
     assert!(plain.len() <= PLAIN_BYTES_MAX, "{name} has {} plain bytes", plain.len());
     let packed = pack(plain);
@@ -42,14 +42,14 @@ pub fn seal(key: &DataKey, name: &str, nonce: [u8; NONCE_BYTES], plain: &[u8]) -
     out.push(FORMAT);
     out.extend_from_slice(&key.number().to_be_bytes());
     out.extend_from_slice(&nonce);
-    let sealed = key.encrypt(nonce, &packed, &bound(&out, name));
+    let sealed = key.encrypt(nonce, &packed, &associated_data(&out, name));
     out.extend_from_slice(&sealed);
     put_checksum(&mut out);
     out
 }
 
-/// The plain content of a sealed object; `keys` finds a data key by its number. Errors: `Damaged`,
-/// `UnknownKey`, `Misplaced`.
+/// Returns the plaintext of a sealed object; `keys` looks up a data key by its number. Fails with `Damaged`,
+/// `UnknownKey` or `Misplaced`.
 pub fn open<'k>(
     keys: impl FnOnce(u32) -> Option<&'k DataKey>,
     name: &str,
@@ -62,40 +62,40 @@ pub fn open<'k>(
 
 /// The bytes of a sealed object whose checksum matches.
 pub struct Sealed {
-    /// Without the checksum, and at least as long as the header.
+    /// The object without its checksum. It is at least as long as the header.
     bytes: Vec<u8>,
 }
 
 impl Sealed {
-    /// Error: `Damaged`.
+    /// Validates the header and the checksum, or fails with `Damaged`.
     pub fn check(name: &str, mut bytes: Vec<u8>) -> Result<Self, ArchiveError> {
-        let length = checked(name, &bytes, MAGIC, FORMAT)?.len();
+        let length = validate_envelope(name, &bytes, MAGIC, FORMAT)?.len();
         if length < HEADER_BYTES {
-            return Err(damaged(name, bytes.len(), "the data is truncated"));
+            return Err(damaged_error(name, bytes.len(), "the data is truncated"));
         }
         bytes.truncate(length);
         Ok(Sealed { bytes })
     }
 
-    /// The number of the data key that opens it.
+    /// The number of the data key that decrypts the object.
     pub fn key_number(&self) -> u32 {
-        u32::from_be_bytes(array(&self.bytes[NUMBER_AT..NONCE_AT]))
+        u32::from_be_bytes(array(&self.bytes[KEY_NUMBER_OFFSET..NONCE_OFFSET]))
     }
 
-    /// Decrypts it in place, and returns the plain content. Errors: `Damaged`, `UnknownKey`, `Misplaced`.
+    /// Decrypts the object in place, and returns its plaintext. Fails with `Damaged`, `UnknownKey` or `Misplaced`.
     pub fn open(mut self, key: Option<&DataKey>, name: &str) -> Result<Vec<u8>, ArchiveError> {
         let number = self.key_number();
         let key =
             key.ok_or_else(|| ArchiveError::UnknownKey { object: name.to_owned(), number })?;
         let (header, text) = self.bytes.split_at_mut(HEADER_BYTES);
         let packed = key
-            .decrypt(array(&header[NONCE_AT..]), text, &bound(header, name))
+            .decrypt(array(&header[NONCE_OFFSET..]), text, &associated_data(header, name))
             .ok_or_else(|| ArchiveError::Misplaced { object: name.to_owned() })?;
-        unpack(packed, PLAIN_BYTES_MAX).map_err(|what| damaged(name, HEADER_BYTES, what))
+        unpack(packed, PLAIN_BYTES_MAX).map_err(|reason| damaged_error(name, HEADER_BYTES, reason))
     }
 }
 
-/// What the tag covers besides the content.
-fn bound(header: &[u8], name: &str) -> Vec<u8> {
+/// The data that the authentication tag covers in addition to the content.
+fn associated_data(header: &[u8], name: &str) -> Vec<u8> {
     [header, name.as_bytes()].concat()
 }

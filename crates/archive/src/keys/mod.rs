@@ -36,7 +36,7 @@ const TAG_BYTES: usize = 16;
 const ID_BYTES: usize = 8;
 const MAGIC: [u8; 4] = *b"MRDK";
 const FORMAT: u8 = 1;
-/// Magic, format, master key, number, nonce.
+/// The size of a wrapped key's header: magic, format, id of the master key, number of the data key, and nonce.
 const HEADER_BYTES: usize = 4 + 1 + ID_BYTES + 4 + NONCE_BYTES;
 
 /// Base64 with or without its padding.
@@ -45,7 +45,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Names a master key without telling it: the first 8 bytes of its SHA-256. Shown as hex.
+/// Identifies a master key without revealing it: the first 8 bytes of its SHA-256. It is displayed in hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyId(pub [u8; ID_BYTES]);
 
@@ -61,7 +61,7 @@ impl fmt::Debug for KeyId {
     }
 }
 
-/// The key of the operator, which wraps data keys; with those that it came after, which only unwrap.
+/// The operator's key, which wraps data keys, together with its predecessors, which only unwrap them.
 #[derive(Clone)]
 pub struct MasterKey {
     secret: [u8; KEY_BYTES],
@@ -70,7 +70,7 @@ pub struct MasterKey {
 }
 
 impl MasterKey {
-    /// The master key of 32 random bytes.
+    /// Creates a master key from 32 random bytes.
     pub fn new(secret: [u8; KEY_BYTES]) -> Self {
         let digest: [u8; 32] = Sha256::digest(secret).into();
         let mut id = [0; ID_BYTES];
@@ -78,14 +78,14 @@ impl MasterKey {
         MasterKey { secret, id: KeyId(id), older: Vec::new() }
     }
 
-    /// The master key that a secret text stands for; for another purpose it stands for another one.
+    /// Derives a master key from a secret text. Different purposes yield different keys.
     pub fn derived(purpose: &str, secret: &str) -> Self {
         let hash = Sha256::new().chain_update(purpose).chain_update([0]).chain_update(secret);
         MasterKey::new(hash.finalize().into())
     }
 
-    /// Reads the content of a key file: 64 hexadecimal digits, or 32 bytes in base64 (padded or
-    /// not), with white space around it. Anything else is `MasterKeyText`.
+    /// Parses the contents of a key file: 64 hexadecimal digits, or 32 bytes in base64 (padded or not), optionally
+    /// surrounded by white space. Fails with `MasterKeyText` otherwise.
     pub fn parse(text: &str) -> Result<Self, ArchiveError> {
         let text = text.trim();
         hex::decode(text)
@@ -95,18 +95,18 @@ impl MasterKey {
             .ok_or_else(|| ArchiveError::MasterKeyText { characters: text.chars().count() })
     }
 
-    /// The same, which also opens what older keys wrapped.
+    /// Adds the previous master keys, so that data keys that they wrapped can still be unwrapped.
     #[must_use]
-    pub fn after(self, older: Vec<MasterKey>) -> Self {
+    pub fn with_previous_keys(self, older: Vec<MasterKey>) -> Self {
         MasterKey { older, ..self }
     }
 
-    /// Names this key without telling it.
+    /// Identifies this key without revealing it.
     pub fn id(&self) -> KeyId {
         self.id
     }
 
-    /// A data key as it lies in the archive; `nonce` is new and random.
+    /// Encrypts a data key for storage in the archive. `nonce` must be fresh and random.
     pub fn wrap(&self, key: &DataKey, nonce: [u8; NONCE_BYTES]) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER_BYTES + KEY_BYTES + TAG_BYTES + 4);
         out.extend_from_slice(&MAGIC);
@@ -120,9 +120,9 @@ impl MasterKey {
         out
     }
 
-    /// The master key that wrapped a data key; `object` is its name, for errors: `Damaged`.
-    pub fn wrapper_of(object: &str, bytes: &[u8]) -> Result<KeyId, ArchiveError> {
-        let body = crate::format::body::checked(object, bytes, MAGIC, FORMAT)?;
+    /// The id of the master key that wrapped the data key stored in `object`. Fails with `Damaged`.
+    pub fn wrapping_key_id(object: &str, bytes: &[u8]) -> Result<KeyId, ArchiveError> {
+        let body = crate::format::body::validate_envelope(object, bytes, MAGIC, FORMAT)?;
         let id = body.get(MAGIC.len() + 1..MAGIC.len() + 1 + ID_BYTES);
         id.map(|id| KeyId(array(id))).ok_or_else(|| ArchiveError::Damaged {
             object: object.to_owned(),
@@ -131,20 +131,20 @@ impl MasterKey {
         })
     }
 
-    /// Reads a wrapped data key; `object` is its name, for errors: `Damaged`, or `WrongKey` when
-    /// neither this master key nor an older one wrapped it.
+    /// Decrypts the data key stored in `object`. Fails with `Damaged`, or with `WrongKey` if neither this master key
+    /// nor a previous one wrapped it.
     pub fn unwrap(&self, object: &str, bytes: &[u8]) -> Result<DataKey, ArchiveError> {
-        let damaged = |offset, what: &str| ArchiveError::Damaged {
+        let damaged_error = |offset, what: &str| ArchiveError::Damaged {
             object: object.to_owned(),
             offset,
             what: what.to_owned(),
         };
-        let body = crate::format::body::checked(object, bytes, MAGIC, FORMAT)?;
+        let body = crate::format::body::validate_envelope(object, bytes, MAGIC, FORMAT)?;
         let mut reader = Reader::new(body.get(MAGIC.len() + 1..).unwrap_or_default());
-        let short = |_| damaged(bytes.len(), "the data is truncated");
-        let needed = KeyId(array(reader.take(ID_BYTES).map_err(short)?));
-        let number = reader.u32().map_err(short)?;
-        let nonce = array(reader.take(NONCE_BYTES).map_err(short)?);
+        let truncated = |_| damaged_error(bytes.len(), "the data is truncated");
+        let needed = KeyId(array(reader.take(ID_BYTES).map_err(truncated)?));
+        let number = reader.u32().map_err(truncated)?;
+        let nonce = array(reader.take(NONCE_BYTES).map_err(truncated)?);
         let mut keys = std::iter::once(self).chain(&self.older);
         let key = keys.find(|key| key.id == needed);
         let key = key.ok_or(ArchiveError::WrongKey { needed, given: self.id })?;
@@ -152,7 +152,7 @@ impl MasterKey {
         decrypt(&key.secret, nonce, &mut reader.rest().to_vec(), header)
             .and_then(|plain| plain.try_into().ok())
             .map(|secret| DataKey { number, secret })
-            .ok_or_else(|| damaged(HEADER_BYTES, "the master key cannot decrypt it"))
+            .ok_or_else(|| damaged_error(HEADER_BYTES, "the master key cannot decrypt it"))
     }
 }
 
@@ -170,34 +170,39 @@ pub struct DataKey {
 }
 
 impl DataKey {
-    /// The data key of 32 random bytes; its number is unique in the table's archive.
+    /// Creates a data key from 32 random bytes. Its number must be unique in the table's archive.
     pub fn new(number: u32, secret: [u8; KEY_BYTES]) -> Self {
         DataKey { number, secret }
     }
 
-    /// Its number, which the objects sealed with it name.
+    /// The key's number, which the header of each object sealed with it contains.
     pub fn number(&self) -> u32 {
         self.number
     }
 
-    /// Its bytes, for who encrypts something else than objects with it.
+    /// The raw key, for callers that encrypt data other than archive objects.
     pub fn secret(&self) -> &[u8; KEY_BYTES] {
         &self.secret
     }
 
-    /// Seals `plain`, bound to `header` and `name`.
-    pub(crate) fn encrypt(&self, nonce: [u8; NONCE_BYTES], plain: &[u8], bound: &[u8]) -> Vec<u8> {
-        encrypt(&self.secret, nonce, plain, bound)
+    /// Encrypts `plain`, and authenticates it together with `associated_data`.
+    pub(crate) fn encrypt(
+        &self,
+        nonce: [u8; NONCE_BYTES],
+        plain: &[u8],
+        associated_data: &[u8],
+    ) -> Vec<u8> {
+        encrypt(&self.secret, nonce, plain, associated_data)
     }
 
-    /// Reverses [`DataKey::encrypt`] in place; none if the key, the nonce or `bound` differs.
+    /// Reverses [`DataKey::encrypt`] in place; `None` if the key, the nonce or `associated_data` differs.
     pub(crate) fn decrypt<'t>(
         &self,
         nonce: [u8; NONCE_BYTES],
         sealed: &'t mut [u8],
-        bound: &[u8],
+        associated_data: &[u8],
     ) -> Option<&'t [u8]> {
-        decrypt(&self.secret, nonce, sealed, bound)
+        decrypt(&self.secret, nonce, sealed, associated_data)
     }
 }
 
@@ -211,12 +216,16 @@ fn encrypt(
     secret: &[u8; KEY_BYTES],
     nonce: [u8; NONCE_BYTES],
     plain: &[u8],
-    bound: &[u8],
+    associated_data: &[u8],
 ) -> Vec<u8> {
     let mut text = Vec::with_capacity(plain.len() + AES_256_GCM.tag_len());
     text.extend_from_slice(plain);
     cipher(secret)
-        .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(bound), &mut text)
+        .seal_in_place_append_tag(
+            Nonce::assume_unique_for_key(nonce),
+            Aad::from(associated_data),
+            &mut text,
+        )
         .expect("AES-GCM refuses only more than 64 GiB");
     text
 }
@@ -225,17 +234,17 @@ fn decrypt<'t>(
     secret: &[u8; KEY_BYTES],
     nonce: [u8; NONCE_BYTES],
     sealed: &'t mut [u8],
-    bound: &[u8],
+    associated_data: &[u8],
 ) -> Option<&'t [u8]> {
     let nonce = Nonce::assume_unique_for_key(nonce);
-    Some(cipher(secret).open_in_place(nonce, Aad::from(bound), sealed).ok()?)
+    Some(cipher(secret).open_in_place(nonce, Aad::from(associated_data), sealed).ok()?)
 }
 
 fn cipher(secret: &[u8; KEY_BYTES]) -> LessSafeKey {
     LessSafeKey::new(UnboundKey::new(&AES_256_GCM, secret).expect("the key has 32 bytes"))
 }
 
-/// The bytes as an array; both lengths are `N` wherever it is called.
+/// Converts a slice to an array. Every caller passes exactly `N` bytes.
 pub(crate) fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
-    bytes.try_into().expect("a reader takes exactly as many bytes as it is asked for")
+    bytes.try_into().expect("the caller passes exactly N bytes")
 }

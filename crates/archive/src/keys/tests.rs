@@ -54,7 +54,8 @@ fn a_key_id_is_the_start_of_the_sha_256() {
 
 #[test]
 fn another_master_key_is_named() {
-    let (right, wrong) = (MasterKey::new([1; 32]), MasterKey::new([2; 32]));
+    let right = MasterKey::new([1; 32]);
+    let wrong = MasterKey::new([2; 32]);
     let wrapped = right.wrap(&DataKey::new(7, [9; 32]), [3; 12]);
     let expected = ArchiveError::WrongKey { needed: right.id(), given: wrong.id() };
     assert_eq!(wrong.unwrap("k", &wrapped).unwrap_err(), expected);
@@ -109,16 +110,21 @@ proptest! {
 
 #[test]
 fn what_an_older_key_wrapped_is_opened_and_wrapped_again() {
-    let (old, new) = (MasterKey::new([1; 32]), MasterKey::new([2; 32]));
+    let old = MasterKey::new([1; 32]);
+    let new = MasterKey::new([2; 32]);
     let wrapped = old.wrap(&DataKey::new(7, [9; 32]), [3; 12]);
-    assert_eq!(MasterKey::wrapper_of("k", &wrapped), Ok(old.id()));
-    let both = new.clone().after(vec![MasterKey::new([4; 32]), old]);
+    assert_eq!(MasterKey::wrapping_key_id("k", &wrapped), Ok(old.id()));
+    let both = new.clone().with_previous_keys(vec![MasterKey::new([4; 32]), old]);
     let key = both.unwrap("k", &wrapped).unwrap();
     let again = both.wrap(&key, [5; 12]);
-    assert_eq!(MasterKey::wrapper_of("k", &again), Ok(new.id()), "it wraps with the newest only");
+    assert_eq!(
+        MasterKey::wrapping_key_id("k", &again),
+        Ok(new.id()),
+        "it wraps with the newest only"
+    );
     assert_eq!(
         new.unwrap("k", &again).unwrap().encrypt([0; 12], b"x", b"y"),
         key.encrypt([0; 12], b"x", b"y")
     );
-    assert!(MasterKey::wrapper_of("k", &again[..20]).is_err());
+    assert!(MasterKey::wrapping_key_id("k", &again[..20]).is_err());
 }

@@ -15,19 +15,19 @@ mod tests;
 
 use crate::format::meta::ArchivedPartition;
 use crate::format::split::Split;
-use crate::restore::part::Part;
+use crate::restore::part::RestorePart;
 use meridian_base::PartitionId;
 use meridian_model::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the archive holds of one partition's own history.
+/// The times that the archive covers for one partition, excluding its ancestors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Coverage {
     /// The time of the first base backup since the last gap.
     pub first_base_ms: Option<u64>,
     /// The time of the watermark.
     pub watermark_ms: Option<u64>,
-    /// Whether it has a gap marker, and therefore does not continue its parent's history.
+    /// Whether the partition has a gap marker, and therefore does not continue its parent's history.
     pub has_gap: bool,
 }
 
@@ -36,7 +36,7 @@ pub struct Coverage {
 pub struct Lineage {
     /// The partitions without a known split, in key order.
     leaves: Vec<(PartitionId, KeyRange)>,
-    /// By parent.
+    /// Keyed by the parent.
     splits: BTreeMap<PartitionId, Split>,
     /// The parent of each child.
     parents: BTreeMap<PartitionId, PartitionId>,
@@ -45,18 +45,19 @@ pub struct Lineage {
 impl Lineage {
     /// `partitions` may be of any generation. `splits` are those of their ancestors and descendants.
     pub fn new(partitions: &[ArchivedPartition], splits: Vec<Split>) -> Self {
-        let splits: BTreeMap<_, _> = splits.into_iter().map(|one| (one.parent, one)).collect();
-        let parents = splits.values().flat_map(|one| one.children.map(|id| (id, one.parent)));
+        let splits: BTreeMap<_, _> =
+            splits.into_iter().map(|split| (split.parent, split)).collect();
+        let parents = splits.values().flat_map(|split| split.children.map(|id| (id, split.parent)));
         let parents = parents.collect();
-        let mut open: Vec<_> = partitions.iter().map(|one| (one.partition, one.range())).collect();
+        let mut pending: Vec<_> = partitions.iter().map(|it| (it.partition, it.range())).collect();
         let mut leaves = Vec::new();
-        while let Some((id, range)) = open.pop() {
+        while let Some((id, range)) = pending.pop() {
             match splits.get(&id) {
-                Some(split) => open.extend(split.child_ranges()),
+                Some(split) => pending.extend(split.child_ranges()),
                 None => leaves.push((id, range)),
             }
         }
-        leaves.sort_by(|(_, one), (_, other)| one.start.cmp(&other.start));
+        leaves.sort_by(|(_, left), (_, right)| left.start.cmp(&right.start));
         Lineage { leaves, splits, parents }
     }
 
@@ -72,23 +73,23 @@ impl Lineage {
 
     /// The splits that led to a partition, the most recent first.
     fn ancestry(&self, of: PartitionId) -> impl Iterator<Item = &Split> {
-        let made = |child: PartitionId| self.splits.get(self.parents.get(&child)?);
-        std::iter::successors(made(of), move |split| made(split.parent))
+        let split_creating = |child: PartitionId| self.splits.get(self.parents.get(&child)?);
+        std::iter::successors(split_creating(of), move |split| split_creating(split.parent))
     }
 
     /// The partitions that held the keys at a time, in key order.
-    pub fn parts_at(&self, at_ms: u64) -> Vec<Part> {
-        let mut parts: Vec<Part> = Vec::new();
+    pub fn parts_at(&self, at_ms: u64) -> Vec<RestorePart> {
+        let mut parts: Vec<RestorePart> = Vec::new();
         for (leaf, range) in &self.leaves {
             let later = self.ancestry(*leaf).take_while(|split| at_ms <= split.commit_ms);
             let (partition, range) = later.last().map_or((*leaf, range), |s| (s.parent, &s.range));
             if parts.last().is_none_or(|last| last.partition != partition) {
                 let ancestry = self.ancestry(partition).cloned().collect();
                 let last_watermark = self.splits.get(&partition).map(Split::last_watermark);
-                parts.push(Part {
+                parts.push(RestorePart {
                     ancestry,
                     last_watermark,
-                    ..Part::whole(partition, range.clone())
+                    ..RestorePart::whole(partition, range.clone())
                 });
             }
         }
@@ -99,15 +100,17 @@ impl Lineage {
     pub fn window(&self, coverage: &BTreeMap<PartitionId, Coverage>) -> Option<(u64, u64)> {
         let mut window: Option<(u64, u64)> = None;
         for leaf in self.leaves() {
-            let line = [leaf].into_iter().chain(self.ancestry(leaf).map(|split| split.parent));
+            let generations =
+                [leaf].into_iter().chain(self.ancestry(leaf).map(|split| split.parent));
             // Until a child has a watermark, its keys are archived as far as its parent is.
-            let mut line = line
+            let mut generations = generations
                 .map(|id| coverage.get(&id).copied().unwrap_or_default())
-                .skip_while(|one| one.watermark_ms.is_none());
-            let mut oldest = line.next()?;
-            let (mut earliest_ms, latest_ms) = (oldest.first_base_ms, oldest.watermark_ms?);
+                .skip_while(|it| it.watermark_ms.is_none());
+            let mut oldest = generations.next()?;
+            let mut earliest_ms = oldest.first_base_ms;
+            let latest_ms = oldest.watermark_ms?;
             while !oldest.has_gap
-                && let Some(parent) = line.next().filter(|one| one.watermark_ms.is_some())
+                && let Some(parent) = generations.next().filter(|it| it.watermark_ms.is_some())
             {
                 earliest_ms = parent.first_base_ms.or(earliest_ms);
                 oldest = parent;
@@ -118,19 +121,22 @@ impl Lineage {
         window
     }
 
-    /// The children of splits before a time. Only they can have a base backup for that time.
-    pub fn born_before(&self, at_ms: u64) -> impl Iterator<Item = PartitionId> {
-        self.splits.values().filter(move |one| one.commit_ms < at_ms).flat_map(|one| one.children)
+    /// The partitions that splits created before `at_ms`. No later child can have a base backup for that time.
+    pub fn children_created_before(&self, at_ms: u64) -> impl Iterator<Item = PartitionId> {
+        self.splits
+            .values()
+            .filter(move |split| split.commit_ms < at_ms)
+            .flat_map(|split| split.children)
     }
 
-    /// The parents whose histories are not needed for the earliest time to retain or later. `based` are the
-    /// partitions with a complete base backup for that time.
-    pub fn expired_parents(&self, based: &BTreeSet<PartitionId>) -> BTreeSet<PartitionId> {
+    /// The parents whose histories are not needed to restore any time in the retention window. `with_base` are the
+    /// partitions that have a complete base backup for the start of that window.
+    pub fn expired_parents(&self, with_base: &BTreeSet<PartitionId>) -> BTreeSet<PartitionId> {
         let mut needed = BTreeSet::new();
         for leaf in self.leaves() {
             let mut child = leaf;
             for split in self.ancestry(leaf) {
-                if based.contains(&child) {
+                if with_base.contains(&child) {
                     break;
                 }
                 child = split.parent;

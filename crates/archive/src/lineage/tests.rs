@@ -4,7 +4,8 @@ use super::*;
 use crate::restore::fold::tests::merge;
 use crate::{
     ArchiveError, ArchivedChange, ArchivedItem, BaseBackupChunk, BaseBackupEnd, Fold, KeyHistory,
-    Listing, LogSegment, ObjectName, Watermark, expired, expiry_marker, has_gap, serves, unbroken,
+    LogSegment, ObjectName, PartitionListing, Watermark, bases_since_last_gap, expired_objects,
+    expiry_marker, has_base_for, has_gap,
 };
 use bytes::Bytes;
 use meridian_base::{Cause, Position, Version};
@@ -56,7 +57,9 @@ struct Archive {
 
 impl Archive {
     fn new(steps: &[Step]) -> Self {
-        let (id, range, position) = (PartitionId(1), KeyRange::full(), Position(0));
+        let id = PartitionId(1);
+        let range = KeyRange::full();
+        let position = Position(0);
         let root = Leaf { id, range, position, committed_ms: START_MS, unarchived: Vec::new() };
         let mut archive = Archive { now_ms: START_MS + 1, leaves: vec![root], ..Self::default() };
         archive.put_base(0);
@@ -130,10 +133,12 @@ impl Archive {
         self.put_watermark(at);
         let Leaf { id: parent, range, position, .. } = self.leaves.remove(at);
         let children = [0, 1].map(|n| PartitionId(2 * self.maps.len() as u64 + n));
-        let (key, commit_ms) = (vec![key], self.now_ms);
+        let key = vec![key];
+        let commit_ms = self.now_ms;
         let split = Split { parent, range, key, children, position, commit_ms };
         self.now_ms += 1;
-        let (position, committed_ms) = (position.next(), self.now_ms);
+        let position = position.next();
+        let committed_ms = self.now_ms;
         let leaf = |(id, range)| Leaf { id, range, position, committed_ms, unarchived: Vec::new() };
         self.leaves.splice(at..at, split.child_ranges().map(leaf));
         self.objects.insert(split.name(), split.encode());
@@ -166,12 +171,12 @@ impl Archive {
         self.lineage(self.maps.len() - 1)
     }
 
-    fn listing(&self, of: PartitionId) -> Listing {
+    fn listing(&self, of: PartitionId) -> PartitionListing {
         let own = self.objects.keys().filter(|name| name.partition() == Some(of));
         let names: Vec<ObjectName> = own.copied().collect();
         let bases =
             names.iter().filter_map(|name| BaseBackupEnd::decode("e", &self.objects[name]).ok());
-        Listing { bases: bases.collect(), names }
+        PartitionListing { bases: bases.collect(), names }
     }
 
     fn watermark(&self, partition: PartitionId) -> Option<Watermark> {
@@ -181,9 +186,9 @@ impl Archive {
 
     fn window(&self, lineage: &Lineage) -> Option<(u64, u64)> {
         let coverage = |id| {
-            let Listing { names, .. } = self.listing(id);
+            let PartitionListing { names, .. } = self.listing(id);
             let end = |name| BaseBackupEnd::decode("e", &self.objects[name]).unwrap().commit_ms;
-            let first_base_ms = unbroken(&names).first().map(end);
+            let first_base_ms = bases_since_last_gap(&names).first().map(end);
             let watermark_ms = self.watermark(id).map(|mark| mark.commit_ms);
             (id, Coverage { first_base_ms, watermark_ms, has_gap: has_gap(&names) })
         };
@@ -195,14 +200,18 @@ impl Archive {
         lineage: &Lineage,
         period_ms: Range<u64>,
     ) -> Result<Vec<KeyHistory>, ArchiveError> {
-        let (times, mut all) = ((period_ms.start - 1, period_ms.end - 1), Vec::new());
-        for part in lineage.parts_at(times.1) {
-            let listings: Vec<Listing> = part.line().map(|id| self.listing(id)).collect();
-            let plans = part.plan(&listings, self.watermark(part.partition), times)?;
-            let mut fold = Fold::between(plans[0].base, period_ms.clone()).within(part.wanted);
+        let base_ms = period_ms.start - 1;
+        let at_ms = period_ms.end - 1;
+        let mut all = Vec::new();
+        for part in lineage.parts_at(at_ms) {
+            let listings: Vec<PartitionListing> =
+                part.partition_and_ancestors().map(|id| self.listing(id)).collect();
+            let plans = part.plan(&listings, self.watermark(part.partition), base_ms, at_ms)?;
+            let mut fold =
+                Fold::between(plans[0].base, period_ms.clone()).within(part.wanted_range);
             for (generation, plan) in plans.iter().enumerate() {
                 if generation > 0 {
-                    fold.enter(&plan.base)?;
+                    fold.enter_child(&plan.base)?;
                 }
                 for name in &plan.segments {
                     fold.add("s", LogSegment::decode("s", &self.objects[name])?)?;
@@ -223,7 +232,8 @@ impl Archive {
     fn check(&self, lineage: &Lineage, from_ms: u64) {
         let old = self.replay(from_ms);
         for at_ms in from_ms..=self.now_ms {
-            let (new, next_ms) = (self.replay(at_ms), at_ms + 1);
+            let new = self.replay(at_ms);
+            let next_ms = at_ms + 1;
             let items = self.read(lineage, next_ms..next_ms).unwrap().into_iter();
             let items = items.filter_map(KeyHistory::into_item).map(|one| (one.key, one.image));
             assert_eq!(Vec::from_iter(items), Vec::from_iter(new.clone()), "at {at_ms} ms");
@@ -244,18 +254,19 @@ impl Archive {
     fn expire(&mut self, keep_from_ms: u64) {
         let lineage = self.newest_lineage();
         let is_based = |id: &PartitionId| {
-            let Listing { names, bases } = self.listing(*id);
-            serves(*id, &names, &bases, keep_from_ms)
+            let PartitionListing { names, bases } = self.listing(*id);
+            has_base_for(*id, &names, &bases, keep_from_ms)
         };
-        let gone =
-            lineage.expired_parents(&lineage.born_before(keep_from_ms).filter(is_based).collect());
+        let gone = lineage.expired_parents(
+            &lineage.children_created_before(keep_from_ms).filter(is_based).collect(),
+        );
         self.objects.retain(|name, _| name.partition().is_none_or(|id| !gone.contains(&id)));
         for split in lineage.expired_splits(&gone) {
             self.objects.remove(&split.name());
         }
         for id in lineage.leaves().chain(lineage.parents()) {
-            let Listing { names, bases } = self.listing(id);
-            for name in expired(id, &names, &bases, keep_from_ms) {
+            let PartitionListing { names, bases } = self.listing(id);
+            for name in expired_objects(id, &names, &bases, keep_from_ms) {
                 self.objects
                     .insert(expiry_marker(id, &names, &bases, keep_from_ms).unwrap(), Vec::new());
                 self.objects.remove(&name);
@@ -314,11 +325,13 @@ fn a_lost_segment_of_a_parent_is_an_error_and_a_gap_marker_moves_the_window() {
     archive
         .objects
         .retain(|name, _| name.range().is_none() || name.partition() != Some(PartitionId(1)));
-    let (lineage, next_ms) = (archive.newest_lineage(), archive.now_ms + 1);
+    let lineage = archive.newest_lineage();
+    let next_ms = archive.now_ms + 1;
     let missing = ArchiveError::Missing { partition: PartitionId(1), position: Position(1) };
     assert_eq!(archive.read(&lineage, next_ms..next_ms), Err(missing));
     for at in 0..2 {
-        let (partition, position) = (archive.leaves[at].id, Position(2));
+        let partition = archive.leaves[at].id;
+        let position = Position(2);
         archive.objects.insert(ObjectName::BaseAfterGap { partition, position }, Vec::new());
         assert_eq!(archive.window(&lineage), None);
         archive.put_base(at);

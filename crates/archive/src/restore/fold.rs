@@ -20,17 +20,17 @@ use crate::error::ArchiveError;
 use crate::format::base_backup::{BaseBackupChunk, BaseBackupEnd};
 use crate::format::segment::LogSegment;
 use crate::restore::key_history::{KeyHistory, Write, Writes};
-use crate::restore::read_order::Course;
+use crate::restore::read_order::ReadProgress;
 use crate::restore::undo;
 use meridian_model::KeyRange;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
-/// The changes of one partition, while they are read.
+/// Accumulates the changes of one partition while its segments are read.
 #[derive(Debug, Clone)]
 pub struct Fold {
-    course: Course,
+    progress: ReadProgress,
     period_ms: Range<u64>,
     range: KeyRange,
     changed: BTreeMap<Vec<u8>, Writes>,
@@ -40,17 +40,18 @@ pub struct Fold {
 }
 
 impl Fold {
-    /// For the state at `at_ms`, which is not before the time of the base backup.
+    /// Creates a fold that yields the state at `at_ms`, which must not precede the time of the base backup.
     pub fn at(base: BaseBackupEnd, at_ms: u64) -> Self {
         let next_ms = at_ms.saturating_add(1);
         Fold::between(base, next_ms..next_ms)
     }
 
-    /// For what was written in a period. The base backup contains nothing of the period.
+    /// Creates a fold that yields the writes of a period. The base backup must not contain any of them.
     pub fn between(base: BaseBackupEnd, period_ms: Range<u64>) -> Self {
-        let (course, range) = (Course::new(base), KeyRange::full());
+        let progress = ReadProgress::new(base);
+        let range = KeyRange::full();
         Fold {
-            course,
+            progress,
             period_ms,
             range,
             changed: BTreeMap::new(),
@@ -59,8 +60,9 @@ impl Fold {
         }
     }
 
-    /// For [`KeyHistory::into_undo`]: every change committed up to `read_ms` counts, at the time when it was written.
-    pub fn rewinding(self, read_ms: u64) -> Self {
+    /// Prepares the fold for [`KeyHistory::into_undo`]: every change committed up to `read_ms` counts, at the time when
+    /// it was written.
+    pub fn for_rewind(self, read_ms: u64) -> Self {
         Fold { rewind_ms: Some(read_ms), ..self }
     }
 
@@ -71,20 +73,20 @@ impl Fold {
 
     /// Continues with the segments of the next generation, whose plan starts at `birth`.
     ///
-    /// Error: `Missing` when the parent's change log was not read to its end.
-    pub fn enter(&mut self, birth: &BaseBackupEnd) -> Result<(), ArchiveError> {
-        self.course.enter(birth)
+    /// Fails with `Missing` if the parent's change log was not read to its end.
+    pub fn enter_child(&mut self, birth: &BaseBackupEnd) -> Result<(), ArchiveError> {
+        self.progress.enter_child(birth)
     }
 
     /// Adds the changes of the next segment; those that were added before are skipped.
     ///
-    /// Errors: `Missing` when positions were left out, `Damaged` when the segment is of another
-    /// partition.
+    /// Fails with `Missing` if positions were skipped, or with `Damaged` if the segment belongs to another partition.
     pub fn add(&mut self, object: &str, segment: LogSegment) -> Result<(), ArchiveError> {
-        let Fold { course, period_ms, range, changed, memory_bytes, rewind_ms } = self;
+        let Fold { progress, period_ms, range, changed, memory_bytes, rewind_ms } = self;
         let end_ms = rewind_ms.map_or(period_ms.end, |ms| ms.saturating_add(1));
-        course.read_segment(object, segment, |mut change| {
-            let (commit_ms, key_bytes) = (change.commit_ms, change.key.len());
+        progress.read_segment(object, segment, |mut change| {
+            let commit_ms = change.commit_ms;
+            let key_bytes = change.key.len();
             if commit_ms >= end_ms || !range.contains(&change.key) {
                 return;
             }
@@ -97,7 +99,7 @@ impl Fold {
             };
             let write = Write { image: change.image, version: change.version, commit_ms };
             if rewind_ms.is_some() {
-                undo::record(writes, write, change.cause, period_ms);
+                undo::record_write(writes, write, change.cause, period_ms);
             } else if commit_ms < period_ms.start {
                 writes.before = Some(write);
             } else {
@@ -119,31 +121,35 @@ impl Fold {
         changed.into_iter().map(|(key, writes)| KeyHistory { key, writes })
     }
 
-    /// Omits the chunks before `number`. [`Fold::check_end`] is then of no use.
+    /// Skips the chunks before `number`. [`Fold::check_end`] must not be used afterwards.
     pub fn skip_to_chunk(&mut self, number: u32) {
-        self.course.skip_to_chunk(number);
+        self.progress.skip_to_chunk(number);
     }
 
     /// Whether the remaining chunks hold only keys after the range.
     pub fn is_past_range(&self) -> bool {
-        self.course.last_key().zip(self.range.end.as_deref()).is_some_and(|(last, end)| last >= end)
+        self.progress
+            .last_key()
+            .zip(self.range.end.as_deref())
+            .is_some_and(|(last, end)| last >= end)
     }
 
     /// The items of the next chunk of the base backup.
     ///
-    /// Error: `Damaged` when it is not the next chunk of this base backup, or its keys are not above those
-    /// of the chunk before.
+    /// Fails with `Damaged` if this is not the next chunk of the base backup, or if its keys are not greater than those
+    /// of the preceding chunk.
     pub fn read_chunk(
         &mut self,
         object: &str,
         chunk: BaseBackupChunk,
     ) -> Result<Vec<KeyHistory>, ArchiveError> {
-        let items = self.course.read_chunk(object, chunk)?.into_iter();
+        let items = self.progress.read_chunk(object, chunk)?.into_iter();
         Ok(items.filter(|item| self.range.contains(&item.key)).map(KeyHistory::from).collect())
     }
 
-    /// Error: `Damaged`, for `object` the end of the base backup, when the chunks were not all that it counts.
+    /// Fails with `Damaged` if the chunks that were read do not match the totals in the base backup's end object, which
+    /// `object` names.
     pub fn check_end(&self, object: &str) -> Result<(), ArchiveError> {
-        self.course.check_end(object)
+        self.progress.check_end(object)
     }
 }

@@ -18,8 +18,8 @@ use crate::format::base_backup::ArchivedItem;
 use crate::format::body::{Body, Kind};
 use bytes::Bytes;
 use meridian_base::Version;
-use meridian_base::change::{put_image, read_image};
-use meridian_base::codec::{Reader, put_bytes, put_var, put_version};
+use meridian_base::change::{put_optional_bytes, read_optional_bytes};
+use meridian_base::codec::{Reader, put_bytes, put_varint, put_version};
 
 /// Memory that a key needs in addition to its bytes and images: a tree entry and allocator overhead.
 const OVERHEAD_BYTES: u64 = 320;
@@ -28,11 +28,11 @@ const OVERHEAD_BYTES: u64 = 320;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Difference {
     pub key: Vec<u8>,
-    /// The encoded item before; none where there was none.
+    /// The encoded item at the start of the period; `None` if it did not exist.
     pub old: Option<Bytes>,
-    /// The encoded item after; none where there is none.
+    /// The encoded item at the end of the period; `None` if it does not exist.
     pub new: Option<Bytes>,
-    /// When it was last written, ms since the epoch.
+    /// When it was last written, in ms since the epoch.
     pub written_ms: u64,
 }
 
@@ -50,22 +50,22 @@ pub(crate) struct Write {
 pub(crate) struct Writes {
     pub(crate) before: Option<Write>,
     pub(crate) within: Option<Write>,
-    pub(crate) further: Option<Box<FurtherWrites>>,
+    pub(crate) rewind: Option<Box<RewindWrites>>,
 }
 
-/// What only a rewind needs to know of the writes since the start of the period.
+/// Additional information about the writes since the start of the period, which only a rewind needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct FurtherWrites {
+pub(crate) struct RewindWrites {
     /// The last image that was put within the period.
     pub(crate) last_put: Option<Bytes>,
     pub(crate) first_after: Option<Write>,
     pub(crate) last_after: Option<Write>,
-    /// The earliest commit time of those that came from another region.
+    /// The earliest commit time among the writes that came from another region.
     pub(crate) received_ms: Option<u64>,
 }
 
-impl FurtherWrites {
-    pub(crate) fn extend(&mut self, later: FurtherWrites) {
+impl RewindWrites {
+    pub(crate) fn extend(&mut self, later: RewindWrites) {
         self.last_put = later.last_put.or(self.last_put.take());
         self.first_after = self.first_after.take().or(later.first_after);
         self.last_after = later.last_after.or(self.last_after.take());
@@ -79,15 +79,15 @@ impl FurtherWrites {
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        put_image(out, self.last_put.as_deref());
+        put_optional_bytes(out, self.last_put.as_deref());
         put_write(out, self.first_after.as_ref());
         put_write(out, self.last_after.as_ref());
-        put_var(out, self.received_ms.unwrap_or(0));
+        put_varint(out, self.received_ms.unwrap_or(0));
     }
 
     fn decode(body: &mut Body<'_>) -> Result<Self, ArchiveError> {
-        Ok(FurtherWrites {
-            last_put: body.read(read_image)?,
+        Ok(RewindWrites {
+            last_put: body.read(read_optional_bytes)?,
             first_after: read_write(body)?,
             last_after: read_write(body)?,
             received_ms: Some(body.var()?).filter(|ms| *ms > 0),
@@ -96,12 +96,12 @@ impl FurtherWrites {
 }
 
 impl Writes {
-    /// Moves the writes of a later part of the change log over these.
+    /// Overrides these writes with those from a later part of the change log, which are moved out of `later`.
     pub(crate) fn override_with(&mut self, later: &mut Writes) {
         self.before = later.before.take().or(self.before.take());
         self.within = later.within.take().or(self.within.take());
-        if let Some(further) = later.further.take() {
-            self.further.get_or_insert_default().extend(*further);
+        if let Some(rewind) = later.rewind.take() {
+            self.rewind.get_or_insert_default().extend(*rewind);
         }
     }
 
@@ -109,8 +109,8 @@ impl Writes {
     pub(crate) fn memory_bytes(&self, key_bytes: usize) -> u64 {
         let writes = [&self.before, &self.within].into_iter().flatten();
         let images: usize = writes.filter_map(|write| write.image.as_ref()).map(Bytes::len).sum();
-        let further = self.further.as_deref().map_or(0, FurtherWrites::memory_bytes);
-        OVERHEAD_BYTES + (key_bytes + images + further) as u64
+        let rewind = self.rewind.as_deref().map_or(0, RewindWrites::memory_bytes);
+        OVERHEAD_BYTES + (key_bytes + images + rewind) as u64
     }
 }
 
@@ -160,31 +160,32 @@ impl KeyHistory {
     /// Encodes a block of a spill file. Such a file never outlives its process.
     pub fn encode_block(block: &[KeyHistory]) -> Vec<u8> {
         let mut out = Kind::SpillBlock.start();
-        put_var(&mut out, block.len() as u64);
+        put_varint(&mut out, block.len() as u64);
         for KeyHistory { key, writes } in block {
             put_bytes(&mut out, key);
             put_write(&mut out, writes.before.as_ref());
             put_write(&mut out, writes.within.as_ref());
-            out.push(u8::from(writes.further.is_some()));
-            if let Some(further) = &writes.further {
-                further.encode(&mut out);
+            out.push(u8::from(writes.rewind.is_some()));
+            if let Some(rewind) = &writes.rewind {
+                rewind.encode(&mut out);
             }
         }
         out
     }
 
-    /// Decodes a block of a spill file. Error: `Damaged`.
+    /// Decodes a block of a spill file, or fails with `Damaged`.
     pub fn decode_block(object: &str, bytes: &[u8]) -> Result<Vec<KeyHistory>, ArchiveError> {
         let mut body = Body::new(object, Reader::new(bytes), Kind::SpillBlock)?;
         let mut block = Vec::new();
-        for _ in 0..body.read(Reader::len)? {
+        for _ in 0..body.read(Reader::length_prefix)? {
             let key = body.bytes()?;
-            let (before, within) = (read_write(&mut body)?, read_write(&mut body)?);
-            let further = match body.read(Reader::u8)? {
+            let before = read_write(&mut body)?;
+            let within = read_write(&mut body)?;
+            let rewind = match body.read(Reader::u8)? {
                 0 => None,
-                _ => Some(Box::new(FurtherWrites::decode(&mut body)?)),
+                _ => Some(Box::new(RewindWrites::decode(&mut body)?)),
             };
-            block.push(KeyHistory { key, writes: Writes { before, within, further } });
+            block.push(KeyHistory { key, writes: Writes { before, within, rewind } });
         }
         body.end()?;
         Ok(block)
@@ -194,9 +195,9 @@ impl KeyHistory {
 fn put_write(out: &mut Vec<u8>, write: Option<&Write>) {
     out.push(u8::from(write.is_some()));
     if let Some(write) = write {
-        put_image(out, write.image.as_deref());
+        put_optional_bytes(out, write.image.as_deref());
         put_version(out, write.version);
-        put_var(out, write.commit_ms);
+        put_varint(out, write.commit_ms);
     }
 }
 
@@ -204,6 +205,7 @@ fn read_write(body: &mut Body<'_>) -> Result<Option<Write>, ArchiveError> {
     if body.read(Reader::u8)? == 0 {
         return Ok(None);
     }
-    let (image, version) = (body.read(read_image)?, body.read(Reader::version)?);
+    let image = body.read(read_optional_bytes)?;
+    let version = body.read(Reader::version)?;
     Ok(Some(Write { image, version, commit_ms: body.var()? }))
 }

@@ -9,28 +9,33 @@
 use crate::format::manifest::Pin;
 use crate::format::meta::Watermark;
 use crate::format::names::ObjectName;
-use crate::restore::part::Part;
-use crate::restore::plan::{RestorePlan, chunks};
+use crate::restore::part::RestorePart;
+use crate::restore::plan::{RestorePlan, chunk_names};
 use std::collections::BTreeMap;
 
 impl Pin {
     /// Its chunks and segments.
     pub fn objects(&self) -> impl Iterator<Item = ObjectName> {
-        self.base.into_iter().flat_map(chunks).chain(self.segments.iter().map(|(name, _)| *name))
+        self.base
+            .into_iter()
+            .flat_map(chunk_names)
+            .chain(self.segments.iter().map(|(name, _)| *name))
     }
 
-    /// The name of its base backup's end.
-    pub fn end(&self) -> Option<ObjectName> {
-        let (partition, position) = (self.watermark.partition, self.start);
+    /// The name of the end object of the pin's base backup.
+    pub fn end_name(&self) -> Option<ObjectName> {
+        let partition = self.watermark.partition;
+        let position = self.start;
         self.base.map(|_| ObjectName::BaseBackupEnd { partition, position })
     }
 }
 
-impl Part {
+impl RestorePart {
     /// One pin for each of the part's plans, the oldest generation first. `sizes` are those of the segments.
     pub fn pins(&self, plans: &[RestorePlan], sizes: &BTreeMap<ObjectName, u64>) -> Vec<Pin> {
         let pin = |(generation, plan): (usize, &RestorePlan)| {
-            let (partition, start) = (plan.base.partition, plan.base.position);
+            let partition = plan.base.partition;
+            let start = plan.base.position;
             let last = plan.segments.last().and_then(ObjectName::range).map(|(_, last)| last);
             let split = self.ancestry.iter().find(|split| split.parent == partition);
             let commit_ms = split.map_or(plan.at_ms, |split| split.commit_ms);
@@ -46,7 +51,8 @@ impl Part {
     }
 }
 
-/// Whether an object must stay because of some pins. A segment that merely overlaps their changes counts too.
+/// Whether one of `pins` protects an object from deletion. A segment that merely overlaps a pin's changes is protected
+/// too.
 pub fn is_pinned(pins: &[ObjectName], name: &ObjectName) -> bool {
     pins.iter().any(|pin| {
         let ObjectName::Pin { partition, base, last: upto, .. } = *pin else { return false };
@@ -59,8 +65,8 @@ pub fn is_pinned(pins: &[ObjectName], name: &ObjectName) -> bool {
     })
 }
 
-/// The lowest position of a base backup from which a history does not need a chunk or a segment; 0 for other objects.
-pub fn base_min_after(name: &ObjectName) -> u64 {
+/// The lowest position of a base backup that makes this chunk or segment unnecessary; 0 for other objects.
+pub fn base_min_to_supersede(name: &ObjectName) -> u64 {
     match *name {
         ObjectName::BaseBackupChunk { position, .. } => position.0.saturating_add(1),
         ObjectName::Log { last, .. } => last.0,

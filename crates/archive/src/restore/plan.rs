@@ -7,7 +7,7 @@
 //!
 //! - The segments of a plan, read in order, hold every position after the base up to the
 //!   watermark's, so no change at or before the requested time is missing.
-//! - Deleting the objects that [`expired`] returns does not change the plan for any time in the
+//! - Deleting the objects that [`expired_objects`] returns does not change the plan for any time in the
 //!   retention window. The base for the start of the window is kept, a later time never uses an
 //!   older base, and segments that extend past the base are kept.
 //!
@@ -23,23 +23,23 @@ use crate::format::names::ObjectName;
 use meridian_base::{PartitionId, Position};
 use std::collections::BTreeSet;
 
-/// What one partition's state at a time is put together from.
+/// The objects from which one partition's state at a point in time is reconstructed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestorePlan {
-    /// The time, ms since the epoch.
+    /// The time to restore, in ms since the epoch.
     pub at_ms: u64,
-    /// The base to begin with.
+    /// The base backup to start from.
     pub base: BaseBackupEnd,
-    /// The segments to fold over it, in order. They may overlap, and begin before the base's end.
+    /// The segments to apply to the base backup, in order. They may overlap, and may begin before its position.
     pub segments: Vec<ObjectName>,
 }
 
 impl RestorePlan {
-    /// Plans the state of the watermark's partition at `at_ms`. `names` is a listing of the
-    /// partition's objects, `bases` what its `end` objects hold.
+    /// Plans the restore of the watermark's partition to `at_ms`. `names` lists the partition's objects, and `bases`
+    /// are its decoded end objects.
     ///
-    /// Errors: `NotArchived` after the watermark, `NoBase` or `TooEarly` without a base for the
-    /// time, `Missing` when a position is in no segment.
+    /// Fails with `NotArchived` for a time after the watermark, with `NoBase` or `TooEarly` if there is no base backup
+    /// for the time, and with `Missing` if no segment contains a required position.
     pub fn new(
         names: &[ObjectName],
         bases: &[BaseBackupEnd],
@@ -49,7 +49,7 @@ impl RestorePlan {
         RestorePlan::between(names, bases, watermark, at_ms, at_ms)
     }
 
-    /// The same, from a base that holds nothing committed after `base_ms`.
+    /// Like [`RestorePlan::new`], but starts from a base backup that contains nothing committed after `base_ms`.
     pub(crate) fn between(
         names: &[ObjectName],
         bases: &[BaseBackupEnd],
@@ -60,18 +60,18 @@ impl RestorePlan {
         let partition = watermark.partition;
         if watermark.commit_ms < at_ms {
             let latest_ms = watermark.commit_ms;
-            return Err(ArchiveError::NotArchived { asked_ms: at_ms, latest_ms });
+            return Err(ArchiveError::NotArchived { requested_ms: at_ms, latest_ms });
         }
-        let whole = whole_bases(partition, names, bases);
-        let earliest = whole.iter().map(|base| base.commit_ms).min();
+        let complete = complete_bases(partition, names, bases);
+        let earliest = complete.iter().map(|base| base.commit_ms).min();
         let earliest_ms = earliest.ok_or(ArchiveError::NoBase { partition })?;
-        let too_early = ArchiveError::TooEarly { asked_ms: base_ms, earliest_ms };
-        let base = newest(&whole, base_ms).ok_or(too_early)?;
-        RestorePlan::after(base, names, bases, watermark, at_ms)
+        let too_early = ArchiveError::TooEarly { requested_ms: base_ms, earliest_ms };
+        let base = newest_base_for(&complete, base_ms).ok_or(too_early)?;
+        RestorePlan::from_base(base, names, bases, watermark, at_ms)
     }
 
     /// The segments that lead from `base` to `at_ms`, which the watermark has reached.
-    pub(crate) fn after(
+    pub(crate) fn from_base(
         base: BaseBackupEnd,
         names: &[ObjectName],
         bases: &[BaseBackupEnd],
@@ -79,37 +79,41 @@ impl RestorePlan {
         at_ms: u64,
     ) -> Result<Self, ArchiveError> {
         let partition = watermark.partition;
-        let whole = whole_bases(partition, names, bases);
-        // Behind a base at which the time was over, nothing of it follows.
-        let over =
-            whole.iter().filter(|later| later.closed_ms >= at_ms).map(|later| later.position);
-        let upto = over.chain([watermark.position]).filter(|upto| *upto >= base.position).min();
-        let segments = cover(partition, names, base.position, upto.unwrap_or_default())?;
+        let complete = complete_bases(partition, names, bases);
+        // If a base backup was closed at `at_ms` or later, no change after its position is needed.
+        let closed_positions =
+            complete.iter().filter(|later| later.closed_ms >= at_ms).map(|later| later.position);
+        let upto = closed_positions
+            .chain([watermark.position])
+            .filter(|upto| *upto >= base.position)
+            .min();
+        let segments =
+            covering_segments(partition, names, base.position, upto.unwrap_or_default())?;
         Ok(RestorePlan { at_ms, base, segments })
     }
 
-    /// The end of the base.
-    pub fn end(&self) -> ObjectName {
+    /// The name of the base backup's end object.
+    pub fn end_name(&self) -> ObjectName {
         let BaseBackupEnd { partition, position, .. } = self.base;
         ObjectName::BaseBackupEnd { partition, position }
     }
 
     /// The names of the base's chunks, in order.
     pub fn chunks(&self) -> impl Iterator<Item = ObjectName> {
-        chunks(self.base)
+        chunk_names(self.base)
     }
 }
 
-/// The newest whole base of a partition, and up to where the segments reach from it without a hole;
-/// none without a base.
-pub fn reach(
+/// The newest complete base backup of a partition, and the position up to which segments continue it without a gap;
+/// `None` if there is no complete base backup.
+pub fn newest_base_and_log_end(
     partition: PartitionId,
     names: &[ObjectName],
     bases: &[BaseBackupEnd],
 ) -> Option<(BaseBackupEnd, Position)> {
-    let base = newest(&whole_bases(partition, names, bases), u64::MAX)?;
+    let base = newest_base_for(&complete_bases(partition, names, bases), u64::MAX)?;
     let mut reached = base.position;
-    for (first, last) in ranges(partition, names) {
+    for (first, last) in segment_ranges(partition, names) {
         if first <= reached.next() {
             reached = reached.max(last);
         }
@@ -117,14 +121,14 @@ pub fn reach(
     Some((base, reached))
 }
 
-/// True when there is a whole base that a time can be restored from.
-pub fn serves(
+/// Whether there is a complete base backup from which `at_ms` can be restored.
+pub fn has_base_for(
     partition: PartitionId,
     names: &[ObjectName],
     bases: &[BaseBackupEnd],
     at_ms: u64,
 ) -> bool {
-    newest(&whole_bases(partition, names, bases), at_ms).is_some()
+    newest_base_for(&complete_bases(partition, names, bases), at_ms).is_some()
 }
 
 /// Whether a partition's objects include a gap marker.
@@ -134,7 +138,7 @@ pub fn has_gap(names: &[ObjectName]) -> bool {
 
 /// The end objects of a partition's bases after which the archive has no gap, oldest first: either
 /// all bases, or those starting with the last one that was taken after a gap.
-pub fn unbroken(names: &[ObjectName]) -> Vec<ObjectName> {
+pub fn bases_since_last_gap(names: &[ObjectName]) -> Vec<ObjectName> {
     let mut ends = BTreeSet::new();
     let mut after_gaps = BTreeSet::new();
     for name in names {
@@ -148,7 +152,7 @@ pub fn unbroken(names: &[ObjectName]) -> Vec<ObjectName> {
     ends.into_iter().skip(first.unwrap_or(0)).map(|(_, name)| name).collect()
 }
 
-/// The gap marker to store before [`expired`] objects are deleted, so that the partition no longer counts as
+/// The gap marker to store before [`expired_objects`] objects are deleted, so that the partition no longer counts as
 /// continuing its parent's history.
 pub fn expiry_marker(
     partition: PartitionId,
@@ -156,20 +160,19 @@ pub fn expiry_marker(
     bases: &[BaseBackupEnd],
     keep_from_ms: u64,
 ) -> Option<ObjectName> {
-    let kept = newest(&whole_bases(partition, names, bases), keep_from_ms)?;
+    let kept = newest_base_for(&complete_bases(partition, names, bases), keep_from_ms)?;
     Some(ObjectName::BaseAfterGap { partition, position: kept.position })
 }
 
-/// The objects of a partition that are needed for no time at or after `keep_from_ms`: bases before
-/// the newest whole one that serves that time, and segments that it holds all of. None when no base
-/// serves it.
-pub fn expired(
+/// The objects of a partition that no time at or after `keep_from_ms` needs: the base backups before the newest
+/// complete one for that time, and the segments that it fully covers. Empty if there is no base backup for that time.
+pub fn expired_objects(
     partition: PartitionId,
     names: &[ObjectName],
     bases: &[BaseBackupEnd],
     keep_from_ms: u64,
 ) -> Vec<ObjectName> {
-    let Some(kept) = newest(&whole_bases(partition, names, bases), keep_from_ms) else {
+    let Some(kept) = newest_base_for(&complete_bases(partition, names, bases), keep_from_ms) else {
         return Vec::new();
     };
     let is_expired = |name: &&ObjectName| match **name {
@@ -187,7 +190,8 @@ pub fn expired(
         | ObjectName::Pin { .. }
         | ObjectName::Pending { .. }
         | ObjectName::Deleting { .. }
-        | ObjectName::ClockStep { .. } => false,
+        | ObjectName::ClockStep { .. }
+        | ObjectName::Receipts => false,
     };
     names
         .iter()
@@ -197,12 +201,12 @@ pub fn expired(
         .collect()
 }
 
-pub(crate) fn chunks(base: BaseBackupEnd) -> impl Iterator<Item = ObjectName> {
+pub(crate) fn chunk_names(base: BaseBackupEnd) -> impl Iterator<Item = ObjectName> {
     let BaseBackupEnd { partition, position, chunks, .. } = base;
     (0..chunks).map(move |chunk| ObjectName::BaseBackupChunk { partition, position, chunk })
 }
 
-fn whole_bases(
+fn complete_bases(
     partition: PartitionId,
     names: &[ObjectName],
     bases: &[BaseBackupEnd],
@@ -213,20 +217,20 @@ fn whole_bases(
         .filter(|base| base.partition == partition)
         .filter(|base| {
             let end = ObjectName::BaseBackupEnd { partition, position: base.position };
-            listed.contains(&end) && chunks(**base).all(|name| listed.contains(&name))
+            listed.contains(&end) && chunk_names(**base).all(|name| listed.contains(&name))
         })
         .copied()
         .collect()
 }
 
 /// The newest base that holds nothing committed after `at_ms`.
-fn newest(whole: &[BaseBackupEnd], at_ms: u64) -> Option<BaseBackupEnd> {
-    let old_enough = whole.iter().filter(|base| base.commit_ms <= at_ms);
+fn newest_base_for(complete: &[BaseBackupEnd], at_ms: u64) -> Option<BaseBackupEnd> {
+    let old_enough = complete.iter().filter(|base| base.commit_ms <= at_ms);
     old_enough.max_by_key(|base| base.position).copied()
 }
 
 /// The positions that each segment of a partition holds, in order.
-fn ranges(partition: PartitionId, names: &[ObjectName]) -> Vec<(Position, Position)> {
+fn segment_ranges(partition: PartitionId, names: &[ObjectName]) -> Vec<(Position, Position)> {
     let own = names.iter().filter(|name| name.partition() == Some(partition));
     let mut ranges: Vec<(Position, Position)> = own.filter_map(ObjectName::range).collect();
     ranges.sort_unstable();
@@ -234,17 +238,18 @@ fn ranges(partition: PartitionId, names: &[ObjectName]) -> Vec<(Position, Positi
 }
 
 /// The fewest segments that hold every position after `after` up to `upto`, in order.
-fn cover(
+fn covering_segments(
     partition: PartitionId,
     names: &[ObjectName],
     after: Position,
     upto: Position,
 ) -> Result<Vec<ObjectName>, ArchiveError> {
-    let mut ranges = ranges(partition, names).into_iter().peekable();
-    let (mut segments, mut covered) = (Vec::new(), after);
+    let mut ranges = segment_ranges(partition, names).into_iter().peekable();
+    let mut segments = Vec::new();
+    let mut covered = after;
     let mut best: Option<(Position, Position)> = None;
     while covered < upto {
-        // Of all that begin without a hole, the one that reaches farthest.
+        // Among the segments that leave no gap, choose the one that extends farthest.
         while let Some((first, last)) = ranges.next_if(|(first, _)| *first <= covered.next()) {
             if best.is_none_or(|(_, reached)| reached < last) {
                 best = Some((first, last));

@@ -10,15 +10,15 @@
 
 use crate::error::ArchiveError;
 use crate::format::base_backup::{ArchivedItem, BaseBackupChunk, BaseBackupEnd};
-use crate::format::body::damaged;
+use crate::format::body::damaged_error;
 use crate::format::segment::{ArchivedChange, LogSegment};
 use meridian_base::{PartitionId, Position};
 
-/// How much of something there is.
+/// The number and size of the items of a base backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Totals {
     items: u64,
-    /// Bytes of their keys and images.
+    /// The total size of the keys and images.
     bytes: u64,
 }
 
@@ -29,48 +29,56 @@ impl Totals {
     }
 }
 
-/// How far a partition is read.
+/// The progress of reading a partition's segments and chunks.
 #[derive(Debug, Clone)]
-pub(crate) struct Course {
+pub(crate) struct ReadProgress {
     base: BaseBackupEnd,
     /// The partition whose segments are being read: that of the base, or a descendant.
-    writer: PartitionId,
+    log_partition: PartitionId,
     covered: Position,
     next_chunk: u32,
     last_key: Option<Vec<u8>>,
     read: Totals,
 }
 
-impl Course {
+impl ReadProgress {
     pub(crate) fn new(base: BaseBackupEnd) -> Self {
-        let (covered, read) = (base.position, Totals::default());
-        Course { base, writer: base.partition, covered, next_chunk: 0, last_key: None, read }
+        let covered = base.position;
+        let read = Totals::default();
+        ReadProgress {
+            base,
+            log_partition: base.partition,
+            covered,
+            next_chunk: 0,
+            last_key: None,
+            read,
+        }
     }
 
-    /// Continues with the segments of a child. Error: `Missing` unless the parent was read to its end.
-    pub(crate) fn enter(&mut self, birth: &BaseBackupEnd) -> Result<(), ArchiveError> {
+    /// Continues with the segments of a child. Fails with `Missing` unless the parent was read to its end.
+    pub(crate) fn enter_child(&mut self, birth: &BaseBackupEnd) -> Result<(), ArchiveError> {
         let position = self.covered.next();
         if position != birth.position {
-            return Err(ArchiveError::Missing { partition: self.writer, position });
+            return Err(ArchiveError::Missing { partition: self.log_partition, position });
         }
-        (self.writer, self.covered) = (birth.partition, position);
+        self.log_partition = birth.partition;
+        self.covered = position;
         Ok(())
     }
 
-    /// Gives each change of the next segment that was not read before.
+    /// Passes each change of the next segment that was not read before to `visit`.
     ///
-    /// Errors: `Missing` when positions were left out, `Damaged` when the segment is of another
-    /// partition.
+    /// Fails with `Missing` if positions were skipped, or with `Damaged` if the segment belongs to another partition.
     pub(crate) fn read_segment(
         &mut self,
         object: &str,
         segment: LogSegment,
-        mut take: impl FnMut(ArchivedChange),
+        mut visit: impl FnMut(ArchivedChange),
     ) -> Result<(), ArchiveError> {
-        let partition = self.writer;
+        let partition = self.log_partition;
         if segment.partition != partition {
-            let what = format!("it belongs to partition {}, not {partition}", segment.partition);
-            return Err(damaged(object, 0, what));
+            let reason = format!("it belongs to partition {}, not {partition}", segment.partition);
+            return Err(damaged_error(object, 0, reason));
         }
         for change in segment.changes {
             if change.position <= self.covered {
@@ -81,7 +89,7 @@ impl Course {
                 return Err(ArchiveError::Missing { partition, position });
             }
             self.covered = change.position;
-            take(change);
+            visit(change);
         }
         Ok(())
     }
@@ -95,10 +103,10 @@ impl Course {
         self.last_key.as_deref()
     }
 
-    /// Gives the items of the base's next chunk.
+    /// Returns the items of the base backup's next chunk.
     ///
-    /// Error: `Damaged` when it is not the next chunk of this base, or its keys are not above those
-    /// of the chunk before.
+    /// Fails with `Damaged` if this is not the next chunk of the base backup, or if its keys are not greater than those
+    /// of the preceding chunk.
     pub(crate) fn read_chunk(
         &mut self,
         object: &str,
@@ -107,18 +115,18 @@ impl Course {
         let expected = (self.base.partition, self.base.position, self.next_chunk);
         if (chunk.partition, chunk.position, chunk.number) != expected {
             let (partition, position, number) = expected;
-            let what = format!(
+            let reason = format!(
                 "it is chunk {} of the base {} of partition {}, not \
                  {number} of {position} of {partition}",
                 chunk.number, chunk.position, chunk.partition
             );
-            return Err(damaged(object, 0, what));
+            return Err(damaged_error(object, 0, reason));
         }
         let first = chunk.items.first().map(|item| &item.key);
         if let (Some(last), Some(first)) = (&self.last_key, first)
             && first <= last
         {
-            return Err(damaged(
+            return Err(damaged_error(
                 object,
                 0,
                 "its first key is not greater than the keys of the preceding chunk",
@@ -132,17 +140,19 @@ impl Course {
         Ok(chunk.items)
     }
 
-    /// Error: `Damaged`, for `object` the base's end, when the chunks were not all that it counts.
+    /// Fails with `Damaged` if the chunks that were read do not match the totals in the end object, which `object`
+    /// names.
     pub(crate) fn check_end(&self, object: &str) -> Result<(), ArchiveError> {
         let counted = Totals { items: self.base.items, bytes: self.base.bytes };
         if self.next_chunk == self.base.chunks && self.read == counted {
             return Ok(());
         }
-        let (chunks, Totals { items, bytes }) = (self.next_chunk, self.read);
-        let what = format!(
+        let chunks = self.next_chunk;
+        let Totals { items, bytes } = self.read;
+        let reason = format!(
             "it counts {} chunks, {} items and {} bytes, and there are {chunks}, {items} and {bytes}",
             self.base.chunks, counted.items, counted.bytes
         );
-        Err(damaged(object, 0, what))
+        Err(damaged_error(object, 0, reason))
     }
 }

@@ -1,6 +1,6 @@
 //! Merges sorted runs of key histories while holding one block of each.
 //!
-//! The caller supplies the block that [`RunMerge::wanted`] asks for until no input wants one, and then calls
+//! The caller supplies the block that [`RunMerge::input_needing_block`] asks for until no input wants one, and then calls
 //! [`RunMerge::take`].
 //!
 //! # Invariants
@@ -31,7 +31,7 @@ impl RunMerge {
     }
 
     /// An input whose next block is needed before the merge can continue.
-    pub fn wanted(&self) -> Option<usize> {
+    pub fn input_needing_block(&self) -> Option<usize> {
         self.inputs.iter().position(|input| input.block.is_empty() && !input.has_ended)
     }
 
@@ -45,9 +45,9 @@ impl RunMerge {
     ///
     /// # Panics
     ///
-    /// When an input is wanted.
+    /// If an input still needs its next block.
     pub fn take(&mut self) -> Vec<KeyHistory> {
-        assert_eq!(self.wanted(), None, "an input of the merge has no block");
+        assert_eq!(self.input_needing_block(), None, "an input of the merge has no block");
         let lasts = self.inputs.iter().filter_map(|input| input.block.back());
         let Some(bound) = lasts.map(|last| &last.key).min().cloned() else { return Vec::new() };
         let mut merged = Vec::new();

@@ -22,21 +22,21 @@ pub use clock_steps::ClockSteps;
 use crate::archive::Archive;
 use crate::archiving::description::Description;
 use crate::archiving::log::{Interrupted, LogWriter};
-use crate::archiving::maintenance::{Kept, Maintenance, keep_from_ms, offered_ms};
-use crate::archiving::readback::{close_gaps, repair_log};
-use crate::objects::{MARKER_MS, ObjectError, Objects, extent, note_damaged};
-use crate::restore::reading::{Reached, stored};
-use meridian_archive::{ArchiveError, BaseBackupEnd, ObjectName, superseded};
+use crate::archiving::maintenance::{Maintenance, Retention, earliest_offered_ms, keep_from_ms};
+use crate::archiving::readback::{repair_log, upload_missing_segments};
+use crate::objects::{DELETION_MARKER_TTL_MS, ObjectError, Objects, log_damage, watermark_order};
+use crate::restore::reading::{StoredHistory, find_stored_history};
+use meridian_archive::{ArchiveError, BaseBackupEnd, ObjectName, superseded_segments};
 use meridian_base::{Position, closable_ms};
 use meridian_control::region::{HistoryRead, Recovery, RegionState, TableRecord};
 use meridian_control::table::TableStatus;
 use meridian_partition::{ClosedCommitTime, Consumer};
 use meridian_replica::partitions::hosting::HostedPartition;
-use meridian_replica::partitions::pipeline::Order;
+use meridian_replica::partitions::pipeline::InternalRequest;
 use meridian_replica::refused::Refused;
 use meridian_replica::tasks::attempts::Retries;
 use meridian_replica::tasks::task::Task;
-use meridian_replica::tasks::task_board::Report;
+use meridian_replica::tasks::task_board::TaskReporter;
 use meridian_runtime as rt;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -51,23 +51,23 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// How many of the newest segments a new leader reads again.
-const READ_AGAIN_MAX: usize = 60;
-/// A base that was closed longer than this before recovery was turned on is of an earlier time.
-const BASED_WITHIN_MS: u64 = 5_000;
+const REVERIFIED_SEGMENTS_MAX: usize = 60;
+/// A base backup that was closed more than this long before recovery was enabled belongs to an earlier period.
+const BASE_TOLERANCE_MS: u64 = 5_000;
 
 /// Archives one partition.
 pub struct Archiver {
-    pub node: Arc<Archive>,
+    pub archive: Arc<Archive>,
     pub hosted: Arc<HostedPartition>,
     pub objects: Arc<Objects>,
-    /// What writes into them.
+    /// Writes the change log to `objects`.
     pub log: LogWriter,
-    /// What is to be kept.
+    /// The table's retention settings.
     pub recovery: Recovery,
     pub clock_steps: ClockSteps,
 }
 
-/// True for a segment that holds changes after a position.
+/// Whether `name` is a segment that holds changes after `position`.
 fn ends_after(name: &ObjectName, position: Position) -> bool {
     matches!(name, ObjectName::Log { last, .. } if *last > position)
 }
@@ -75,183 +75,200 @@ fn ends_after(name: &ObjectName, position: Position) -> bool {
 /// A base that is being taken.
 type NextBaseBackup = rt::JoinHandle<Result<BaseBackupEnd, Interrupted>>;
 
-/// How far the archive is.
+/// The archiving progress of a partition.
 struct Progress {
-    /// Everything up to here is in the store.
+    /// All changes up to this position are in the store.
     archived: Position,
-    /// The cursor that the partition group keeps.
-    saved: Position,
-    /// Up to here a base holds everything, and segments need not.
-    based: Position,
+    /// All changes up to this position have been read back. The stored cursor follows with the partition's next entry.
+    read_back: Position,
+    /// A base backup covers all changes up to this position, so they need no segments.
+    base_covers_upto: Position,
     base: BaseBackupEnd,
-    /// Bytes of segments since that base.
+    /// The size of the segments written since `base`.
     log_bytes: u64,
-    /// The segments that were not read back since.
-    unchecked: Vec<ObjectName>,
-    /// What was archived when there was a check last.
+    /// The segments that have not been read back yet.
+    unverified_segments: Vec<ObjectName>,
+    /// The archived position and time at the last read-back. The next read-back verifies the archive up to there.
     checkpoint: ClosedCommitTime,
     /// The last checkpoint that was read back.
-    checked: ClosedCommitTime,
-    /// When the next check is due.
-    check_at: rt::Instant,
-    /// When the last base is to be read back; none when it was.
-    check_base_at: Option<rt::Instant>,
+    verified: ClosedCommitTime,
+    /// When the next read-back is due.
+    readback_at: rt::Instant,
+    /// When the last base backup is due to be read back; `None` once it has been.
+    base_readback_at: Option<rt::Instant>,
     base_read: Option<rt::JoinHandle<Result<Option<ArchiveError>, ObjectError>>>,
-    /// The last base, where it is not as it was put and another one is to be taken.
+    /// The last base backup, if it is damaged and must be replaced.
     damaged_base: Option<BaseBackupEnd>,
-    /// The `base_min` of the damage for which a base was last requested.
-    repairs: Option<u64>,
+    /// The minimum base backup position that repairs the damage for which a base backup was last requested.
+    requested_repair: Option<u64>,
 }
 
 impl Archiver {
-    /// Starts to archive; ends with the task.
+    /// Archives until the returned task is dropped.
     pub fn start(self) -> Task {
         // Registered first, so that the partition cannot sleep before the task is polled.
         let report = self.hosted.tasks.begin("archive", "");
         Task::start_isolated(self.run(report))
     }
 
-    async fn run(self, report: Report) {
+    async fn run(self, report: TaskReporter) {
         let mut retries = Retries::new(report, BACKOFF_MIN, BACKOFF_MAX);
         let report = retries.report();
-        let mut closed_ms = self.node.options.clock.now_ms();
-        let (mut next_base, mut maintenance) = (None, Maintenance::default());
-        let _parent = self.awaits_parent().then(|| self.pass_birth());
+        let mut closed_ms = self.archive.node.options.clock.now_ms();
+        let mut next_base = None;
+        let mut maintenance = Maintenance::default();
+        let _parent = self.awaits_parent().then(|| self.start_cursor_handover());
         loop {
             let attempt = async {
                 self.record_clock_step().await?;
                 let Some(seal) = self.hosted.replica.marks().seal.clone() else {
-                    let Err(why) = self
+                    let Err(error) = self
                         .attempt(&report, &mut closed_ms, &mut next_base, &mut maintenance)
                         .await;
-                    return Err(why);
+                    return Err(error);
                 };
-                self.drain(&seal).await
+                self.archive_sealed_partition(&seal).await
             };
-            let Err(why) = retries.attempt(attempt).await else { return };
-            // Otherwise nobody would see that it stands still.
-            self.measure(closed_ms);
+            let Err(error) = retries.attempt(attempt).await else { return };
+            // Record the lag after a failure too, or the metric would not show that archiving has stalled.
+            self.record_lag_since(closed_ms);
             let partition = self.hosted.spec.partition.0;
-            tracing::warn!(partition, %why, "archiving a partition failed and will be retried");
+            tracing::warn!(partition, why = %error, "archiving a partition failed and will be retried");
             metrics::counter!("meridian_archive_failures_total").increment(1);
             retries.wait().await;
         }
     }
 
-    /// Archives until it fails; `closed_ms` is the time of the last watermark. A base that is being taken, and
-    /// tidying, go on meanwhile.
+    /// Archives until an error occurs; `closed_ms` is the time of the last watermark. A running base backup and running
+    /// maintenance continue across attempts.
     async fn attempt(
         &self,
-        report: &Report,
+        report: &TaskReporter,
         closed_ms: &mut u64,
         next_base: &mut Option<NextBaseBackup>,
         maintenance: &mut Maintenance,
     ) -> Result<Infallible, Interrupted> {
         let mut busy = Some(self.hosted.sleep_state.keep_awake());
-        // Before that, the change log lacks its end and the cursor may be outdated.
+        if self.hosted.pacing.holds_notes() {
+            // The cursor of an earlier attempt must not advance while this one reads the log behind it.
+            self.hosted.release_notes();
+            self.hosted.flush().await?;
+        }
+        // Until the barrier is passed, the change log may be incomplete and the cursor outdated.
         self.hosted.barrier.pass().await?;
         self.hosted.ensure_consumer(Consumer::Archive).await?;
         self.await_collection().await?;
         let cursor = self.cursor().ok_or(Refused::Retry)?;
-        let inherited = tokio::select! {
+        let inherited_base = tokio::select! {
             biased;
-            inherited = self.inherit() => inherited?,
-            never = self.measure_while_behind(*closed_ms) => match never {},
+            inherited_base = self.await_inherited_base() => inherited_base?,
+            never = self.keep_recording_lag(*closed_ms) => match never {},
         };
         let born_ms = self.hosted.replica.marks().birth.map_or(0, |birth| birth.commit_ms);
-        let mut described = Description::default();
-        let mut marked =
-            self.stored_watermark(self.hosted.spec.partition).await?.as_ref().map(extent);
-        let watermark = marked.map(|(position, _)| position).unwrap_or_default();
-        let mut progress = self.resume(cursor, watermark, inherited).await?;
+        let mut description = Description::default();
+        let mut last_watermark =
+            self.stored_watermark(self.hosted.spec.partition).await?.as_ref().map(watermark_order);
+        let watermark = last_watermark.map(|(position, _)| position).unwrap_or_default();
+        let mut progress = self.resume(cursor, watermark, inherited_base).await?;
         // The first watermark of a term is always the partition's own.
         let mut tail: Option<Tail> = None;
         // The last closed time that the partition's own segments cover.
         let mut stored = progress.checkpoint;
         loop {
             let due = rt::now() + INTERVAL;
-            if self.is_over() {
+            if self.is_history_complete() {
                 rt::sleep_until(due).await;
                 continue;
             }
-            self.describe(&mut described, false).await?;
+            self.update_meta_object(&mut description, false).await?;
             self.hosted.sleep_state.awake().await;
             let closed = self.hosted.close_commit_time().await?;
             self.record_clock_step().await?;
-            // Clocks that are set back take no time away that was offered, as long as nothing is written.
+            // While nothing is written, the watermark's time never decreases, even if the clocks are set back.
             let time_at = move |position: Position| {
-                let same = marked.filter(|(marked, _)| *marked == position);
+                let same = last_watermark.filter(|(last_watermark, _)| *last_watermark == position);
                 same.map_or(0, |(_, ms)| ms).max(closed.commit_ms).max(born_ms)
             };
-            // A backup names no bundle.
-            let is_awaited = self.awaiting_manifests().iter().any(|(_, ms)| stored.commit_ms < *ms);
+            // A backup cannot refer to a bundle, so a waiting backup needs the partition's own segments.
+            let is_awaited_by_backup =
+                self.awaiting_manifests().iter().any(|(_, ms)| stored.commit_ms < *ms);
             let offered = match &mut tail {
-                Some(tail) if !is_awaited => self.offer(tail, closed.position, time_at).await?,
+                Some(tail) if !is_awaited_by_backup => {
+                    self.offer_to_bundle(tail, closed.position, time_at).await?
+                }
                 Some(_) | None => None,
             };
-            marked = offered.as_ref().map(extent);
+            last_watermark = offered.as_ref().map(watermark_order);
             if offered.is_none() {
                 let upto =
                     tail.as_ref().map_or(closed.position, |tail| tail.end.max(closed.position));
                 tokio::select! {
                     biased;
                     stored = self.put_segments(&mut progress, upto) => stored?,
-                    never = self.measure_while_behind(*closed_ms) => match never {},
+                    never = self.keep_recording_lag(*closed_ms) => match never {},
                 }
                 let commit_ms = time_at(progress.archived);
                 self.log.put_watermark(progress.archived, commit_ms).await?;
-                marked = Some((progress.archived, commit_ms));
+                last_watermark = Some((progress.archived, commit_ms));
                 tail = Some(Tail::after(progress.archived, tail));
             }
             let has_tail = tail.as_ref().is_some_and(|tail| !tail.is_empty());
             if !has_tail {
                 stored = ClosedCommitTime { position: progress.archived, ..closed };
             }
-            self.measure(std::mem::replace(closed_ms, closed.commit_ms));
-            let is_checked = rt::now() >= progress.check_at
-                && self.check(&mut progress, &described, next_base.is_some()).await?;
-            if is_checked {
+            self.record_lag_since(std::mem::replace(closed_ms, closed.commit_ms));
+            let is_verified = rt::now() >= progress.readback_at
+                && self.verify_checkpoint(&mut progress, &description, next_base.is_some()).await?;
+            if is_verified {
                 progress.checkpoint = stored;
-                progress.check_at = rt::now() + self.node.check_every();
+                progress.readback_at = rt::now() + self.archive.readback_interval();
             }
-            self.end_history(&mut progress, stored).await?;
+            self.report_final_backup(&mut progress, stored).await?;
             self.report_to_manifests(&mut progress, stored).await;
-            self.repair(&mut progress, next_base.is_some()).await;
+            self.repair_reported_damage(&mut progress, next_base.is_some()).await;
             self.renew_base(&mut progress, next_base).await?;
-            // A watermark alone would hide a read-back or a base that keeps failing.
-            if is_checked && next_base.is_none() {
-                report.works(true);
+            // Report success only after a read-back. Reporting each watermark would hide a read-back or base backup
+            // that keeps failing.
+            if is_verified && next_base.is_none() {
+                report.record_success(true);
             }
-            let (partition, saved) = (self.hosted.spec.partition, progress.saved);
-            let kept = || self.kept(&described);
-            let is_done = progress.check_base_at.is_none()
+            let partition = self.hosted.spec.partition;
+            let saved_cursor = self.cursor().ok_or(Refused::Retry)?;
+            let retention = || self.retention(&description);
+            let is_done = progress.base_readback_at.is_none()
                 && next_base.is_none()
                 && !self.awaits_parent()
                 && !has_tail;
-            if is_done && saved >= progress.archived && self.hosted.sleep_state.is_idle() {
+            if is_done && saved_cursor >= progress.archived && self.hosted.sleep_state.is_idle() {
                 maintenance.schedule_now();
             }
-            maintenance.tick((&self.node, &self.objects), partition, saved, kept).await;
+            maintenance
+                .tick(&self.archive, &self.objects, partition, saved_cursor, retention)
+                .await;
             if is_done && maintenance.is_done() && !self.is_ahead_of_clock() {
                 busy = None;
             } else {
                 busy.get_or_insert_with(|| self.hosted.sleep_state.keep_awake());
             }
             if offered.is_some() {
-                // The node's list is uploaded just after each liveness round.
-                let _ =
-                    rt::timeout(2 * INTERVAL, self.node.liveness_round.subscribe().changed()).await;
+                // The node's list of watermarks is uploaded just after each liveness round.
+                let _ = rt::timeout(
+                    2 * INTERVAL,
+                    self.archive.node.liveness_round.subscribe().changed(),
+                )
+                .await;
             } else {
                 rt::sleep_until(due).await;
             }
         }
     }
 
-    /// Waits for a collection that began while recovery was disabled, because it may delete what this would continue.
+    /// Waits for a garbage collection that began while recovery was disabled, because it may delete the history that
+    /// this archiver would continue.
     async fn await_collection(&self) -> Result<(), ObjectError> {
-        let now_ms = || self.node.options.clock.now_ms();
-        // Twice, for the difference between clocks.
-        while now_ms() < self.recovery.since_ms + 2 * MARKER_MS
+        let now_ms = || self.archive.node.options.clock.now_ms();
+        // The factor of two allows for clock skew.
+        while now_ms() < self.recovery.since_ms + 2 * DELETION_MARKER_TTL_MS
             && self.objects.is_being_collected(now_ms()).await?
         {
             rt::sleep(INTERVAL).await;
@@ -259,40 +276,45 @@ impl Archiver {
         Ok(())
     }
 
-    /// Where to go on: after what the store holds, or with a new base.
+    /// Resumes after the stored objects, or starts with a new base backup.
     async fn resume(
         &self,
         cursor: Position,
         watermark: Position,
-        inherited: Option<BaseBackupEnd>,
+        inherited_base: Option<BaseBackupEnd>,
     ) -> Result<Progress, Interrupted> {
-        let stored = match self.read_again(cursor, watermark, inherited).await {
+        let stored = match self.verify_stored_history(cursor, watermark, inherited_base).await {
             Ok(Some(stored)) => stored,
             Ok(None) => self.restart_history(false).await?,
             Err(Interrupted::Diverged) => self.restart_history(true).await?,
             Err(error) => return Err(error),
         };
-        let Reached { base, archived, history_start: based, segments: unchecked } = stored;
+        let StoredHistory {
+            base,
+            archived,
+            history_start: base_covers_upto,
+            segments: unverified_segments,
+        } = stored;
         let since = self.objects.segment_sizes(base.partition, base.position).await?;
         // A base may be gigabytes, and was read back before the partition fell asleep.
         let slept_ms = self.hosted.sleep_state.slept_ms();
-        let is_checked =
-            Some(base) == inherited || slept_ms.is_some_and(|ms| base.closed_ms < closable_ms(ms));
+        let is_verified = Some(base) == inherited_base
+            || slept_ms.is_some_and(|ms| base.closed_ms < closable_ms(ms));
         let now = rt::now();
         Ok(Progress {
             archived,
-            saved: cursor,
-            based,
-            unchecked,
+            read_back: cursor,
+            base_covers_upto,
+            unverified_segments,
             base,
             log_bytes: since.iter().map(|(_, bytes)| bytes).sum(),
             checkpoint: ClosedCommitTime { commit_ms: 0, position: archived },
-            checked: ClosedCommitTime { commit_ms: 0, position: cursor },
-            check_at: now + self.node.check_every(),
-            check_base_at: (!is_checked).then(|| now + self.node.check_every()),
+            verified: ClosedCommitTime { commit_ms: 0, position: cursor },
+            readback_at: now + self.archive.readback_interval(),
+            base_readback_at: (!is_verified).then(|| now + self.archive.readback_interval()),
             base_read: None,
             damaged_base: None,
-            repairs: None,
+            requested_repair: None,
         })
     }
 
@@ -300,45 +322,48 @@ impl Archiver {
     /// cursor. The newest segments are first read back and, if necessary, repaired from the change
     /// log where it allows that. Returns `None` if archiving must start with a base: there is none,
     /// recovery was disabled, or some changes since the last base are lost.
-    async fn read_again(
+    async fn verify_stored_history(
         &self,
         cursor: Position,
         watermark: Position,
-        inherited: Option<BaseBackupEnd>,
-    ) -> Result<Option<Reached>, Interrupted> {
+        inherited_base: Option<BaseBackupEnd>,
+    ) -> Result<Option<StoredHistory>, Interrupted> {
         let partition = self.hosted.spec.partition;
-        let Some(found) = stored(&self.objects, partition, cursor, inherited).await? else {
+        let Some(found) =
+            find_stored_history(&self.objects, partition, cursor, inherited_base).await?
+        else {
             return Ok(None);
         };
         self.check_continuity(&found, cursor).await?;
-        let Reached { base, archived: reached, history_start, mut segments } = found;
+        let StoredHistory { base, archived: reached, history_start, mut segments } = found;
         if reached < cursor
-            && base.closed_ms.saturating_add(BASED_WITHIN_MS) < self.recovery.since_ms
+            && base.closed_ms.saturating_add(BASE_TOLERANCE_MS) < self.recovery.since_ms
         {
             // Recovery was off in between: nothing was lost.
             return Ok(None);
         }
         segments.retain(|name| ends_after(name, base.position.min(cursor)));
-        let promised = watermark.max(cursor).max(history_start);
-        close_gaps(&self.log, &mut segments, promised, base.position).await?;
-        // The leader before may be deleting what it merged.
-        let merged = superseded(&segments);
+        let watermark_position = watermark.max(cursor).max(history_start);
+        upload_missing_segments(&self.log, &mut segments, watermark_position, base.position)
+            .await?;
+        // The previous leader may still be deleting the segments that it merged.
+        let merged = superseded_segments(&segments);
         let unmerged = segments.iter().filter(|name| !merged.contains_key(name)).copied().collect();
-        let goes_on = match self.go_on(unmerged, base, reached, cursor).await {
-            // What a damaged one was merged of may still be there.
+        let repaired = match self.repair_newest_segments(unmerged, base, reached, cursor).await {
+            // If a merged segment is damaged, its source segments may still exist.
             Err(Interrupted::Gap(_)) if !merged.is_empty() => {
-                self.go_on(segments, base, reached, cursor).await
+                self.repair_newest_segments(segments, base, reached, cursor).await
             }
-            goes_on => goes_on,
+            repaired => repaired,
         };
-        match goes_on {
+        match repaired {
             Ok((archived, segments)) => {
-                Ok(Some(Reached { base, archived, history_start, segments }))
+                Ok(Some(StoredHistory { base, archived, history_start, segments }))
             }
-            Err(why @ Interrupted::Gap(_)) => {
+            Err(error @ Interrupted::Gap(_)) => {
                 tracing::warn!(
                     partition = partition.0,
-                    %why,
+                    why = %error,
                     "the archive has a gap that the change log can no longer fill; restarting the \
                      history with a new base backup"
                 );
@@ -350,17 +375,19 @@ impl Archiver {
 
     /// Reads back the newest of the given segments in order and repairs them. Returns how far they
     /// reach, and the segments that end after the cursor.
-    async fn go_on(
+    async fn repair_newest_segments(
         &self,
         mut segments: Vec<ObjectName>,
         base: BaseBackupEnd,
         reached: Position,
         cursor: Position,
     ) -> Result<(Position, Vec<ObjectName>), Interrupted> {
-        let kept = segments.iter().filter(|name| ends_after(name, cursor)).count();
-        let mut newest =
-            segments.split_off(segments.len().saturating_sub(kept.max(READ_AGAIN_MAX)));
-        let (mut after, mut upto) = (reached, reached.max(cursor));
+        let unverified_count = segments.iter().filter(|name| ends_after(name, cursor)).count();
+        let mut newest = segments.split_off(
+            segments.len().saturating_sub(unverified_count.max(REVERIFIED_SEGMENTS_MAX)),
+        );
+        let mut after = reached;
+        let mut upto = reached.max(cursor);
         for name in &newest {
             let ObjectName::Log { first, last, .. } = *name else { continue };
             after = after.min(Position(first.0.saturating_sub(1)));
@@ -371,39 +398,44 @@ impl Archiver {
         Ok((upto, newest))
     }
 
-    /// Reads back what had been archived at the previous check, and releases the change log up to
-    /// that position if nothing had to be uploaded again. Returns false until the last base has
-    /// been read back, and until a child has a base and its parent is done.
-    async fn check(
+    /// Reads back the archive up to the checkpoint, and advances the cursor to that position if nothing had to be
+    /// uploaded again. Returns false while the last base backup is unverified, and while the child of a split has no
+    /// base backup or its parent is still archiving.
+    async fn verify_checkpoint(
         &self,
         progress: &mut Progress,
-        described: &Description,
-        takes_base: bool,
+        description: &Description,
+        is_taking_base: bool,
     ) -> Result<bool, Interrupted> {
         if self.lacks_base(progress) || self.awaits_parent() {
             return Ok(false);
         }
-        if let Some(at) = progress.check_base_at {
-            if rt::now() < at || takes_base || !self.has_base(progress).await? {
+        if let Some(at) = progress.base_readback_at {
+            if rt::now() < at || is_taking_base || !self.verify_last_base(progress).await? {
                 return Ok(false);
             }
-            progress.check_base_at = None;
+            progress.base_readback_at = None;
         }
-        if let Some(wrong) = self.objects.keep_keys().await? {
-            note_damaged(&wrong);
+        if let Some(found_damage) = self.objects.verify_and_repair_keys().await? {
+            log_damage(&found_damage);
         }
-        described.check(&self.objects).await?;
-        let (saved, upto) = (progress.saved, progress.checkpoint.position);
-        if saved < upto {
-            let (names, after) = (&mut progress.unchecked, saved.max(progress.based));
+        let state = self.archive.node.control.region_state();
+        description.check(&self.objects, &state, self.hosted.spec.table).await?;
+        let upto = progress.checkpoint.position;
+        if progress.read_back < upto {
+            let names = &mut progress.unverified_segments;
+            let after = progress.read_back.max(progress.base_covers_upto);
             if !repair_log(&self.log, names, after, upto).await? {
                 return Ok(true);
             }
-            self.hosted.order(Order::Cursor(Consumer::Archive, upto)).await?;
-            progress.saved = upto;
-            progress.unchecked.retain(|name| ends_after(name, upto));
+            progress.read_back = upto;
+            progress.unverified_segments.retain(|name| ends_after(name, upto));
         }
-        progress.checked = progress.checkpoint;
+        if self.cursor() < Some(progress.read_back) {
+            let note = InternalRequest::Cursor(Consumer::Archive, progress.read_back);
+            self.hosted.submit_note(note).await?;
+        }
+        progress.verified = progress.checkpoint;
         Ok(true)
     }
 
@@ -416,40 +448,41 @@ impl Archiver {
         while progress.archived < upto {
             let put = self.log.put_segment(progress.archived).await?;
             progress.archived = put.last;
-            progress.unchecked.push(put.name);
+            progress.unverified_segments.push(put.name);
             progress.log_bytes = progress.log_bytes.saturating_add(put.bytes);
         }
         Ok(())
     }
 
-    /// Shows how far behind the archive was just before a watermark: since the one before.
-    fn measure(&self, before_ms: u64) {
-        let lag_ms = self.node.options.clock.now_ms().saturating_sub(before_ms);
-        let lag = Duration::from_millis(lag_ms).max(self.node.uploads.delay());
-        self.node.show_lag(self.hosted.spec.table, lag);
+    /// Records the lag just before a new watermark. `before_ms` is the time of the previous watermark.
+    fn record_lag_since(&self, before_ms: u64) {
+        let lag_ms = self.archive.node.options.clock.now_ms().saturating_sub(before_ms);
+        let lag = Duration::from_millis(lag_ms).max(self.archive.uploads.delay());
+        self.archive.record_lag(self.hosted.spec.table, lag);
     }
 
     /// Keeps recording the lag: over a slow link, uploads can take minutes without failing.
-    async fn measure_while_behind(&self, before_ms: u64) -> Infallible {
+    async fn keep_recording_lag(&self, before_ms: u64) -> Infallible {
         loop {
             rt::sleep(MEASURE_INTERVAL).await;
             self.detect_clock_step();
-            self.measure(before_ms);
+            self.record_lag_since(before_ms);
         }
     }
 
-    /// Brings the table's meta object up to date. That is up to its first partition, unless `is_last_chance`.
-    async fn describe(
+    /// Updates the table's meta object. Only the table's first partition does so, unless `is_final_update` is set.
+    async fn update_meta_object(
         &self,
         description: &mut Description,
-        is_last_chance: bool,
+        is_final_update: bool,
     ) -> Result<(), ObjectError> {
-        let state = self.node.control.region_state();
+        let state = self.archive.node.control.region_state();
         let table = state.table_by_id(self.hosted.spec.table);
-        let Some(table) = table.filter(|table| is_last_chance || self.is_first(table)) else {
+        let Some(table) = table.filter(|table| is_final_update || self.is_first_partition(table))
+        else {
             return Ok(());
         };
-        description.update((&self.node, &self.objects), &state, table).await
+        description.update(&self.archive, &self.objects, &state, table).await
     }
 
     fn is_deleted(&self, state: &RegionState) -> bool {
@@ -457,29 +490,32 @@ impl Archiver {
         table.is_none_or(|table| table.status == TableStatus::Deleting)
     }
 
-    fn is_first(&self, table: &TableRecord) -> bool {
+    fn is_first_partition(&self, table: &TableRecord) -> bool {
         table.partitions.first() == Some(&self.hosted.spec.partition)
     }
 
-    /// The cursor, which for a child is at least its birth: there is no change to archive up to there.
+    /// The archive's cursor. For the child of a split, it is at least the position at which the child was created,
+    /// because the child has no earlier changes.
     fn cursor(&self) -> Option<Position> {
         let born = self.hosted.replica.marks().birth.map(|birth| birth.position);
         Some(self.hosted.cursor(Consumer::Archive)?.max(born.unwrap_or_default()))
     }
 
-    /// Whether the history still rests on the base backup of an ancestor.
+    /// Whether the history still depends on the base backup of an ancestor.
     fn lacks_base(&self, progress: &Progress) -> bool {
         let birth = self.hosted.replica.marks().birth;
-        birth.is_some_and(|birth| progress.base == self.inherited(birth))
+        birth.is_some_and(|birth| progress.base == self.inherited_base(birth))
     }
 
-    /// What tidying has to leave.
-    fn kept(&self, description: &Description) -> Kept {
-        let state = self.node.control.region_state();
+    /// The history that maintenance must retain.
+    fn retention(&self, description: &Description) -> Retention {
+        let state = self.archive.node.control.region_state();
         let reads: Vec<HistoryRead> = state.history_reads(self.hosted.spec.table).collect();
-        let from_ms =
-            keep_from_ms(offered_ms(self.recovery, self.node.options.clock.now_ms()), &reads);
-        let is_read = reads.iter().any(|one| one.gets_on);
-        Kept { from_ms, is_read, partitions: description.split_partitions() }
+        let from_ms = keep_from_ms(
+            earliest_offered_ms(self.recovery, self.archive.node.options.clock.now_ms()),
+            &reads,
+        );
+        let has_readers = reads.iter().any(|one| one.is_progressing);
+        Retention { from_ms, has_readers, partitions: description.split_partitions() }
     }
 }

@@ -9,7 +9,7 @@
 //! Tested by `cluster_tests/backup/store_faults.rs`.
 
 use crate::archiving::log::Interrupted;
-use crate::objects::{OBJECT_BYTES, Objects, as_put};
+use crate::objects::{OBJECT_BYTES, Objects, separate_damage};
 use meridian_archive::{ArchivedItem, BaseBackupChunk, BaseBackupEnd, ObjectName, is_pinned};
 use meridian_base::Change;
 use meridian_partition::{CopyFrom, Header, ReadLimits, copy_page};
@@ -18,22 +18,22 @@ use meridian_runtime as rt;
 use meridian_storage::View;
 use std::time::Duration;
 
-/// How much one chunk holds.
+/// The size limits of a chunk.
 const CHUNK: ReadLimits = ReadLimits { records: 16_384, bytes: 4 * 1024 * 1024 };
 
 /// After each chunk, the backup sleeps for this multiple of the time it took to read
 /// the chunk, so that it does not slow down requests for its whole duration.
 const THROTTLE_FACTOR: u32 = 3;
 
-/// The items of a partition as they are when it is opened.
+/// A snapshot of a partition's items.
 pub struct BaseBackupView {
     view: Box<dyn View>,
-    /// What the base's end will say; nothing is counted yet.
+    /// The end record of the base backup, with all counts still zero.
     pub end: BaseBackupEnd,
 }
 
 impl BaseBackupView {
-    /// Opens it. Whoever is to go on from it reads the change log already.
+    /// The consumer that continues from this view must already be registered with the change log.
     pub async fn open(hosted: &HostedPartition) -> Result<Self, Interrupted> {
         let closed = hosted.close_commit_time().await?;
         let view = hosted.engine.view()?;
@@ -64,18 +64,18 @@ impl BaseBackupView {
             objects,
             view: Some(self.view),
             end: self.end,
-            worked: Duration::ZERO,
+            read_time: Duration::ZERO,
         };
         let mut from = Some(CopyFrom::default()).filter(CopyFrom::has_items);
-        while let Some(place) = from {
-            let page = writer.store_chunk(&place).await?;
+        while let Some(start) = from {
+            let page = writer.store_chunk(&start).await?;
             writer.end.items += page.chunk.items.len() as u64;
             writer.end.bytes += page.chunk.items.iter().map(ArchivedItem::bytes).sum::<u64>();
             writer.end.chunks += 1;
             from = page.next;
             drop(page.chunk);
             if from.is_some() {
-                rt::sleep(std::mem::take(&mut writer.worked) * THROTTLE_FACTOR).await;
+                rt::sleep(std::mem::take(&mut writer.read_time) * THROTTLE_FACTOR).await;
             }
         }
         let end = writer.store_end().await?;
@@ -103,7 +103,7 @@ struct Writer<'a> {
     /// Counts the chunks that are stored so far.
     end: BaseBackupEnd,
     /// The time spent on reading since the last pause.
-    worked: Duration,
+    read_time: Duration,
 }
 
 impl Writer<'_> {
@@ -112,12 +112,14 @@ impl Writer<'_> {
     }
 
     async fn read(&mut self, from: &CopyFrom, limits: ReadLimits) -> Result<Page, Interrupted> {
-        // The children take their own.
+        // The children take their own base backups.
         if !self.hosted.replica.owns_items() {
             return Err(Interrupted::Sealed);
         }
-        let _permit = self.hosted.admission.background(self.hosted.spec.table).await;
-        let (begin, spec, from) = (rt::now(), self.hosted.spec.clone(), from.clone());
+        let _permit = self.hosted.admission.admit_background(self.hosted.spec.table).await;
+        let begin = rt::now();
+        let spec = self.hosted.spec.clone();
+        let from = from.clone();
         let view = self.view.take().expect("every read returns the view");
         let (view, page) = rt::blocking(move || {
             let page = copy_page(view.as_ref(), &spec, &from, limits);
@@ -126,9 +128,9 @@ impl Writer<'_> {
         .await;
         self.view = Some(view);
         let page = page?;
-        let items = page.changes.into_iter().filter_map(archived).collect();
+        let items = page.changes.into_iter().filter_map(to_archived).collect();
         let BaseBackupEnd { partition, position, chunks: number, .. } = self.end;
-        self.worked += begin.elapsed();
+        self.read_time += begin.elapsed();
         let chunk = BaseBackupChunk { partition, position, number, items };
         Ok(Page { chunk, next: page.next.filter(CopyFrom::has_items) })
     }
@@ -141,9 +143,12 @@ impl Writer<'_> {
         if self.objects.create(&name, page.chunk.encode()).await? {
             return Ok(page);
         }
-        let (objects, whole) = (self.objects, self.objects.name_of(&name));
-        let plain = objects.must_get_bulk(&name, OBJECT_BYTES).await;
-        let stored = as_put(plain.and_then(|plain| Ok(BaseBackupChunk::decode(&whole, plain)?)))?;
+        let objects = self.objects;
+        let full_name = self.objects.name_of(&name);
+        let plain = objects.get_required_bulk(&name, OBJECT_BYTES).await;
+        let stored = separate_damage(
+            plain.and_then(|plain| Ok(BaseBackupChunk::decode(&full_name, plain)?)),
+        )?;
         if let Ok(stored) = &stored {
             if *stored == page.chunk {
                 return Ok(page);
@@ -158,10 +163,10 @@ impl Writer<'_> {
         if stored.is_ok() {
             // The partition has lost committed changes, which a backup must keep.
             if is_pinned(&objects.pins(partition).await?, &name) {
-                return Err(Interrupted::Pinned(whole));
+                return Err(Interrupted::Pinned(full_name));
             }
             tracing::warn!(
-                object = whole,
+                object = full_name,
                 "a base backup has other items than its partition; replacing it"
             );
             objects.delete(&[self.end_name()]).await?;
@@ -172,7 +177,8 @@ impl Writer<'_> {
 
     /// Stores the end, or adopts an existing one for the same chunks. Its times are as valid as this view's.
     async fn store_end(&mut self) -> Result<BaseBackupEnd, Interrupted> {
-        let (name, end) = (self.end_name(), self.end);
+        let name = self.end_name();
+        let end = self.end;
         if self.objects.create(&name, end.encode()).await? {
             return Ok(end);
         }
@@ -180,7 +186,9 @@ impl Writer<'_> {
         let is_same = |stored: &BaseBackupEnd| {
             (stored.items, stored.bytes) == (end.items, end.bytes) && stored.chunks <= end.chunks
         };
-        if let Some(stored) = as_put(self.objects.base_end(name).await)?.ok().filter(is_same) {
+        if let Some(stored) =
+            separate_damage(self.objects.base_end(name).await)?.ok().filter(is_same)
+        {
             return Ok(stored);
         }
         self.confirm_leadership().await?;
@@ -194,7 +202,7 @@ impl Writer<'_> {
     }
 }
 
-fn archived(change: Change) -> Option<ArchivedItem> {
+fn to_archived(change: Change) -> Option<ArchivedItem> {
     let Change { key, image, version, .. } = change;
     image.map(|image| ArchivedItem { key, image, version })
 }

@@ -4,21 +4,22 @@
 //!
 //! - A segment is deleted only after a segment that contains all of it has been read back, one
 //!   round after its upload.
-//! - Only positions that the change log has released are compacted, because newer small segments
-//!   are still being read back.
+//! - Only positions up to the archive's cursor are compacted, because newer small segments are still being read back.
 //! - A segment that a backup names is neither merged nor deleted.
 //!
 //! Tested by `cluster_tests/backup/archive.rs`.
 
-use crate::objects::{ObjectError, Objects, SEGMENT_CHANGES_MAX, as_put, note_damaged};
-use meridian_archive::{ArchiveError, LogSegment, ObjectName, is_pinned, runs, superseded};
+use crate::objects::{ObjectError, Objects, SEGMENT_CHANGES_MAX, log_damage, separate_damage};
+use meridian_archive::{
+    ArchiveError, LogSegment, ObjectName, compactable_runs, is_pinned, superseded_segments,
+};
 use meridian_base::{PartitionId, Position};
 use std::collections::BTreeMap;
 
-/// Most plain bytes of one segment that is merged.
+/// The maximum uncompressed size of a merged segment.
 const PLAIN_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// What a round has to do.
+/// The work of one compaction round.
 #[derive(Default)]
 struct Round {
     /// Merged segments, each with the parts that still exist.
@@ -33,79 +34,90 @@ impl Round {
     }
 }
 
-async fn plan(objects: &Objects, of: PartitionId, upto: Position) -> Result<Round, ObjectError> {
-    let mut segments = objects.segment_sizes(of, Position(0)).await?;
+async fn plan(
+    objects: &Objects,
+    partition_id: PartitionId,
+    upto: Position,
+) -> Result<Round, ObjectError> {
+    let mut segments = objects.segment_sizes(partition_id, Position(0)).await?;
     segments.retain(|(name, _)| matches!(name, ObjectName::Log { last, .. } if *last <= upto));
     let names: Vec<ObjectName> = segments.iter().map(|(name, _)| *name).collect();
-    let mut superseded = superseded(&names);
+    let mut superseded = superseded_segments(&names);
     segments.retain(|(name, _)| !superseded.contains_key(name));
-    if superseded.is_empty() && runs(&segments).is_empty() {
+    if superseded.is_empty() && compactable_runs(&segments).is_empty() {
         return Ok(Round::default());
     }
-    let Some(pins) = objects.pins_for_deletion(of).await? else { return Ok(Round::default()) };
-    // Merging them would store their changes twice.
+    let Some(pins) = objects.pins_for_deletion(partition_id).await? else {
+        return Ok(Round::default());
+    };
+    // Merging pinned segments would store their changes twice.
     segments.retain(|(name, _)| !is_pinned(&pins, name));
-    // A backup that began after a merge names its output, so the names of the pins do not suffice.
+    // A backup that began after a merge needs only the merged segment. The pin's name does not show that, so read its
+    // contents.
     for pin in pins {
         if superseded.keys().any(|part| is_pinned(&[pin], part)) {
-            match as_put(objects.pin(&pin).await)? {
+            match separate_damage(objects.pin(&pin).await)? {
                 Ok(read) => read.objects().for_each(|name| _ = superseded.remove(&name)),
                 Err(_) => superseded.retain(|part, _| !is_pinned(&[pin], part)),
             }
         }
     }
     let mut parts: BTreeMap<ObjectName, Vec<ObjectName>> = BTreeMap::new();
-    for (part, whole) in superseded {
-        parts.entry(whole).or_default().push(part);
+    for (part, merged_name) in superseded {
+        parts.entry(merged_name).or_default().push(part);
     }
-    Ok(Round { parts, runs: runs(&segments) })
+    Ok(Round { parts, runs: compactable_runs(&segments) })
 }
 
-/// One round: deletes what was merged in the one before, unless a reader may need it, then merges. Returns the
-/// damage that it could not repair.
+/// Runs one round: deletes the segments that the previous round merged, unless a reader may need them, and then merges
+/// others. Returns the damage that it could not repair.
 pub async fn merge(
     objects: &Objects,
-    of: PartitionId,
+    partition_id: PartitionId,
     upto: Position,
-    is_read: bool,
+    has_readers: bool,
 ) -> Result<Option<ArchiveError>, ObjectError> {
-    if plan(objects, of, upto).await?.is_empty() {
+    if plan(objects, partition_id, upto).await?.is_empty() {
         return Ok(None);
     }
     // The wait can last as long as a restore, so the segments are listed again afterwards.
     let _memory = objects.workspace().reserve_for_compaction().await;
-    let (Round { parts, runs }, mut damage) = (plan(objects, of, upto).await?, None);
-    for (whole, parts) in parts {
-        match as_put(read(objects, whole).await)? {
-            Ok(_) if is_read => {}
+    let Round { parts, runs } = plan(objects, partition_id, upto).await?;
+    let mut damage = None;
+    for (merged_name, parts) in parts {
+        match separate_damage(read(objects, merged_name).await)? {
+            Ok(_) if has_readers => {}
             Ok(_) => objects.delete(&parts).await?,
-            Err(why) => {
-                note_damaged(&why);
-                damage = join(objects, &parts).await?.or(damage);
+            Err(error) => {
+                log_damage(&error);
+                damage = merge_run(objects, &parts).await?.or(damage);
             }
         }
     }
     for run in runs {
-        damage = join(objects, &run).await?.or(damage);
+        damage = merge_run(objects, &run).await?.or(damage);
     }
     Ok(damage)
 }
 
 async fn read(objects: &Objects, name: ObjectName) -> Result<(LogSegment, usize), ObjectError> {
-    let plain = objects.must(&name).await?;
+    let plain = objects.get_required(&name).await?;
     Ok((LogSegment::decode(&objects.name_of(&name), &plain)?, plain.len()))
 }
 
-/// Puts segments that follow each other as few, up to the first that is damaged, whose error it returns.
-async fn join(objects: &Objects, run: &[ObjectName]) -> Result<Option<ArchiveError>, ObjectError> {
+/// Merges consecutive segments into as few as possible. Stops at the first damaged one, and returns its error.
+async fn merge_run(
+    objects: &Objects,
+    run: &[ObjectName],
+) -> Result<Option<ArchiveError>, ObjectError> {
     let mut joined: Option<LogSegment> = None;
     let mut bytes = 0;
     for name in run {
-        let (segment, size) = match as_put(read(objects, *name).await)? {
+        let (segment, size) = match separate_damage(read(objects, *name).await)? {
             Ok(read) => read,
-            Err(why) => {
-                note_damaged(&why);
-                return put(objects, joined, run).await.map(|()| Some(why));
+            Err(error) => {
+                log_damage(&error);
+                return put(objects, joined, run).await.map(|()| Some(error));
             }
         };
         let follows = |one: &LogSegment| {
@@ -125,7 +137,7 @@ async fn join(objects: &Objects, run: &[ObjectName]) -> Result<Option<ArchiveErr
     put(objects, joined, run).await.map(|()| None)
 }
 
-/// Puts a segment, unless it is one of those that it was made of.
+/// Uploads a merged segment, unless it is identical to one of its inputs.
 async fn put(
     objects: &Objects,
     segment: Option<LogSegment>,

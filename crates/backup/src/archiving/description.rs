@@ -3,9 +3,9 @@
 //! Tested by `cluster_tests/backup/{backups,splits,store_faults}.rs`.
 
 use crate::archive::Archive;
-use crate::objects::{ObjectError, Objects, note_damaged};
+use crate::objects::{ObjectError, Objects, log_damage};
 use meridian_archive::{ArchivedPartition, ObjectName, Split, TableMeta};
-use meridian_base::{PartitionId, Position};
+use meridian_base::{PartitionId, Position, TableId};
 use meridian_control::region::{RegionState, TableRecord};
 
 /// The meta object that an archiver last found or stored.
@@ -13,14 +13,15 @@ use meridian_control::region::{RegionState, TableRecord};
 pub struct Description(Option<TableMeta>);
 
 impl Description {
-    /// Stores what the table is, unless that is stored already. `table` is of `state`.
+    /// Stores the table's description unless the archive already has it. `table` must belong to `state`.
     pub async fn update(
         &mut self,
-        (node, objects): (&Archive, &Objects),
+        archive: &Archive,
+        objects: &Objects,
         state: &RegionState,
         table: &TableRecord,
     ) -> Result<(), ObjectError> {
-        let mut meta = node.table_meta(state, table);
+        let mut meta = archive.table_meta(state, table);
         let mut at_ms = meta.at_ms;
         let mut is_known = |known: &TableMeta| {
             meta.at_ms = known.at_ms;
@@ -35,12 +36,12 @@ impl Description {
                 return Ok(());
             }
             Some((since_ms, Err(damaged))) => {
-                note_damaged(&damaged);
+                log_damage(&damaged);
                 match self.0.take().filter(|known| known.at_ms == since_ms) {
                     Some(known) => {
                         objects.put(&ObjectName::Meta { at_ms: since_ms }, known.encode()).await?;
                     }
-                    // Of its times nothing else is known than what the table is now.
+                    // The damaged description is lost, so the current one replaces it for its period.
                     None => at_ms = since_ms,
                 }
             }
@@ -51,15 +52,14 @@ impl Description {
             {
                 return Ok(());
             }
-            // Of the replica that was here before: its description holds for no time of this one, whose first
-            // bases are older than now.
+            // The stored description belongs to an earlier replica in this region. The new one must apply from the
+            // table's creation, because its first base backups precede the current time.
             Some((since_ms, Ok(_))) if since_ms < table.created_ms => at_ms = table.created_ms,
             // The previous writer's clock may be ahead.
             Some((since_ms, Ok(_))) => at_ms = at_ms.max(since_ms.saturating_add(1)),
             None => {}
         }
-        let splits = table.retired().filter_map(|parent| finished_split(state, table, parent));
-        objects.add_splits(splits.collect()).await?;
+        objects.add_splits(finished_splits(state, table)).await?;
         meta.at_ms = at_ms;
         objects.put(&ObjectName::Meta { at_ms }, meta.encode()).await?;
         self.0 = Some(meta);
@@ -72,19 +72,35 @@ impl Description {
         meta.map(|meta| meta.partitions.clone()).unwrap_or_default()
     }
 
-    /// Reads the meta object back, and uploads it again if necessary.
-    pub async fn check(&self, objects: &Objects) -> Result<(), ObjectError> {
+    /// Reads the meta object back, and uploads it again if necessary, together with any splits that were lost with it.
+    pub async fn check(
+        &self,
+        objects: &Objects,
+        state: &RegionState,
+        table: TableId,
+    ) -> Result<(), ObjectError> {
         if let Some(meta) = &self.0 {
             let name = ObjectName::Meta { at_ms: meta.at_ms };
-            objects.keep(&name, meta.encode()).await?.inspect(note_damaged);
+            let damage =
+                objects.verify_or_reupload(&name, meta.encode()).await?.inspect(log_damage);
+            if damage.is_some()
+                && let Some(table) = state.table_by_id(table)
+            {
+                objects.add_splits(finished_splits(state, table)).await?;
+            }
         }
         Ok(())
     }
 }
 
+fn finished_splits(state: &RegionState, table: &TableRecord) -> Vec<Split> {
+    table.retired_partitions().filter_map(|parent| finished_split(state, table, parent)).collect()
+}
+
 fn finished_split(state: &RegionState, table: &TableRecord, parent: PartitionId) -> Option<Split> {
     let record = table.splits.get(&parent)?;
-    let (sealed, children @ [_, right]) = (record.sealed?, record.children);
+    let sealed = record.sealed?;
+    let children @ [_, right] = record.children;
     Some(Split {
         parent,
         range: state.partitions().get(&parent)?.range.clone(),

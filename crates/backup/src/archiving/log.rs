@@ -3,7 +3,7 @@
 use crate::objects::{ObjectError, Objects};
 use meridian_archive::{ArchivedChange, LogSegment, ObjectName, Watermark};
 use meridian_base::Position;
-use meridian_partition::Gap;
+use meridian_partition::ChangeLogGap;
 use meridian_partition::{ChangeRecord, PartitionError, ReadLimits};
 use meridian_replica::control::control_client::ProposalError;
 use meridian_replica::partitions::change_reads::ReadError;
@@ -12,20 +12,20 @@ use meridian_replica::refused::Refused;
 use meridian_runtime as rt;
 use std::sync::Arc;
 
-/// How much one segment holds.
+/// The size limits of a segment.
 const SEGMENT: ReadLimits = ReadLimits { records: 16_384, bytes: 4 * 1024 * 1024 };
 
-/// Why archiving stopped for now.
+/// An error that interrupts an archiving attempt.
 #[derive(Debug, thiserror::Error)]
 pub enum Interrupted {
     #[error(transparent)]
     Object(#[from] ObjectError),
-    /// The partition group: another replica leads, say.
+    /// The partition group refused a request, for example because another replica is the leader.
     #[error(transparent)]
     Refused(#[from] Refused),
     #[error(transparent)]
     Partition(#[from] PartitionError),
-    /// The engine gives no view.
+    /// The storage engine cannot open a view.
     #[error(transparent)]
     Storage(#[from] meridian_storage::StorageError),
     #[error("the region group: {0}")]
@@ -43,13 +43,13 @@ pub enum Interrupted {
          passed {end}. See docs/operations/damaged-data.md"
     )]
     RolledBack { position: Position, end: Position },
-    /// The change log lacks what is not archived.
+    /// The change log no longer has changes that are not archived.
     #[error(transparent)]
-    Gap(Gap),
+    Gap(ChangeLogGap),
 }
 
-/// A segment that was put.
-pub struct PutSegment {
+/// An uploaded segment.
+pub struct UploadedSegment {
     pub name: ObjectName,
     /// The position of its last change.
     pub last: Position,
@@ -57,7 +57,7 @@ pub struct PutSegment {
     pub bytes: u64,
 }
 
-/// Writes what one partition's change log holds.
+/// Uploads the change log of one partition.
 pub struct LogWriter {
     pub hosted: Arc<HostedPartition>,
     pub objects: Arc<Objects>,
@@ -65,34 +65,40 @@ pub struct LogWriter {
 
 impl LogWriter {
     /// Stores the next changes after a position.
-    pub async fn put_segment(&self, after: Position) -> Result<PutSegment, Interrupted> {
+    pub async fn put_segment(&self, after: Position) -> Result<UploadedSegment, Interrupted> {
         let segment = self.changes(after, SEGMENT.records).await?;
         let LogSegment { partition, first, last, .. } = segment;
         let name = ObjectName::Log { partition, first, last };
         let bytes = self.objects.put(&name, segment.encode()).await?;
         metrics::counter!("meridian_archive_bytes_total").increment(bytes);
-        Ok(PutSegment { name, last, bytes })
+        Ok(UploadedSegment { name, last, bytes })
     }
 
-    /// The next changes after a position, as many as are asked for and make a segment. Error: `Gap`, when
-    /// the change log does not hold the first of them.
-    pub async fn changes(&self, after: Position, most: usize) -> Result<LogSegment, Interrupted> {
-        let (hosted, partition) = (Arc::clone(&self.hosted), self.hosted.spec.partition);
-        let limits = ReadLimits { records: most.min(SEGMENT.records), ..SEGMENT };
+    /// Reads up to `records_max` changes after a position, within the limits of a segment. Fails with `Gap` if the
+    /// change log lacks the first of them.
+    pub async fn changes(
+        &self,
+        after: Position,
+        records_max: usize,
+    ) -> Result<LogSegment, Interrupted> {
+        let hosted = Arc::clone(&self.hosted);
+        let partition = self.hosted.spec.partition;
+        let limits = ReadLimits { records: records_max.min(SEGMENT.records), ..SEGMENT };
         let page = match rt::blocking(move || hosted.read_after(after, limits)).await {
             Ok(page) if page.records.is_empty() => {
-                Err(Interrupted::Gap(Gap { after, first: Position(u64::MAX) }))
+                Err(Interrupted::Gap(ChangeLogGap { after, first: Position(u64::MAX) }))
             }
             Ok(page) => Ok(page),
             Err(ReadError::Gap(gap)) => Err(Interrupted::Gap(gap)),
             Err(ReadError::Partition(error)) => Err(error.into()),
         }?;
-        let (last, changes) = (page.upto, page.records.into_iter().map(archived).collect());
+        let last = page.upto;
+        let changes = page.records.into_iter().map(to_archived).collect();
         Ok(LogSegment { partition, first: after.next(), last, changes })
     }
 
-    /// Notes that all changes up to a position are stored, and that nothing more was, or will be,
-    /// committed at or before a time.
+    /// Records that all changes up to a position are stored, and that nothing more was, or will be, committed at or
+    /// before a time.
     pub async fn put_watermark(
         &self,
         position: Position,
@@ -105,10 +111,10 @@ impl LogWriter {
     }
 }
 
-fn archived(record: ChangeRecord) -> ArchivedChange {
+fn to_archived(record: ChangeRecord) -> ArchivedChange {
     ArchivedChange {
         position: record.position,
-        commit_ms: record.counts_from_ms(),
+        commit_ms: record.effective_ms(),
         key: record.key,
         image: record.new,
         version: record.version,

@@ -6,8 +6,10 @@
 use crate::archive::Archive;
 use crate::archiving::compaction::merge;
 use crate::bundles::pace::Turn;
-use crate::objects::{BaseBackups, First, ObjectError, Objects};
-use meridian_archive::{ArchiveError, ArchivedPartition, expired, expiry_marker, serves};
+use crate::objects::{BaseBackups, ObjectError, Objects, ReadFirst};
+use meridian_archive::{
+    ArchiveError, ArchivedPartition, expired_objects, expiry_marker, has_base_for,
+};
 use meridian_base::{PartitionId, Position};
 use meridian_control::region::{HistoryRead, Recovery};
 use meridian_runtime as rt;
@@ -19,32 +21,32 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(600);
 /// With bundles, small segments are rare, and rounds are at least this many tail ages apart.
 const INTERVAL_TAIL_AGES: u32 = 12;
-/// The listings of a round.
+/// The number of LIST requests in a round.
 const REQUESTS: u32 = 3;
-/// How much longer than it is offered a history is kept, ms: a restore may just have been requested, or may be reading
+/// How long a history is retained beyond its recovery period: a restore may just have been requested, or may be reading
 /// it in another region.
-const KEPT_LONGER_MS: u64 = 3600 * 1000;
+const RETENTION_MARGIN_MS: u64 = 3600 * 1000;
 pub(crate) const DAY_MS: u64 = 24 * 3600 * 1000;
 
-/// What a round has to leave.
+/// The history that a maintenance round must retain.
 #[derive(Debug, Clone)]
-pub struct Kept {
-    /// Everything from this time on can be asked for, ms since the Unix epoch.
+pub struct Retention {
+    /// The earliest time that must stay restorable, in ms since the Unix epoch.
     pub from_ms: u64,
     /// A restore or an export of this region reads the history now, and has chosen its segments.
-    pub is_read: bool,
+    pub has_readers: bool,
     /// For the table's first partition, which also expires the parents of splits: all partitions.
     pub partitions: Vec<ArchivedPartition>,
 }
 
-/// When the next round is, and the one that is under way.
+/// The maintenance schedule of a partition, and its running round.
 pub struct Maintenance {
-    /// When the last round began, or else the archiver.
+    /// When the last round began or, before the first round, when the archiver started.
     since: rt::Instant,
     is_urgent: bool,
     turn: Option<Turn>,
     has_begun: bool,
-    under_way: Option<rt::JoinHandle<Result<Option<ArchiveError>, ObjectError>>>,
+    running_round: Option<rt::JoinHandle<Result<Option<ArchiveError>, ObjectError>>>,
 }
 
 impl Default for Maintenance {
@@ -54,7 +56,7 @@ impl Default for Maintenance {
             is_urgent: false,
             turn: None,
             has_begun: false,
-            under_way: None,
+            running_round: None,
         }
     }
 }
@@ -62,7 +64,7 @@ impl Default for Maintenance {
 /// A round that waits for memory must not start after another node has become the leader.
 impl Drop for Maintenance {
     fn drop(&mut self) {
-        self.under_way.iter().for_each(rt::JoinHandle::abort);
+        self.running_round.iter().for_each(rt::JoinHandle::abort);
     }
 }
 
@@ -73,96 +75,106 @@ impl Maintenance {
         self.is_urgent = !self.has_begun;
     }
 
-    fn is_due(&mut self, node: &Archive) -> bool {
+    fn is_due(&mut self, archive: &Archive) -> bool {
         let elapsed = self.since.elapsed();
-        match node.tail_age() {
+        match archive.tail_age() {
             _ if self.is_urgent => true,
             None => elapsed >= INTERVAL,
             Some(age) => {
                 elapsed >= INTERVAL.max(age * INTERVAL_TAIL_AGES)
-                    && self.turn.get_or_insert_with(|| node.pace.turn(REQUESTS)).is_granted()
+                    && self
+                        .turn
+                        .get_or_insert_with(|| archive.pace.request_turn(REQUESTS))
+                        .is_granted()
             }
         }
     }
 
     /// Whether there was a round, and none is under way.
     pub fn is_done(&self) -> bool {
-        self.has_begun && self.under_way.is_none()
+        self.has_begun && self.running_round.is_none()
     }
 
-    /// Begins a round if it is time: merges up to a position. One that fails, where nothing may be deleted,
-    /// say, holds up nothing else.
+    /// Starts a round if one is due, which compacts the segments up to `upto`. A failed round, for example in a store
+    /// that denies deletion, does not delay archiving.
     pub async fn tick(
         &mut self,
-        (node, objects): (&Archive, &Arc<Objects>),
-        of: PartitionId,
+        archive: &Archive,
+        objects: &Arc<Objects>,
+        partition_id: PartitionId,
         upto: Position,
-        kept: impl FnOnce() -> Kept,
+        retention: impl FnOnce() -> Retention,
     ) {
-        if let Some(done) = self.under_way.take_if(|task| task.is_finished())
+        if let Some(done) = self.running_round.take_if(|task| task.is_finished())
             && let Ok(outcome) = done.await
         {
             match outcome {
                 Ok(None) => {}
-                Ok(Some(damage)) => node.report_damage(&damage).await,
-                Err(why) => {
-                    tracing::warn!(partition = of.0, %why, "archive maintenance failed and will be retried");
+                Ok(Some(damage)) => archive.report_damage(&damage).await,
+                Err(error) => {
+                    tracing::warn!(partition = partition_id.0, why = %error, "archive maintenance failed and will be retried");
                 }
             }
         }
-        if self.under_way.is_none() && self.is_due(node) {
-            (self.since, self.has_begun, self.is_urgent, self.turn) =
-                (rt::now(), true, false, None);
-            let (objects, kept) = (Arc::clone(objects), kept());
-            self.under_way = Some(rt::spawn_background(async move {
-                expire(&objects, of, kept.from_ms).await?;
-                let damage = merge(&objects, of, upto, kept.is_read).await?;
-                expire_parents(&objects, &kept.partitions, kept.from_ms).await.map(|_| damage)
+        if self.running_round.is_none() && self.is_due(archive) {
+            self.since = rt::now();
+            self.has_begun = true;
+            self.is_urgent = false;
+            self.turn = None;
+            let objects = Arc::clone(objects);
+            let retention = retention();
+            self.running_round = Some(rt::spawn_background(async move {
+                expire(&objects, partition_id, retention.from_ms).await?;
+                let damage = merge(&objects, partition_id, upto, retention.has_readers).await?;
+                expire_parents(&objects, &retention.partitions, retention.from_ms)
+                    .await
+                    .map(|_| damage)
             }));
         }
     }
 }
 
-/// The earliest time that a history must keep, if `offered_ms` is the earliest that can be requested now.
-pub(crate) fn keep_from_ms(offered_ms: u64, reads: &[HistoryRead]) -> u64 {
-    let needed_ms = reads.iter().map(|read| read.from_ms).fold(offered_ms, u64::min);
-    needed_ms.saturating_sub(KEPT_LONGER_MS)
+/// The earliest time that a history must keep, if `earliest_offered_ms` is the earliest that can be requested now.
+pub(crate) fn keep_from_ms(earliest_offered_ms: u64, reads: &[HistoryRead]) -> u64 {
+    let needed_ms = reads.iter().map(|read| read.from_ms).fold(earliest_offered_ms, u64::min);
+    needed_ms.saturating_sub(RETENTION_MARGIN_MS)
 }
 
 /// The earliest time that a recovery period offers.
-pub(crate) fn offered_ms(recovery: Recovery, now_ms: u64) -> u64 {
+pub(crate) fn earliest_offered_ms(recovery: Recovery, now_ms: u64) -> u64 {
     now_ms.saturating_sub(u64::from(recovery.days) * DAY_MS).max(recovery.since_ms)
 }
 
-/// Deletes what is needed for no time from this one on, ms since the Unix epoch, and for no backup. Returns false if a
-/// pending backup has prevented that.
+/// Deletes the objects that neither a backup nor a restore to `keep_from_ms` or later needs. Returns false if a pending
+/// backup has prevented that.
 pub async fn expire(
     objects: &Objects,
-    of: PartitionId,
+    partition_id: PartitionId,
     keep_from_ms: u64,
 ) -> Result<bool, ObjectError> {
-    let BaseBackups { mut names, ends, .. } = bases_up_to(objects, of, keep_from_ms).await?;
-    names.extend(objects.segments(of, Position(0)).await?);
-    let expired = expired(of, &names, &ends, keep_from_ms);
-    let marker = expiry_marker(of, &names, &ends, keep_from_ms);
+    let BaseBackups { mut names, ends, .. } =
+        bases_up_to(objects, partition_id, keep_from_ms).await?;
+    names.extend(objects.segments(partition_id, Position(0)).await?);
+    let expired = expired_objects(partition_id, &names, &ends, keep_from_ms);
+    let marker = expiry_marker(partition_id, &names, &ends, keep_from_ms);
     // The marker also keeps new backups from choosing an older base backup.
     if let Some(marker) = marker.filter(|marker| !expired.is_empty() && !names.contains(marker)) {
         objects.put(&marker, Vec::new()).await?;
     }
-    objects.delete_unpinned(of, expired).await
+    objects.delete_unpinned(partition_id, expired).await
 }
 
 async fn bases_up_to(
     objects: &Objects,
-    of: PartitionId,
+    partition_id: PartitionId,
     at_ms: u64,
 ) -> Result<BaseBackups, ObjectError> {
     let past = |bases: &BaseBackups| bases.ends.last().is_some_and(|end| end.commit_ms > at_ms);
-    objects.bases(of, First::Oldest, past).await
+    objects.bases(partition_id, ReadFirst::Oldest, past).await
 }
 
-/// Expires the objects of the ancestors of all of a table's partitions, which have no leader that would. Returns false
-/// if a pending backup has prevented that.
+/// Expires the objects of the ancestors of all of a table's partitions, because split partitions have no leader that
+/// would expire them. Returns false if a pending backup has prevented that.
 pub async fn expire_parents(
     objects: &Objects,
     partitions: &[ArchivedPartition],
@@ -171,16 +183,16 @@ pub async fn expire_parents(
     if partitions.is_empty() {
         return Ok(true);
     }
-    // Behind a split that cannot be read, there may be descendants that still need an ancestor.
+    // If a split cannot be read, unknown descendants may still need an ancestor.
     let Some(lineage) = objects.whole_lineage(partitions).await? else { return Ok(true) };
     let mut based = BTreeSet::new();
-    for child in Vec::from_iter(lineage.born_before(keep_from_ms)) {
+    for child in Vec::from_iter(lineage.children_created_before(keep_from_ms)) {
         let BaseBackups { names, ends, .. } = bases_up_to(objects, child, keep_from_ms).await?;
-        based.extend(serves(child, &names, &ends, keep_from_ms).then_some(child));
+        based.extend(has_base_for(child, &names, &ends, keep_from_ms).then_some(child));
     }
-    let gone = lineage.expired_parents(&based);
+    let expired_ids = lineage.expired_parents(&based);
     for parent in Vec::from_iter(lineage.parents()) {
-        let is_done = match gone.contains(&parent) {
+        let is_done = match expired_ids.contains(&parent) {
             true => objects.delete_partition(parent).await?,
             false => expire(objects, parent, keep_from_ms).await?,
         };
@@ -190,8 +202,8 @@ pub async fn expire_parents(
     }
     // Readers start from the newest meta object, which a former leader may have written from an older catalog.
     let listed = objects.meta(u64::MAX).await?.map(|meta| meta.partitions).unwrap_or_default();
-    if listed.iter().all(|one| !gone.contains(&one.partition)) {
-        for split in lineage.expired_splits(&gone) {
+    if listed.iter().all(|one| !expired_ids.contains(&one.partition)) {
+        for split in lineage.expired_splits(&expired_ids) {
             objects.delete(&[split.name()]).await?;
         }
     }

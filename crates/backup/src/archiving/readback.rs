@@ -1,5 +1,5 @@
-//! Reads back a partition's archived segments before the change log releases their changes, and
-//! uploads lost or damaged segments again.
+//! Reads back a partition's archived segments before their changes may be trimmed from the change log, and uploads lost
+//! or damaged segments again.
 //!
 //! # Invariants
 //!
@@ -14,8 +14,8 @@
 //! Tested by `cluster_tests/backup/store_faults.rs`.
 
 use crate::archiving::log::{Interrupted, LogWriter};
-use crate::objects::{ObjectError, Objects, as_put, note_damaged};
-use crate::restore::reading::chunk;
+use crate::objects::{ObjectError, Objects, log_damage, separate_damage};
+use crate::restore::reading::read_chunk;
 use meridian_archive::{
     ArchiveError, ArchivedItem, BaseBackupEnd, LogSegment, ObjectName, is_pinned,
 };
@@ -32,51 +32,52 @@ const BETWEEN_CHUNKS: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 ///
-/// `Gap` when the change log does not hold a change any more that the store has lost; `Diverged` when
-/// it contradicts a segment that a backup may need; the store's.
+/// `Gap` if the change log no longer has a change that the store has lost; `Diverged` if the change log contradicts a
+/// segment that a backup may need; any error of the store.
 pub async fn repair_log(
     log: &LogWriter,
     names: &mut Vec<ObjectName>,
     after: Position,
     upto: Position,
 ) -> Result<bool, Interrupted> {
-    let (mut good, mut bad) = (Vec::new(), Vec::new());
+    let mut intact = Vec::new();
+    let mut damaged = Vec::new();
     for name in names.iter() {
         let ObjectName::Log { first, last, .. } = *name else { continue };
         if last <= after || first > upto {
             continue;
         }
-        match read(log, name).await? {
-            None => good.push((first, last)),
-            Some(why) => {
-                note_damaged(&why);
-                bad.push(*name);
+        match verify_segment(log, name).await? {
+            None => intact.push((first, last)),
+            Some(error) => {
+                log_damage(&error);
+                damaged.push(*name);
             }
         }
     }
-    let holes = holes(&good, after, upto);
-    let is_whole = bad.is_empty() && holes.is_empty();
+    let holes = uncovered_ranges(&intact, after, upto);
+    let is_intact = damaged.is_empty() && holes.is_empty();
     for (begin, end) in holes {
-        if bad.is_empty() {
+        if damaged.is_empty() {
             let partition = log.hosted.spec.partition;
-            note_damaged(&ArchiveError::Missing { partition, position: begin.next() });
+            log_damage(&ArchiveError::Missing { partition, position: begin.next() });
         }
         for name in upload(log, begin, end).await? {
-            bad.retain(|other| *other != name);
+            damaged.retain(|other| *other != name);
             names.retain(|other| *other != name);
             names.push(name);
         }
     }
-    if log.objects.delete_unpinned(log.hosted.spec.partition, bad.clone()).await? {
-        names.retain(|kept| !bad.contains(kept));
+    if log.objects.delete_unpinned(log.hosted.spec.partition, damaged.clone()).await? {
+        names.retain(|kept| !damaged.contains(kept));
     }
-    Ok(is_whole)
+    Ok(is_intact)
 }
 
 /// Uploads the changes after `promised` that no segment contains although a later segment or the base backup
 /// at `base` exists, and adds the new segments to `names`. This is not damage: a leader can complete a base backup
 /// before the segments that precede it, and a listing can miss an upload that is in progress.
-pub async fn close_gaps(
+pub async fn upload_missing_segments(
     log: &LogWriter,
     names: &mut Vec<ObjectName>,
     promised: Position,
@@ -84,10 +85,10 @@ pub async fn close_gaps(
 ) -> Result<(), Interrupted> {
     let ranges: Vec<(Position, Position)> = names.iter().filter_map(ObjectName::range).collect();
     let upto = ranges.iter().map(|(_, last)| *last).fold(base, Position::max);
-    for (begin, end) in holes(&ranges, promised, upto) {
+    for (begin, end) in uncovered_ranges(&ranges, promised, upto) {
         match upload(log, begin, end).await {
             Ok(uploaded) => names.extend(uploaded),
-            // Reading back reports it.
+            // The read-back reports the missing changes.
             Err(Interrupted::Gap(_)) => {}
             Err(error) => return Err(error),
         }
@@ -112,16 +113,17 @@ async fn upload(
     Ok(names)
 }
 
-/// Why a base is not as it was put; none when it is. All of it is read, a chunk at a time.
-pub async fn read_base(
+/// Reads a whole base backup, one chunk at a time, and returns the damage that it finds.
+pub async fn verify_base_backup(
     objects: &Objects,
     base: BaseBackupEnd,
 ) -> Result<Option<ArchiveError>, ObjectError> {
-    let (partition, position) = (base.partition, base.position);
+    let partition = base.partition;
+    let position = base.position;
     let end = ObjectName::BaseBackupEnd { partition, position };
     let object = objects.name_of(&end);
     let decode = |plain: Vec<u8>| Ok(BaseBackupEnd::decode(&object, &plain)?);
-    let mut found = match as_put(objects.must(&end).await.and_then(decode))? {
+    let mut found = match separate_damage(objects.get_required(&end).await.and_then(decode))? {
         Ok(found) => found,
         Err(error) => return Ok(Some(error)),
     };
@@ -129,7 +131,7 @@ pub async fn read_base(
     for number in 0..found.chunks {
         rt::sleep(BETWEEN_CHUNKS).await;
         let name = ObjectName::BaseBackupChunk { partition, position, chunk: number };
-        match as_put(chunk(objects, name).await)? {
+        match separate_damage(read_chunk(objects, name).await)? {
             Ok((_, chunk)) => {
                 found.items += chunk.items.len() as u64;
                 found.bytes += chunk.items.iter().map(ArchivedItem::bytes).sum::<u64>();
@@ -141,22 +143,25 @@ pub async fn read_base(
     Ok((found != base).then_some(ArchiveError::Damaged { object, offset: 0, what }))
 }
 
-/// Says that the history begins with a base: before it something is missing.
-pub async fn begin_history(objects: &Objects, base: BaseBackupEnd) -> Result<(), ObjectError> {
+/// Stores a gap marker, which records that the history restarts with `base`.
+pub async fn put_gap_marker(objects: &Objects, base: BaseBackupEnd) -> Result<(), ObjectError> {
     let BaseBackupEnd { partition, position, .. } = base;
     objects.put(&ObjectName::BaseAfterGap { partition, position }, Vec::new()).await.map(drop)
 }
 
-/// True when the history begins with a base.
-pub async fn begins_history(objects: &Objects, base: BaseBackupEnd) -> Result<bool, ObjectError> {
+/// Whether `base` has a gap marker.
+pub async fn has_gap_marker(objects: &Objects, base: BaseBackupEnd) -> Result<bool, ObjectError> {
     let BaseBackupEnd { partition, position, .. } = base;
-    let bases = objects.names_of_bases(partition).await?;
+    let bases = objects.base_backup_names(partition).await?;
     Ok(bases.contains(&ObjectName::BaseAfterGap { partition, position }))
 }
 
-/// Takes a base out of all plans if it is damaged still: its times are restored from the one before.
-pub async fn give_up_base(objects: &Objects, base: BaseBackupEnd) -> Result<(), ObjectError> {
-    if read_base(objects, base).await?.is_none() {
+/// Discards a base backup if it is still damaged. Restores then use the preceding one.
+pub async fn discard_damaged_base(
+    objects: &Objects,
+    base: BaseBackupEnd,
+) -> Result<(), ObjectError> {
+    if verify_base_backup(objects, base).await?.is_none() {
         return Ok(());
     }
     let BaseBackupEnd { partition, position, .. } = base;
@@ -168,17 +173,23 @@ async fn download(
     name: &ObjectName,
 ) -> Result<Result<LogSegment, ArchiveError>, ObjectError> {
     let decode = |plain: Vec<u8>| Ok(LogSegment::decode(&objects.name_of(name), &plain)?);
-    as_put(objects.must(name).await.and_then(decode))
+    separate_damage(objects.get_required(name).await.and_then(decode))
 }
 
 /// Whether a segment is intact, but has another change than the change log.
-pub async fn contradicts(log: &LogWriter, name: &ObjectName) -> Result<bool, Interrupted> {
+pub async fn contradicts_change_log(
+    log: &LogWriter,
+    name: &ObjectName,
+) -> Result<bool, Interrupted> {
     let Ok(segment) = download(&log.objects, name).await? else { return Ok(false) };
-    Ok(differs(log, &segment).await?.is_some())
+    Ok(first_difference(log, &segment).await?.is_some())
 }
 
-/// Why a segment is not as it was put; none when it is.
-async fn read(log: &LogWriter, name: &ObjectName) -> Result<Option<ArchiveError>, Interrupted> {
+/// Reads a segment back, and returns the damage that it finds.
+async fn verify_segment(
+    log: &LogWriter,
+    name: &ObjectName,
+) -> Result<Option<ArchiveError>, Interrupted> {
     let object = log.objects.name_of(name);
     let segment = match download(&log.objects, name).await? {
         Ok(segment) => segment,
@@ -188,7 +199,7 @@ async fn read(log: &LogWriter, name: &ObjectName) -> Result<Option<ArchiveError>
     let what = if *name != (ObjectName::Log { partition, first, last }) {
         Some(format!("it holds the changes {first} to {last}"))
     } else {
-        let differs = differs(log, &segment).await?;
+        let differs = first_difference(log, &segment).await?;
         if differs.is_some() {
             let pins = log.objects.pins_for_deletion(partition).await?;
             if pins.is_none_or(|pins| is_pinned(&pins, name)) {
@@ -200,8 +211,11 @@ async fn read(log: &LogWriter, name: &ObjectName) -> Result<Option<ArchiveError>
     Ok(what.map(|what| ArchiveError::Damaged { object, offset: 0, what }))
 }
 
-/// The first change of a segment that the change log holds otherwise, as far as it goes back.
-async fn differs(log: &LogWriter, segment: &LogSegment) -> Result<Option<Position>, Interrupted> {
+/// The first change of a segment that differs from the change log, among those that the change log still has.
+async fn first_difference(
+    log: &LogWriter,
+    segment: &LogSegment,
+) -> Result<Option<Position>, Interrupted> {
     let mut stored = segment.changes.as_slice();
     while let Some(first) = stored.first() {
         let after = Position(first.position.0.saturating_sub(1));
@@ -218,16 +232,17 @@ async fn differs(log: &LogWriter, segment: &LogSegment) -> Result<Option<Positio
     Ok(None)
 }
 
-/// What is between two positions and in none of some ranges, each after the first position and up to
-/// the second.
-fn holes(
+/// The gaps in `(after, upto]` that none of the inclusive `ranges` covers. Each gap excludes its first position and
+/// includes its second.
+fn uncovered_ranges(
     ranges: &[(Position, Position)],
     after: Position,
     upto: Position,
 ) -> Vec<(Position, Position)> {
     let mut sorted = ranges.to_vec();
     sorted.sort_unstable();
-    let (mut holes, mut covered) = (Vec::new(), after);
+    let mut holes = Vec::new();
+    let mut covered = after;
     for (first, last) in sorted {
         let before = Position(first.0.saturating_sub(1)).min(upto);
         if before > covered {
@@ -251,7 +266,11 @@ mod tests {
             let pair = |(a, b): &(u64, u64)| (Position(*a), Position(*b));
             let ranges: Vec<_> = ranges.iter().map(pair).collect();
             let expected: Vec<_> = expected.iter().map(pair).collect();
-            assert_eq!(holes(&ranges, Position(10), Position(20)), expected, "{ranges:?}");
+            assert_eq!(
+                uncovered_ranges(&ranges, Position(10), Position(20)),
+                expected,
+                "{ranges:?}"
+            );
         };
         check(&[], &[(10, 20)]);
         check(&[(11, 20)], &[]);

@@ -17,7 +17,7 @@ use meridian_archive::Subject;
 use meridian_base::BackupId;
 use meridian_control::region::{BackupCommand, BackupKind, BackupRecord, Command, RegionState};
 use meridian_replica::tasks::backoff::Backoff;
-use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::leader_tasks::NextTick;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use meridian_replica::tasks::subtasks::Subtasks;
 use meridian_replica::tasks::task::Task;
@@ -35,7 +35,7 @@ struct DeletedCopies(Arc<Mutex<BTreeSet<(BackupId, String)>>>);
 
 impl DeletedCopies {
     fn lock(&self) -> MutexGuard<'_, BTreeSet<(BackupId, String)>> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     /// Whether a vault still has a copy that is to be deleted with its backup.
@@ -47,7 +47,7 @@ impl DeletedCopies {
 }
 
 pub struct Cleaner {
-    node: Arc<Archive>,
+    archive: Arc<Archive>,
     /// The deleted backups whose objects are gone from the archive.
     removed: BTreeSet<BackupId>,
     /// The aborted backups whose objects were deleted once. They are deleted again when no upload can be in flight.
@@ -57,24 +57,31 @@ pub struct Cleaner {
 }
 
 impl Cleaner {
-    pub fn new(node: Arc<Archive>) -> Self {
-        let (deleted_copies, vaults) = (DeletedCopies::default(), Subtasks::default());
-        Cleaner { node, removed: BTreeSet::new(), swept: BTreeSet::new(), deleted_copies, vaults }
+    pub fn new(archive: Arc<Archive>) -> Self {
+        let deleted_copies = DeletedCopies::default();
+        let vaults = Subtasks::default();
+        Cleaner {
+            archive,
+            removed: BTreeSet::new(),
+            swept: BTreeSet::new(),
+            deleted_copies,
+            vaults,
+        }
     }
 
     /// Returns the last error; one backup that fails does not delay the others.
     async fn clean(&mut self, state: &RegionState) -> Result<(), String> {
         let mut outcome = Ok(());
-        let now_ms = self.node.options.clock.now_ms();
+        let now_ms = self.archive.node.options.clock.now_ms();
         for backup in state.all_backups().values() {
             let command = if backup.deleting {
                 let is_early = backup.awaits_late_uploads(now_ms);
                 let done = if is_early { &mut self.swept } else { &mut self.removed };
                 if !done.contains(&backup.id)
-                    && let Err(why) = remove(&self.node, backup).await
+                    && let Err(error) = remove(&self.archive, backup).await
                 {
-                    tracing::warn!(backup = backup.id.0, %why, "cannot remove a backup's objects yet");
-                    outcome = Err(why);
+                    tracing::warn!(backup = backup.id.0, why = %error, "cannot remove a backup's objects yet");
+                    outcome = Err(error);
                     continue;
                 }
                 done.insert(backup.id);
@@ -94,7 +101,7 @@ impl Cleaner {
                 continue;
             };
             // If the command is rejected or times out, the next poll retries it.
-            let _ = self.node.control.region(&command).await;
+            let _ = self.archive.node.control.region(&command).await;
         }
         outcome
     }
@@ -106,19 +113,20 @@ impl RegionTask for Cleaner {
         None
     }
 
-    async fn tick(&mut self, _: u64) -> Result<Next, String> {
-        if !self.node.is_kept() {
+    async fn tick(&mut self, _: u64) -> Result<NextTick, String> {
+        if !self.archive.is_configured() {
             return Ok(None);
         }
-        let state = self.node.control.region_state();
+        let state = self.archive.node.control.region_state();
         let backups = state.all_backups();
         self.removed.retain(|id| backups.contains_key(id));
         self.swept.retain(|id| backups.contains_key(id));
         self.deleted_copies.lock().retain(|(id, _)| backups.contains_key(id));
         let vaults = backups.values().filter(|it| it.deleting).flat_map(|it| it.copies.keys());
         self.vaults.reconcile(vaults.cloned(), |vault| {
-            let (node, deleted) = (Arc::clone(&self.node), self.deleted_copies.clone());
-            Task::start(delete_copies(node, vault.clone(), deleted))
+            let archive = Arc::clone(&self.archive);
+            let deleted = self.deleted_copies.clone();
+            Task::start(delete_copies(archive, vault.clone(), deleted))
         });
         self.clean(&state).await?;
         Ok(Some(INTERVAL))
@@ -126,16 +134,17 @@ impl RegionTask for Cleaner {
 }
 
 /// Runs until it is cancelled.
-async fn delete_copies(node: Arc<Archive>, vault: String, deleted: DeletedCopies) {
-    let report = node.tasks.begin("backup cleanup", format!("vault {vault}"));
+async fn delete_copies(archive: Arc<Archive>, vault: String, deleted: DeletedCopies) {
+    let report = archive.node.tasks.begin("backup cleanup", format!("vault {vault}"));
     let mut backoff = Backoff::new(INTERVAL, BACKOFF_MAX);
     loop {
-        let (state, mut outcome) = (node.control.region_state(), Ok(()));
+        let state = archive.node.control.region_state();
+        let mut outcome = Ok(());
         for backup in state.all_backups().values() {
             if !deleted.is_pending(backup, &vault) {
                 continue;
             }
-            match node.delete_copy(&vault, backup).await {
+            match archive.delete_copy(&vault, backup).await {
                 Ok(_) => {
                     deleted.lock().insert((backup.id, vault.clone()));
                 }
@@ -149,19 +158,19 @@ async fn delete_copies(node: Arc<Archive>, vault: String, deleted: DeletedCopies
         if outcome.is_ok() {
             backoff.reset();
         }
-        report.outcome(outcome);
+        report.record_outcome(outcome);
         backoff.wait().await;
     }
 }
 
-async fn remove(node: &Archive, backup: &BackupRecord) -> Result<(), String> {
+async fn remove(archive: &Archive, backup: &BackupRecord) -> Result<(), String> {
     if backup.kind == BackupKind::User
-        && let Some(objects) = node.objects_of(Subject::Backup(backup.id))
+        && let Some(objects) = archive.objects_of(Subject::Backup(backup.id))
     {
         objects.delete_backup().await.map_err(|error| error.to_string())?;
     }
     if backup.kind == BackupKind::System || backup.is_manifest() {
-        collect_table(node, backup.table, Scope::AllPartitions).await?;
+        collect_table(archive, backup.table, Scope::AllPartitions).await?;
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Deletes the objects of a table that neither its history nor a backup needs, where no archiver does.
+//! Deletes the objects of a table that neither its history nor a backup needs, for the partitions that no archiver
+//! maintains.
 //!
 //! The partitions that nothing archives any more expire together, one recovery period after their newest watermark.
 //! They are those of a table without recovery, of an earlier replica, and of splits while recovery was disabled.
@@ -7,16 +8,17 @@
 //!
 //! - A pin is deleted only if the region has deleted its backup and the store lacks its manifest.
 //! - A history is deleted under a marker that keeps new backups and new archivers from choosing its objects.
-//! - Data keys are deleted last, and only when no pin remains.
+//! - A history is deleted only if a second survey of the store, under that marker, finds it unneeded too.
+//! - Data keys are deleted last, and only when no pin and no recorded backup remains.
 //!
 //! Tested by `tests.rs` and `cluster_tests/backup/manifests.rs`.
 
-use crate::archiving::maintenance::{expire, expire_parents, keep_from_ms, offered_ms};
-use crate::objects::{MARKER_MS, ObjectError, Objects, as_put};
+use crate::archiving::maintenance::{earliest_offered_ms, expire, expire_parents, keep_from_ms};
+use crate::objects::{DELETION_MARKER_TTL_MS, ObjectError, Objects, separate_damage};
 use crate::restore::reading::PARTITIONS_AT_ONCE;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use meridian_archive::{ObjectName, Subject, is_pinned};
+use meridian_archive::{ArchivedPartition, ObjectName, Subject, is_pinned};
 use meridian_base::{BackupId, PartitionId, TableId};
 use meridian_control::region::{BackupKind, HistoryRead, LocalSettings, Recovery, RegionState};
 use meridian_control::stored::Stored;
@@ -24,14 +26,14 @@ use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The longest recovery period, which applies if the archive does not tell.
+/// The longest recovery period, which applies if the archive records none.
 const DAYS_MAX: u32 = 35;
 /// Deletions under a marker stop after this time, so that it can expire. A later collection continues them.
-const DELETION_TIMEOUT: Duration = Duration::from_millis(MARKER_MS / 3);
+const DELETION_TIMEOUT: Duration = Duration::from_millis(DELETION_MARKER_TTL_MS / 3);
 
 /// What needs the objects of a table, according to the state of its region.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Users {
+pub(super) struct HistoryUsers {
     pub now_ms: u64,
     pub recovery: Option<Recovery>,
     /// The partitions that are being archived.
@@ -43,30 +45,31 @@ pub(super) struct Users {
     pub is_discarded: bool,
     /// The manifests of the table, and whether each is in progress.
     pub manifests: BTreeMap<BackupId, bool>,
-    /// Later backups are unknown to this state.
+    /// The newest backup id in the region's state. Nothing is known about greater ids.
     pub last_backup: BackupId,
 }
 
-impl Users {
-    pub fn of(state: &RegionState, id: TableId, now_ms: u64) -> Users {
+impl HistoryUsers {
+    pub fn of(state: &RegionState, id: TableId, now_ms: u64) -> HistoryUsers {
         let table = state.table_by_id(id).filter(|table| table.own.recovery.is_some());
         let is_final = |kind, table| kind == BackupKind::System && table == id;
-        let finals = || state.all_backups().values().filter(|it| is_final(it.kind, it.table));
-        Users {
+        let final_backups =
+            || state.all_backups().values().filter(|it| is_final(it.kind, it.table));
+        HistoryUsers {
             now_ms,
             recovery: table.and_then(|table| table.own.recovery),
-            archived: table.iter().flat_map(|table| table.family()).collect(),
+            archived: table.iter().flat_map(|table| table.all_partitions()).collect(),
             reads: state.history_reads(id).collect(),
-            deleted_ms: finals().filter(|it| !it.deleting).map(|it| it.at_ms).min(),
-            is_discarded: state.table_by_id(id).is_none() && finals().any(|it| it.deleting),
+            deleted_ms: final_backups().filter(|it| !it.deleting).map(|it| it.at_ms).min(),
+            is_discarded: state.table_by_id(id).is_none() && final_backups().any(|it| it.deleting),
             manifests: state.manifests_of(id).map(|it| (it.id, !it.is_available())).collect(),
             last_backup: state.last_backup(),
         }
     }
 
-    /// Whether nothing has begun to need the history since `earlier`. Recovery may have been enabled and disabled again
-    /// in between, which leaves the same setting and a new history.
-    fn is_within(&self, earlier: &Users) -> bool {
+    /// Whether the history has gained no user since `earlier`. Recovery may have been enabled and disabled again in
+    /// between, which leaves the same setting and a new history.
+    fn has_no_new_users_since(&self, earlier: &HistoryUsers) -> bool {
         let is_known =
             |read: &HistoryRead| earlier.reads.iter().any(|it| it.from_ms == read.from_ms);
         self.recovery == earlier.recovery
@@ -83,55 +86,134 @@ impl Users {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// After the deletion of a backup.
+    /// Collects the objects of all partitions, as is necessary after the deletion of a backup.
     AllPartitions,
     /// Leaves the current history to its archivers.
     Unarchived,
 }
 
 /// Deletes the history of a table whose region no longer exists, except for what the manifests in the store need.
-pub(crate) async fn discard(objects: &Objects, now_ms: u64) -> Result<bool, ObjectError> {
-    let users =
-        Users { now_ms, is_discarded: true, last_backup: BackupId(u64::MAX), ..Users::default() };
+pub(crate) async fn discard_history(objects: &Objects, now_ms: u64) -> Result<bool, ObjectError> {
+    let users = HistoryUsers {
+        now_ms,
+        is_discarded: true,
+        last_backup: BackupId(u64::MAX),
+        ..HistoryUsers::default()
+    };
     collect(objects, &users, Scope::AllPartitions, Box::pin(async { Some(users.clone()) })).await
 }
 
-/// Returns false if a part of it must be repeated later. `later_users` reads the region's state again, if it can be
-/// confirmed. It is awaited once the marker is stored.
+/// Deletes the objects that `users` do not need. Returns false if some deletions must be retried later. `reread_users`
+/// reads the region's state again, if it can be confirmed. It is awaited once the marker is stored.
 pub(super) async fn collect(
     objects: &Objects,
-    users: &Users,
+    users: &HistoryUsers,
     scope: Scope,
-    later_users: BoxFuture<'_, Option<Users>>,
+    reread_users: BoxFuture<'_, Option<HistoryUsers>>,
 ) -> Result<bool, ObjectError> {
     let began = rt::now();
     let now_ms = || users.now_ms + began.elapsed().as_millis() as u64;
-    // Enabling recovery stores a description, so a new one reveals a history that began during this collection.
-    let descriptions = match users.recovery {
-        None => Some(objects.list("meta").await?),
-        Some(_) => None,
-    };
+    let contents = Contents::list(objects, users).await?;
+    delete_stale_markers(objects, users).await?;
+    delete_stale_pins(objects, users, &contents.partitions).await?;
+    let Some(found) = survey(objects, users, scope, &contents).await? else { return Ok(true) };
+    let mut is_done = true;
+    if let Some(expiry) = &found.expiry {
+        let expired =
+            for_each_concurrently(&expiry.retained, |(id, from_ms)| expire(objects, id, from_ms))
+                .await?;
+        is_done &= !expired.contains(&false);
+        is_done &= found.is_last || expire_parents(objects, &expiry.map, expiry.map_ms).await?;
+    }
     let recheck = Box::pin(async {
-        if !later_users.await.is_some_and(|it| it.is_within(users)) {
+        if !reread_users.await.is_some_and(|it| it.has_no_new_users_since(users)) {
             return Ok(false);
         }
-        let Some(known) = &descriptions else { return Ok(true) };
-        Ok(objects.list("meta").await?.iter().all(|name| known.contains(name)))
+        let current = Contents::list(objects, users).await?;
+        if current.has_new_description_since(&contents) {
+            return Ok(false);
+        }
+        let again = survey(objects, users, scope, &current).await?.unwrap_or_default();
+        Ok(found.is_confirmed_by(&again, &current.partitions))
     });
-    delete_stale_markers(objects, users).await?;
-    // Before the lineage, which then has the split of every child among them.
-    let stored = objects.partitions().await?;
-    delete_stale_pins(objects, users, &stored).await?;
-    let is_needed = users.deleted_ms.is_some() || !users.reads.is_empty();
-    // A tail that was adopted during an earlier deletion may have been stored after it.
-    let is_undescribed = descriptions.as_ref().is_some_and(Vec::is_empty);
-    if !is_needed && (users.is_discarded || is_undescribed && lacks_bases(objects, &stored).await?)
-    {
-        // This reads no object, and so needs no key.
-        return delete_histories(objects, &stored, true, (now_ms, recheck)).await;
+    is_done &= delete_histories(objects, &found.ended, found.is_last, now_ms, recheck).await?;
+    Ok(is_done)
+}
+
+/// The listings on which a survey rests.
+struct Contents {
+    /// The meta objects, unless the table has recovery.
+    descriptions: Option<Vec<ObjectName>>,
+    /// They are listed before the lineage is read, so that the lineage has the split of every listed child.
+    partitions: Vec<PartitionId>,
+}
+
+impl Contents {
+    async fn list(objects: &Objects, users: &HistoryUsers) -> Result<Contents, ObjectError> {
+        let descriptions = match users.recovery {
+            None => Some(objects.list_confirmed("meta").await?),
+            Some(_) => None,
+        };
+        Ok(Contents { descriptions, partitions: objects.partitions().await? })
     }
-    let meta = as_put(objects.meta(u64::MAX).await)?;
-    let (is_described, has_expired) = (meta.is_ok(), matches!(meta, Ok(None)));
+
+    /// Enabling recovery stores a description, so a new one reveals a history that began during a collection.
+    fn has_new_description_since(&self, earlier: &Contents) -> bool {
+        let known = earlier.descriptions.as_deref().unwrap_or_default();
+        self.descriptions.iter().flatten().any(|name| !known.contains(name))
+    }
+}
+
+/// What a collection may delete, judging by one look at the store.
+#[derive(Default)]
+struct Survey {
+    /// The partitions whose histories are no longer needed.
+    ended: Vec<PartitionId>,
+    /// No history of the table remains after them.
+    is_last: bool,
+    expiry: Option<Expiry>,
+}
+
+/// The expiry within the histories that remain.
+struct Expiry {
+    /// Each partition, with the earliest time that it must keep.
+    retained: Vec<(PartitionId, u64)>,
+    /// The partitions of the newest description, whose ancestors must keep `map_ms`.
+    map: Vec<ArchivedPartition>,
+    map_ms: u64,
+}
+
+impl Survey {
+    /// Whether a later survey, which found the partitions `stored`, needs nothing that this one would delete.
+    fn is_confirmed_by(&self, later: &Survey, stored: &[PartitionId]) -> bool {
+        let ended = BTreeSet::from_iter(&self.ended);
+        let ended_later = BTreeSet::from_iter(&later.ended);
+        if self.is_last {
+            return later.is_last && stored.iter().all(|id| ended.contains(id));
+        }
+        stored.iter().all(|id| !ended.contains(id) || ended_later.contains(id))
+    }
+}
+
+/// Reads the store, and changes nothing. Returns `None` if all partitions are left to their archivers.
+async fn survey(
+    objects: &Objects,
+    users: &HistoryUsers,
+    scope: Scope,
+    contents: &Contents,
+) -> Result<Option<Survey>, ObjectError> {
+    let stored = &contents.partitions;
+    let is_needed = users.deleted_ms.is_some() || !users.reads.is_empty();
+    // A history without a meta object is a remnant: a tail may have been copied from the bundles just after an earlier
+    // deletion.
+    let is_undescribed = contents.descriptions.as_ref().is_some_and(Vec::is_empty);
+    if !is_needed && (users.is_discarded || is_undescribed && lacks_bases(objects, stored).await?) {
+        // This reads no object, and so needs no key.
+        return Ok(Some(Survey { ended: stored.clone(), is_last: true, expiry: None }));
+    }
+    let meta = separate_damage(objects.meta(u64::MAX).await)?;
+    let is_described = meta.is_ok();
+    let has_expired = matches!(meta, Ok(None));
     let map = meta.ok().flatten().map(|meta| meta.partitions).unwrap_or_default();
     let lineage = objects.whole_lineage(&map).await?.filter(|_| is_described);
     let related = lineage.iter().flat_map(|it| it.leaves().chain(it.parents()));
@@ -140,50 +222,58 @@ pub(super) async fn collect(
         |id: &PartitionId| users.recovery.is_some() && (lineage.is_none() || related.contains(id));
     let (current, former): (Vec<_>, Vec<_>) = stored.iter().copied().partition(is_current);
     if scope == Scope::Unarchived && users.recovery.is_some() && former.is_empty() {
-        return Ok(true);
+        return Ok(None);
     }
 
     let days = recovery_days(objects, users).await?;
     let period = Recovery { days, since_ms: 0 };
-    let former_ms =
-        keep_from_ms(offered_ms(period, users.deleted_ms.unwrap_or(users.now_ms)), &users.reads);
-    let asked = rt::now();
-    let marks = each(&former, |id| async move {
-        let mark = as_put(match has_expired {
+    let former_ms = keep_from_ms(
+        earliest_offered_ms(period, users.deleted_ms.unwrap_or(users.now_ms)),
+        &users.reads,
+    );
+    let requested_at = rt::now();
+    let watermark_times = for_each_concurrently(&former, |id| async move {
+        let mark = separate_damage(match has_expired {
             // The bundles can outlast a history.
-            true => objects.own_watermark(id).await,
-            false => objects.watermark_since(id, asked).await,
+            true => objects.partition_watermark(id).await,
+            false => objects.watermark_since(id, requested_at).await,
         })?;
         Ok(match mark {
             Ok(mark) => mark.map(|it| it.commit_ms),
-            // Nothing repairs it any more. Its time was not after its upload.
+            // No archiver repairs a damaged watermark any more. Its upload time is an upper bound of its time.
             Err(_) => Some(objects.watermark_upload_ms(id).await?.unwrap_or(u64::MAX)),
         })
     });
-    let marks = marks.await?;
-    let is_over = !is_needed && marks.iter().flatten().all(|ms| *ms < former_ms);
-    let (mut ended, mut retained) = (Vec::new(), Vec::new());
-    for (id, mark) in former.iter().copied().zip(marks) {
+    let watermark_times = watermark_times.await?;
+    let is_past_retention =
+        !is_needed && watermark_times.iter().flatten().all(|ms| *ms < former_ms);
+    let mut ended = Vec::new();
+    let mut retained = Vec::new();
+    for (id, mark) in former.iter().copied().zip(watermark_times) {
         // An expired parent has only the objects that were pinned.
         let is_remnant = mark.is_none() && lineage.is_some() && !related.contains(&id);
-        let is_ended = is_over || is_remnant && !has_base(objects, id).await?;
-        if is_ended { &mut ended } else { &mut retained }.push((id, former_ms));
+        let is_ended = is_past_retention || is_remnant && !has_base(objects, id).await?;
+        if is_ended {
+            ended.push(id);
+        } else {
+            retained.push((id, former_ms));
+        }
     }
     let map_ms = users
         .recovery
-        .map_or(former_ms, |it| keep_from_ms(offered_ms(it, users.now_ms), &users.reads));
+        .map_or(former_ms, |it| keep_from_ms(earliest_offered_ms(it, users.now_ms), &users.reads));
     if scope == Scope::AllPartitions {
         retained.extend(current.iter().map(|id| (*id, map_ms)));
     }
-    let expired = each(&retained, |(id, from_ms)| expire(objects, id, from_ms)).await?;
-    let is_last = is_over && users.recovery.is_none();
-    let ended = Vec::from_iter(ended.into_iter().map(|(id, _)| id));
-    Ok(expired.into_iter().all(|is_done| is_done)
-        & (is_last || expire_parents(objects, &map, map_ms).await?)
-        & delete_histories(objects, &ended, is_last, (now_ms, recheck)).await?)
+    let is_last = is_past_retention && users.recovery.is_none();
+    Ok(Some(Survey { ended, is_last, expiry: Some(Expiry { retained, map, map_ms }) }))
 }
 
-async fn each<T: Copy + Send + Sync, R: Send, F: Future<Output = Result<R, ObjectError>> + Send>(
+async fn for_each_concurrently<
+    T: Copy + Send + Sync,
+    R: Send,
+    F: Future<Output = Result<R, ObjectError>> + Send,
+>(
     all: &[T],
     work: impl Fn(T) -> F + Send,
 ) -> Result<Vec<R>, ObjectError> {
@@ -192,32 +282,35 @@ async fn each<T: Copy + Send + Sync, R: Send, F: Future<Output = Result<R, Objec
 }
 
 async fn lacks_bases(objects: &Objects, partitions: &[PartitionId]) -> Result<bool, ObjectError> {
-    Ok(!each(partitions, |id| has_base(objects, id)).await?.contains(&true))
+    Ok(!for_each_concurrently(partitions, |id| has_base(objects, id)).await?.contains(&true))
 }
 
 async fn has_base(objects: &Objects, of: PartitionId) -> Result<bool, ObjectError> {
-    let names = objects.names_of_bases(of).await?;
+    let names = objects.base_backup_names(of).await?;
     Ok(names.iter().any(|name| matches!(name, ObjectName::BaseBackupEnd { .. })))
 }
 
 /// The longest recovery period that the table has had.
-async fn recovery_days(objects: &Objects, users: &Users) -> Result<u32, ObjectError> {
+async fn recovery_days(objects: &Objects, users: &HistoryUsers) -> Result<u32, ObjectError> {
     let metas = objects.metas().await?.into_iter();
-    let stored = metas.filter_map(|meta| LocalSettings::decode(&meta.own).ok()?.recovery);
+    let stored =
+        metas.filter_map(|meta| LocalSettings::decode(&meta.local_settings).ok()?.recovery);
     // The last setting of each period counts.
     let periods =
         BTreeMap::from_iter(stored.chain(users.recovery).map(|it| (it.since_ms, it.days)));
     Ok(periods.into_values().max().unwrap_or(DAYS_MAX))
 }
 
-async fn delete_stale_markers(objects: &Objects, users: &Users) -> Result<(), ObjectError> {
+async fn delete_stale_markers(objects: &Objects, users: &HistoryUsers) -> Result<(), ObjectError> {
     let mut markers = objects.list("pending").await?;
     markers.extend(objects.list("deleting").await?);
     markers.retain(|name| match *name {
         ObjectName::Pending { backup, .. } => {
             backup <= users.last_backup && users.manifests.get(&backup) != Some(&true)
         }
-        ObjectName::Deleting { at_ms } => at_ms.saturating_add(MARKER_MS) < users.now_ms,
+        ObjectName::Deleting { at_ms } => {
+            at_ms.saturating_add(DELETION_MARKER_TTL_MS) < users.now_ms
+        }
         _ => false,
     });
     objects.delete(&markers).await
@@ -225,11 +318,13 @@ async fn delete_stale_markers(objects: &Objects, users: &Users) -> Result<(), Ob
 
 async fn delete_stale_pins(
     objects: &Objects,
-    users: &Users,
+    users: &HistoryUsers,
     partitions: &[PartitionId],
 ) -> Result<(), ObjectError> {
     let mut stale: BTreeMap<BackupId, Vec<ObjectName>> = BTreeMap::new();
-    for name in each(partitions, |id| objects.pins(id)).await?.into_iter().flatten() {
+    for name in
+        for_each_concurrently(partitions, |id| objects.listed_pins(id)).await?.into_iter().flatten()
+    {
         if let ObjectName::Pin { backup, .. } = name
             && users.has_deleted(backup)
         {
@@ -238,21 +333,22 @@ async fn delete_stale_pins(
     }
     for (backup, pins) in stale {
         let own = objects.sibling(Subject::Backup(backup));
-        if own.stored_bytes(&ObjectName::Manifest).await?.is_none() {
+        if own.read_confirmed(&ObjectName::Manifest).await?.is_none() {
             objects.delete(&pins).await?;
         }
     }
     Ok(())
 }
 
-/// With `is_last`, the objects of the whole table follow.
+/// With `is_last`, also deletes the table's meta objects, markers and unused data keys.
 async fn delete_histories(
     objects: &Objects,
     partitions: &[PartitionId],
     is_last: bool,
-    (now_ms, recheck): (impl Fn() -> u64, BoxFuture<'_, Result<bool, ObjectError>>),
+    now_ms: impl Fn() -> u64,
+    recheck: BoxFuture<'_, Result<bool, ObjectError>>,
 ) -> Result<bool, ObjectError> {
-    let listed = each(partitions, |id| async move {
+    let listed = for_each_concurrently(partitions, |id| async move {
         let listed = objects.list(&ObjectName::partition_prefix(id)).await?;
         let (pins, mut names): (Vec<_>, Vec<_>) =
             listed.into_iter().partition(|name| matches!(name, ObjectName::Pin { .. }));
@@ -266,7 +362,7 @@ async fn delete_histories(
     if is_last {
         common.extend(objects.list("meta").await?);
         common.extend(objects.clock_step_markers().await?);
-        if listed.iter().all(|(.., is_unpinned)| *is_unpinned) {
+        if listed.iter().all(|(.., is_unpinned)| *is_unpinned) && !objects.has_recorded_backups() {
             keys = objects.list("keys").await?;
         }
     }
@@ -277,10 +373,10 @@ async fn delete_histories(
     let marker = ObjectName::Deleting { at_ms: now_ms() + rt::random_below(60_000) };
     let deletion = async {
         objects.put_marker(&marker).await?;
-        if !recheck.await? || !objects.list("pending").await?.is_empty() {
+        if !recheck.await? || objects.has_pending_backup().await? {
             return Ok(false);
         }
-        // So that no reader relies on the rest.
+        // The watermarks are deleted first, so that no reader relies on the remaining objects.
         let watermarks = partitions.iter().map(|&partition| ObjectName::Watermark { partition });
         objects.delete(&Vec::from_iter(watermarks)).await?;
         for (id, names, _) in listed {
@@ -290,7 +386,8 @@ async fn delete_histories(
         }
         objects.delete(&common).await?;
         if !keys.is_empty() {
-            let pins = each(&objects.partitions().await?, |id| objects.pins(id)).await?;
+            let pins =
+                for_each_concurrently(&objects.partitions().await?, |id| objects.pins(id)).await?;
             if pins.iter().all(Vec::is_empty) {
                 objects.delete(&keys).await?;
             }
@@ -299,7 +396,7 @@ async fn delete_histories(
     };
     // After an error the marker stays, because a deletion may still be in flight.
     let is_done =
-        rt::timeout(DELETION_TIMEOUT, deletion).await.map_err(|_| ObjectError::Silent)??;
+        rt::timeout(DELETION_TIMEOUT, deletion).await.map_err(|_| ObjectError::Unresponsive)??;
     objects.delete(&[marker]).await?;
     Ok(is_done)
 }

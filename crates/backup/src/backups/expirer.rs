@@ -2,7 +2,7 @@
 //!
 //! Tested by `cluster_tests/backup/manifests.rs` and the simulation's property `retention`.
 
-use super::collection::{Scope, Users, collect};
+use super::collection::{HistoryUsers, Scope, collect};
 use crate::archive::Archive;
 use crate::archiving::maintenance::DAY_MS;
 use crate::objects::ObjectError;
@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use meridian_archive::{ObjectName, Subject};
 use meridian_base::{BackupId, TableId};
 use meridian_control::feature_level::Feature;
-use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::leader_tasks::NextTick;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,22 +20,22 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_MS: u64 = 3600 * 1000;
 
 pub struct Expirer {
-    node: Arc<Archive>,
+    archive: Arc<Archive>,
     due_ms: u64,
 }
 
 impl Expirer {
-    pub fn new(node: Arc<Archive>) -> Self {
-        Expirer { due_ms: node.options.clock.now_ms() + RETRY_MS, node }
+    pub fn new(archive: Arc<Archive>) -> Self {
+        Expirer { due_ms: archive.node.options.clock.now_ms() + RETRY_MS, archive }
     }
 
     /// Returns the last error; one table that fails does not delay the others.
     async fn expire_all(&self) -> Result<(), String> {
-        let Some(owner) = self.node.own_archive() else { return Ok(()) };
+        let Some(owner) = self.archive.own_archive() else { return Ok(()) };
         let mut outcome = Ok(());
         let subjects =
-            self.node.archived_subjects(&owner).await.map_err(|error| error.to_string())?;
-        // First, because a manifest keeps its pins.
+            self.archive.archived_subjects(&owner).await.map_err(|error| error.to_string())?;
+        // Delete orphaned manifests first, because a manifest prevents the deletion of its pins.
         for subject in &subjects {
             if let Subject::Backup(backup) = *subject {
                 let deleted = self.delete_late_manifest(backup).await;
@@ -46,7 +46,7 @@ impl Expirer {
             if let Subject::Table(table) = subject
                 && subject != Subject::REGION
             {
-                outcome = collect_table(&self.node, table, Scope::Unarchived).await.and(outcome);
+                outcome = collect_table(&self.archive, table, Scope::Unarchived).await.and(outcome);
             }
         }
         outcome
@@ -55,10 +55,10 @@ impl Expirer {
     /// Deletes a manifest that a deposed leader has stored after its backup was removed. An outdated state suffices,
     /// because a removed backup never returns.
     async fn delete_late_manifest(&self, backup: BackupId) -> Result<(), ObjectError> {
-        let state = self.node.control.region_state();
+        let state = self.archive.node.control.region_state();
         if backup <= state.last_backup()
             && !state.all_backups().contains_key(&backup)
-            && let Some(objects) = self.node.objects_of(Subject::Backup(backup))
+            && let Some(objects) = self.archive.objects_of(Subject::Backup(backup))
             && objects.stored_bytes(&ObjectName::Manifest).await?.is_some()
         {
             objects.delete_backup().await?;
@@ -67,21 +67,23 @@ impl Expirer {
     }
 }
 
-/// Deletes what nothing needs of a table of this region.
+/// Deletes the unneeded archive objects of a table of this region.
 pub(super) async fn collect_table(
-    node: &Archive,
+    archive: &Archive,
     table: TableId,
     scope: Scope,
 ) -> Result<(), String> {
-    let Some(objects) = node.objects_of(Subject::Table(table)) else { return Ok(()) };
-    let state = node.region_as_of_now().await.ok_or("cannot confirm the region's state")?;
-    if !node.trusts_clock() {
+    let node = &archive.node;
+    let Some(objects) = archive.objects_of(Subject::Table(table)) else { return Ok(()) };
+    let state = node.confirmed_region_state().await.ok_or("cannot confirm the region's state")?;
+    if !archive.trusts_clock() {
         return Err("this node's clock disagrees with those of its peers".to_owned());
     }
-    let users = Users::of(&state, table, node.options.clock.now_ms());
-    let later_users =
-        async { node.region_as_of_now().await.map(|it| Users::of(&it, table, users.now_ms)) };
-    match collect(&objects, &users, scope, Box::pin(later_users)).await {
+    let users = HistoryUsers::of(&state, table, node.options.clock.now_ms());
+    let reread_users = async {
+        node.confirmed_region_state().await.map(|it| HistoryUsers::of(&it, table, users.now_ms))
+    };
+    match collect(&objects, &users, scope, Box::pin(reread_users)).await {
         Ok(true) => Ok(()),
         Ok(false) => {
             Err(format!("a backup or an archiver of table {table} is choosing its objects"))
@@ -96,16 +98,16 @@ impl RegionTask for Expirer {
         None
     }
 
-    async fn tick(&mut self, _: u64) -> Result<Next, String> {
-        if !self.node.is_kept() {
+    async fn tick(&mut self, _: u64) -> Result<NextTick, String> {
+        if !self.archive.is_configured() {
             return Ok(None);
         }
-        let now_ms = self.node.options.clock.now_ms();
+        let now_ms = self.archive.node.options.clock.now_ms();
         // The clock may have been set back.
         self.due_ms = self.due_ms.min(now_ms + DAY_MS);
         if now_ms >= self.due_ms
-            && self.node.trusts_clock()
-            && self.node.feature_level().allows(Feature::Manifests)
+            && self.archive.trusts_clock()
+            && self.archive.node.feature_level().allows(Feature::Manifests)
         {
             self.due_ms = now_ms + RETRY_MS;
             self.expire_all().await?;

@@ -3,14 +3,18 @@
 //! The test plays the archivers. Expiry, compaction, collection and the manifests are the real ones, and may be paused at
 //! any request, as a deposed leader is.
 
-use super::collection::{Scope, Users, collect};
+mod absence;
+
+use super::collection::{HistoryUsers, Scope, collect};
 use super::manifest_writer::{ManifestError, ManifestWriter};
-use super::scrubber::Shared;
+use super::scrubber::SharedManifests;
 use crate::archiving::compaction::merge;
-use crate::archiving::maintenance::{DAY_MS, expire, expire_parents, keep_from_ms, offered_ms};
+use crate::archiving::maintenance::{
+    DAY_MS, earliest_offered_ms, expire, expire_parents, keep_from_ms,
+};
 use crate::objects::{Objects, STALL_TIMEOUT};
 use crate::restore::reading::PartitionReader;
-use crate::store::{Store, Traffic};
+use crate::store::{Store, TrafficLimits};
 use crate::workspace::{MEMORY_BYTES_DEFAULT, Workspace};
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, join, join_all};
@@ -105,7 +109,7 @@ struct World {
     master: u8,
     recovery: Option<Recovery>,
     /// What a paused collection finds when it reads the region's state again.
-    later_users: Arc<Mutex<Users>>,
+    reread_users: Arc<Mutex<HistoryUsers>>,
     partitions: Vec<Partition>,
     last_partition: u64,
     items: Items,
@@ -125,12 +129,13 @@ impl World {
             wait_put_per_call: REQUEST,
             ..ThrottleConfig::default()
         };
-        let (id, range) = (PartitionId(16), KeyRange::full());
+        let id = PartitionId(16);
+        let range = KeyRange::full();
         let mut world = World {
             store: Arc::new(ThrottledStore::new(InMemory::new(), config)),
             wall: Arc::new(Wall(AtomicU64::new(20_000 * DAY_MS))),
             master: 1,
-            later_users: Arc::default(),
+            reread_users: Arc::default(),
             recovery: None,
             partitions: vec![Partition { id, range, position: 0, base: 0, log: Vec::new() }],
             last_partition: id.0,
@@ -153,10 +158,14 @@ impl World {
     }
 
     fn objects_of(&self, subject: Subject) -> Objects {
+        self.objects_in(Arc::clone(&self.store) as _, subject)
+    }
+
+    fn objects_in(&self, store: Arc<dyn object_store::ObjectStore>, subject: Subject) -> Objects {
         let prefix = Prefix { cluster: "c".into(), region: "r".into(), subject };
         let previous = vec![MasterKey::new([self.master - 1; 32])];
-        let master = MasterKey::new([self.master; 32]).after(previous);
-        let store = Store::new(Arc::clone(&self.store) as _, Traffic::new(STALL_TIMEOUT));
+        let master = MasterKey::new([self.master; 32]).with_previous_keys(previous);
+        let store = Store::new(store, TrafficLimits::new(STALL_TIMEOUT));
         let workspace = Workspace::new(MEMORY_BYTES_DEFAULT, None);
         Objects::new(store, workspace, master, prefix, Arc::clone(&self.wall) as _)
     }
@@ -186,7 +195,8 @@ impl World {
             name: "t".to_owned(),
             definition: Vec::new(),
             partitions: self.partitions.iter().map(archived).collect(),
-            own: LocalSettings { recovery: self.recovery, ..Default::default() }.encode(),
+            local_settings: LocalSettings { recovery: self.recovery, ..Default::default() }
+                .encode(),
             lineage_ms: (self.partitions.len() > 1).then_some(1),
         }
     }
@@ -208,7 +218,8 @@ impl World {
 
     async fn put_segment(&self, partition: PartitionId, changes: &[ArchivedChange]) {
         if let Some((first, last)) = changes.first().zip(changes.last()) {
-            let (first, last) = (first.position, last.position);
+            let first = first.position;
+            let last = last.position;
             let segment = LogSegment { partition, first, last, changes: changes.to_vec() };
             self.put(ObjectName::Log { partition, first, last }, segment.encode()).await;
         }
@@ -216,16 +227,19 @@ impl World {
 
     async fn write(&mut self, at: usize, count: u8) {
         for n in 0..count {
-            let (commit_ms, it) = (self.tick(), &mut self.partitions[at]);
+            let commit_ms = self.tick();
+            let it = &mut self.partitions[at];
             it.position += 1;
             let keys = Vec::from_iter((1..=u8::MAX).filter(|key| it.range.contains(&[*key])));
             let key = vec![keys[usize::from(n % 8) * 37 % keys.len()]];
-            let image = (it.position % 5 != 0).then(|| Bytes::from(commit_ms.to_string()));
+            let image =
+                (!it.position.is_multiple_of(5)).then(|| Bytes::from(commit_ms.to_string()));
             match &image {
                 Some(image) => self.items.insert(key.clone(), image.clone()),
                 None => self.items.remove(&key),
             };
-            let (position, version) = (Position(it.position), Version::default());
+            let position = Position(it.position);
+            let version = Version::default();
             let change =
                 ArchivedChange { position, commit_ms, key, image, version, cause: Cause::Write };
             it.log.push(change.clone());
@@ -234,8 +248,10 @@ impl World {
     }
 
     async fn base(&mut self, at: usize) {
-        let (it, commit_ms) = (self.partitions[at].clone(), self.tick());
-        let (partition, position) = (it.id, Position(it.position));
+        let it = self.partitions[at].clone();
+        let commit_ms = self.tick();
+        let partition = it.id;
+        let position = Position(it.position);
         let own = self.items.iter().filter(|(key, _)| it.range.contains(key));
         let items = Vec::from_iter(own.map(|(key, image)| ArchivedItem {
             key: key.clone(),
@@ -285,7 +301,7 @@ impl World {
     async fn toggle_recovery(&mut self) {
         let enabled = Recovery { days: 2, since_ms: self.tick() };
         let recovery = self.recovery.is_none().then_some(enabled);
-        self.later_users.lock().unwrap().recovery = recovery;
+        self.reread_users.lock().unwrap().recovery = recovery;
         if recovery.is_none() {
             self.close().await;
             self.recovery = None;
@@ -298,7 +314,8 @@ impl World {
         self.recovery = recovery;
         for at in 0..self.partitions.len() {
             let it = &mut self.partitions[at];
-            let (partition, position) = (it.id, Position(it.position));
+            let partition = it.id;
+            let position = Position(it.position);
             it.log.clear();
             self.put(ObjectName::BaseAfterGap { partition, position }, Vec::new()).await;
             self.base(at).await;
@@ -312,7 +329,8 @@ impl World {
         self.last_backup += 1;
         let history =
             |it: &Partition| (it.id, VerifiedHistory { base: it.base, position: it.position });
-        let (objects, backup) = (self.objects(), BackupId(self.last_backup));
+        let objects = self.objects();
+        let backup = BackupId(self.last_backup);
         let writer = ManifestWriter {
             objects: &objects,
             table: TABLE,
@@ -345,20 +363,20 @@ impl World {
     async fn collect(&mut self, scope: Scope, pause: Option<u32>) {
         self.close().await;
         let archived = self.partitions.iter().map(|it| it.id).filter(|_| self.recovery.is_some());
-        let users = Users {
+        let users = HistoryUsers {
             now_ms: self.tick(),
             recovery: self.recovery,
             archived: archived.collect(),
             manifests: self.backups.keys().map(|id| (*id, false)).collect(),
             last_backup: BackupId(self.last_backup),
-            ..Users::default()
+            ..HistoryUsers::default()
         };
         self.is_disturbed |= pause.is_some();
         let objects = self.objects();
-        let shared = Arc::clone(&self.later_users);
-        let later_users = async move { Some(shared.lock().unwrap().clone()) };
+        let shared = Arc::clone(&self.reread_users);
+        let reread_users = async move { Some(shared.lock().unwrap().clone()) };
         let task = async move {
-            let outcome = collect(&objects, &users, scope, Box::pin(later_users)).await;
+            let outcome = collect(&objects, &users, scope, Box::pin(reread_users)).await;
             // A paused task may find a data key that only a later master key opens.
             assert!(outcome.is_ok() || pause.is_some());
         };
@@ -369,9 +387,10 @@ impl World {
         let Some(recovery) = self.recovery else { return };
         self.is_disturbed |= has_wrong_clock;
         let now_ms = self.tick() + if has_wrong_clock { 99 * DAY_MS } else { 0 };
-        let (objects, map) = (self.objects(), self.meta(now_ms).partitions);
-        let (id, from_ms) =
-            (self.partitions[at].id, keep_from_ms(offered_ms(recovery, now_ms), &[]));
+        let objects = self.objects();
+        let map = self.meta(now_ms).partitions;
+        let id = self.partitions[at].id;
+        let from_ms = keep_from_ms(earliest_offered_ms(recovery, now_ms), &[]);
         let task = async move {
             let _ = expire(&objects, id, from_ms).await;
             let _ = merge(&objects, id, Position(u64::MAX), false).await;
@@ -388,8 +407,8 @@ impl World {
     }
 
     async fn check(&self, backup: BackupId) {
-        let ((at_ms, expected), objects) =
-            (&self.backups[&backup], self.objects_of(Subject::Backup(backup)));
+        let (at_ms, expected) = &self.backups[&backup];
+        let objects = self.objects_of(Subject::Backup(backup));
         let (_, lineage) = objects.history(*at_ms, &KeyRange::full()).await.unwrap().unwrap();
         let mut restored = Items::new();
         for part in lineage.parts_at(*at_ms) {
@@ -507,8 +526,10 @@ fn a_scrub_names_the_backups_that_need_a_damaged_object() {
             world.write(0, 2).await;
             world.back_up(false).await;
         }
-        let (objects, partition) = (world.objects(), world.partitions[0].id);
-        let shared = Shared::read(&objects, world.backups.keys().copied().collect()).await.unwrap();
+        let objects = world.objects();
+        let partition = world.partitions[0].id;
+        let shared =
+            SharedManifests::read(&objects, world.backups.keys().copied().collect()).await.unwrap();
         assert_eq!(shared.check(&objects, partition).await.unwrap(), (0, Vec::new()));
         let lost = ObjectName::Log { partition, first: Position(3), last: Position(3) };
         objects.delete(&[lost]).await.unwrap();
@@ -524,9 +545,10 @@ fn a_history_with_a_damaged_watermark_expires_after_its_recovery_period() {
         let mut world = World::new().await;
         world.write(0, 2).await;
         world.toggle_recovery().await;
-        let (objects, partition) = (world.objects(), world.partitions[0].id);
+        let objects = world.objects();
+        let partition = world.partitions[0].id;
         objects.put(&ObjectName::Watermark { partition }, vec![0xff]).await.unwrap();
-        assert!(objects.own_watermark(partition).await.is_err());
+        assert!(objects.partition_watermark(partition).await.is_err());
         // The store has its own clock.
         let upload_ms = objects.watermark_upload_ms(partition).await.unwrap().unwrap();
         for (days, is_kept) in [(1, true), (3, false)] {
@@ -545,15 +567,16 @@ fn a_late_watermark_does_not_retain_a_deleted_history() {
         world.write(0, 2).await;
         world.back_up(false).await;
         world.toggle_recovery().await;
-        let (objects, partition) = (world.objects(), world.partitions[0].id);
-        let late = objects.own_watermark(partition).await.unwrap().unwrap();
+        let objects = world.objects();
+        let partition = world.partitions[0].id;
+        let late = objects.partition_watermark(partition).await.unwrap().unwrap();
         world.take(Step::Pass { days: 3 }).await;
         world.collect(Scope::Unarchived, None).await;
-        assert_eq!(objects.own_watermark(partition).await.unwrap(), None);
+        assert_eq!(objects.partition_watermark(partition).await.unwrap(), None);
 
         objects.put(&ObjectName::Watermark { partition }, late.encode()).await.unwrap();
         world.collect(Scope::Unarchived, None).await;
-        assert_eq!(objects.own_watermark(partition).await.unwrap(), None);
+        assert_eq!(objects.partition_watermark(partition).await.unwrap(), None);
         world.check(BackupId(1)).await;
         world.delete(BackupId(1), None).await;
         assert_eq!(objects.list("").await.unwrap(), []);
@@ -599,13 +622,15 @@ fn a_paused_collection_keeps_a_new_history() {
 
 #[test]
 fn a_collection_keeps_a_history_that_has_become_needed() {
-    let deleted = Users { deleted_ms: Some(1), ..Users::default() };
-    let exported =
-        Users { reads: vec![HistoryRead { from_ms: 1, gets_on: true }], ..Users::default() };
-    for (later, is_kept) in [(deleted, true), (exported, true), (Users::default(), false)] {
+    let deleted = HistoryUsers { deleted_ms: Some(1), ..HistoryUsers::default() };
+    let exported = HistoryUsers {
+        reads: vec![HistoryRead { from_ms: 1, is_progressing: true }],
+        ..HistoryUsers::default()
+    };
+    for (later, is_kept) in [(deleted, true), (exported, true), (HistoryUsers::default(), false)] {
         block_on(async {
             let mut world = World::with_expired_history().await;
-            *world.later_users.lock().unwrap() = later;
+            *world.reread_users.lock().unwrap() = later;
             let before = world.objects().list("").await.unwrap();
             world.collect(Scope::Unarchived, None).await;
             let expected = if is_kept { before } else { Vec::new() };
@@ -622,9 +647,10 @@ fn a_collection_does_not_discard_the_history_of_a_table_that_has_returned() {
         world.toggle_recovery().await;
         let objects = world.objects();
         let before = objects.list("").await.unwrap();
-        let users = Users { now_ms: world.tick(), is_discarded: true, ..Users::default() };
-        let later_users = Box::pin(async { Some(Users::default()) });
-        assert!(!collect(&objects, &users, Scope::AllPartitions, later_users).await.unwrap());
+        let users =
+            HistoryUsers { now_ms: world.tick(), is_discarded: true, ..HistoryUsers::default() };
+        let reread_users = Box::pin(async { Some(HistoryUsers::default()) });
+        assert!(!collect(&objects, &users, Scope::AllPartitions, reread_users).await.unwrap());
         assert_eq!(objects.list("").await.unwrap(), before);
     });
 }

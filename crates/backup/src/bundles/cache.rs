@@ -16,9 +16,9 @@ const UNUSED_MAX: Duration = Duration::from_secs(150);
 #[derive(Clone)]
 pub struct Bundle {
     pub name: ObjectName,
-    /// With their offsets, ordered by partition.
+    /// The segments with their offsets, ordered by partition.
     segments: Vec<(BundledSegment, u64)>,
-    /// The first bytes of the object, or none of them.
+    /// The first bytes of the object, or empty if they are not cached.
     pub start: Bytes,
 }
 
@@ -63,14 +63,14 @@ pub struct BundleCache {
 
 #[derive(Default)]
 struct Entries {
-    /// By the prefix and the name, with the time of the last use.
+    /// The bundles by prefix and name, with the time of the last use.
     bundles: BTreeMap<(String, ObjectName), (Arc<Bundle>, rt::Instant)>,
     bytes: usize,
 }
 
 impl BundleCache {
     fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.entries.lock().expect("no holder panics")
+        self.entries.lock().expect("the lock is not poisoned")
     }
 
     pub fn get(&self, prefix: &str, name: ObjectName) -> Option<Arc<Bundle>> {

@@ -1,4 +1,4 @@
-//! Spaces out the requests of a node's partitions that can wait: their own segments and their maintenance.
+//! Spaces out the non-urgent object store requests of a node's partitions: segment uploads and maintenance.
 
 use meridian_replica::tasks::task::Task;
 use meridian_runtime as rt;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-pub struct Pace {
+pub struct RequestPacer {
     per_request: Duration,
     /// When the next turn begins. The mutex is fair, so turns are granted in order.
     next: Arc<Mutex<rt::Instant>>,
@@ -19,14 +19,15 @@ pub struct Turn {
     _waiting: Task,
 }
 
-impl Pace {
+impl RequestPacer {
     pub fn new(per_request: Duration) -> Self {
-        Pace { per_request, next: Arc::new(Mutex::new(rt::now())) }
+        RequestPacer { per_request, next: Arc::new(Mutex::new(rt::now())) }
     }
 
     /// Queues for a number of PUT and LIST requests.
-    pub fn turn(&self, requests: u32) -> Turn {
-        let (next, cost) = (Arc::clone(&self.next), self.per_request * requests);
+    pub fn request_turn(&self, requests: u32) -> Turn {
+        let next = Arc::clone(&self.next);
+        let cost = self.per_request * requests;
         let is_granted = Arc::new(AtomicBool::new(false));
         let granted = Arc::clone(&is_granted);
         let waiting = Task::start(async move {
@@ -51,8 +52,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn turns_are_granted_in_order_and_an_abandoned_one_costs_nothing() {
-        let pace = Pace::new(Duration::from_secs(3));
-        let [first, abandoned, second, third] = [2, 100, 3, 1].map(|requests| pace.turn(requests));
+        let pace = RequestPacer::new(Duration::from_secs(3));
+        let [first, abandoned, second, third] =
+            [2, 100, 3, 1].map(|requests| pace.request_turn(requests));
         rt::sleep(Duration::from_secs(1)).await;
         drop(abandoned);
         for (wait_s, expected) in

@@ -13,7 +13,8 @@ use std::time::Duration;
 /// If an upload is overdue by this long, each partition uploads its own objects again.
 const OVERDUE: Duration = Duration::from_secs(2);
 const QUEUED_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// While the store cannot be read, older bundles are assumed to be lost.
+/// If more bundles than this await their read-back, as when the store cannot be read, all of them are assumed to be
+/// lost.
 const UNVERIFIED_MAX: usize = 1024;
 
 pub type Watermarks = BTreeMap<PartitionId, (TableId, Watermark)>;
@@ -31,12 +32,12 @@ struct State {
     bytes: usize,
     /// When the first offer since the last upload was made.
     since: Option<rt::Instant>,
-    unverified: VecDeque<Uploaded>,
+    unverified: VecDeque<UploadedBundle>,
     losses: u64,
 }
 
 #[derive(Clone, Copy)]
-pub struct Uploaded {
+pub struct UploadedBundle {
     pub name: ObjectName,
     pub fingerprint: u64,
     at: rt::Instant,
@@ -54,7 +55,7 @@ impl UploadQueue {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     /// Queues a watermark, together with the segment that ends at its position unless that was stored or offered
@@ -93,7 +94,7 @@ impl UploadQueue {
     }
 
     /// Records that everything taken so far is in the store.
-    pub fn uploaded(&self) {
+    pub fn record_uploaded(&self) {
         let mut state = self.state();
         state.since = (!state.watermarks.is_empty()).then(rt::now);
     }
@@ -104,22 +105,23 @@ impl UploadQueue {
             state.unverified.clear();
             state.losses += 1;
         }
-        state.unverified.push_back(Uploaded { name, fingerprint, at: rt::now() });
+        state.unverified.push_back(UploadedBundle { name, fingerprint, at: rt::now() });
     }
 
     /// The bundles of at least this age that have not been read back.
-    pub fn unverified(&self, age: Duration) -> Vec<Uploaded> {
+    pub fn unverified_bundles(&self, age: Duration) -> Vec<UploadedBundle> {
         self.state().unverified.iter().take_while(|one| one.at.elapsed() >= age).copied().collect()
     }
 
-    pub fn verified(&self, name: ObjectName, is_intact: bool) {
+    pub fn record_verification(&self, name: ObjectName, is_intact: bool) {
         let mut state = self.state();
         state.unverified.retain(|one| one.name != name);
         state.losses += u64::from(!is_intact);
     }
 
-    /// Increases whenever a bundle turns out to be lost, so that every tail may have a gap.
-    pub fn losses(&self) -> u64 {
+    /// The number of times that bundles were found lost. After an increase, any partition's bundled changes may be
+    /// incomplete.
+    pub fn loss_count(&self) -> u64 {
         self.state().losses
     }
 }
@@ -147,7 +149,7 @@ mod tests {
         assert!(!offer(3));
         assert_eq!(queue.take().0[&PartitionId(16)].1.position, Position(2));
         assert!(!offer(3), "taken, but not uploaded");
-        queue.uploaded();
+        queue.record_uploaded();
         assert!(offer(3));
     }
 }

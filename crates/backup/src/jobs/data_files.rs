@@ -7,7 +7,7 @@
 //!
 //! Tested below and by `cluster_tests/backup/jobs.rs`.
 
-use crate::jobs::Stop;
+use crate::jobs::JobError;
 use crate::jobs::files::Files;
 use meridian_api::import_export::filter::ExportFilter;
 use meridian_archive::{ArchivedItem, Difference};
@@ -26,8 +26,8 @@ pub struct Selection {
 }
 
 impl Selection {
-    pub fn add_item(&self, archived: ArchivedItem, file: &mut DataFile) -> Result<usize, Stop> {
-        let item = decoded(&archived.image)?;
+    pub fn add_item(&self, archived: ArchivedItem, file: &mut DataFile) -> Result<usize, JobError> {
+        let item = decode_image(&archived.image)?;
         let bytes = item_bytes(&item);
         if self.filter.matches(&item) {
             file.add_item(&self.filter.project(item));
@@ -36,10 +36,10 @@ impl Selection {
     }
 
     /// The filter tests the new image, or the old image of a deleted item even if that is not shown.
-    pub fn add_change(&self, change: Difference, file: &mut DataFile) -> Result<usize, Stop> {
-        let new = change.new.as_deref().map(decoded).transpose()?;
+    pub fn add_change(&self, change: Difference, file: &mut DataFile) -> Result<usize, JobError> {
+        let new = change.new.as_deref().map(decode_image).transpose()?;
         let old = change.old.as_deref().filter(|_| self.old_images || new.is_none());
-        let old = old.map(decoded).transpose()?;
+        let old = old.map(decode_image).transpose()?;
         let matches = new.as_ref().or(old.as_ref()).is_none_or(|item| self.filter.matches(item));
         let images = [old.filter(|_| self.old_images), new];
         let bytes = images.iter().flatten().map(item_bytes).sum();
@@ -47,7 +47,11 @@ impl Selection {
             let [old, new] = images.map(|image| image.map(|item| self.filter.project(item)));
             file.add_change(Change {
                 written_micros: change.written_ms.saturating_mul(1000),
-                keys: &self.key.decode_key(&change.key).map_err(Stop::again)?.to_item(&self.key),
+                keys: &self
+                    .key
+                    .decode_key(&change.key)
+                    .map_err(JobError::transient)?
+                    .to_item(&self.key),
                 old: old.as_ref(),
                 new: new.as_ref(),
             });
@@ -56,8 +60,8 @@ impl Selection {
     }
 }
 
-fn decoded(image: &[u8]) -> Result<Item, Stop> {
-    decode_item(&mut Reader::new(image)).map_err(Stop::again)
+fn decode_image(image: &[u8]) -> Result<Item, JobError> {
+    decode_item(&mut Reader::new(image)).map_err(JobError::transient)
 }
 
 /// The data files of one attempt.
@@ -91,18 +95,19 @@ impl<'a> DataFiles<'a> {
         &mut self,
         mut open: OpenFile,
         keys: Vec<T>,
-        add: fn(&Selection, T, &mut DataFile) -> Result<usize, Stop>,
-    ) -> Result<OpenFile, Stop> {
+        add: fn(&Selection, T, &mut DataFile) -> Result<usize, JobError>,
+    ) -> Result<OpenFile, JobError> {
         let mut keys = keys.into_iter();
         while !keys.as_slice().is_empty() {
-            let (selection, mut bytes) = (Arc::clone(&self.selection), self.billed_bytes);
+            let selection = Arc::clone(&self.selection);
+            let mut bytes = self.billed_bytes;
             let added = rt::blocking(move || {
                 while !open.file.is_full()
                     && let Some(key) = keys.next()
                 {
                     bytes += add(&selection, key, &mut open.file)? as u64;
                 }
-                Ok::<_, Stop>((open, keys, bytes))
+                Ok::<_, JobError>((open, keys, bytes))
             });
             (open, keys, self.billed_bytes) = added.await?;
             if open.file.is_full() {
@@ -113,8 +118,8 @@ impl<'a> DataFiles<'a> {
         Ok(open)
     }
 
-    pub async fn store(&mut self, open: OpenFile) -> Result<(), Stop> {
-        let key = self.layout.data(open.partition.0, open.number);
+    pub async fn store(&mut self, open: OpenFile) -> Result<(), JobError> {
+        let key = self.layout.data_key(open.partition.0, open.number);
         let finished = rt::blocking(move || open.file.finish()).await;
         self.stored.push(FileEntry::of(key.clone(), &finished));
         self.bucket.put(&key, finished.bytes).await
@@ -149,7 +154,7 @@ mod tests {
         let open = files.add(open, items, Selection::add_item).await.ok().unwrap();
         files.store(open).await.ok().unwrap();
         let stored: Vec<_> = files.stored.into_iter().map(|file| (file.key, file.items)).collect();
-        let name = |number| layout.data(1, number);
+        let name = |number| layout.data_key(1, number);
         assert_eq!(stored, [(name(0), full), (name(1), full), (name(2), 1)]);
     }
 }

@@ -11,13 +11,13 @@
 use crate::archive::Archive;
 use crate::jobs::data_files::{DataFiles, Selection};
 use crate::jobs::files::Files;
-use crate::jobs::steps::Steps;
-use crate::jobs::{Attempts, Stop};
+use crate::jobs::steps::StepCounter;
+use crate::jobs::{Attempts, JobError};
 use crate::objects::{ObjectError, Objects};
 use crate::restore::reading::{PartitionReader, archived_times};
 use meridian_api::import_export::exports;
 use meridian_api::import_export::filter::ExportFilter;
-use meridian_archive::{ArchiveError, KeyHistory, Lineage, Part, Subject, TableMeta};
+use meridian_archive::{ArchiveError, KeyHistory, Lineage, RestorePart, Subject, TableMeta};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{Command, ExportCommand, ExportOutcome, ExportRecord, ExportScope};
 use meridian_control::stored::Stored;
@@ -32,22 +32,22 @@ use std::time::Duration;
 /// Interval between checks of the archive's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-impl From<ObjectError> for Stop {
+impl From<ObjectError> for JobError {
     fn from(error: ObjectError) -> Self {
         match error {
-            // Trying again brings back nothing that is not there.
+            // A retry cannot recover history that the archive lacks.
             ObjectError::Archive(
                 error @ (ArchiveError::TooEarly { .. } | ArchiveError::Missing { .. }),
-            ) => Stop::failed("PointInTimeRecoveryUnavailable", error.to_string()),
+            ) => JobError::failed("PointInTimeRecoveryUnavailable", error.to_string()),
             ObjectError::Archive(_)
             | ObjectError::Store(_)
-            | ObjectError::Silent
-            | ObjectError::Spill(_) => Stop::again(error),
+            | ObjectError::Unresponsive
+            | ObjectError::Spill(_) => JobError::transient(error),
         }
     }
 }
 
-impl From<ArchiveError> for Stop {
+impl From<ArchiveError> for JobError {
     fn from(error: ArchiveError) -> Self {
         ObjectError::Archive(error).into()
     }
@@ -55,14 +55,14 @@ impl From<ArchiveError> for Stop {
 
 /// One export.
 pub struct Exporter {
-    pub node: Arc<Archive>,
-    /// In which term it leads the region group.
+    pub archive: Arc<Archive>,
+    /// The term in which this node leads the region group.
     pub term: u64,
     pub export: ExportRecord,
-    pub steps: Steps,
+    pub steps: StepCounter,
 }
 
-/// What is exported, with times that the archive can bring back.
+/// The point in time or the period to export.
 #[derive(Clone, Copy)]
 enum Times {
     Full { at_ms: u64 },
@@ -95,81 +95,89 @@ impl Times {
 }
 
 impl Exporter {
-    /// Starts to export; ends with the task.
+    /// Exports until the export ends or the returned task is dropped.
     pub fn start(self) -> Task {
         Task::start_background(self.run())
     }
 
     async fn run(self) {
         let id = self.export.id;
-        let mut attempts = Attempts::of(id);
-        // They know from one attempt to the next which base cannot be read.
+        let mut attempts = Attempts::new(id);
+        // The objects are kept across attempts, because they record the unreadable base backups.
         let mut objects = None;
         let outcome = loop {
             match self.attempt(&mut objects).await {
                 Ok(outcome) => break outcome,
-                Err(stop) => {
-                    if let Some(failure) = attempts.after(stop).await {
+                Err(job_error) => {
+                    if let Some(failure) = attempts.back_off_or_fail(job_error).await {
                         break ExportOutcome::Failed(failure);
                     }
                 }
             }
         };
-        let at_ms = self.node.options.clock.now_ms();
+        let at_ms = self.archive.node.options.clock.now_ms();
         tracing::info!(%id, ?outcome, "an export has ended");
         let end = Command::Export(ExportCommand::End { id, at_ms, outcome });
-        self.node.report_job(self.term, &end).await;
+        self.archive.commit_job_command(self.term, &end).await;
     }
 
-    async fn attempt(&self, objects: &mut Option<Arc<Objects>>) -> Result<ExportOutcome, Stop> {
-        let files = Files::to_write(&self.node, &self.export.request.to).await?;
+    async fn attempt(&self, objects: &mut Option<Arc<Objects>>) -> Result<ExportOutcome, JobError> {
+        let files = Files::open_for_writing(&self.archive, &self.export.request.to).await?;
         let layout = exports::layout(&self.export);
-        files.try_put(&layout.started(), Vec::new()).await?;
+        files.try_put(&layout.started_marker_key(), Vec::new()).await?;
         if objects.is_none() {
-            *objects = self.node.objects_of(Subject::Table(self.export.table));
+            *objects = self.archive.objects_of(Subject::Table(self.export.table));
         }
         let objects = objects.as_deref();
-        let objects = objects.ok_or_else(|| Stop::again("this node has no archive"))?;
-        let (times, meta, lineage) = self.reached(objects).await?;
-        let definition = TableDefinition::decode(&meta.definition).map_err(Stop::again)?;
+        let objects = objects.ok_or_else(|| JobError::transient("this node has no archive"))?;
+        let (times, meta, lineage) = self.await_archived(objects).await?;
+        let definition = TableDefinition::decode(&meta.definition).map_err(JobError::transient)?;
         let filter = ExportFilter::from_stored(self.export.request.filter.as_deref());
-        let unusable = |error| Stop::again(format!("cannot compile the filter: {error:?}"));
-        let filter = filter.map_err(unusable)?;
-        let range = filter.bind(&definition.key).map_err(unusable)?;
+        let filter_error =
+            |error| JobError::transient(format!("cannot compile the filter: {error:?}"));
+        let filter = filter.map_err(filter_error)?;
+        let range = filter.bind(&definition.key).map_err(filter_error)?;
         let old_images = matches!(times, Times::Incremental { old_images: true, .. });
         let selection = Selection { filter, key: definition.key, old_images };
         let mut data = DataFiles::new(&files, &layout, selection);
         let parts = lineage.parts_at(times.last_read_ms());
-        let parts: Vec<Part> = parts.into_iter().filter_map(|part| part.within(&range)).collect();
-        self.announce(&parts).await?;
+        let parts: Vec<RestorePart> =
+            parts.into_iter().filter_map(|part| part.within(&range)).collect();
+        self.record_exported_partitions(&parts).await?;
         for part in &parts {
             write_part(objects, part, times, &mut data, &self.steps).await?;
         }
-        self.end(&files, &layout, &data, times.last_ms()).await
+        let last_ms = times.last_ms();
+        let complete_ms =
+            self.archive.history_complete_ms(objects, self.export.table, last_ms).await?;
+        self.write_manifests(&files, &layout, &data, last_ms, complete_ms).await
     }
 
     /// Records what identifies the data files of an incremental export among those of others.
-    async fn announce(&self, parts: &[Part]) -> Result<(), Stop> {
-        let is_allowed = self.node.feature_level().allows(Feature::Cancellation);
+    async fn record_exported_partitions(&self, parts: &[RestorePart]) -> Result<(), JobError> {
+        let is_allowed = self.archive.node.feature_level().allows(Feature::Cancellation);
         if !is_allowed || !exports::is_incremental(&self.export) {
             return Ok(());
         }
         let partitions = parts.iter().map(|part| part.partition.0).collect();
         let writing = Command::Export(ExportCommand::Writing { id: self.export.id, partitions });
-        self.node.propose_in_term(self.term, &writing).await.map_err(Stop::again)
+        self.archive.node.propose_in_term(self.term, &writing).await.map_err(JobError::transient)
     }
 
-    /// Waits until the archive has all of the time; gives what the table was then.
-    async fn reached(&self, objects: &Objects) -> Result<(Times, TableMeta, Lineage), Stop> {
+    /// Waits until the export's times are archived, and returns them with the table's description and lineage.
+    async fn await_archived(
+        &self,
+        objects: &Objects,
+    ) -> Result<(Times, TableMeta, Lineage), JobError> {
         loop {
             if let Some(found) = self.archived_times(objects).await? {
                 return Ok(found);
             }
-            let state = self.node.control.region_state();
+            let state = self.archive.node.control.region_state();
             let table = state.table_by_id(self.export.table);
             if table.is_none_or(|table| table.own.recovery.is_none()) {
                 let name = &self.export.table_name;
-                return Err(Stop::failed(
+                return Err(JobError::failed(
                     "PointInTimeRecoveryUnavailable",
                     format!("Point in time recovery is not enabled for table '{name}'"),
                 ));
@@ -182,23 +190,23 @@ impl Exporter {
     async fn archived_times(
         &self,
         objects: &Objects,
-    ) -> Result<Option<(Times, TableMeta, Lineage)>, Stop> {
-        let asked = self.asked();
-        let history = objects.history(asked.last_ms(), &KeyRange::full()).await?;
+    ) -> Result<Option<(Times, TableMeta, Lineage)>, JobError> {
+        let requested = self.requested_times();
+        let history = objects.history(requested.last_ms(), &KeyRange::full()).await?;
         let Some((meta, lineage)) = history else { return Ok(None) };
         let archived = archived_times(objects, &lineage).await?;
-        for at_ms in [asked.first_ms(), asked.last_ms()] {
+        for at_ms in [requested.first_ms(), requested.last_ms()] {
             if let Some(period) = objects.ambiguous_period(at_ms).await? {
-                return Err(Stop::failed("InvalidExportTime", period.to_string()));
+                return Err(JobError::failed("InvalidExportTime", period.to_string()));
             }
         }
         let Some(archived) = archived else { return Ok(None) };
-        let times = self.moved(asked, archived.earliest_ms);
+        let times = self.clamp_to_history(requested, archived.earliest_ms);
         Ok((times.last_ms() <= archived.latest_ms).then_some((times, meta, lineage)))
     }
 
-    fn asked(&self) -> Times {
-        let last_ms = exports::last_ms(&self.export);
+    fn requested_times(&self) -> Times {
+        let last_ms = exports::exported_until_ms(&self.export);
         match self.export.request.scope {
             ExportScope::Full { .. } => Times::Full { at_ms: last_ms },
             ExportScope::Incremental { from_ms, old_images, .. } => {
@@ -207,11 +215,11 @@ impl Exporter {
         }
     }
 
-    /// The first second is taken as far as it is archived; so is an export that was asked for just after
-    /// recovery was turned on, before the archive began.
-    fn moved(&self, asked: Times, earliest_ms: u64) -> Times {
+    /// Moves the start forward to `earliest_ms` if both are in the same second, or if an export of the current state
+    /// was requested before the history began.
+    fn clamp_to_history(&self, requested: Times, earliest_ms: u64) -> Times {
         let is_near = |ms: u64| ms / 1000 == earliest_ms / 1000;
-        match asked {
+        match requested {
             Times::Full { at_ms } => {
                 let is_now = self.export.request.scope == ExportScope::Full { at_ms: None };
                 let at_ms = if is_now || is_near(at_ms) { at_ms.max(earliest_ms) } else { at_ms };
@@ -225,33 +233,35 @@ impl Exporter {
         }
     }
 
-    async fn end(
+    async fn write_manifests(
         &self,
         files: &Files,
         layout: &ExportLayout,
         data: &DataFiles<'_>,
         last_ms: u64,
-    ) -> Result<ExportOutcome, Stop> {
+        complete_ms: Option<u64>,
+    ) -> Result<ExportOutcome, JobError> {
         let items = data.stored.iter().map(|file| file.items).sum();
         let listed = files_manifest(&data.stored);
-        put_manifest(files, &layout.files(), listed, layout.files_checksums()).await?;
+        put_manifest(files, &layout.files_key(), listed, layout.files_checksums()).await?;
         let billed_bytes = exports::billed_bytes(&self.export, data.billed_bytes);
-        let (region, ended_ms) = (&self.node.options.region, self.node.options.clock.now_ms());
+        let region = &self.archive.node.options.region;
+        let ended_ms = self.archive.node.options.clock.now_ms();
         let summary =
-            exports::summary(region, &self.export, last_ms, ended_ms, items, billed_bytes);
-        put_manifest(files, &layout.summary(), summary, layout.summary_checksums()).await?;
-        Ok(ExportOutcome::Completed { items, billed_bytes, last_ms: Some(last_ms) })
+            exports::manifest_summary(region, &self.export, last_ms, ended_ms, items, billed_bytes);
+        put_manifest(files, &layout.summary_key(), summary, layout.summary_checksums()).await?;
+        Ok(ExportOutcome::Completed { items, billed_bytes, last_ms: Some(last_ms), complete_ms })
     }
 }
 
 /// Writes the data files of one partition.
 async fn write_part(
     objects: &Objects,
-    part: &Part,
+    part: &RestorePart,
     times: Times,
     data: &mut DataFiles<'_>,
-    steps: &Steps,
-) -> Result<(), Stop> {
+    steps: &StepCounter,
+) -> Result<(), JobError> {
     let mut open = data.open(part.partition);
     match times {
         Times::Full { at_ms } => {
@@ -279,7 +289,7 @@ async fn put_manifest(
     key: &str,
     manifest: Vec<u8>,
     checksum_keys: [String; 2],
-) -> Result<(), Stop> {
+) -> Result<(), JobError> {
     let sum = checksum(&manifest).into_bytes();
     files.put(key, manifest).await?;
     for key in checksum_keys {

@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - Tokens increase with the term of the region group, and within a term from one job on a table to the next.
-//! - A job fences its own token before it records its end, so none of its writes follows a client's later one.
+//! - Before a job records its end, it makes the partitions reject its token, so that none of its delayed writes can
+//!   overwrite a client's later write.
 
 use crate::archive::Archive;
 use meridian_base::{JobToken, TableId};
@@ -19,16 +20,17 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 impl Archive {
     /// The token of a job that begins or resumes now. Below `Feature::JobFences` there is none.
     pub(crate) fn job_token(&self, term: u64) -> Option<JobToken> {
-        let state = self.control.region_state();
-        let region = state.region().filter(|_| self.feature_level().allows(Feature::JobFences))?;
+        let state = self.node.control.region_state();
+        let region =
+            state.region().filter(|_| self.node.feature_level().allows(Feature::JobFences))?;
         Some(JobToken::new(region, term << INDEX_BITS | state.applied().0))
     }
 
-    /// Returns once a table refuses the lower tokens, or is gone.
+    /// Returns once a table rejects all job tokens below `fence`, or has been deleted.
     pub(crate) async fn fence_jobs(&self, table: TableId, fence: Option<JobToken>) {
         let Some(fence) = fence else { return };
         loop {
-            match self.items.fence_jobs(table, fence).await {
+            match self.node.items.fence_jobs(table, fence).await {
                 Ok(()) | Err(ItemError::NoTable) => return,
                 Err(error) => {
                     tracing::debug!(table = table.0, %error, "cannot fence a job; retrying")
@@ -38,7 +40,8 @@ impl Archive {
         }
     }
 
-    /// Fences every write of a job that is about to end in `term`. The cluster may have been finalized since it began.
+    /// Makes the table reject every further write of a job that is about to end in `term`. The token is computed again,
+    /// because the upgrade that introduces tokens may have been finalized since the job began.
     pub(crate) async fn fence_ending_job(&self, table: TableId, term: u64) {
         self.fence_jobs(table, self.job_token(term).map(JobToken::next)).await;
     }

@@ -9,11 +9,13 @@
 
 use crate::archive::Archive;
 use crate::buckets::BucketError;
-use crate::jobs::Stop;
-use crate::store::{Retry, Store, StoreError, Traffic, Wanted, is_denied, is_missing_bucket};
+use crate::jobs::JobError;
+use crate::store::{
+    DownloadRequest, Retry, Store, StoreError, TrafficLimits, is_denied, is_missing_bucket,
+};
 use bytes::Bytes;
 use meridian_api::import_export::imports::NO_SUCH_BUCKET;
-use meridian_control::region::BucketPlace;
+use meridian_control::region::BucketLocation;
 use meridian_runtime as rt;
 use meridian_wire::arn::ACCOUNT_ID;
 use object_store::path::Path;
@@ -31,52 +33,52 @@ pub struct Files {
 }
 
 /// An object that is being read.
-pub struct Reading {
+pub struct ObjectDownload {
     store: Store,
     path: Path,
-    /// Which object it was when the first part was read; some stores do not tell.
+    /// The ETag from the first part, if the store reports one.
     e_tag: Option<String>,
     /// Where the next part begins.
-    at: u64,
+    offset: u64,
     /// How large the object is.
     size: u64,
-    /// What is left of the part that was read last.
+    /// The unread bytes of the last part.
     rest: Bytes,
 }
 
-/// What a failure of the store means for a job.
-fn stop(error: impl Into<StoreError>) -> Stop {
+/// Classifies an error of the store as permanent or transient for a job.
+fn job_error(error: impl Into<StoreError>) -> JobError {
     use object_store::Error;
     let StoreError::Failed(error) = error.into() else {
-        return Stop::again("the bucket does not respond");
+        return JobError::transient("the bucket does not respond");
     };
     match error {
-        // An object that is not there is no error of what is called here; a bucket is.
-        Error::NotFound { .. } => no_such_bucket(),
-        Error::InvalidPath { source } => invalid_name(source),
-        other if is_missing_bucket(&other) => no_such_bucket(),
-        other if is_denied(&other) => access_denied(),
-        other => Stop::again(other),
+        // The calls of this module do not fail for a missing object, so the bucket is missing.
+        Error::NotFound { .. } => no_such_bucket_error(),
+        Error::InvalidPath { source } => invalid_name_error(source),
+        other if is_missing_bucket(&other) => no_such_bucket_error(),
+        other if is_denied(&other) => access_denied_error(),
+        other => JobError::transient(other),
     }
 }
 
-fn no_such_bucket() -> Stop {
+fn no_such_bucket_error() -> JobError {
     let (code, message) = NO_SUCH_BUCKET;
-    Stop::failed(code, message)
+    JobError::failed(code, message)
 }
 
-/// A name that no path has: of a folder's objects one like `a//b` is enough.
-fn invalid_name(error: object_store::path::Error) -> Stop {
-    Stop::failed("InvalidS3Prefix", error.to_string())
+/// The error for a name that is not a valid path. A single object such as `a//b` fails the listing of its folder.
+fn invalid_name_error(error: object_store::path::Error) -> JobError {
+    JobError::failed("InvalidS3Prefix", error.to_string())
 }
 
-/// The path of a name, letter for letter. What has none is refused when a job is asked for.
-fn path(name: &str) -> Result<Path, Stop> {
-    Path::parse(name).map_err(invalid_name)
+/// Converts a name to a path without escaping. Invalid names are refused when a job is requested.
+fn path(name: &str) -> Result<Path, JobError> {
+    Path::parse(name).map_err(invalid_name_error)
 }
 
-fn access_denied() -> Stop {
-    Stop::failed(
+fn access_denied_error() -> JobError {
+    JobError::failed(
         "S3AccessDenied",
         "Access Denied (Service: Amazon S3; Status Code: 403; Error Code: AccessDenied)",
     )
@@ -85,96 +87,111 @@ fn access_denied() -> Stop {
 impl Files {
     #[cfg(test)]
     pub fn new(store: Arc<dyn ObjectStore>) -> Self {
-        Files { store: Store::new(store, Traffic::new(tests::STALL_TIMEOUT)) }
+        Files { store: Store::new(store, TrafficLimits::new(tests::STALL_TIMEOUT)) }
     }
 
     /// Opens the bucket of an export.
-    pub async fn to_write(node: &Arc<Archive>, place: &BucketPlace) -> Result<Self, Stop> {
-        let (archive, bucket) = (Arc::clone(node), place.bucket.clone());
-        let opened = rt::blocking(move || archive.buckets.to_write(&bucket)).await;
-        Files::of(place, opened, &node.bucket_traffic)
+    pub async fn open_for_writing(
+        archive: &Arc<Archive>,
+        place: &BucketLocation,
+    ) -> Result<Self, JobError> {
+        let shared = Arc::clone(archive);
+        let bucket = place.bucket.clone();
+        let opened = rt::blocking(move || shared.buckets.open_for_writing(&bucket)).await;
+        Files::from_bucket(place, opened, &archive.bucket_traffic)
     }
 
     /// The objects of a bucket that was opened. All buckets belong to the one account.
-    pub fn of(
-        place: &BucketPlace,
+    pub fn from_bucket(
+        place: &BucketLocation,
         opened: Result<Arc<dyn ObjectStore>, BucketError>,
-        traffic: &Arc<Traffic>,
-    ) -> Result<Self, Stop> {
+        traffic: &Arc<TrafficLimits>,
+    ) -> Result<Self, JobError> {
         if place.owner.as_deref().is_some_and(|owner| owner != ACCOUNT_ID) {
-            return Err(access_denied());
+            return Err(access_denied_error());
         }
         match opened {
             Ok(store) => Ok(Files { store: Store::new(store, Arc::clone(traffic)) }),
-            Err(BucketError::NoSuchBucket) => Err(no_such_bucket()),
-            Err(BucketError::Store(error)) => Err(stop(error)),
+            Err(BucketError::NoSuchBucket) => Err(no_such_bucket_error()),
+            Err(BucketError::Store(error)) => Err(job_error(error)),
         }
     }
 
     /// Uploads an object, with persistent retries: a failure restarts the whole job.
-    pub async fn put(&self, key: &str, bytes: Vec<u8>) -> Result<(), Stop> {
+    pub async fn put(&self, key: &str, bytes: Vec<u8>) -> Result<(), JobError> {
         let path = path(key)?;
-        self.store.put(&path, bytes, PutMode::Overwrite, Retry::Persistently).await.map_err(stop)
+        self.store
+            .put(&path, bytes, PutMode::Overwrite, Retry::Persistently)
+            .await
+            .map_err(job_error)
     }
 
     /// Uploads an object whose failure discards no work.
-    pub async fn try_put(&self, key: &str, bytes: Vec<u8>) -> Result<(), Stop> {
-        self.store.put(&path(key)?, bytes, PutMode::Overwrite, Retry::Once).await.map_err(stop)
+    pub async fn try_put(&self, key: &str, bytes: Vec<u8>) -> Result<(), JobError> {
+        self.store.put(&path(key)?, bytes, PutMode::Overwrite, Retry::Once).await.map_err(job_error)
     }
 
     /// Lists the non-empty objects with this prefix in name order. Some tools represent a folder as
     /// an empty object such as `in/2024/`, which cannot be read under its listed name.
-    pub async fn under(&self, prefix: &str) -> Result<Vec<ObjectMeta>, Stop> {
+    pub async fn list_with_prefix(&self, prefix: &str) -> Result<Vec<ObjectMeta>, JobError> {
         let prefix = prefix.trim_start_matches('/');
-        // The store lists whole folders, which may hold much else: the limit is for each answer of it.
+        // The store lists whole folders, which may hold many other objects, so the timeout applies to each page.
         let folder = prefix.rsplit_once('/').map(|(folder, _)| path(folder)).transpose()?;
         let select = |one: ObjectMeta| {
             (one.size > 0 && one.location.as_ref().starts_with(prefix)).then_some(one)
         };
         let mut found =
-            self.store.list(&folder.unwrap_or_default(), None, select).await.map_err(stop)?;
+            self.store.list(&folder.unwrap_or_default(), None, select).await.map_err(job_error)?;
         found.sort_unstable_by(|a, b| a.location.cmp(&b.location));
         Ok(found)
     }
 
     /// The names of all objects in a folder, including the empty ones.
-    pub async fn names(&self, folder: &str) -> Result<Vec<Path>, Stop> {
-        self.store.list(&path(folder)?, None, |meta| Some(meta.location)).await.map_err(stop)
+    pub async fn names(&self, folder: &str) -> Result<Vec<Path>, JobError> {
+        self.store.list(&path(folder)?, None, |meta| Some(meta.location)).await.map_err(job_error)
     }
 
-    pub async fn delete(&self, paths: Vec<Path>) -> Result<(), Stop> {
-        self.store.delete(paths).await.map_err(stop)
+    pub async fn delete(&self, paths: Vec<Path>) -> Result<(), JobError> {
+        self.store.delete(paths).await.map_err(job_error)
     }
 
-    /// Begins to read an object; none where it is gone.
-    pub async fn read(&self, path: &Path) -> Result<Option<Reading>, Stop> {
-        let (store, path) = (self.store.clone(), path.clone());
-        let mut reading = Reading { store, path, e_tag: None, at: 0, size: 0, rest: Bytes::new() };
-        Ok(reading.part().await?.map(|rest| Reading { rest, ..reading }))
+    /// Opens an object for reading; `None` if it does not exist.
+    pub async fn read(&self, path: &Path) -> Result<Option<ObjectDownload>, JobError> {
+        let store = self.store.clone();
+        let path = path.clone();
+        let mut reading =
+            ObjectDownload { store, path, e_tag: None, offset: 0, size: 0, rest: Bytes::new() };
+        Ok(reading.read_part().await?.map(|rest| ObjectDownload { rest, ..reading }))
     }
 }
 
-impl Reading {
+impl ObjectDownload {
     /// The next bytes; none at the end.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Stop> {
-        if self.rest.is_empty() && self.at < self.size {
-            let part = self.part().await?;
-            self.rest =
-                part.ok_or_else(|| Stop::again("an object was deleted while it was being read"))?;
+    pub async fn next(&mut self) -> Result<Option<Bytes>, JobError> {
+        if self.rest.is_empty() && self.offset < self.size {
+            let part = self.read_part().await?;
+            self.rest = part.ok_or_else(|| {
+                JobError::transient("an object was deleted while it was being read")
+            })?;
         }
         let piece = self.rest.split_to(PIECE_BYTES.min(self.rest.len()));
         Ok((!piece.is_empty()).then_some(piece))
     }
 
-    /// Reads a part; none where the object is gone.
-    async fn part(&mut self) -> Result<Option<Bytes>, Stop> {
-        let (range, e_tag) = (Some(self.at..self.at + PART_BYTES), self.e_tag.clone());
-        let wanted =
-            Wanted { range, e_tag, expected_bytes: PART_BYTES, retry: Retry::Persistently };
-        let Some(part) = self.store.get(&self.path, wanted).await.map_err(stop)? else {
+    /// Reads the next part; `None` if the object no longer exists.
+    async fn read_part(&mut self) -> Result<Option<Bytes>, JobError> {
+        let range = Some(self.offset..self.offset + PART_BYTES);
+        let e_tag = self.e_tag.clone();
+        let wanted = DownloadRequest {
+            range,
+            e_tag,
+            expected_bytes: PART_BYTES,
+            retry: Retry::Persistently,
+        };
+        let Some(part) = self.store.get(&self.path, wanted).await.map_err(job_error)? else {
             return Ok(None);
         };
-        self.at += part.bytes.len() as u64;
+        self.offset += part.bytes.len() as u64;
         (self.e_tag, self.size) = (part.meta.e_tag, part.meta.size);
         Ok(Some(part.bytes.into()))
     }
@@ -199,7 +216,7 @@ mod tests {
         for (key, bytes) in [("in/2024", ""), ("in/2024/a", "x"), ("in/b", "y"), ("other/c", "z")] {
             files.put(key, bytes.into()).await.unwrap();
         }
-        let found = files.under("in/").await.unwrap();
+        let found = files.list_with_prefix("in/").await.unwrap();
         assert_eq!(
             found.iter().map(|object| object.location.as_ref()).collect::<Vec<_>>(),
             ["in/2024/a", "in/b"]
@@ -226,9 +243,9 @@ mod tests {
             assert!(reading.next().await.is_ok());
         }
         files.put("a", long(b'b')).await.unwrap();
-        assert!(matches!(reading.next().await, Err(Stop::Again(_))), "it is another");
+        assert!(matches!(reading.next().await, Err(JobError::Transient(_))), "it is another");
         store.delete(&name).await.unwrap();
-        assert!(matches!(reading.next().await, Err(Stop::Again(_))), "it is gone");
+        assert!(matches!(reading.next().await, Err(JobError::Transient(_))), "it is gone");
         assert!(files.read(&name).await.unwrap().is_none());
     }
 
@@ -240,7 +257,7 @@ mod tests {
         for key in ["in/2023", "in/2024-a", "in/2024-b", "in/2025"] {
             files.put(key, "x".into()).await.unwrap();
         }
-        assert_eq!(files.under("in/2024").await.unwrap().len(), 2);
+        assert_eq!(files.list_with_prefix("in/2024").await.unwrap().len(), 2);
     }
 
     /// How the store of a folder wraps what the file system says.
@@ -252,13 +269,13 @@ mod tests {
     fn a_folder_that_may_not_be_used_is_no_reason_to_try_again() {
         let failed = |kind: ErrorKind| {
             let source = Box::new(Wrapped(kind.into()));
-            stop(object_store::Error::Generic { store: "LocalFileSystem", source })
+            job_error(object_store::Error::Generic { store: "LocalFileSystem", source })
         };
         for kind in [ErrorKind::PermissionDenied, ErrorKind::ReadOnlyFilesystem] {
-            let Stop::Failed(failure) = failed(kind) else { panic!("{kind} is tried again") };
+            let JobError::Failed(failure) = failed(kind) else { panic!("{kind} is tried again") };
             assert_eq!(failure.code, "S3AccessDenied");
         }
-        assert!(matches!(failed(ErrorKind::StorageFull), Stop::Again(_)));
+        assert!(matches!(failed(ErrorKind::StorageFull), JobError::Transient(_)));
     }
 
     #[test]
@@ -269,7 +286,7 @@ mod tests {
                 |prefix: &String| ["/", ".", "é", "#%", "\n"].map(|c| format!("{prefix}{c}"));
             prefixes = prefixes.iter().flat_map(longer).collect();
             for prefix in &prefixes {
-                let key = ExportLayout::new(Some(prefix), "id", false).started();
+                let key = ExportLayout::new(Some(prefix), "id", false).started_marker_key();
                 match path(&key) {
                     Ok(path) => assert_eq!(path.as_ref(), key),
                     Err(_) => assert!(!is_prefix(prefix), "{prefix:?}"),

@@ -34,8 +34,8 @@ use meridian_control::region::{
 };
 use meridian_replica::control::control_client::ProposalError;
 use meridian_replica::tasks::backoff::Backoff;
-use meridian_replica::tasks::leader_tasks::Next;
-use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
+use meridian_replica::tasks::leader_tasks::NextTick;
+use meridian_replica::tasks::region_tasks::{RegionTask, TickTrigger};
 use meridian_replica::tasks::subtasks::Subtasks;
 use meridian_replica::tasks::task::Task;
 use meridian_runtime as rt;
@@ -52,32 +52,32 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Initial and maximum backoff after a failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// How often a job is tried again before it fails.
+/// The number of attempts after which a job fails.
 const ATTEMPTS_MAX: u32 = 10;
 
-/// Why a job stopped.
+/// An error that ends an attempt of a job.
 #[derive(Debug, thiserror::Error)]
-pub enum Stop {
-    /// It fails, and is not tried again.
+pub enum JobError {
+    /// A permanent failure.
     #[error("{}: {}", .0.code, .0.message)]
     Failed(Failure),
-    /// It may be tried again.
+    /// A transient error, after which the job may be retried.
     #[error("{0}")]
-    Again(String),
+    Transient(String),
 }
 
-impl Stop {
+impl JobError {
     pub fn failed(code: &str, message: impl Into<String>) -> Self {
-        Stop::Failed(Failure { code: code.to_owned(), message: message.into() })
+        JobError::Failed(Failure { code: code.to_owned(), message: message.into() })
     }
 
-    pub fn again(why: impl ToString) -> Self {
-        Stop::Again(why.to_string())
+    pub fn transient(error: impl ToString) -> Self {
+        JobError::Transient(error.to_string())
     }
 }
 
 pub struct Jobs {
-    node: Arc<Archive>,
+    archive: Arc<Archive>,
     authorizer: Arc<dyn Authorizer>,
     steps: JobSteps,
     exports: Subtasks<JobId>,
@@ -88,9 +88,9 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    pub fn new(node: Arc<Archive>, authorizer: Arc<dyn Authorizer>, steps: JobSteps) -> Self {
+    pub fn new(archive: Arc<Archive>, authorizer: Arc<dyn Authorizer>, steps: JobSteps) -> Self {
         Jobs {
-            node,
+            archive,
             authorizer,
             steps,
             exports: Subtasks::default(),
@@ -104,33 +104,38 @@ impl Jobs {
 
 #[async_trait]
 impl RegionTask for Jobs {
-    fn follows(&self) -> Follows {
-        Follows::Region
+    fn follows(&self) -> TickTrigger {
+        TickTrigger::Region
     }
 
-    async fn tick(&mut self, term: u64) -> Result<Next, String> {
-        let (node, state) = (&self.node, self.node.control.region_state());
-        let (exports, imports) = (&state.jobs().exports, &state.jobs().imports);
+    async fn tick(&mut self, term: u64) -> Result<NextTick, String> {
+        let archive = &self.archive;
+        let state = self.archive.node.control.region_state();
+        let exports = &state.jobs().exports;
+        let imports = &state.jobs().imports;
         let unfinished = exports.values().filter(|job| job.ended.is_none()).map(|job| job.id);
-        self.exports.reconcile(due(unfinished, &self.exports), |id| {
-            let (export, steps) = (exports[id].clone(), self.steps.begin(*id));
-            Exporter { node: Arc::clone(node), term, export, steps }.start()
+        self.exports.reconcile(jobs_to_run(unfinished, &self.exports), |id| {
+            let export = exports[id].clone();
+            let steps = self.steps.begin(*id);
+            Exporter { archive: Arc::clone(archive), term, export, steps }.start()
         });
         let abandoned = exports.values().filter(|job| job.files.are_abandoned).map(|job| job.id);
         self.abandoned_exports.reconcile(abandoned, |id| {
-            Task::start_background(abandoned::clean(Arc::clone(node), term, exports[id].clone()))
+            Task::start_background(abandoned::clean(Arc::clone(archive), term, exports[id].clone()))
         });
         let start = |id: &JobId| {
-            let (node, import) = (Arc::clone(node), imports[id].clone());
-            let (token, steps) = (node.job_token(term), self.steps.begin(*id));
-            Importer { token, node, term, import, steps, counts: Default::default() }.start()
+            let archive = Arc::clone(archive);
+            let import = imports[id].clone();
+            let token = archive.job_token(term);
+            let steps = self.steps.begin(*id);
+            Importer { token, archive, term, import, steps, counts: Default::default() }.start()
         };
         let unfinished = |is_aborted: bool| {
             let unfinished = imports.values().filter(|job| job.ended.is_none());
             unfinished.filter(move |job| job.is_aborted == is_aborted).map(|job| job.id)
         };
-        self.imports.reconcile(due(unfinished(false), &self.imports), start);
-        // These only wait for the deletion of their tables, and need no turn.
+        self.imports.reconcile(jobs_to_run(unfinished(false), &self.imports), start);
+        // Aborted imports only wait for the deletion of their tables, so `RUNNING_MAX` does not apply to them.
         self.aborted_imports.reconcile(unfinished(true), start);
         self.reconcile_bulk_puts(term, &state);
         Ok(Some(POLL_INTERVAL))
@@ -143,16 +148,20 @@ impl Jobs {
         let mut wanted: BTreeSet<JobId> =
             unfinished().map(|it| it.id).filter(|id| self.bulk_puts.contains(id)).collect();
         for record in unfinished() {
-            // A cancellation does not wait for the operation's turn.
+            // An operation that is stopping runs regardless of `RUNNING_MAX`.
             if wanted.len() < RUNNING_MAX || record.is_stopping() {
                 wanted.insert(record.id);
             }
         }
         self.bulk_puts.reconcile(wanted, |id| {
-            let (node, authorizer) = (Arc::clone(&self.node), Arc::clone(&self.authorizer));
-            let record = unfinished().find(|it| it.id == *id).expect("it is wanted").clone();
+            let archive = Arc::clone(&self.archive);
+            let authorizer = Arc::clone(&self.authorizer);
+            let record = unfinished()
+                .find(|it| it.id == *id)
+                .expect("the id was selected from this state")
+                .clone();
             Task::start_background(bulk_put::run(bulk_put::Operation {
-                node,
+                archive,
                 authorizer,
                 term,
                 record,
@@ -163,12 +172,13 @@ impl Jobs {
 }
 
 /// Of the unfinished jobs, the oldest and those that are already running.
-fn due(unfinished: impl Iterator<Item = JobId>, running: &Subtasks<JobId>) -> Vec<JobId> {
-    let due = unfinished.enumerate().filter(|(at, id)| *at < RUNNING_MAX || running.contains(id));
+fn jobs_to_run(unfinished: impl Iterator<Item = JobId>, running: &Subtasks<JobId>) -> Vec<JobId> {
+    let due =
+        unfinished.enumerate().filter(|(index, id)| *index < RUNNING_MAX || running.contains(id));
     due.map(|(_, id)| id).collect()
 }
 
-/// How often a job was tried, and how long it waits before it is tried again.
+/// The remaining attempts of a job, and its backoff.
 pub struct Attempts {
     id: JobId,
     left: u32,
@@ -176,23 +186,26 @@ pub struct Attempts {
 }
 
 impl Attempts {
-    pub fn of(id: JobId) -> Self {
+    pub fn new(id: JobId) -> Self {
         Attempts { id, left: ATTEMPTS_MAX, backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX) }
     }
 
-    /// Waits until the job may be tried again; gives the failure of one that is not.
-    pub async fn after(&mut self, stop: Stop) -> Option<Failure> {
+    /// Waits until the job may be retried, or returns its failure if it must end.
+    pub async fn back_off_or_fail(&mut self, job_error: JobError) -> Option<Failure> {
         let id = self.id;
-        match stop {
-            Stop::Failed(failure) => {
+        match job_error {
+            JobError::Failed(failure) => {
                 tracing::warn!(%id, code = failure.code, why = failure.message, "a job failed");
                 return Some(failure);
             }
-            Stop::Again(why) => tracing::warn!(%id, %why, "a job was interrupted; retrying"),
+            JobError::Transient(error) => {
+                tracing::warn!(%id, why = %error, "a job was interrupted; retrying")
+            }
         }
         self.left = self.left.saturating_sub(1);
         if self.left == 0 {
-            let (code, message) = ("InternalServerError", "Internal server error");
+            let code = "InternalServerError";
+            let message = "Internal server error";
             return Some(Failure { code: code.to_owned(), message: message.to_owned() });
         }
         self.backoff.wait().await;
@@ -201,19 +214,19 @@ impl Attempts {
 }
 
 impl Archive {
-    /// Tells the region group of a job until it is heard, as its leader in a term: another one may be doing
-    /// the same job.
-    pub async fn report_job(&self, term: u64, command: &Command) {
+    /// Proposes a job's command until the region group accepts or refuses it. The proposal is valid only in `term`,
+    /// because a later leader may be running the same job.
+    pub async fn commit_job_command(&self, term: u64, command: &Command) {
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
-            match self.propose_in_term(term, command).await {
+            match self.node.propose_in_term(term, command).await {
                 Ok(()) => return,
                 Err(ProposalError::Refused(refusal)) => {
                     tracing::warn!(%refusal, "the region group refused to record the end of a job");
                     return;
                 }
-                Err(why @ (ProposalError::NotApplied | ProposalError::Unknown)) => {
-                    tracing::debug!(%why, "cannot report the end of a job to the region group; retrying")
+                Err(error @ (ProposalError::NotApplied | ProposalError::Unknown)) => {
+                    tracing::debug!(why = %error, "cannot report the end of a job to the region group; retrying")
                 }
             }
             backoff.wait().await;
@@ -223,26 +236,26 @@ impl Archive {
     /// Drops `work` as soon as `check` fails for a state of the region.
     async fn interruptible<T, R>(
         &self,
-        check: impl Fn(&RegionState) -> Result<R, Stop>,
-        work: impl Future<Output = Result<T, Stop>>,
-    ) -> Result<T, Stop> {
-        let mut states = self.control.watch_region();
+        check: impl Fn(&RegionState) -> Result<R, JobError>,
+        work: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<T, JobError> {
+        let mut states = self.node.control.watch_region();
         let interrupted = async move {
             loop {
                 check(&states.borrow_and_update())?;
-                states.changed().await.map_err(Stop::again)?;
+                states.changed().await.map_err(JobError::transient)?;
             }
         };
         tokio::select! {
             biased;
-            stop = interrupted => stop,
+            job_error = interrupted => job_error,
             result = work => result,
         }
     }
 
-    fn next_job(&self) -> JobId {
+    fn new_job_id(&self) -> JobId {
         let random = u32::try_from(rt::random() >> 32).unwrap_or_default();
-        JobId { at_ms: self.options.clock.now_ms(), random }
+        JobId { at_ms: self.node.options.clock.now_ms(), random }
     }
 
     /// Begins an export, or finds the one that its token began.
@@ -252,25 +265,25 @@ impl Archive {
         table: TableId,
         request: ExportRequest,
     ) -> Result<ExportRecord, ChangeError> {
-        let new = self.next_job();
-        let begin = match self.feature_level().allows(Feature::Cancellation) {
+        let new = self.new_job_id();
+        let begin = match self.node.feature_level().allows(Feature::Cancellation) {
             true => ExportCommand::Start { id: new, table, request },
             false => ExportCommand::Begin { id: new, table, request },
         };
         let id = self.begin_job(&Command::Export(begin)).await?;
-        let export = self.control.region_state().jobs().exports.get(&id).cloned();
+        let export = self.node.control.region_state().jobs().exports.get(&id).cloned();
         let export = export.ok_or(ChangeError::Backend(BackendError::Internal))?;
-        // What began now may have ended already.
+        // A new export is described in its initial state, although it may have ended already.
         Ok(if id == new { ExportRecord { ended: None, ..export } } else { export })
     }
 
     /// Begins an import, or finds the one that its token began.
     #[boxed]
     pub async fn begin_import(&self, request: ImportRequest) -> Result<ImportRecord, ChangeError> {
-        let new = self.next_job();
+        let new = self.new_job_id();
         let begin = ImportCommand::Begin { id: new, request };
         let id = self.begin_job(&Command::Import(begin)).await?;
-        let import = self.control.region_state().jobs().imports.get(&id).cloned();
+        let import = self.node.control.region_state().jobs().imports.get(&id).cloned();
         let import = import.ok_or(ChangeError::Backend(BackendError::Internal))?;
         let begun = |import| ImportRecord {
             counts: None,
@@ -283,7 +296,7 @@ impl Archive {
     }
 
     async fn begin_job(&self, command: &Command) -> Result<JobId, ChangeError> {
-        match self.change(command).await? {
+        match self.node.change(command).await? {
             Done::Job(id) => Ok(id),
             Done::Changed | Done::Table(_) | Done::Epoch(_) | Done::Backup(_) => {
                 Err(ChangeError::Backend(BackendError::Internal))

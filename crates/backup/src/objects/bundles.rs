@@ -2,17 +2,18 @@
 //!
 //! # Invariants
 //!
-//! - A name is never used for two contents. A node's own sequence numbers are even, and those of successors odd.
+//! - A name is never used for two contents. A node's own sequence numbers are even, and those of the bundles that a
+//!   sweep stores as successors are odd.
 //! - A bundle that is missing or damaged reads as empty, so that the archive ends earlier or has a reported gap.
 //!
 //! Tested by `cluster_tests/backup/bundles.rs`.
 //!
 //! [`Subject::REGION`]: meridian_archive::Subject::REGION
 
-use super::{ObjectError, Objects, as_put, note_damaged};
+use super::{ObjectError, Objects, log_damage, separate_damage};
 use crate::bundles::cache::Bundle;
 use crate::bundles::queue::{SealedSegment, fingerprint};
-use crate::store::{Retry, Wanted};
+use crate::store::{DownloadRequest, Retry};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_archive::{
@@ -31,7 +32,7 @@ const NEWEST_TRIED_MAX: usize = 16;
 
 /// Where a bundled segment is.
 #[derive(Clone)]
-pub struct Located {
+pub struct LocatedSegment {
     pub segment: BundledSegment,
     pub(super) offset: u64,
     pub(super) bundle: Arc<Bundle>,
@@ -71,14 +72,14 @@ impl Objects {
     }
 
     /// Stores a bundle that follows this one, with its watermarks but without its segments.
-    pub(crate) async fn succeed_bundle(&self, name: ObjectName) -> Result<(), ObjectError> {
+    pub(crate) async fn put_successor_bundle(&self, name: ObjectName) -> Result<(), ObjectError> {
         let ObjectName::Bundle { node, sequence } = name else { return Ok(()) };
         let watermarks = self.newest_watermarks(&self.bundle_names(Some(node)).await?).await?;
         let successor = ObjectName::Bundle { node, sequence: sequence | 1 };
         self.put_bundle(successor, watermarks, &[]).await.map(drop)
     }
 
-    /// The list in the newest readable one of a node's bundles.
+    /// The watermarks in a node's newest readable bundle.
     pub(crate) async fn newest_watermarks(
         &self,
         names: &[(ObjectName, u64)],
@@ -96,7 +97,8 @@ impl Objects {
         &self,
         names: &[(ObjectName, u64)],
     ) -> Result<Vec<Arc<Bundle>>, ObjectError> {
-        let (cache, prefix) = (&self.workspace.bundles, &self.prefix());
+        let cache = &self.workspace.bundles;
+        let prefix = &self.prefix();
         let _loading = cache.loading.lock().await;
         let read = stream::iter(names.to_vec()).map(|(name, bytes)| async move {
             if let Some(cached) = cache.get(prefix, name) {
@@ -115,7 +117,8 @@ impl Objects {
         name: ObjectName,
         bytes: u64,
     ) -> Result<Option<(SleepingWatermarks, Bundle)>, ObjectError> {
-        let (object, start) = (self.name_of(&name), 0..bytes.min(START_BYTES_MAX));
+        let object = self.name_of(&name);
+        let start = 0..bytes.min(START_BYTES_MAX);
         let read = async {
             let Some(start) = self.range_of(name, &Bytes::new(), start).await? else {
                 return Ok(None);
@@ -128,7 +131,7 @@ impl Objects {
             let index = BundleIndex::decode(&object, &self.open(&name, sealed.into()).await?)?;
             Ok(Some((index.watermarks, Bundle::new(name, &index.segments, range.end, start))))
         };
-        Ok(as_put(read.await)?.inspect_err(note_damaged).ok().flatten())
+        Ok(separate_damage(read.await)?.inspect_err(log_damage).ok().flatten())
     }
 
     /// A part of an object, which is downloaded unless it lies within `start`.
@@ -142,15 +145,20 @@ impl Objects {
             return Ok(Some(known));
         }
         let expected_bytes = range.end.saturating_sub(range.start);
-        let wanted = Wanted { range: Some(range), e_tag: None, expected_bytes, retry: Retry::Once };
+        let wanted =
+            DownloadRequest { range: Some(range), e_tag: None, expected_bytes, retry: Retry::Once };
         Ok(self.store.get(&self.path(&name), wanted).await?.map(|download| download.bytes.into()))
     }
 
     /// The plain content of a segment of this table that is in a bundle.
-    pub(crate) async fn bundled_segment(&self, located: &Located) -> Result<Vec<u8>, ObjectError> {
-        let Located { segment, offset, bundle } = located;
-        let (region, range) = (self.of_region(), *offset..offset.saturating_add(segment.bytes));
-        // This is no damage: the partition has its own segment by now, which the next plan uses.
+    pub(crate) async fn bundled_segment(
+        &self,
+        located: &LocatedSegment,
+    ) -> Result<Vec<u8>, ObjectError> {
+        let LocatedSegment { segment, offset, bundle } = located;
+        let region = self.region_objects();
+        let range = *offset..offset.saturating_add(segment.bytes);
+        // A deleted bundle is not damage: the partition has its own segment by now, which the next plan uses.
         let deleted = || object_store::Error::NotFound {
             path: region.name_of(&bundle.name),
             source: "the bundle was deleted while it was being read".into(),

@@ -8,7 +8,7 @@ impl Objects {
     pub(crate) async fn clock_step_markers(&self) -> Result<Vec<ObjectName>, ObjectError> {
         match self.subject() {
             Subject::Table(_) => self.list("clock-steps").await,
-            // Its time is a commit time, and needs no clock to interpret it.
+            // A backup's time is a commit time, which does not depend on the clock.
             Subject::Backup(_) => Ok(Vec::new()),
         }
     }
@@ -18,7 +18,7 @@ impl Objects {
         &self,
         at_ms: u64,
     ) -> Result<Option<AmbiguousPeriod>, ObjectError> {
-        let periods = merged(&self.clock_step_markers().await?);
+        let periods = merge_periods(&self.clock_step_markers().await?);
         Ok(periods.into_iter().find(|period| period.contains(at_ms)))
     }
 
@@ -37,7 +37,7 @@ impl Objects {
 }
 
 /// Joins the overlapping periods of sorted markers. Each partition stores its own.
-fn merged(markers: &[ObjectName]) -> Vec<AmbiguousPeriod> {
+fn merge_periods(markers: &[ObjectName]) -> Vec<AmbiguousPeriod> {
     let mut periods: Vec<AmbiguousPeriod> = Vec::new();
     for marker in markers {
         let ObjectName::ClockStep { from_ms, until_ms } = *marker else { continue };
@@ -61,6 +61,6 @@ mod tests {
         });
         let expected =
             [(1, 12), (13, 15)].map(|(from_ms, until_ms)| AmbiguousPeriod { from_ms, until_ms });
-        assert_eq!(merged(&markers), expected);
+        assert_eq!(merge_periods(&markers), expected);
     }
 }

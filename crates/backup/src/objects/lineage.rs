@@ -8,7 +8,7 @@
 //!
 //! Tested by `cluster_tests/backup/splits.rs`.
 
-use super::{ObjectError, Objects, as_put};
+use super::{ObjectError, Objects, separate_damage};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_archive::{ArchivedPartition, Lineage, ObjectName, Split, TableMeta};
 use meridian_base::{PartitionId, boxed};
@@ -42,8 +42,9 @@ impl Objects {
         let own = ObjectName::Meta { at_ms: meta.at_ms };
         let names = self.list("meta").await?;
         for name in names.iter().rev().take_while(|name| **name > own) {
-            let Ok(later) = as_put(self.described(name).await)? else { continue };
-            // Splits while recovery was disabled are not in the archive, so a later period does not lead back.
+            let Ok(later) = separate_damage(self.read_meta(name).await)? else { continue };
+            // Splits while recovery was disabled are not in the archive, so the partitions of a later recovery period
+            // cannot be traced back to this one.
             if since_ms(&later) > since_ms(meta).max(at_ms) {
                 continue;
             }
@@ -60,7 +61,7 @@ impl Objects {
         Ok(Lineage::new(of, self.splits_of(of).await?.into_iter().flatten().collect()))
     }
 
-    /// The same; none if one of its splits cannot be read.
+    /// Like [`Objects::lineage`], but returns `None` if a split cannot be read.
     pub async fn whole_lineage(
         &self,
         of: &[ArchivedPartition],
@@ -70,7 +71,7 @@ impl Objects {
     }
 
     async fn splits_of(&self, of: &[ArchivedPartition]) -> Result<Vec<Option<Split>>, ObjectError> {
-        let names = related(&self.list("splits").await?, of);
+        let names = related_splits(&self.list("splits").await?, of);
         let read = stream::iter(names).map(|name| self.split(name)).buffered(SPLITS_AT_ONCE);
         read.boxed().try_collect().await
     }
@@ -81,7 +82,7 @@ impl Objects {
             let plain = self.get(&name).await?;
             Ok(plain.map(|plain| Split::decode(&self.name_of(&name), &plain)).transpose()?)
         };
-        Ok(as_put(read.await)?.inspect_err(super::note_damaged).ok().flatten())
+        Ok(separate_damage(read.await)?.inspect_err(super::log_damage).ok().flatten())
     }
 
     /// Stores those of the splits that the archive lacks.
@@ -97,15 +98,16 @@ impl Objects {
     }
 }
 
-/// When the period of recovery began that a meta object belongs to; 0 if it does not tell.
+/// The start of the recovery period that a meta object belongs to; 0 if it records none.
 fn since_ms(meta: &TableMeta) -> u64 {
-    let recovery = LocalSettings::decode(&meta.own).ok().and_then(|own| own.recovery);
+    let recovery = LocalSettings::decode(&meta.local_settings).ok().and_then(|own| own.recovery);
     recovery.map_or(0, |recovery| recovery.since_ms)
 }
 
 /// The splits that lead to some partitions, and those that follow from them.
-fn related(names: &[ObjectName], of: &[ArchivedPartition]) -> BTreeSet<ObjectName> {
-    let (mut up, mut down) = (BTreeMap::new(), BTreeMap::new());
+fn related_splits(names: &[ObjectName], of: &[ArchivedPartition]) -> BTreeSet<ObjectName> {
+    let mut up = BTreeMap::new();
+    let mut down = BTreeMap::new();
     for name in names {
         let ObjectName::Split { parent, children } = *name else { continue };
         up.extend(children.map(|child| (child, (*name, vec![parent]))));

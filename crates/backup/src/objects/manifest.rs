@@ -4,13 +4,13 @@
 //!
 //! Tested by `backups/tests.rs`.
 
-use super::{ObjectError, Objects};
+use super::{ObjectError, Objects, confirm_absence};
 use meridian_archive::{Manifest, ObjectName, Pin, Subject, TableMeta, partition_of};
 use meridian_base::{BackupId, PartitionId, boxed};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-pub(super) struct View {
+pub(super) struct ManifestView {
     backup: BackupId,
     manifest: Manifest,
     table: Objects,
@@ -25,7 +25,8 @@ impl Objects {
         Ok(plain.map(|plain| Manifest::decode(&object, &plain)).transpose()?)
     }
 
-    /// If they are those of a backup with a manifest, returns its description and presents its objects from now on.
+    /// If these objects belong to a backup with a manifest, returns its description and reads through the manifest from
+    /// now on.
     #[boxed]
     pub(super) async fn open_manifest(&self) -> Result<Option<TableMeta>, ObjectError> {
         let Subject::Backup(backup) = self.subject() else { return Ok(None) };
@@ -33,8 +34,12 @@ impl Objects {
             && let Some(manifest) = self.manifest().await?
         {
             let table = self.sibling(Subject::Table(manifest.table));
-            let _ =
-                self.view.set(Box::new(View { backup, manifest, table, pins: Mutex::default() }));
+            let _ = self.view.set(Box::new(ManifestView {
+                backup,
+                manifest,
+                table,
+                pins: Mutex::default(),
+            }));
         }
         Ok(self.view.get().map(|view| view.manifest.meta.clone()))
     }
@@ -43,22 +48,23 @@ impl Objects {
     pub(crate) async fn delete_backup(&self) -> Result<(), ObjectError> {
         let mut names = self.list("").await?;
         names.retain(|name| !matches!(name, ObjectName::Key { .. }));
-        let (marks, rest): (Vec<_>, Vec<_>) = names
+        let (completion_markers, rest): (Vec<_>, Vec<_>) = names
             .into_iter()
             .partition(|name| matches!(name, ObjectName::Meta { .. } | ObjectName::Manifest));
-        self.delete(&marks).await?;
+        self.delete(&completion_markers).await?;
         self.delete(&rest).await?;
         self.delete_all().await
     }
 
     /// Reads a pin of this table, which must exist.
     pub(crate) async fn pin(&self, name: &ObjectName) -> Result<Pin, ObjectError> {
-        let plain = self.download(name, None).await?.ok_or_else(|| self.gone(name))?;
+        let plain = confirm_absence(|| self.download(name, None)).await?;
+        let plain = plain.ok_or_else(|| self.missing_object_error(name))?;
         Ok(Pin::decode(&self.name_of(name), &plain)?)
     }
 }
 
-impl View {
+impl ManifestView {
     /// The table's objects, for a name that is stored among them.
     pub(super) fn holder_of(&self, name: &ObjectName) -> Option<&Objects> {
         matches!(name, ObjectName::BaseBackupChunk { .. } | ObjectName::Log { .. })
@@ -71,11 +77,11 @@ impl View {
     ) -> Result<Option<Arc<Pin>>, ObjectError> {
         let name = partition.and_then(|partition| self.manifest.pin(self.backup, partition));
         let Some((partition, name)) = partition.zip(name) else { return Ok(None) };
-        if let Some(known) = self.pins.lock().expect("no holder panics").get(&partition) {
+        if let Some(known) = self.pins.lock().expect("the lock is not poisoned").get(&partition) {
             return Ok(Some(Arc::clone(known)));
         }
         let pin = Arc::new(self.table.pin(&name).await?);
-        self.pins.lock().expect("no holder panics").insert(partition, Arc::clone(&pin));
+        self.pins.lock().expect("the lock is not poisoned").insert(partition, Arc::clone(&pin));
         Ok(Some(pin))
     }
 
@@ -96,7 +102,7 @@ impl View {
                 .find(|split| split.name() == *name)
                 .map(|it| it.encode()),
             (ObjectName::Watermark { .. }, Some(pin)) => Some(pin.watermark.encode()),
-            (_, Some(pin)) if pin.end() == Some(*name) => pin.base.map(|base| base.encode()),
+            (_, Some(pin)) if pin.end_name() == Some(*name) => pin.base.map(|base| base.encode()),
             _ => None,
         })
     }
@@ -109,7 +115,7 @@ impl View {
             (Some(pin), "log") => pin.segments.clone(),
             (Some(pin), "base") => {
                 let chunks = pin.objects().filter(|name| name.range().is_none());
-                chunks.chain(pin.end()).map(|name| (name, 0)).collect()
+                chunks.chain(pin.end_name()).map(|name| (name, 0)).collect()
             }
             _ if under == "splits" => {
                 self.manifest.splits.iter().map(|split| (split.name(), 0)).collect()

@@ -7,12 +7,13 @@
 //!
 //! Tested by `objects/tests.rs`.
 
-/// Logs and counts that an object is not as it was put.
-pub fn note_damaged(why: &ArchiveError) {
-    tracing::warn!(%why, "the archive is damaged");
+/// Logs and counts a damaged object.
+pub fn log_damage(error: &ArchiveError) {
+    tracing::warn!(why = %error, "the archive is damaged");
     metrics::counter!("meridian_archive_damaged_total").increment(1);
 }
 
+mod absence;
 mod bundles;
 mod clock_steps;
 mod keys;
@@ -23,24 +24,26 @@ mod pins;
 mod tests;
 mod watermarks;
 
-pub(crate) use bundles::Located;
-pub use watermarks::extent;
+pub(crate) use absence::confirm_absence;
+pub(crate) use bundles::LocatedSegment;
+pub(crate) use keys::KeyUse;
+pub use watermarks::watermark_order;
 
 use crate::restore::rate_limit::RateLimit;
-use crate::store::{Retry, Store, StoreError, Wanted};
+use crate::store::{DownloadRequest, Retry, Store, StoreError};
 use crate::workspace::Workspace;
 use futures_util::stream;
 use futures_util::stream::StreamExt;
 use meridian_archive::{
     ArchiveError, BaseBackupEnd, DataKey, MasterKey, NONCE_BYTES, ObjectName, Prefix, Sealed,
-    Subject, TableMeta, seal, unbroken,
+    Subject, TableMeta, bases_since_last_gap, seal,
 };
 use meridian_base::{Clock, PartitionId, Position, boxed};
 use meridian_derive::ThreadSafe;
 use meridian_runtime as rt;
 use object_store::path::Path;
 use object_store::{ObjectMeta, PutMode};
-pub(crate) use pins::MARKER_MS;
+pub(crate) use pins::{DELETION_MARKER_TTL_MS, RecordedBackups};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -49,12 +52,12 @@ use std::time::Duration;
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The approximate size of a full segment or chunk.
 pub const OBJECT_BYTES: u64 = 4 * 1024 * 1024;
-/// Most changes that one segment holds.
+/// The maximum number of changes in a segment.
 pub const SEGMENT_CHANGES_MAX: u64 = 1024 * 1024;
 /// An object up to this size is sealed and opened without a thread switch.
 const INLINE_BYTES_MAX: usize = 4096;
-/// Ends of bases that are read at a time.
-const ENDS_AHEAD: usize = 16;
+/// The number of base backup end records that are read concurrently.
+const END_READS_AT_ONCE: usize = 16;
 
 /// Why an object cannot be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -62,13 +65,13 @@ pub enum ObjectError {
     /// The store refuses or fails.
     #[error("the object store: {0}")]
     Store(#[from] object_store::Error),
-    /// It does not answer.
+    /// The store does not respond.
     #[error("the object store did not respond within {} s", 2 * STALL_TIMEOUT.as_secs())]
-    Silent,
-    /// What is there is damaged, or cannot be opened.
+    Unresponsive,
+    /// An object is damaged or cannot be decrypted.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    /// The local disk, not the archive.
+    /// An I/O error on the local disk.
     #[error("a temporary file in the data directory: {0}")]
     Spill(std::io::Error),
 }
@@ -77,35 +80,35 @@ impl From<StoreError> for ObjectError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Failed(error) => ObjectError::Store(error),
-            StoreError::Stalled => ObjectError::Silent,
+            StoreError::Stalled => ObjectError::Unresponsive,
         }
     }
 }
 
-/// Which ends of bases are read first. Positions and times of bases ascend together.
+/// The order in which the end records of base backups are read. Their positions and times ascend together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum First {
-    /// Those of the oldest bases.
+pub enum ReadFirst {
     Oldest,
-    /// Those of the newest.
     Newest,
 }
 
-/// What there is of a partition's bases.
+/// The stored base backups of a partition.
 pub struct BaseBackups {
     /// The names of all of their objects, in order.
     pub names: Vec<ObjectName>,
-    /// What their ends hold, as far as they were read.
+    /// The end records that were read.
     pub ends: Vec<BaseBackupEnd>,
-    /// What is wrong with an end that cannot be read.
+    /// The error of an end record that cannot be read.
     pub damaged: Option<ArchiveError>,
 }
 
-/// Tells what is wrong with an object from what is wrong with the store or the key.
-pub fn as_put<T>(read: Result<T, ObjectError>) -> Result<Result<T, ArchiveError>, ObjectError> {
+/// Separates damage to an object (the inner error) from a failure of the store or the key (the outer error).
+pub fn separate_damage<T>(
+    read: Result<T, ObjectError>,
+) -> Result<Result<T, ArchiveError>, ObjectError> {
     match read {
         Ok(read) => Ok(Ok(read)),
-        Err(ObjectError::Archive(error)) if error.is_of_object() => Ok(Err(error)),
+        Err(ObjectError::Archive(error)) if error.is_caused_by_object() => Ok(Err(error)),
         Err(error) => Err(error),
     }
 }
@@ -119,18 +122,20 @@ pub struct Objects {
     prefix: Prefix,
     clock: Arc<dyn Clock>,
     keys: Mutex<BTreeMap<u32, DataKey>>,
-    /// What holds back who reads them; none for as fast as it goes.
+    /// Throttles reads; `None` for no limit.
     rate_limit: Option<Arc<RateLimit>>,
     /// Chunks of bases that cannot be read, and why.
     unreadable: Mutex<BTreeMap<ObjectName, ArchiveError>>,
-    lists: tokio::sync::Mutex<Option<Arc<watermarks::Lists>>>,
-    /// Set once [`Objects::meta`] has found that they are those of a backup with a manifest.
-    view: OnceLock<Box<manifest::View>>,
+    lists: tokio::sync::Mutex<Option<Arc<watermarks::NodeWatermarks>>>,
+    /// Set once [`Objects::meta`] has found that these objects belong to a backup with a manifest.
+    view: OnceLock<Box<manifest::ManifestView>>,
+    /// Present for the archive of this node's region.
+    recorded_backups: Option<Arc<RecordedBackups>>,
 }
 
-pub(crate) fn nonce() -> [u8; NONCE_BYTES] {
+pub(crate) fn random_nonce() -> [u8; NONCE_BYTES] {
     let mut nonce = [0; NONCE_BYTES];
-    rt::fill(&mut nonce);
+    rt::fill_random(&mut nonce);
     nonce
 }
 
@@ -143,7 +148,8 @@ impl Objects {
         prefix: Prefix,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let (keys, unreadable) = (Mutex::default(), Mutex::default());
+        let keys = Mutex::default();
+        let unreadable = Mutex::default();
         let lists = tokio::sync::Mutex::default();
         Objects {
             store,
@@ -156,28 +162,30 @@ impl Objects {
             unreadable,
             lists,
             view: OnceLock::new(),
+            recorded_backups: None,
         }
     }
 
-    /// The same, for a restore that is held back.
-    pub fn held_to(self, rate_limit: Option<Arc<RateLimit>>) -> Self {
+    /// Throttles reads, for a restore.
+    pub fn with_rate_limit(self, rate_limit: Option<Arc<RateLimit>>) -> Self {
         Objects { rate_limit, ..self }
     }
 
-    /// The same, for uploading in a storage class.
+    /// Sets the storage class of uploads.
     pub(crate) fn with_storage_class(self, class: Option<String>) -> Self {
         Objects { store: self.store.with_storage_class(class), ..self }
     }
 
     /// The objects that concern all tables of the same region.
-    fn of_region(&self) -> Objects {
+    fn region_objects(&self) -> Objects {
         self.sibling(Subject::REGION)
     }
 
     /// The objects of another subject of the same region.
     pub(crate) fn sibling(&self, subject: Subject) -> Objects {
         let prefix = Prefix { subject, ..self.prefix.clone() };
-        let (workspace, clock) = (Arc::clone(&self.workspace), Arc::clone(&self.clock));
+        let workspace = Arc::clone(&self.workspace);
+        let clock = Arc::clone(&self.clock);
         Objects::new(self.store.clone(), workspace, self.master.clone(), prefix, clock)
     }
 
@@ -185,17 +193,17 @@ impl Objects {
         &self.workspace
     }
 
-    /// What they are of.
+    /// The table or backup that the objects belong to.
     pub fn subject(&self) -> Subject {
         self.prefix.subject
     }
 
-    /// What the names of all of them begin with.
+    /// The common prefix of the objects' names.
     pub fn prefix(&self) -> String {
         self.prefix.to_string()
     }
 
-    /// An object's whole name.
+    /// The full name of an object, including the prefix.
     pub fn name_of(&self, name: &ObjectName) -> String {
         let shared = self.view.get().and_then(|view| view.holder_of(name));
         shared.unwrap_or(self).prefix.object(name)
@@ -213,15 +221,21 @@ impl Objects {
     ) -> Result<Option<Vec<u8>>, ObjectError> {
         let retry = if bulk_bytes.is_some() { Retry::Persistently } else { Retry::Once };
         let expected_bytes = bulk_bytes.unwrap_or(0);
-        let wanted = Wanted { range: None, e_tag: None, expected_bytes, retry };
+        let wanted = DownloadRequest { range: None, e_tag: None, expected_bytes, retry };
         Ok(self.store.get(&self.path(name), wanted).await?.map(|download| download.bytes))
     }
 
     /// Requests the first byte of an object.
     pub(crate) async fn probe(&self, name: &ObjectName) -> Result<(), ObjectError> {
-        let wanted =
-            Wanted { range: Some(0..1), e_tag: None, expected_bytes: 0, retry: Retry::Once };
-        self.store.get(&self.path(name), wanted).await?.map(drop).ok_or_else(|| self.gone(name))
+        let path = self.path(name);
+        let wanted = || DownloadRequest {
+            range: Some(0..1),
+            e_tag: None,
+            expected_bytes: 0,
+            retry: Retry::Once,
+        };
+        let found = confirm_absence(|| self.store.get(&path, wanted())).await?;
+        found.map(drop).ok_or_else(|| self.missing_object_error(name))
     }
 
     /// The bytes of an object as they are stored.
@@ -238,19 +252,20 @@ impl Objects {
         plain: Vec<u8>,
     ) -> Result<Vec<u8>, ObjectError> {
         let key = self.current_key().await?;
-        let (whole, nonce) = (self.name_of(name), nonce());
+        let full_name = self.name_of(name);
+        let nonce = random_nonce();
         if plain.len() <= INLINE_BYTES_MAX {
-            return Ok(seal(&key, &whole, nonce, &plain));
+            return Ok(seal(&key, &full_name, nonce, &plain));
         }
-        Ok(rt::blocking(move || seal(&key, &whole, nonce, &plain)).await)
+        Ok(rt::blocking(move || seal(&key, &full_name, nonce, &plain)).await)
     }
 
     async fn open(&self, name: &ObjectName, sealed: Vec<u8>) -> Result<Vec<u8>, ObjectError> {
-        let whole = self.name_of(name);
+        let full_name = self.name_of(name);
         let is_small = sealed.len() <= INLINE_BYTES_MAX;
-        let sealed = Sealed::check(&whole, sealed)?;
+        let sealed = Sealed::check(&full_name, sealed)?;
         let key = self.stored_key(sealed.key_number()).await?;
-        let open = move || sealed.open(key.as_ref(), &whole);
+        let open = move || sealed.open(key.as_ref(), &full_name);
         Ok(if is_small { open() } else { rt::blocking(open).await }?)
     }
 
@@ -260,7 +275,7 @@ impl Objects {
         label: &str,
         plain: &[u8],
     ) -> Result<Vec<u8>, ObjectError> {
-        Ok(seal(&self.current_key().await?, label, nonce(), plain))
+        Ok(seal(&self.current_key().await?, label, random_nonce(), plain))
     }
 
     pub(crate) async fn open_value(
@@ -304,21 +319,21 @@ impl Objects {
 
     /// Reads and opens an object; none when there is no such object.
     pub async fn get(&self, name: &ObjectName) -> Result<Option<Vec<u8>>, ObjectError> {
-        self.throttled(name, None).await
+        self.get_throttled(name, None).await
     }
 
-    async fn throttled(
+    async fn get_throttled(
         &self,
         name: &ObjectName,
         bulk_bytes: Option<u64>,
     ) -> Result<Option<Vec<u8>>, ObjectError> {
         match &self.rate_limit {
-            Some(rate_limit) => rate_limit.read(self.opened(name, bulk_bytes)).await,
-            None => self.opened(name, bulk_bytes).await,
+            Some(rate_limit) => rate_limit.read(self.get_plaintext(name, bulk_bytes)).await,
+            None => self.get_plaintext(name, bulk_bytes).await,
         }
     }
 
-    async fn opened(
+    async fn get_plaintext(
         &self,
         name: &ObjectName,
         bulk_bytes: Option<u64>,
@@ -338,23 +353,26 @@ impl Objects {
         Ok(Some(self.open(name, sealed).await?))
     }
 
-    /// Reads and opens an object that is to be there.
-    pub async fn must(&self, name: &ObjectName) -> Result<Vec<u8>, ObjectError> {
-        self.get(name).await?.ok_or_else(|| self.gone(name))
+    /// Reads and decrypts an object. A missing object counts as damage.
+    pub async fn get_required(&self, name: &ObjectName) -> Result<Vec<u8>, ObjectError> {
+        confirm_absence(|| self.get(name)).await?.ok_or_else(|| self.missing_object_error(name))
     }
 
-    /// The same for a segment or chunk of about `stored_bytes` that is one of many, so that it is retried
-    /// persistently.
-    pub async fn must_get_bulk(
+    /// Like [`Objects::get_required`], with persistent retries, for one of many segments or chunks of about
+    /// `stored_bytes`.
+    pub async fn get_required_bulk(
         &self,
         name: &ObjectName,
         stored_bytes: u64,
     ) -> Result<Vec<u8>, ObjectError> {
-        self.throttled(name, Some(stored_bytes)).await?.ok_or_else(|| self.gone(name))
+        confirm_absence(|| self.get_throttled(name, Some(stored_bytes)))
+            .await?
+            .ok_or_else(|| self.missing_object_error(name))
     }
 
-    pub(crate) fn gone(&self, name: &ObjectName) -> ObjectError {
-        let (object, what) = (self.name_of(name), "it does not exist".to_owned());
+    pub(crate) fn missing_object_error(&self, name: &ObjectName) -> ObjectError {
+        let object = self.name_of(name);
+        let what = "it does not exist".to_owned();
         ArchiveError::Damaged { object, offset: 0, what }.into()
     }
 
@@ -363,8 +381,7 @@ impl Objects {
         Ok(self.list_sizes(under, None).await?.into_iter().map(|(name, _)| name).collect())
     }
 
-    /// The same, each with its size in the store, in bytes; where `after` is stated, only those whose whole
-    /// names come after it.
+    /// Like [`Objects::list`], with each object's stored size. With `after`, lists only the full names that follow it.
     async fn list_sizes(
         &self,
         under: &str,
@@ -391,13 +408,13 @@ impl Objects {
         Ok(sized.into_iter().map(|(name, _)| name).collect())
     }
 
-    /// The same, each with its size in the store, in bytes.
+    /// Like [`Objects::segments`], with each segment's stored size.
     pub async fn segment_sizes(
         &self,
         partition: PartitionId,
         after: Position,
     ) -> Result<Vec<(ObjectName, u64)>, ObjectError> {
-        // One that begins before this position ends before the other.
+        // A segment that begins before `first` cannot extend beyond `after`.
         let first = Position(after.0.saturating_sub(SEGMENT_CHANGES_MAX).max(1));
         let before = self.path(&ObjectName::Log { partition, first, last: first });
         let under = format!("{}log", ObjectName::partition_prefix(partition));
@@ -408,28 +425,29 @@ impl Objects {
     }
 
     /// The names of all objects of a partition's bases, in order.
-    pub async fn names_of_bases(&self, of: PartitionId) -> Result<Vec<ObjectName>, ObjectError> {
-        self.list(&format!("{}base", ObjectName::partition_prefix(of))).await
+    pub async fn base_backup_names(&self, of: PartitionId) -> Result<Vec<ObjectName>, ObjectError> {
+        self.list_confirmed(&format!("{}base", ObjectName::partition_prefix(of))).await
     }
 
-    /// The objects of a partition's bases, and what their ends hold, read in an order until that is
-    /// enough: there may be thousands. An end that is damaged makes its base an unfinished one.
+    /// Lists a partition's base backups, and reads their end records in the given order until `enough` returns true,
+    /// because there may be thousands. A base backup with a damaged end record counts as unfinished.
     pub async fn bases(
         &self,
         partition: PartitionId,
-        first: First,
+        first: ReadFirst,
         enough: impl Fn(&BaseBackups) -> bool + Send,
     ) -> Result<BaseBackups, ObjectError> {
-        let names = self.names_of_bases(partition).await?;
+        let names = self.base_backup_names(partition).await?;
         let is_end = |name: &&ObjectName| matches!(name, ObjectName::BaseBackupEnd { .. });
-        let mut of_ends: Vec<ObjectName> = names.iter().filter(is_end).copied().collect();
-        if first == First::Newest {
-            of_ends.reverse();
+        let mut end_names: Vec<ObjectName> = names.iter().filter(is_end).copied().collect();
+        if first == ReadFirst::Newest {
+            end_names.reverse();
         }
         let mut bases = BaseBackups { names, ends: Vec::new(), damaged: None };
-        let mut read = stream::iter(of_ends).map(|name| self.base_end(name)).buffered(ENDS_AHEAD);
+        let mut read =
+            stream::iter(end_names).map(|name| self.base_end(name)).buffered(END_READS_AT_ONCE);
         while let Some(end) = read.next().await {
-            match as_put(end)? {
+            match separate_damage(end)? {
                 Ok(end) => bases.ends.push(end),
                 Err(error) => bases.damaged = Some(error),
             }
@@ -441,33 +459,33 @@ impl Objects {
         Ok(bases)
     }
 
-    /// Notes that a chunk of a base cannot be read: later plans do without that base.
-    pub fn note_unreadable(&self, chunk: ObjectName, why: ArchiveError) {
-        self.unreadable.lock().expect("no holder panics").insert(chunk, why);
+    /// Records that a chunk is unreadable, so that later restore plans avoid its base backup.
+    pub fn record_unreadable(&self, chunk: ObjectName, error: ArchiveError) {
+        self.unreadable.lock().expect("the lock is not poisoned").insert(chunk, error);
     }
 
-    /// What was noted so of a partition.
+    /// The chunks of a partition that were recorded as unreadable.
     pub fn unreadable(&self, of: PartitionId) -> BTreeMap<ObjectName, ArchiveError> {
-        let noted = self.unreadable.lock().expect("no holder panics");
+        let noted = self.unreadable.lock().expect("the lock is not poisoned");
         let of_partition = noted.iter().filter(|(name, _)| name.partition() == Some(of));
-        of_partition.map(|(name, why)| (*name, why.clone())).collect()
+        of_partition.map(|(name, error)| (*name, error.clone())).collect()
     }
 
-    /// Forgets it: somebody may put back what is damaged.
+    /// Clears the record of a partition's unreadable chunks, because an operator may replace them.
     pub fn forget_unreadable(&self, of: PartitionId) {
-        let mut noted = self.unreadable.lock().expect("no holder panics");
+        let mut noted = self.unreadable.lock().expect("the lock is not poisoned");
         noted.retain(|name, _| name.partition() != Some(of));
     }
 
-    /// The end of the first base since which nothing is lost, among the objects of a partition's bases; none
-    /// without a base. Error: all there are are damaged.
+    /// The end record of the first base backup since the last gap among `names`, if there is one. Fails if all such end
+    /// records are damaged.
     pub async fn first_base(
         &self,
         names: &[ObjectName],
     ) -> Result<Option<BaseBackupEnd>, ObjectError> {
         let mut damaged = None;
-        for name in unbroken(names) {
-            match as_put(self.base_end(name).await)? {
+        for name in bases_since_last_gap(names) {
+            match separate_damage(self.base_end(name).await)? {
                 Ok(end) => return Ok(Some(end)),
                 Err(error) => damaged = Some(error),
             }
@@ -476,17 +494,17 @@ impl Objects {
     }
 
     pub(crate) async fn base_end(&self, name: ObjectName) -> Result<BaseBackupEnd, ObjectError> {
-        Ok(BaseBackupEnd::decode(&self.name_of(&name), &self.must(&name).await?)?)
+        Ok(BaseBackupEnd::decode(&self.name_of(&name), &self.get_required(&name).await?)?)
     }
 
-    /// What the table was at a time: the newest description of then or before, or else the first.
+    /// The table's description at a time: the newest one up to that time, or else the oldest.
     #[boxed]
     pub async fn meta(&self, at_ms: u64) -> Result<Option<TableMeta>, ObjectError> {
         let names = self.list("meta").await?;
         let before =
             |name: &&ObjectName| matches!(name, ObjectName::Meta { at_ms: at } if *at <= at_ms);
         match names.iter().rfind(before).or(names.first()) {
-            Some(name) => Ok(Some(self.described(name).await?)),
+            Some(name) => Ok(Some(self.read_meta(name).await?)),
             None => self.open_manifest().await,
         }
     }
@@ -494,44 +512,44 @@ impl Objects {
     /// All descriptions that can be read, oldest first.
     pub async fn metas(&self) -> Result<Vec<TableMeta>, ObjectError> {
         let mut metas = Vec::new();
-        for name in self.list("meta").await? {
-            metas.extend(as_put(self.described(&name).await)?.ok());
+        for name in self.list_confirmed("meta").await? {
+            metas.extend(separate_damage(self.read_meta(&name).await)?.ok());
         }
         Ok(metas)
     }
 
-    /// The newest description and since when it holds, ms since the Unix epoch, or what is wrong with it.
+    /// The start time of the newest description, in ms since the Unix epoch, with the description or its damage.
     pub async fn last_meta(
         &self,
     ) -> Result<Option<(u64, Result<TableMeta, ArchiveError>)>, ObjectError> {
         let Some(name @ ObjectName::Meta { at_ms }) = self.list("meta").await?.pop() else {
             return Ok(None);
         };
-        Ok(Some((at_ms, as_put(self.described(&name).await)?)))
+        Ok(Some((at_ms, separate_damage(self.read_meta(&name).await)?)))
     }
 
-    async fn described(&self, name: &ObjectName) -> Result<TableMeta, ObjectError> {
-        Ok(TableMeta::decode(&self.name_of(name), &self.must(name).await?)?)
+    async fn read_meta(&self, name: &ObjectName) -> Result<TableMeta, ObjectError> {
+        Ok(TableMeta::decode(&self.name_of(name), &self.get_required(name).await?)?)
     }
 
     /// Verifies that the store holds the last uploaded version of an object, uploads it again if
     /// not, and returns the problem it found.
-    pub async fn keep(
+    pub async fn verify_or_reupload(
         &self,
         name: &ObjectName,
         plain: Vec<u8>,
     ) -> Result<Option<ArchiveError>, ObjectError> {
-        let wrong = match as_put(self.must(name).await)? {
+        let found_damage = match separate_damage(self.get_required(name).await)? {
             Ok(found) if found == plain => return Ok(None),
             Ok(_) => ArchiveError::Damaged {
                 object: self.name_of(name),
                 offset: 0,
                 what: "it differs from the last upload".to_owned(),
             },
-            Err(wrong) => wrong,
+            Err(found_damage) => found_damage,
         };
         self.put(name, plain).await?;
-        Ok(Some(wrong))
+        Ok(Some(found_damage))
     }
 
     /// Deletes everything of a backup or of its copy. The objects of a table may be pinned.

@@ -1,7 +1,7 @@
 //! Tests of `objects`: which data keys are made, and which are used; listings.
 
 use crate::objects::*;
-use crate::store::Traffic;
+use crate::store::TrafficLimits;
 use crate::workspace::MEMORY_BYTES_DEFAULT;
 use meridian_base::TableId;
 use object_store::memory::InMemory;
@@ -34,7 +34,7 @@ impl World {
         let subject = Subject::Table(TableId(9));
         let prefix = Prefix { cluster: "c".into(), region: "r".into(), subject };
         let master = MasterKey::new([master; 32]);
-        let store = Store::new(Arc::clone(&self.store) as _, Traffic::new(STALL_TIMEOUT));
+        let store = Store::new(Arc::clone(&self.store) as _, TrafficLimits::new(STALL_TIMEOUT));
         let workspace = Workspace::new(MEMORY_BYTES_DEFAULT, None);
         Objects::new(store, workspace, master, prefix, Arc::clone(&self.wall) as _)
     }
@@ -55,7 +55,8 @@ fn meta(at_ms: u64) -> ObjectName {
 #[tokio::test]
 async fn a_data_key_is_followed_by_another_in_time_and_opens_what_it_sealed() {
     let world = World::new();
-    let (one, other) = (world.objects(1), world.objects(1));
+    let one = world.objects(1);
+    let other = world.objects(1);
     one.put(&meta(1), b"first".to_vec()).await.unwrap();
     other.put(&meta(2), b"second".to_vec()).await.unwrap();
     world.pass(29);
@@ -67,7 +68,7 @@ async fn a_data_key_is_followed_by_another_in_time_and_opens_what_it_sealed() {
     assert_eq!(world.keys().await, 2);
     let fresh = world.objects(1);
     for (at_ms, plain) in [(1, "first"), (3, "third"), (5, "fifth")] {
-        assert_eq!(fresh.must(&meta(at_ms)).await.unwrap(), plain.as_bytes());
+        assert_eq!(fresh.get_required(&meta(at_ms)).await.unwrap(), plain.as_bytes());
     }
     fresh.put(&meta(6), Vec::new()).await.unwrap();
     assert_eq!(world.keys().await, 2);
@@ -90,17 +91,21 @@ async fn a_lost_key_is_not_replaced_under_its_number_and_another_master_key_make
     let lost = world.objects(1).list("keys").await.unwrap()[0];
     one.delete(&[lost]).await.unwrap();
     world.objects(1).put(&meta(3), b"third".to_vec()).await.unwrap();
-    assert!(one.keep_keys().await.unwrap().is_some(), "who has it puts it there again");
+    assert!(
+        one.verify_and_repair_keys().await.unwrap().is_some(),
+        "who has it puts it there again"
+    );
     let fresh = world.objects(1);
-    assert_eq!(fresh.must(&meta(1)).await.unwrap(), b"first");
-    assert_eq!(fresh.must(&meta(3)).await.unwrap(), b"third");
+    assert_eq!(fresh.get_required(&meta(1)).await.unwrap(), b"first");
+    assert_eq!(fresh.get_required(&meta(3)).await.unwrap(), b"third");
     assert_eq!(world.keys().await, 2);
 }
 
 #[tokio::test]
 async fn a_long_listing_may_take_longer_than_one_call() {
     let world = World::new();
-    let (partition, changes) = (PartitionId(16), 40);
+    let partition = PartitionId(16);
+    let changes = 40;
     let name = |first: u64| ObjectName::Log {
         partition,
         first: Position(first),
@@ -115,7 +120,7 @@ async fn a_long_listing_may_take_longer_than_one_call() {
     let config = ThrottleConfig { wait_list_per_entry, ..ThrottleConfig::default() };
     let mut slow = world.objects(1);
     let throttled = Arc::new(ThrottledStore::new(world.store.fork(), config));
-    slow.store = Store::new(throttled, Traffic::new(Duration::from_millis(100)));
+    slow.store = Store::new(throttled, TrafficLimits::new(Duration::from_millis(100)));
     assert_eq!(slow.segments(partition, Position(0)).await.unwrap(), names);
     // Of those that end before a position only the last may be listed.
     for (after, expected) in [(1, 0), (SEGMENT_CHANGES_MAX, 1), (5 * SEGMENT_CHANGES_MAX + 7, 5)] {

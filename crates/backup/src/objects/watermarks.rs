@@ -3,7 +3,7 @@
 //!
 //! Tested by `cluster_tests/backup/bundles.rs` and `cluster_tests/sleep/followed.rs`.
 
-use super::{Located, ObjectError, Objects, as_put, note_damaged};
+use super::{LocatedSegment, ObjectError, Objects, confirm_absence, log_damage, separate_damage};
 use futures_util::future::{try_join, try_join_all};
 use meridian_archive::{LogSegment, ObjectName, SleepingWatermarks, Subject, Watermark};
 use meridian_base::{PartitionId, Position};
@@ -12,49 +12,57 @@ use object_store::ObjectMeta;
 use object_store::path::Path;
 use std::sync::Arc;
 
-/// A watermark that is younger was just stored by the partition's leader: no list is read for it.
+/// A watermark younger than this was just stored by the partition's leader, so the nodes' lists are not read.
 const AWAKE_MS: u64 = 1_500;
 
 /// The watermark lists and the bundles of a region's nodes.
-pub(super) struct Lists {
+pub(super) struct NodeWatermarks {
     began: rt::Instant,
     lists: Vec<SleepingWatermarks>,
     bundles: Vec<(ObjectName, u64)>,
 }
 
 /// Orders watermarks. The position comes first: a time may be from clocks that were set back since.
-pub fn extent(mark: &Watermark) -> (Position, u64) {
+pub fn watermark_order(mark: &Watermark) -> (Position, u64) {
     (mark.position, mark.commit_ms)
 }
 
 impl Objects {
     /// How far a partition is archived; none before its first watermark.
-    pub async fn watermark(&self, of: PartitionId) -> Result<Option<Watermark>, ObjectError> {
-        self.watermark_since(of, rt::now()).await
+    pub async fn watermark(
+        &self,
+        partition_id: PartitionId,
+    ) -> Result<Option<Watermark>, ObjectError> {
+        self.watermark_since(partition_id, rt::now()).await
     }
 
-    /// The same, from lists that were read at any time after `asked`.
+    /// Like [`Objects::watermark`], but may reuse lists that were read after `requested_at`.
     pub async fn watermark_since(
         &self,
-        of: PartitionId,
-        asked: rt::Instant,
+        partition_id: PartitionId,
+        requested_at: rt::Instant,
     ) -> Result<Option<Watermark>, ObjectError> {
-        let own = as_put(self.own_watermark(of).await)?;
+        let own = separate_damage(self.partition_watermark(partition_id).await)?;
         if let Ok(Some(own)) = own
             && self.clock.now_ms().abs_diff(own.commit_ms) < AWAKE_MS
         {
             return Ok(Some(own));
         }
-        match (own, self.listed_watermark(of, asked).await?) {
-            (Ok(Some(own)), Some(listed)) if extent(&own) >= extent(&listed) => Ok(Some(own)),
+        match (own, self.listed_watermark(partition_id, requested_at).await?) {
+            (Ok(Some(own)), Some(listed)) if watermark_order(&own) >= watermark_order(&listed) => {
+                Ok(Some(own))
+            }
             (own, None) => Ok(own?),
             (_, listed) => Ok(listed),
         }
     }
 
     /// The watermark that the partition's leader stored last.
-    pub async fn own_watermark(&self, of: PartitionId) -> Result<Option<Watermark>, ObjectError> {
-        let name = ObjectName::Watermark { partition: of };
+    pub async fn partition_watermark(
+        &self,
+        partition_id: PartitionId,
+    ) -> Result<Option<Watermark>, ObjectError> {
+        let name = ObjectName::Watermark { partition: partition_id };
         let plain = self.get(&name).await?;
         let read = plain.map(|plain| Watermark::decode(&self.name_of(&name), &plain)).transpose();
         Ok(read?)
@@ -63,10 +71,11 @@ impl Objects {
     /// When the partition's own watermark was uploaded; none if it is missing or the store does not tell.
     pub(crate) async fn watermark_upload_ms(
         &self,
-        of: PartitionId,
+        partition_id: PartitionId,
     ) -> Result<Option<u64>, ObjectError> {
-        let folder = Path::from(format!("{}/{}", self.prefix, ObjectName::partition_prefix(of)));
-        let path = self.path(&ObjectName::Watermark { partition: of });
+        let folder =
+            Path::from(format!("{}/{}", self.prefix, ObjectName::partition_prefix(partition_id)));
+        let path = self.path(&ObjectName::Watermark { partition: partition_id });
         let upload_ms = |object: ObjectMeta| {
             let ms = u64::try_from(object.last_modified.timestamp_millis()).ok()?;
             (object.location == path && ms > 0).then_some(ms)
@@ -76,23 +85,30 @@ impl Objects {
 
     async fn listed_watermark(
         &self,
-        of: PartitionId,
-        asked: rt::Instant,
+        partition_id: PartitionId,
+        requested_at: rt::Instant,
     ) -> Result<Option<Watermark>, ObjectError> {
         let Subject::Table(table) = self.subject() else { return Ok(None) };
-        let read = self.lists_since(asked).await?;
-        let listed = read.lists.iter().filter_map(|list| list.0.get(&of));
-        Ok(listed.filter(|(known, _)| *known == table).map(|(_, mark)| *mark).max_by_key(extent))
+        let read = self.lists_since(requested_at).await?;
+        let listed = read.lists.iter().filter_map(|list| list.0.get(&partition_id));
+        Ok(listed
+            .filter(|(known, _)| *known == table)
+            .map(|(_, mark)| *mark)
+            .max_by_key(watermark_order))
     }
 
-    /// Partitions that are asked about together share one reading of the lists.
-    async fn lists_since(&self, asked: rt::Instant) -> Result<Arc<Lists>, ObjectError> {
+    /// Concurrent requests for several partitions share one read of the lists.
+    async fn lists_since(
+        &self,
+        requested_at: rt::Instant,
+    ) -> Result<Arc<NodeWatermarks>, ObjectError> {
         let mut last = self.lists.lock().await;
-        if let Some(lists) = last.as_ref().filter(|lists| lists.began > asked) {
+        if let Some(lists) = last.as_ref().filter(|lists| lists.began > requested_at) {
             return Ok(Arc::clone(lists));
         }
-        let (began, region) = (rt::now(), self.of_region());
-        // In this order: an upgraded node deletes its list after it has stored bundles.
+        let began = rt::now();
+        let region = self.region_objects();
+        // Read the lists before the bundles, because an upgraded node deletes its list after it has stored bundles.
         let names = region.list("sleeping").await?.into_iter();
         let lists = try_join_all(names.map(|one| region.sleeping_list(one)));
         let (mut lists, bundles) = try_join(lists, region.bundle_names(None)).await?;
@@ -102,27 +118,27 @@ impl Objects {
         };
         let by_node = Vec::from_iter(bundles.chunk_by(|(a, _), (b, _)| node(a) == node(b)));
         lists.extend(
-            try_join_all(by_node.into_iter().map(|of| region.newest_watermarks(of))).await?,
+            try_join_all(by_node.into_iter().map(|names| region.newest_watermarks(names))).await?,
         );
-        Ok(Arc::clone(last.insert(Arc::new(Lists { began, lists, bundles }))))
+        Ok(Arc::clone(last.insert(Arc::new(NodeWatermarks { began, lists, bundles }))))
     }
 
     /// The nearest watermark that reaches a time, or else the furthest, and the bundled segments that the
     /// partition's own objects may lack up to there.
-    pub(crate) async fn reach(
+    pub(crate) async fn watermark_and_tail(
         &self,
-        of: PartitionId,
+        partition_id: PartitionId,
         at_ms: u64,
-    ) -> Result<(Option<Watermark>, Vec<Located>), ObjectError> {
-        let own = as_put(self.own_watermark(of).await)?;
+    ) -> Result<(Option<Watermark>, Vec<LocatedSegment>), ObjectError> {
+        let own = separate_damage(self.partition_watermark(partition_id).await)?;
         let (Subject::Table(table), stored) = (self.subject(), own.clone().ok().flatten()) else {
             return Ok((own?, Vec::new()));
         };
         if stored.is_some_and(|own| own.commit_ms >= at_ms) {
             return Ok((stored, Vec::new()));
         }
-        let asked = rt::now();
-        let Some(listed) = self.listed_watermark(of, asked).await? else {
+        let requested_at = rt::now();
+        let Some(listed) = self.listed_watermark(partition_id, requested_at).await? else {
             return Ok((own?, Vec::new()));
         };
         let after = stored.map(|own| own.position).unwrap_or_default();
@@ -130,11 +146,11 @@ impl Objects {
         if listed.position > after {
             let lists = self.lists.lock().await.clone();
             let names = lists.as_ref().map_or(&[][..], |lists| &lists.bundles);
-            for bundle in self.of_region().bundles(names).await? {
-                let wanted = bundle.segments_of(of).filter(|(segment, _)| {
+            for bundle in self.region_objects().bundles(names).await? {
+                let wanted = bundle.segments_of(partition_id).filter(|(segment, _)| {
                     segment.table == table && segment.watermark.position > after
                 });
-                tail.extend(wanted.map(|&(segment, offset)| Located {
+                tail.extend(wanted.map(|&(segment, offset)| LocatedSegment {
                     segment,
                     offset,
                     bundle: Arc::clone(&bundle),
@@ -143,37 +159,42 @@ impl Objects {
         }
         let nearer =
             tail.iter().map(|one| one.segment.watermark).filter(|it| it.commit_ms >= at_ms);
-        let furthest = stored.into_iter().chain([listed]).max_by_key(extent);
-        Ok((nearer.min_by_key(extent).or(furthest), tail))
+        let furthest = stored.into_iter().chain([listed]).max_by_key(watermark_order);
+        Ok((nearer.min_by_key(watermark_order).or(furthest), tail))
     }
 
     /// Copies what only the bundles and lists have of a partition that has no archiver any more into its own objects.
     pub(crate) async fn adopt_tail(&self, partition: PartitionId) -> Result<(), ObjectError> {
-        let own = as_put(self.own_watermark(partition).await)?;
-        // Its history was deleted.
+        let own = separate_damage(confirm_absence(|| self.partition_watermark(partition)).await)?;
+        // The partition's history was deleted.
         if matches!(own, Ok(None)) {
             return Ok(());
         }
-        let Ok((Some(furthest), mut tail)) = as_put(self.reach(partition, u64::MAX).await)? else {
+        let Ok((Some(furthest), mut tail)) =
+            separate_damage(self.watermark_and_tail(partition, u64::MAX).await)?
+        else {
             return Ok(());
         };
         tail.sort_by_key(|one| one.segment.first);
         let own = own.ok().flatten();
-        let (mut reached, mut changes) = (own, Vec::new());
+        let mut reached = own;
+        let mut changes = Vec::new();
         for one in tail {
-            let (object, end) = (self.name_of(&one.segment.name()), reached.map(|it| it.position));
+            let object = self.name_of(&one.segment.name());
+            let end = reached.map(|it| it.position);
             if end.is_some_and(|end| one.segment.first != end.next()) {
                 continue;
             }
-            let plain = as_put(self.bundled_segment(&one).await)?;
+            let plain = separate_damage(self.bundled_segment(&one).await)?;
             let segment = plain.and_then(|plain| LogSegment::decode(&object, &plain));
-            if let Ok(segment) = segment.inspect_err(note_damaged) {
+            if let Ok(segment) = segment.inspect_err(log_damage) {
                 changes.extend(segment.changes);
                 reached = Some(one.segment.watermark);
             }
         }
         if let Some((first, last)) = changes.first().zip(changes.last()) {
-            let (first, last) = (first.position, last.position);
+            let first = first.position;
+            let last = last.position;
             let segment = LogSegment { partition, first, last, changes };
             self.put(&ObjectName::Log { partition, first, last }, segment.encode()).await?;
         }
@@ -190,6 +211,6 @@ impl Objects {
             let Some(plain) = self.get(&name).await? else { return Ok(None) };
             Ok(Some(SleepingWatermarks::decode(&self.name_of(&name), &plain)?))
         };
-        Ok(as_put(read.await)?.inspect_err(note_damaged).ok().flatten().unwrap_or_default())
+        Ok(separate_damage(read.await)?.inspect_err(log_damage).ok().flatten().unwrap_or_default())
     }
 }

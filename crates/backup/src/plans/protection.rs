@@ -12,7 +12,8 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(5);
 
 pub fn list(node: &NodeContext) -> Vec<TableProtection> {
-    let (global, region) = (node.control.global_state(), node.control.region_state());
+    let global = node.control.global_state();
+    let region = node.control.region_state();
     if global.backup_plans().is_empty() && region.all_backups().is_empty() {
         return Vec::new();
     }
@@ -39,15 +40,17 @@ pub fn list(node: &NodeContext) -> Vec<TableProtection> {
                 damaged_backups: Vec::new(),
             }
         };
-    let mut rows =
-        Vec::from_iter(Planning::new(&global, &region, now_ms).protection().into_iter().map(row));
+    let mut rows = Vec::from_iter(
+        Planning::new(&global, &region, now_ms).table_protections().into_iter().map(row),
+    );
     for backup in region.backups().filter(|backup| backup.damage().is_some()) {
         let table = region.table_by_id(backup.table).map_or(&backup.table_name, |it| &it.name);
         let damaged_backups = vec![backup.id.0];
         match rows.iter_mut().find(|row| row.table == *table) {
             Some(row) => row.damaged_backups.extend(damaged_backups),
             None => {
-                let (region, table) = (node.options.region.clone(), table.clone());
+                let region = node.options.region.clone();
+                let table = table.clone();
                 rows.push(TableProtection { region, table, damaged_backups, ..Default::default() });
             }
         }
@@ -64,13 +67,15 @@ pub(crate) fn copy_error(backup: &BackupRecord) -> Option<String> {
 
 /// Runs until the node stops.
 pub async fn publish(node: Arc<NodeContext>) {
-    let mut shown = BTreeSet::new();
+    let mut published_tables = BTreeSet::new();
     loop {
         let rows = list(&node);
-        let before =
-            std::mem::replace(&mut shown, rows.iter().map(|row| row.table.clone()).collect());
+        let before = std::mem::replace(
+            &mut published_tables,
+            rows.iter().map(|row| row.table.clone()).collect(),
+        );
         let ended = before
-            .difference(&shown)
+            .difference(&published_tables)
             .map(|table| TableProtection { table: table.clone(), ..Default::default() });
         rows.into_iter().chain(ended).for_each(|row| set_gauges(&row));
         rt::sleep(INTERVAL).await;

@@ -11,8 +11,8 @@
 
 use crate::plans::state::Plans;
 use crate::restore::driver::{Driver, Procedure, Step};
-use crate::restore::error::{RestoreError, unavailable};
-use crate::restore::sources::Found;
+use crate::restore::error::{RestoreError, unavailable_error};
+use crate::restore::sources::ResolvedSource;
 use crate::restore::tables::Requester;
 use async_trait::async_trait;
 use meridian_admin::backend::RestoreKind;
@@ -27,7 +27,7 @@ use meridian_control::region::{
 };
 use meridian_control::table::TableStatus;
 use meridian_replica::health::observe::{Scope, observe_region};
-use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::leader_tasks::NextTick;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use meridian_runtime as rt;
 use std::sync::Arc;
@@ -38,17 +38,17 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const STALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Clients cannot use this name, and so cannot take it.
 const SCRATCH_TABLE: &str = "$restore-test";
-/// Three replicas, and as much again for compaction and indexes.
+/// The disk space needed per byte of a backup: three replicas, doubled to allow for compaction and indexes.
 const DISK_BYTES_PER_BYTE: u64 = 6;
 
 pub struct RestoreTests {
-    node: Arc<Plans>,
+    plans: Arc<Plans>,
     driver: Option<Driver<Tester>>,
 }
 
 impl RestoreTests {
-    pub fn new(node: Arc<Plans>) -> Self {
-        RestoreTests { node, driver: None }
+    pub fn new(plans: Arc<Plans>) -> Self {
+        RestoreTests { plans, driver: None }
     }
 }
 
@@ -58,15 +58,15 @@ impl RegionTask for RestoreTests {
         None
     }
 
-    async fn tick(&mut self, term: u64) -> Result<Next, String> {
-        if !self.node.archive.trusts_clock() {
+    async fn tick(&mut self, term: u64) -> Result<NextTick, String> {
+        if !self.plans.archive.trusts_clock() {
             self.driver = None;
             return Ok(Some(INTERVAL));
         }
         let driver = self.driver.get_or_insert_with(|| {
             let tester =
-                Tester { node: Arc::clone(&self.node), term, subject: None, scratch: None };
-            Driver::new(Arc::clone(&self.node.restores), term, tester)
+                Tester { plans: Arc::clone(&self.plans), term, current_test: None, scratch: None };
+            Driver::new(Arc::clone(&self.plans.restores), term, tester)
         });
         let is_due = driver.advance().await.map_err(|error| error.to_string())?;
         Ok(Some(if is_due { Duration::ZERO } else { INTERVAL }))
@@ -74,10 +74,10 @@ impl RegionTask for RestoreTests {
 }
 
 struct Tester {
-    node: Arc<Plans>,
+    plans: Arc<Plans>,
     term: u64,
     /// The test to which the last step belongs.
-    subject: Option<(BackupRecord, ScheduledRun)>,
+    current_test: Option<(BackupRecord, ScheduledRun)>,
     scratch: Option<Scratch>,
 }
 
@@ -111,15 +111,15 @@ impl Procedure for Tester {
     const RETRY_TIMEOUT: Duration = STALL_TIMEOUT;
 
     async fn next_step(&mut self) -> Result<Step, RestoreError> {
-        let region = self.node.control.region_state();
-        self.subject = None;
+        let region = self.plans.archive.node.control.region_state();
+        self.current_test = None;
         match region.tables().get(SCRATCH_TABLE) {
-            Some(scratch) => self.follow(&region, scratch.arc()),
+            Some(scratch) => self.next_step_for_scratch(&region, scratch.arc()),
             None => self.begin(&region).await,
         }
     }
 
-    async fn compared(
+    async fn record_comparison(
         &mut self,
         result: Comparison,
         partitions: usize,
@@ -133,16 +133,16 @@ impl Procedure for Tester {
     }
 
     async fn finish(&mut self) -> Result<(), RestoreError> {
-        self.record(self.scratch.as_ref().map_or(0, |it| it.restore_ms), None).await
+        self.record_result(self.scratch.as_ref().map_or(0, |it| it.restore_ms), None).await
     }
 
     async fn fail(&mut self, error: &RestoreError) -> Result<bool, RestoreError> {
-        let Some((backup, _)) = &self.subject else { return Ok(false) };
+        let Some((backup, _)) = &self.current_test else { return Ok(false) };
         // A previous leader, or an attempt with an unknown outcome, may have begun the test.
         if self.scratch.is_some()
             || !self.confirmed_state().await?.tables().contains_key(SCRATCH_TABLE)
         {
-            self.record(0, Some(format!("backup {}: {error}", backup.id.0))).await?;
+            self.record_result(0, Some(format!("backup {}: {error}", backup.id.0))).await?;
         }
         Ok(true)
     }
@@ -150,37 +150,45 @@ impl Procedure for Tester {
 
 impl Tester {
     async fn confirmed_state(&self) -> Result<Arc<RegionState>, RestoreError> {
-        let state = self.node.region_as_of_now().await;
-        state.ok_or_else(|| unavailable("the region group has no leader"))
+        let state = self.plans.archive.node.confirmed_region_state().await;
+        state.ok_or_else(|| unavailable_error("the region group has no leader"))
     }
 
-    fn source(&self, backup: &BackupRecord, vault: Option<&str>) -> Result<Found, RestoreError> {
-        let own = self.node.archive.own_archive();
-        let own = own.ok_or_else(|| unavailable("the region has no cluster"))?;
+    fn source(
+        &self,
+        backup: &BackupRecord,
+        vault: Option<&str>,
+    ) -> Result<ResolvedSource, RestoreError> {
+        let own = self.plans.archive.own_archive();
+        let own = own.ok_or_else(|| unavailable_error("the region has no cluster"))?;
         let owner = ArchiveOwner { vault: vault.map(str::to_owned), ..own };
-        self.node.restores.found_in(owner, Subject::Backup(backup.id))
+        self.plans.restores.resolve_source(owner, Subject::Backup(backup.id))
     }
 
     async fn begin(&mut self, region: &RegionState) -> Result<Step, RestoreError> {
         self.scratch = None;
-        let (global, now_ms) = (self.node.control.global_state(), self.node.options.clock.now_ms());
+        let global = self.plans.archive.node.control.global_state();
+        let now_ms = self.plans.archive.node.options.clock.now_ms();
         let has_tests = global.backup_plans().values().any(|it| it.settings.restore_test.is_some());
         let planning = has_tests.then(|| Planning::new(&global, region, now_ms));
         let Some(test) = planning.as_ref().and_then(Planning::due_test) else {
             return Ok(Step::Wait);
         };
-        self.subject = Some((test.backup.clone(), test.run));
-        let rooms = observe_region(&self.node, &Scope::Some(Vec::new())).await.room_bytes;
+        self.current_test = Some((test.backup.clone(), test.run));
+        let rooms =
+            observe_region(&self.plans.archive.node, &Scope::Some(Vec::new())).await.spare_bytes;
         let room = rooms.values().try_fold(0u64, |sum, room| Some(sum.saturating_add((*room)?)));
         let needed = test.backup.bytes.saturating_mul(DISK_BYTES_PER_BYTE);
         if let Some(room) = room.filter(|room| *room < needed) {
             // The sum omits the nodes that did not respond, and space may be freed.
-            return Err(unavailable(format!(
+            return Err(unavailable_error(format!(
                 "the scratch table needs {needed} bytes of disk space, and the region has {room}"
             )));
         }
-        if test.vault.is_none() && self.node.control.region_state().is_backup_read(test.backup) {
-            return Err(unavailable("the backup is being restored or copied"));
+        if test.vault.is_none()
+            && self.plans.archive.node.control.region_state().is_backup_in_use(test.backup)
+        {
+            return Err(unavailable_error("the backup is being restored or copied"));
         }
         Ok(Step::Create {
             source: self.source(test.backup, test.vault)?,
@@ -191,7 +199,7 @@ impl Tester {
         })
     }
 
-    fn follow(
+    fn next_step_for_scratch(
         &mut self,
         region: &RegionState,
         table: Arc<TableRecord>,
@@ -201,12 +209,12 @@ impl Tester {
             return Ok(Step::Wait);
         };
         let backup = restore.source.backup.and_then(|id| region.all_backups().get(&id));
-        let global = self.node.control.global_state();
+        let global = self.plans.archive.node.control.global_state();
         let has_plan = global.backup_plans().values().any(|plan| plan.id == run.plan);
         let Some(backup) = backup.filter(|it| has_plan && awaits_result(region, it, run)) else {
             return Ok(Step::Drop(table));
         };
-        self.subject = Some((backup.clone(), run));
+        self.current_test = Some((backup.clone(), run));
         self.scratch.take_if(|it| it.table != table.id);
         let scratch = self.scratch.get_or_insert_with(|| Scratch::new(table.id));
         let bytes = restore.progress.values().map(|part| part.bytes).sum();
@@ -226,11 +234,11 @@ impl Tester {
         };
         scratch.restore_ms = done_ms.saturating_sub(table.created_ms);
         match (scratch.is_compared, scratch.wrong, scratch.compared) {
-            (false, _, position) => Ok(Step::Compare {
+            (false, _, part_index) => Ok(Step::Compare {
                 table,
                 reference: self.source(backup, None)?,
                 with_live: false,
-                position,
+                part_index,
             }),
             (true, 0, _) => Ok(Step::Finish),
             (true, wrong, _) => {
@@ -239,8 +247,12 @@ impl Tester {
         }
     }
 
-    async fn record(&self, restore_ms: u64, error: Option<String>) -> Result<(), RestoreError> {
-        let Some((backup, run)) = &self.subject else { return Ok(()) };
+    async fn record_result(
+        &self,
+        restore_ms: u64,
+        error: Option<String>,
+    ) -> Result<(), RestoreError> {
+        let Some((backup, run)) = &self.current_test else { return Ok(()) };
         // The user may have deleted the backup during the comparison, or another leader may have ended the test.
         if !awaits_result(&*self.confirmed_state().await?, backup, *run) {
             return Ok(());
@@ -250,14 +262,20 @@ impl Tester {
             None => {
                 tracing::info!(table, backup = backup.id.0, restore_ms, "a restore test passed")
             }
-            Some(why) => tracing::error!(table, why, "a restore test failed"),
+            Some(reason) => tracing::error!(table, why = reason, "a restore test failed"),
         }
-        let ended_ms = self.node.options.clock.now_ms();
-        let outlasts_table = self.node.feature_level().allows(Feature::BackupCurrency);
+        let ended_ms = self.plans.archive.node.options.clock.now_ms();
+        let outlasts_table =
+            self.plans.archive.node.feature_level().allows(Feature::BackupCurrency);
         let result = TestResult { backup: backup.id, ended_ms, restore_ms, error, outlasts_table };
         let command = Command::Run(RunCommand::Tested { table: backup.table, run: *run, result });
         // A refusal is no failure of the test: the next step shows whether its result is still awaited.
-        self.node.propose_in_term(self.term, &command).await.map_err(unavailable)
+        self.plans
+            .archive
+            .node
+            .propose_in_term(self.term, &command)
+            .await
+            .map_err(unavailable_error)
     }
 }
 

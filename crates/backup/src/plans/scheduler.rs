@@ -10,8 +10,8 @@ use meridian_api::backend::Size;
 use meridian_archive::Subject;
 use meridian_control::backup_plan::Planning;
 use meridian_control::global;
-use meridian_control::region::{Command, NewRun, RunCommand};
-use meridian_replica::tasks::leader_tasks::Next;
+use meridian_control::region::{Command, NewRun, RegionState, RunCommand};
+use meridian_replica::tasks::leader_tasks::NextTick;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,64 +21,67 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const COMMANDS_MAX: usize = 64;
 
 pub struct Scheduler {
-    node: Arc<Plans>,
+    plans: Arc<Plans>,
     writes: WriteCounts,
 }
 
 impl Scheduler {
-    pub fn new(node: Arc<Plans>) -> Self {
-        Scheduler { node, writes: WriteCounts::default() }
+    pub fn new(plans: Arc<Plans>) -> Self {
+        Scheduler { plans, writes: WriteCounts::default() }
     }
 }
 
 #[async_trait]
 impl RegionTask for Scheduler {
-    async fn tick(&mut self, term: u64) -> Result<Next, String> {
-        if self.node.archive.trusts_clock()
-            && !self.node.control.global_state().backup_plans().is_empty()
+    async fn tick(&mut self, term: u64) -> Result<NextTick, String> {
+        if self.plans.archive.trusts_clock()
+            && !self.plans.archive.node.control.global_state().backup_plans().is_empty()
         {
-            follow_plans(&self.node, term, &mut self.writes).await?;
+            follow_plans(&self.plans, term, &mut self.writes).await?;
         }
         Ok(Some(INTERVAL))
     }
 }
 
-async fn follow_plans(node: &Plans, term: u64, writes: &mut WriteCounts) -> Result<(), String> {
-    let (global, region) = (node.control.global_state(), node.control.region_state());
+async fn follow_plans(plans: &Plans, term: u64, writes: &mut WriteCounts) -> Result<(), String> {
+    let node = &plans.archive.node;
+    let global = node.control.global_state();
+    let region = node.control.region_state();
     let planning = Planning::new(&global, &region, node.options.clock.now_ms());
-    let (due, recovery) = (planning.due_backups(), planning.recovery_commands());
+    let due = planning.due_backups();
+    let recovery = planning.recovery_commands();
     let outcome =
-        if due.is_empty() && recovery.is_empty() { Ok(()) } else { check_archive(node).await };
+        if due.is_empty() && recovery.is_empty() { Ok(()) } else { check_archive(plans).await };
     // Each of these commands is derived again in the next round if it was refused or lost.
     if outcome.is_ok() {
         for command in recovery.iter().take(COMMANDS_MAX) {
-            let _ = node.control.region_in_term(term, command).await;
+            let _ = node.control.propose_region_in_term(term, command).await;
         }
-        let due = due.into_iter().filter_map(|run| Some((region.table_by_id(run.table)?, run)));
-        let waits = due.map(|(table, run)| async move {
-            (table, NewRun { received_ms: node.regions.await_earlier_writes(table).await, ..run })
-        });
-        for (table, run) in join_all(waits.collect::<Vec<_>>()).await {
-            let (Size { items, bytes }, name) =
-                (node.table_size(table).await.table, run.name.clone());
-            let run = NewRun { items, bytes, at_ms: node.options.clock.now_ms(), ..run };
-            if let Ok(Ok(_)) =
-                node.control.region_in_term(term, &Command::Run(RunCommand::Begin(run))).await
+        for run in with_measurements(plans, &region, due).await {
+            let table = region.table_by_id(run.table).map_or("", |it| it.name.as_str());
+            let name = run.name.clone();
+            let run = NewRun { at_ms: node.options.clock.now_ms(), ..run };
+            if let Ok(Ok(_)) = node
+                .control
+                .propose_region_in_term(term, &Command::Run(RunCommand::Begin(run)))
+                .await
             {
-                tracing::info!(table = table.name, backup = name, "a scheduled backup began");
+                tracing::info!(table, backup = name, "a scheduled backup began");
             }
         }
     }
-    let written = writes.written(node, planning.tables_without_write_region()).await;
+    let written =
+        writes.recently_written_tables(plans, planning.tables_without_write_region()).await;
     for report in planning.reports(&written) {
         let _ = node.control.global(&global::Command::BackupPlan(report)).await;
     }
     // A region that is cut off may not know that the retention was lengthened.
-    if !planning.expiry_commands().is_empty() && node.regions.confirm_global().await {
-        let (global, region) = (node.control.global_state(), node.control.region_state());
+    if !planning.expiry_commands().is_empty() && plans.regions.confirm_global().await {
+        let global = node.control.global_state();
+        let region = node.control.region_state();
         let expiry = Planning::new(&global, &region, node.options.clock.now_ms()).expiry_commands();
         for command in expiry.iter().take(COMMANDS_MAX) {
-            if let Ok(Ok(_)) = node.control.region_in_term(term, command).await {
+            if let Ok(Ok(_)) = node.control.propose_region_in_term(term, command).await {
                 tracing::info!(?command, "a scheduled backup expired");
             }
         }
@@ -86,13 +89,29 @@ async fn follow_plans(node: &Plans, term: u64, writes: &mut WriteCounts) -> Resu
     outcome
 }
 
+/// Waits for the writes that other regions have acknowledged, and adds the sizes of the tables.
+pub(super) async fn with_measurements(
+    plans: &Plans,
+    region: &RegionState,
+    due: Vec<NewRun>,
+) -> Vec<NewRun> {
+    let node = &plans.archive.node;
+    let due = due.into_iter().filter_map(|run| Some((region.table_by_id(run.table)?, run)));
+    let waits = due.map(|(table, run)| async move {
+        let received_ms = plans.regions.await_earlier_writes(table).await;
+        let Size { items, bytes } = node.table_size(table).await.table;
+        NewRun { received_ms, items, bytes, ..run }
+    });
+    join_all(waits.collect::<Vec<_>>()).await
+}
+
 /// A backup that cannot be stored would retain its table's change log and block its splits, so none begins then.
-async fn check_archive(node: &Plans) -> Result<(), String> {
-    let objects = node.archive.objects_of(Subject::REGION);
+pub(super) async fn check_archive(plans: &Plans) -> Result<(), String> {
+    let objects = plans.archive.objects_of(Subject::REGION);
     let objects = objects
         .ok_or("a backup plan selects tables of this region, but this node has no archive")?;
     objects
         .check_writable()
         .await
-        .map_err(|why| format!("scheduled backups are waiting for the archive: {why}"))
+        .map_err(|error| format!("scheduled backups are waiting for the archive: {error}"))
 }

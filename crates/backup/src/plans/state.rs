@@ -1,15 +1,15 @@
-//! What backup plans work with.
+//! The dependencies of backup plans and of the receipt log.
 
 use crate::archive::Archive;
 use crate::restore::restores::Restores;
 use async_trait::async_trait;
 use meridian_admin::backend::AdminError;
+use meridian_archive::Receipt;
 use meridian_base::{PartitionId, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::TableRecord;
-use meridian_replica::context::NodeContext;
-use std::ops::{Deref, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// How many writes the clients of this region have sent to a partition's current leader.
@@ -33,6 +33,17 @@ pub trait Regions: Send + Sync {
     /// have arrived.
     async fn await_earlier_writes(&self, table: &TableRecord) -> Option<u64>;
 
+    /// The time up to which the writes of `region` have arrived; `None` while more writes from before `until_ms` are expected.
+    async fn settled_writes_ms(
+        &self,
+        table: &TableRecord,
+        region: &str,
+        until_ms: u64,
+    ) -> Option<u64>;
+
+    /// How far each of these archived replicas has the writes of the other regions now.
+    async fn receipts(&self, tables: &[&TableRecord]) -> Vec<Receipt>;
+
     async fn client_writes(&self, tables: RangeInclusive<TableId>) -> Vec<ClientWrites>;
 }
 
@@ -40,12 +51,4 @@ pub struct Plans {
     pub archive: Arc<Archive>,
     pub restores: Arc<Restores>,
     pub regions: Box<dyn Regions>,
-}
-
-impl Deref for Plans {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.archive
-    }
 }

@@ -18,15 +18,21 @@ pub(super) struct WriteCounts {
 
 impl WriteCounts {
     /// Those of the tables that were written since the last survey; none until the next is due.
-    pub async fn written(&mut self, node: &Plans, tables: BTreeSet<TableId>) -> BTreeSet<TableId> {
+    pub async fn recently_written_tables(
+        &mut self,
+        plans: &Plans,
+        tables: BTreeSet<TableId>,
+    ) -> BTreeSet<TableId> {
         let is_due = self.surveyed.is_none_or(|at| at.elapsed() >= INTERVAL);
         let Some((first, last)) = tables.first().zip(tables.last()).filter(|_| is_due) else {
             return BTreeSet::new();
         };
-        let surveyed = node.regions.client_writes(*first..=*last).await;
-        let (before, mut written) = (std::mem::take(&mut self.counts), BTreeSet::new());
+        let surveyed = plans.regions.client_writes(*first..=*last).await;
+        let before = std::mem::take(&mut self.counts);
+        let mut written = BTreeSet::new();
         for writes in surveyed.into_iter().filter(|it| tables.contains(&it.table)) {
-            let (key, count) = ((writes.partition, writes.leader), writes.count);
+            let key = (writes.partition, writes.leader);
+            let count = writes.count;
             written.extend((count > 0 && before.get(&key) != Some(&count)).then_some(writes.table));
             self.counts.insert(key, count);
         }

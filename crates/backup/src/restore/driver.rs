@@ -11,7 +11,7 @@
 
 use crate::restore::error::RestoreError;
 use crate::restore::restores::Restores;
-use crate::restore::sources::Found;
+use crate::restore::sources::ResolvedSource;
 use crate::restore::tables::Requester;
 use async_trait::async_trait;
 use meridian_admin::backend::RestoreKind;
@@ -23,7 +23,7 @@ use std::time::Duration;
 
 pub(crate) enum Step {
     Create {
-        source: Found,
+        source: ResolvedSource,
         name: String,
         at_ms: Option<u64>,
         kind: RestoreKind,
@@ -34,9 +34,9 @@ pub(crate) enum Step {
     /// Compares one partition of `reference` with a restored table, and optionally with the live table.
     Compare {
         table: Arc<TableRecord>,
-        reference: Found,
+        reference: ResolvedSource,
         with_live: bool,
-        position: usize,
+        part_index: usize,
     },
     Finish,
     Drop(Arc<TableRecord>),
@@ -55,8 +55,11 @@ pub(crate) trait Procedure: Send {
     async fn next_step(&mut self) -> Result<Step, RestoreError>;
 
     /// Records the comparison of one of `partitions`.
-    async fn compared(&mut self, result: Comparison, partitions: usize)
-    -> Result<(), RestoreError>;
+    async fn record_comparison(
+        &mut self,
+        result: Comparison,
+        partitions: usize,
+    ) -> Result<(), RestoreError>;
 
     async fn finish(&mut self) -> Result<(), RestoreError>;
 
@@ -82,18 +85,18 @@ impl Retries {
 }
 
 pub(crate) struct Driver<P> {
-    node: Arc<Restores>,
+    restores: Arc<Restores>,
     term: u64,
     procedure: P,
     retries: Retries,
 }
 
 impl<P: Procedure> Driver<P> {
-    pub fn new(node: Arc<Restores>, term: u64, procedure: P) -> Self {
-        Driver { node, term, procedure, retries: Retries::default() }
+    pub fn new(restores: Arc<Restores>, term: u64, procedure: P) -> Self {
+        Driver { restores, term, procedure, retries: Retries::default() }
     }
 
-    /// Takes one step, and returns whether the next one is due at once. After an error, the caller backs off.
+    /// Takes one step, and returns whether the next one is due immediately. After an error, the caller backs off.
     pub async fn advance(&mut self) -> Result<bool, RestoreError> {
         let result = match self.execute().await {
             Ok(is_due) => is_due,
@@ -111,23 +114,27 @@ impl<P: Procedure> Driver<P> {
     }
 
     async fn execute(&mut self) -> Result<bool, RestoreError> {
-        let node = &self.node;
+        let restores = &self.restores;
         match self.procedure.next_step().await? {
             Step::Create { source, name, at_ms, kind, requester } => {
-                node.restore_found(source, &name, at_ms, kind, requester).await?;
+                restores.restore_from_source(source, &name, at_ms, kind, requester).await?;
             }
             Step::Wait => return Ok(false),
-            Step::Compare { table, reference, with_live, position } => {
+            Step::Compare { table, reference, with_live, part_index } => {
                 let (result, partitions) =
-                    node.compare_at(table, (&reference, with_live), position).await?;
-                self.procedure.compared(result, partitions).await?;
+                    restores.compare_at(table, &reference, with_live, part_index).await?;
+                self.procedure.record_comparison(result, partitions).await?;
             }
             Step::Finish => {
                 self.procedure.finish().await?;
                 return Ok(false);
             }
             Step::Drop(table) => {
-                node.propose_in_term(self.term, &node.drop_command(&table)).await?
+                restores
+                    .archive
+                    .node
+                    .propose_in_term(self.term, &restores.drop_command(&table))
+                    .await?
             }
         }
         Ok(true)
@@ -138,7 +145,7 @@ impl<P: Procedure> Driver<P> {
 mod tests {
     use super::*;
     use crate::objects::ObjectError;
-    use crate::restore::error::unavailable;
+    use crate::restore::error::unavailable_error;
     use object_store::Error;
 
     const TIMEOUT: Duration = Duration::from_secs(120);
@@ -157,13 +164,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_an_outage_of_the_store_is_left_to_the_deadline() {
         for has_deadline in [false, true] {
-            for outage in [of_store("503 Slow Down"), ObjectError::Silent.into()] {
+            for outage in [of_store("503 Slow Down"), ObjectError::Unresponsive.into()] {
                 assert_eq!(outlasts_timeout(outage, has_deadline).await, has_deadline);
             }
         }
         let denied = Error::PermissionDenied { path: "p".to_owned(), source: "403".into() };
         let denied = ObjectError::Store(denied).into();
-        for other in [denied, of_store("InvalidObjectState"), unavailable("no leader")] {
+        for other in [denied, of_store("InvalidObjectState"), unavailable_error("no leader")] {
             assert!(!outlasts_timeout(other, true).await);
         }
     }
@@ -171,7 +178,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_outage_does_not_count_towards_the_timeout_of_other_errors() {
         let mut retries = Retries::default();
-        for error in [unavailable("no leader"), of_store("503"), unavailable("no leader")] {
+        for error in
+            [unavailable_error("no leader"), of_store("503"), unavailable_error("no leader")]
+        {
             assert!(retries.allow(&error, TIMEOUT, true));
             rt::sleep(TIMEOUT).await;
         }

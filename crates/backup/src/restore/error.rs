@@ -33,24 +33,24 @@ impl RestoreError {
         matches!(
             self,
             RestoreError::Object(
-                ObjectError::Store(_) | ObjectError::Silent | ObjectError::Spill(_)
+                ObjectError::Store(_) | ObjectError::Unresponsive | ObjectError::Spill(_)
             ) | RestoreError::Proposal(ProposalError::NotApplied | ProposalError::Unknown)
                 | RestoreError::Unavailable(_)
         )
     }
 
-    /// Whether an object store fails or is silent, as opposed to refusing the request.
+    /// Whether an object store fails or does not respond, as opposed to refusing the request.
     pub(crate) fn is_store_outage(&self) -> bool {
         match self {
             RestoreError::Object(ObjectError::Store(error)) => {
                 !is_denied(error) && !is_in_cold_storage(error)
             }
-            error => matches!(error, RestoreError::Object(ObjectError::Silent)),
+            error => matches!(error, RestoreError::Object(ObjectError::Unresponsive)),
         }
     }
 }
 
-pub fn unavailable(error: impl ToString) -> RestoreError {
+pub fn unavailable_error(error: impl ToString) -> RestoreError {
     RestoreError::Unavailable(error.to_string())
 }
 
@@ -59,8 +59,8 @@ impl From<VaultError> for RestoreError {
         match error {
             VaultError::Object(error) => RestoreError::Object(error),
             VaultError::Proposal(error) => RestoreError::Proposal(error),
-            VaultError::NoKey { .. } => unavailable(error),
-            VaultError::Unconfigured { .. } | VaultError::Lost(_) => {
+            VaultError::NoKey { .. } => unavailable_error(error),
+            VaultError::Unconfigured { .. } | VaultError::NoArchive | VaultError::Lost(_) => {
                 RestoreError::Refused(error.to_string())
             }
         }
@@ -79,7 +79,7 @@ impl From<RestoreError> for AdminError {
             error if error.is_transient() => AdminError::Unavailable(error.to_string()),
             RestoreError::Invalid(text) => AdminError::Invalid(text),
             RestoreError::SourceNotFound(text) => AdminError::NotFound(text),
-            RestoreError::TableNotFound(name) => AdminError::no_table(&name),
+            RestoreError::TableNotFound(name) => AdminError::table_not_found(&name),
             RestoreError::TimeNotArchived(text) => AdminError::TimeNotArchived(text),
             error => AdminError::Refused(error.to_string()),
         }

@@ -2,9 +2,9 @@
 
 use crate::inventory::InventoryEntry;
 use crate::objects::ObjectError;
-use crate::restore::error::{RestoreError, unavailable};
+use crate::restore::error::{RestoreError, unavailable_error};
 use crate::restore::restores::Restores;
-use crate::restore::sources::no_archive;
+use crate::restore::sources::no_archive_error;
 use crate::store::is_denied;
 use meridian_admin::types::{Archive, Archived, ArchivedKind, RewrapFailure, Rewrapped};
 use meridian_base::boxed;
@@ -18,10 +18,29 @@ impl Restores {
     /// Everything that the store holds, as operators see it.
     #[boxed]
     pub async fn list_archive(&self, vault: Option<String>) -> Result<Archive, RestoreError> {
+        self.list(vault, None).await
+    }
+
+    /// Lists the archive, with each history as it was at a time.
+    #[boxed]
+    pub async fn list_archive_at(&self, at_ms: u64) -> Result<Archive, RestoreError> {
+        self.list(None, Some(at_ms)).await
+    }
+
+    #[boxed]
+    async fn list(
+        &self,
+        vault: Option<String>,
+        at_ms: Option<u64>,
+    ) -> Result<Archive, RestoreError> {
         self.require_store(vault.as_deref())?;
         let mut all = Vec::new();
         for owner in self.archive.archive_owners(vault.as_deref()).await? {
-            all.extend(self.archive.archived(&owner).await?.iter().map(shown));
+            let mut entries = self.archive.list_inventory(&owner).await?;
+            if let Some(at_ms) = at_ms {
+                entries = self.archive.inventory_at(entries, at_ms).await?;
+            }
+            all.extend(entries.iter().map(to_listing_entry));
         }
         let own = self.archive.own_archive();
         Ok(Archive {
@@ -32,7 +51,7 @@ impl Restores {
         })
     }
 
-    /// Wraps the data keys of somebody's archive, or of its copies in a vault, with the newest master key.
+    /// Rewraps the data keys of a region's archives, or of its copies in a vault, with the newest master key.
     #[boxed]
     pub async fn rewrap(
         &self,
@@ -41,35 +60,58 @@ impl Restores {
         vault: Option<String>,
     ) -> Result<Rewrapped, RestoreError> {
         self.require_store(vault.as_deref())?;
-        let owner = ArchiveOwner { vault, ..self.owner_of(cluster, region)? };
-        let (mut keys, mut again, mut failed) = (0, 0, Vec::new());
-        for subject in self.archive.archived_subjects(&owner).await? {
-            let objects = self.archive.objects_in(owner.clone(), subject).ok_or_else(no_archive)?;
-            let mut fail = |why| failed.push(RewrapFailure { objects: objects.prefix(), why });
+        let named = ArchiveOwner { vault, ..self.named_region(cluster, region)? };
+        let owners = self.archive.incarnations(&named).await?;
+        if owners.is_empty() {
+            return Err(RestoreError::SourceNotFound(format!(
+                "the store has no region {} of cluster {}; see `meridian admin archive list`",
+                named.region, named.cluster
+            )));
+        }
+        let mut all = Rewrapped::default();
+        for owner in &owners {
+            self.rewrap_owner(owner, &mut all).await?;
+        }
+        Ok(all)
+    }
+
+    async fn rewrap_owner(
+        &self,
+        owner: &ArchiveOwner,
+        all: &mut Rewrapped,
+    ) -> Result<(), RestoreError> {
+        for subject in self.archive.archived_subjects(owner).await? {
+            let objects =
+                self.archive.objects_in(owner.clone(), subject).ok_or_else(no_archive_error)?;
+            let mut fail =
+                |error| all.failed.push(RewrapFailure { objects: objects.prefix(), why: error });
             match objects.rewrap().await {
-                Ok((all, wrapped)) => (keys, again) = (keys + all, again + wrapped),
-                Err(ObjectError::Archive(why)) => fail(why.to_string()),
+                Ok((keys, wrapped)) => {
+                    all.data_keys += keys;
+                    all.wrapped_again += wrapped;
+                }
+                Err(ObjectError::Archive(error)) => fail(error.to_string()),
                 // A lock may protect only the newer copies.
-                Err(ObjectError::Store(why)) if owner.vault.is_some() && is_denied(&why) => {
+                Err(ObjectError::Store(error)) if owner.vault.is_some() && is_denied(&error) => {
                     fail(format!(
-                        "the vault denies the change, so keep the old key for this copy: {why}"
+                        "the vault denies the change, so keep the old key for this copy: {error}"
                     ));
                 }
-                Err(why) => return Err(unavailable(why)),
+                Err(error) => return Err(unavailable_error(error)),
             }
         }
-        Ok(Rewrapped { data_keys: keys, wrapped_again: again, failed })
+        Ok(())
     }
 }
 
-fn shown(one: &InventoryEntry) -> Archived {
+fn to_listing_entry(one: &InventoryEntry) -> Archived {
     let time = |ms: u64| format!("{}Z", iso_label(ms));
     let (content, error) = match &one.content {
         Ok(content) => (Some(content), None),
-        Err(why) => (None, Some(why)),
+        Err(error) => (None, Some(error)),
     };
     let times = content.and_then(|content| content.times);
-    let origin = content.and_then(|content| CopyOrigin::in_settings(&content.meta.own));
+    let origin = content.and_then(|content| CopyOrigin::in_settings(&content.meta.local_settings));
     Archived {
         cluster: one.owner.cluster.clone(),
         region: one.owner.region.clone(),

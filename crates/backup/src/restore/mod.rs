@@ -3,8 +3,10 @@
 mod compare;
 pub(crate) mod driver;
 pub mod error;
+mod inheritance;
 pub mod jobs;
 mod listing;
+pub(crate) mod loaded_source;
 pub mod loader;
 pub(crate) mod partition;
 pub mod progress;

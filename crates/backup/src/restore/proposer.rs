@@ -16,7 +16,7 @@
 use crate::objects::Objects;
 use crate::restore::partition::{Interrupted, PartitionRestore};
 use crate::restore::reading::PartitionReader;
-use meridian_archive::{ArchivedItem, KeyHistory, Part};
+use meridian_archive::{ArchivedItem, KeyHistory, RestorePart};
 use meridian_base::{
     Cause, Change, Hlc, Incarnation, JobToken, Origin, Position, Version, VersionVector,
 };
@@ -25,7 +25,7 @@ use meridian_partition::{Consumer, Replicated, ReplicatedOutcome, layout};
 use meridian_replica::admission::Chunk;
 use meridian_replica::control::control_client::ProposalError;
 use meridian_replica::partitions::hosting::HostedPartition;
-use meridian_replica::partitions::pipeline::Order;
+use meridian_replica::partitions::pipeline::InternalRequest;
 use meridian_replica::refused::Refused;
 use meridian_runtime as rt;
 use meridian_storage::Control;
@@ -34,13 +34,13 @@ use tokio::sync::mpsc;
 
 /// Interval between attempts to write items, and between checks of the indexes.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// Items, and bytes of items, that one request writes at most: about as much as one log entry takes.
+/// The maximum items and bytes of one request, which is about the capacity of a log entry.
 const BATCH_ITEMS: usize = 2048;
 const BATCH_BYTES_MAX: u64 = 1000 * 1024;
-/// A restore that is held back writes as many requests a second, so that none is felt, but none of fewer
-/// bytes: below that a request costs the nodes more than what is in it.
-const HELD_BATCHES_PER_S: u64 = 50;
-const HELD_BATCH_BYTES_MIN: u64 = 64 * 1024;
+/// A throttled restore sends this many requests per second, so that none delays clients noticeably. Below the minimum
+/// size, the overhead of a request would exceed the cost of its items.
+const THROTTLED_BATCHES_PER_S: u64 = 50;
+const THROTTLED_BATCH_BYTES_MIN: u64 = 64 * 1024;
 /// Batches that wait to be written, while more is read.
 const BATCHES_AHEAD: usize = 2;
 
@@ -54,12 +54,12 @@ pub(super) struct Proposer<'a> {
 impl Proposer<'_> {
     /// Returns once all items are committed, and every global index has applied them.
     pub async fn run(&self) -> Result<(), Interrupted> {
-        let done = self.last_key().await?;
+        let last_stored_key = self.last_key().await?;
         if self.hosted.replica.marks().admits_job(self.token()) && self.is_pending().await? {
             let parts = self.restore.parts(self.objects).await?;
             let fill = async {
                 for part in &parts {
-                    self.copy(part, done.as_deref()).await?;
+                    self.copy(part, last_stored_key.as_deref()).await?;
                 }
                 Ok::<(), Interrupted>(())
             };
@@ -69,8 +69,8 @@ impl Proposer<'_> {
                 never = self.restore.keep_reporting() => match never {},
             }
         }
-        if self.restore.node.feature_level().allows(Feature::JobFences) {
-            self.hosted.order(Order::FenceJobs(self.token().next())).await?;
+        if self.restore.archive.node.feature_level().allows(Feature::JobFences) {
+            self.hosted.execute_internal(InternalRequest::FenceJobs(self.token().next())).await?;
         }
         self.await_indexes().await;
         Ok(())
@@ -83,28 +83,32 @@ impl Proposer<'_> {
 
     /// Whether the partition is still to be restored, according to the current state of the region.
     async fn is_pending(&self) -> Result<bool, Interrupted> {
-        let state = self.restore.node.region_as_of_now().await;
+        let state = self.restore.archive.node.confirmed_region_state().await;
         let state = state.ok_or(Interrupted::Control(ProposalError::NotApplied))?;
         Ok(self.restore.pending_in(&state).is_some())
     }
 
-    /// The key of the last item that is there; none when there is none.
+    /// The key of the last stored item, if there is one.
     async fn last_key(&self) -> Result<Option<Vec<u8>>, Interrupted> {
-        // Not held up by a freeze, as merging is not.
+        // Like a merge, the barrier is not delayed by a freeze.
         self.hosted.barrier.pass().await?;
         let spec = &self.hosted.spec;
         let mut last = None;
         let items = layout::items(spec.table, &spec.range).reversed();
         let scanned = self.hosted.engine.scan(items, &mut |key, _| {
-            last = Some(layout::encoded_of(key).to_vec());
+            last = Some(layout::encoded_key_of(key).to_vec());
             Control::Break(())
         });
         scanned.map_err(|e| Refused::Broken(e.to_string()))?;
         Ok(last)
     }
 
-    /// Writes what a partition of the source held, as far as it is not `done`.
-    async fn copy(&self, from: &Part, done: Option<&[u8]>) -> Result<(), Interrupted> {
+    /// Writes the items of a source partition whose keys follow `last_stored_key`.
+    async fn copy(
+        &self,
+        from: &RestorePart,
+        last_stored_key: Option<&[u8]>,
+    ) -> Result<(), Interrupted> {
         let (batches, mut read) = mpsc::channel(BATCHES_AHEAD);
         let write = async {
             while let Some(batch) = read.recv().await {
@@ -112,21 +116,21 @@ impl Proposer<'_> {
             }
             Ok(())
         };
-        tokio::try_join!(self.read(from, done, batches), write)?;
+        tokio::try_join!(self.read(from, last_stored_key, batches), write)?;
         Ok(())
     }
 
-    /// Reads what a partition of the source held, in order of key.
+    /// Reads the items of a source partition in key order.
     async fn read(
         &self,
-        from: &Part,
-        done: Option<&[u8]>,
+        from: &RestorePart,
+        last_stored_key: Option<&[u8]>,
         batches: mpsc::Sender<Vec<ArchivedItem>>,
     ) -> Result<(), Interrupted> {
         let mut reader = PartitionReader::at(self.objects, from, self.restore.source.at_ms).await?;
         while let Some(keys) = reader.next_batch().await? {
             let items = keys.into_iter().filter_map(KeyHistory::into_item).collect();
-            self.send(items, done, &batches).await;
+            self.send(items, last_stored_key, &batches).await;
         }
         Ok(())
     }
@@ -134,22 +138,24 @@ impl Proposer<'_> {
     async fn send(
         &self,
         mut items: Vec<ArchivedItem>,
-        done: Option<&[u8]>,
+        last_stored_key: Option<&[u8]>,
         to: &mpsc::Sender<Vec<ArchivedItem>>,
     ) {
-        let there =
-            done.map_or(0, |done| items.partition_point(|item| item.key.as_slice() <= done));
-        for item in items.drain(..there) {
-            self.restore.count(1, item.bytes());
+        let stored_count = last_stored_key.map_or(0, |last_stored_key| {
+            items.partition_point(|item| item.key.as_slice() <= last_stored_key)
+        });
+        for item in items.drain(..stored_count) {
+            self.restore.record_restored(1, item.bytes());
         }
         let bytes_max =
-            self.restore.node.rate_limit.as_ref().map_or(BATCH_BYTES_MAX, |rate_limit| {
-                (rate_limit.limit / HELD_BATCHES_PER_S).clamp(HELD_BATCH_BYTES_MIN, BATCH_BYTES_MAX)
+            self.restore.archive.rate_limit.as_ref().map_or(BATCH_BYTES_MAX, |rate_limit| {
+                (rate_limit.limit / THROTTLED_BATCHES_PER_S)
+                    .clamp(THROTTLED_BATCH_BYTES_MIN, BATCH_BYTES_MAX)
             });
         let largest =
             Chunk { items: BATCH_ITEMS, bytes: usize::try_from(bytes_max).unwrap_or(usize::MAX) };
-        for batch in batches(items, self.hosted.admission.chunk(largest)) {
-            // Who writes them has failed: that error is the one that counts.
+        for batch in batches(items, self.hosted.admission.limit_chunk(largest)) {
+            // The writer has failed, and its error is the one to report.
             if to.send(batch).await.is_err() {
                 return;
             }
@@ -158,15 +164,15 @@ impl Proposer<'_> {
 
     async fn write(&self, items: Vec<ArchivedItem>) -> Result<(), Interrupted> {
         let bytes: u64 = items.iter().map(ArchivedItem::bytes).sum();
-        if let Some(rate_limit) = &self.restore.node.rate_limit {
+        if let Some(rate_limit) = &self.restore.archive.rate_limit {
             rate_limit.write(bytes).await;
         }
         let changes: Vec<Change> = items.into_iter().map(|item| self.change(item)).collect();
         loop {
-            let _permit = self.hosted.admission.background(self.hosted.spec.table).await;
+            let _permit = self.hosted.admission.admit_background(self.hosted.spec.table).await;
             match self.hosted.restore(changes.clone(), self.token()).await {
-                Ok(outcomes) if !outcomes.iter().any(waits) => break,
-                // It may have been applied: merging it twice is merging it once.
+                Ok(outcomes) if !outcomes.iter().any(is_unapplied) => break,
+                // The batch may have been applied, but merging is idempotent.
                 Ok(_) | Err(Refused::Retry | Refused::Unknown | Refused::ShortOfDisk) => {
                     rt::sleep(RETRY_INTERVAL).await;
                 }
@@ -174,14 +180,14 @@ impl Proposer<'_> {
             }
         }
         metrics::counter!("meridian_restored_bytes_total").increment(bytes);
-        self.restore.count(changes.len(), bytes);
+        self.restore.record_restored(changes.len(), bytes);
         Ok(())
     }
 
-    /// A version from a clock that was ahead is brought back to now: as a change of another region it would
-    /// have to wait until its time has come.
+    /// Limits the version to the current time. Otherwise an item from a clock that was ahead would be parked, like a
+    /// change from another region, until its time.
     fn change(&self, item: ArchivedItem) -> Change {
-        let now = Hlc::from_ms(self.restore.node.options.clock.now_ms());
+        let now = Hlc::from_ms(self.restore.archive.node.options.clock.now_ms());
         let version = Version { hlc: item.version.hlc.min(now), ..item.version };
         Change {
             key: item.key,
@@ -199,7 +205,7 @@ impl Proposer<'_> {
         }
     }
 
-    /// Waits until every global index has taken what is written.
+    /// Waits until every global index has applied the written items.
     async fn await_indexes(&self) {
         let end = self.hosted.replica.header().position;
         let behind = |(reader, cursor): (&Consumer, &Position)| match reader {
@@ -212,13 +218,14 @@ impl Proposer<'_> {
             | Consumer::Copy(_) => false,
         };
         while self.hosted.replica.marks().cursors.iter().any(behind) {
+            self.hosted.release_notes();
             rt::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
-/// True when a change is not among the items yet.
-fn waits(change: &Replicated) -> bool {
+/// Whether a change has not been applied yet and must be sent again.
+fn is_unapplied(change: &Replicated) -> bool {
     match change.outcome {
         ReplicatedOutcome::Parked | ReplicatedOutcome::Refused => true,
         ReplicatedOutcome::Applied
@@ -228,7 +235,7 @@ fn waits(change: &Replicated) -> bool {
     }
 }
 
-/// Items in portions for one request each, of so many bytes at most unless one item has more.
+/// Divides items into batches within the limits of `chunk`. An oversized item forms its own batch.
 fn batches(items: Vec<ArchivedItem>, chunk: Chunk) -> Vec<Vec<ArchivedItem>> {
     let mut batches: Vec<Vec<ArchivedItem>> = Vec::new();
     let mut bytes = 0;

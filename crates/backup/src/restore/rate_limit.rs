@@ -4,12 +4,12 @@ use meridian_replica::pacer::Pacer;
 use meridian_runtime as rt;
 use std::sync::Arc;
 
-/// A restore that is held back reads so many times as fast as it writes.
-const READ_FASTER: u64 = 4;
+/// A throttled restore may read this many times as fast as it writes.
+const READ_RATE_FACTOR: u64 = 4;
 
-/// How fast a node's restores are, together.
+/// The combined rate limit of a node's restores.
 pub struct RateLimit {
-    /// Bytes a second that are written.
+    /// Bytes written per second.
     pub limit: u64,
     /// How many replicas process the same bytes, of which each counts its share.
     replicas: u64,
@@ -19,7 +19,7 @@ pub struct RateLimit {
 }
 
 impl RateLimit {
-    /// So many bytes a second, at least one.
+    /// `limit` is in bytes per second, and must be at least 1.
     pub fn new(limit: u64) -> Self {
         RateLimit {
             limit,
@@ -31,16 +31,17 @@ impl RateLimit {
 
     /// The same limit for a bulk load, so that a table is restored as fast as if only its leaders did the work.
     pub fn shared_by(&self, replicas: u64) -> Self {
-        let (pacer, reading) = (Arc::clone(&self.pacer), Arc::clone(&self.reading));
+        let pacer = Arc::clone(&self.pacer);
+        let reading = Arc::clone(&self.reading);
         RateLimit { limit: self.limit, replicas, pacer, reading }
     }
 
-    /// Waits until what was read or written before has had its time; these bytes take theirs from then on.
+    /// Waits until the earlier reads and writes are within the limit, and charges `bytes` against it.
     pub async fn write(&self, bytes: u64) {
         rt::sleep_until(self.pacer.reserve(bytes / self.replicas)).await;
     }
 
-    /// Reads something once its turn has come, one after the other; how many bytes it has is known only then.
+    /// Runs reads one at a time. Each is charged afterwards, when its size is known.
     pub async fn read<E>(
         &self,
         read: impl Future<Output = Result<Option<Vec<u8>>, E>>,
@@ -48,7 +49,8 @@ impl RateLimit {
         let _turn = self.reading.lock().await;
         self.write(0).await;
         let read = read.await?;
-        self.pacer.reserve(read.as_ref().map_or(0, Vec::len) as u64 / READ_FASTER / self.replicas);
+        self.pacer
+            .reserve(read.as_ref().map_or(0, Vec::len) as u64 / READ_RATE_FACTOR / self.replicas);
         Ok(read)
     }
 }
@@ -60,7 +62,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn bytes_take_their_time_also_where_many_wait_and_none_is_saved_up() {
-        let (rate_limit, begin) = (RateLimit::new(1000), rt::now());
+        let rate_limit = RateLimit::new(1000);
+        let begin = rt::now();
         let passed = || begin.elapsed().as_millis();
         let write = || async {
             rate_limit.write(500).await;

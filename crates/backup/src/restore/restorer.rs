@@ -28,39 +28,42 @@ pub struct Restorer {
 }
 
 impl Restorer {
-    /// Starts to restore; ends with the task.
+    /// Restores until the partition is complete or the returned task is dropped.
     pub fn start(self) -> Task {
         Task::start_background(self.run())
     }
 
     async fn run(self) {
         let mut attempts = Attempts::new(self.hosted.tasks.begin("restore", ""));
-        while let Err(why) = attempts.retries.attempt(self.attempt()).await {
-            attempts.back_off(&self.restore, why).await;
+        while let Err(error) = attempts.retries.attempt(self.attempt()).await {
+            attempts.back_off(&self.restore, error).await;
         }
         tracing::info!(partition = self.hosted.spec.partition.0, "a partition is restored");
     }
 
     async fn attempt(&self) -> Result<(), Interrupted> {
-        let (restore, hosted) = (&self.restore, &self.hosted);
+        let restore = &self.restore;
+        let hosted = &self.hosted;
         match &self.objects {
             Some(objects) => Proposer { restore, hosted, objects }.run().await?,
             None => self.await_loads().await?,
         }
-        let (table, partition) = (hosted.spec.table, hosted.spec.partition);
-        let at_ms = restore.node.options.clock.now_ms();
+        let table = hosted.spec.table;
+        let partition = hosted.spec.partition;
+        let at_ms = restore.archive.node.options.clock.now_ms();
         let restored = Command::PartitionRestored { table, partition, at_ms };
-        restore.node.propose_to_region(&restored).await.map_err(Interrupted::Control)
+        restore.archive.node.propose_to_region(&restored).await.map_err(Interrupted::Control)
     }
 
     async fn await_loads(&self) -> Result<(), Interrupted> {
         // A member can acknowledge this leader's entries only after it has loaded or installed the items.
         self.hosted.close_commit_time().await?;
-        let (node, deadline) = (&self.restore.node, rt::now() + LAST_VOTER_TIMEOUT);
+        let node = &self.restore.archive.node;
+        let deadline = rt::now() + LAST_VOTER_TIMEOUT;
         while rt::now() < deadline {
             let status = self.hosted.group.status();
             let mut others = status.voters.iter().filter(|voter| **voter != node.id());
-            if others.all(|voter| status.matched.contains_key(voter) || !node.answers(*voter)) {
+            if others.all(|voter| status.matched.contains_key(voter) || !node.is_alive(*voter)) {
                 break;
             }
             rt::sleep(POLL_INTERVAL).await;

@@ -23,7 +23,7 @@ const SIZING_TIMEOUT: Duration = Duration::from_secs(4);
 impl Archive {
     /// Half the size at which a partition splits, which leaves room to grow.
     fn initial_partition_bytes(&self) -> u64 {
-        self.options.splits.bytes / 2
+        self.node.options.splits.bytes / 2
     }
 
     /// The ranges for about `bytes` of items whose keys are not known.
@@ -32,11 +32,11 @@ impl Archive {
     }
 
     fn ranges_for(&self, definition: &TableDefinition, sizes: &[(KeyRange, u64)]) -> Vec<KeyRange> {
-        let maximum = match self.feature_level().allows(Feature::BulkLoads) {
+        let maximum = match self.node.feature_level().allows(Feature::BulkLoads) {
             true => FILLED_PARTITIONS_MAX,
             false => INITIAL_PARTITIONS_MAX,
         };
-        let count = self.partitions_min(definition)..=maximum;
+        let count = self.node.partitions_min(definition)..=maximum;
         ranges_for_data(sizes, self.initial_partition_bytes(), count)
     }
 
@@ -49,7 +49,7 @@ impl Archive {
         let mut sizes = Vec::new();
         // The restore itself reports what is wrong with the archive.
         let _ = rt::timeout(SIZING_TIMEOUT, self.measure(source, &mut sizes)).await;
-        if !self.feature_level().allows(Feature::Splits) {
+        if !self.node.feature_level().allows(Feature::Splits) {
             // Older nodes expect boundaries between hash values, which a source that has split may not have.
             return self.ranges_for_bytes(definition, sizes.iter().map(|(_, bytes)| bytes).sum());
         }
@@ -63,7 +63,8 @@ impl Archive {
         sizes: &mut Vec<(KeyRange, u64)>,
     ) -> Result<(), ObjectError> {
         let Some(objects) = self.objects_of_source(source) else { return Ok(()) };
-        let (at_ms, partition_bytes) = (source.at_ms, self.initial_partition_bytes());
+        let at_ms = source.at_ms;
+        let partition_bytes = self.initial_partition_bytes();
         let Some((_, lineage)) = objects.history(at_ms, &KeyRange::full()).await? else {
             return Ok(());
         };

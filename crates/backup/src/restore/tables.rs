@@ -2,20 +2,21 @@
 //!
 //! Tested by `cluster_tests/backup/catalogue.rs`.
 
-use crate::restore::error::{RestoreError, unavailable};
+use crate::completeness::results::restore_completeness;
+use crate::restore::error::{RestoreError, unavailable_error};
 use crate::restore::restores::Restores;
-use crate::restore::sources::{Found, nothing_yet, own_backup};
+use crate::restore::sources::{ResolvedSource, no_restorable_time_error};
 use crate::vaults::cold_objects;
+use meridian_access::ArnMapping;
 use meridian_admin::backend::{ArchivedSource, RestoreKind};
 use meridian_admin::types::{Dropped, RestoreProgress, RestoreStarted, TableState};
 use meridian_api::backend::ChangeError;
-use meridian_api::backups::restores::restored_as_usual;
-use meridian_api::policies::policy_level;
+use meridian_api::backups::restores::default_restored_definition;
 use meridian_archive::{Lineage, Subject};
 use meridian_base::boxed;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{
-    AllSettings, ArchiveOwner, Command, KinesisStatus, LaterSettings, LocalChange, LocalSettings,
+    AllSettings, ArchiveOwner, Command, DeferredSettings, KinesisStatus, LocalSettings,
     RestoreSource, ScheduledRun, TableRecord,
 };
 use meridian_control::stored::Stored;
@@ -29,7 +30,7 @@ use std::sync::Arc;
 /// The most objects that an error names.
 const NAMED_OBJECTS_MAX: usize = 20;
 
-/// What a restore is recorded as a part of.
+/// The operation that a restore belongs to.
 #[derive(Clone, Copy)]
 pub(crate) enum Requester {
     Call,
@@ -37,7 +38,7 @@ pub(crate) enum Requester {
     Test(ScheduledRun),
 }
 
-/// As the service's table names: 3 to 255 letters, digits, `_`, `-` and `.`.
+/// Applies DynamoDB's rule for table names: 3 to 255 letters, digits, `_`, `-` and `.`.
 pub fn check_name(name: &str) -> Result<(), RestoreError> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
     if (3..=255).contains(&name.len()) && name.chars().all(plain) {
@@ -49,8 +50,8 @@ pub fn check_name(name: &str) -> Result<(), RestoreError> {
 }
 
 /// Refuses a copy that has objects in cold storage, since a restore would wait for them indefinitely.
-async fn require_retrieved(found: &Found, at_ms: u64) -> Result<(), RestoreError> {
-    let cold = cold_objects(&found.objects, at_ms).await?;
+async fn require_retrieved(resolved: &ResolvedSource, at_ms: u64) -> Result<(), RestoreError> {
+    let cold = cold_objects(&resolved.objects, at_ms).await?;
     if cold.is_empty() {
         return Ok(());
     }
@@ -58,13 +59,13 @@ async fn require_retrieved(found: &Found, at_ms: u64) -> Result<(), RestoreError
     Err(RestoreError::Refused(format!(
         "{} objects under {}/ are in cold storage; retrieve them with the store's tools, and repeat the restore: {}{}",
         cold.len(),
-        found.objects.prefix(),
+        resolved.objects.prefix(),
         named.join(", "),
         if cold.len() > named.len() { ", and more" } else { "" }
     )))
 }
 
-pub(super) fn name_is_taken(table: &TableRecord) -> RestoreError {
+pub(super) fn name_taken_error(table: &TableRecord) -> RestoreError {
     let exists = format!("`to`: table {} exists, {}", table.name, TableState::from(table.status));
     let restore = table.restore.as_ref().filter(|_| table.status != TableStatus::Deleting);
     let Some(source) = restore.map(|it| &it.source) else { return RestoreError::Refused(exists) };
@@ -76,29 +77,37 @@ pub(super) fn name_is_taken(table: &TableRecord) -> RestoreError {
     ))
 }
 
-fn started(table: &str, at_ms: u64, lineage: &Lineage) -> RestoreStarted {
+fn restore_started_response(
+    table: &str,
+    at_ms: u64,
+    lineage: &Lineage,
+    notes: Vec<String>,
+) -> RestoreStarted {
     let partitions = lineage.parts_at(at_ms).iter().map(|part| part.partition.0).collect();
     RestoreStarted {
         table: table.to_owned(),
         at: format!("{}Z", iso_label(at_ms)),
         at_ms,
         partitions,
+        notes,
+        completeness: None,
     }
 }
 
-fn not_made(error: ChangeError) -> RestoreError {
+fn creation_error(error: ChangeError) -> RestoreError {
     match error {
         ChangeError::Region(refusal) => RestoreError::Refused(refusal.to_string()),
         ChangeError::Global(refusal) => RestoreError::Refused(refusal.to_string()),
-        error @ (ChangeError::ProtectedThere(_)
-        | ChangeError::SilentThere(_)
+        error @ (ChangeError::ReplicaDeletionProtected(_)
+        | ChangeError::RegionTooSmall { .. }
+        | ChangeError::ReplicaUnreachable(_)
         | ChangeError::ReplicationPaused(_)) => RestoreError::Refused(error.to_string()),
-        ChangeError::Backend(error) => unavailable(error),
+        ChangeError::Backend(error) => unavailable_error(error),
     }
 }
 
 impl Restores {
-    /// Makes a table and begins to fill it.
+    /// Creates a table and begins to fill it.
     #[boxed]
     pub async fn begin_restore(
         &self,
@@ -108,87 +117,114 @@ impl Restores {
         kind: RestoreKind,
     ) -> Result<RestoreStarted, RestoreError> {
         check_name(to)?;
-        if let Some(table) = self.visible_table(to) {
-            return Err(name_is_taken(&table));
+        if let Some(table) = self.archive.node.visible_table(to) {
+            return Err(name_taken_error(&table));
         }
-        self.restore_found(self.archived_source(from).await?, to, at_ms, kind, Requester::Call)
-            .await
+        self.restore_from_source(
+            self.archived_source(from, at_ms).await?,
+            to,
+            at_ms,
+            kind,
+            Requester::Call,
+        )
+        .await
     }
 
-    pub(crate) async fn restore_found(
+    pub(crate) async fn restore_from_source(
         &self,
-        found: Found,
+        resolved: ResolvedSource,
         to: &str,
         at_ms: Option<u64>,
         kind: RestoreKind,
         requester: Requester,
     ) -> Result<RestoreStarted, RestoreError> {
-        let at_ms = self.restore_time(&found, at_ms).await?;
-        if found.owner.vault.is_some() {
-            require_retrieved(&found, at_ms).await?;
+        let at_ms = self.restore_time(&resolved, at_ms).await?;
+        if resolved.owner.vault.is_some() {
+            require_retrieved(&resolved, at_ms).await?;
         }
-        let history = found.objects.history(at_ms, &KeyRange::full()).await?;
-        let (meta, lineage) = history.ok_or_else(nothing_yet)?;
-        let definition = TableDefinition::decode(&meta.definition).map_err(unavailable)?;
-        let region = ArchiveOwner::region_name(&found.owner.region);
+        let history = resolved.objects.history(at_ms, &KeyRange::full()).await?;
+        let (meta, lineage) = history.ok_or_else(no_restorable_time_error)?;
+        let definition = TableDefinition::decode(&meta.definition).map_err(unavailable_error)?;
+        let region = ArchiveOwner::region_name(&resolved.owner.region);
         let definition = definition.in_region(region);
-        if let Some(key) = self.table_keys.lacks(definition.key_in(region)) {
-            let why = format!("the table's key `{key}` is not among this node's named_keys");
-            return Err(RestoreError::Refused(why));
+        if let Some(key) = self.table_keys.missing_required_key(definition.key_in(region)) {
+            let reason = format!("the table's key `{key}` is not among this node's named_keys");
+            return Err(RestoreError::Refused(reason));
         }
-        let (definition, own, later) = if kind == RestoreKind::AllSettings {
-            let own = match meta.own.as_slice() {
+        let source_table = self.source_table(&resolved, &meta).await?;
+        let source_arn = table_arn(region, &meta.name);
+        let mut notes = Vec::new();
+        let (definition, own, mut later) = if kind == RestoreKind::AllSettings {
+            let own = match meta.local_settings.as_slice() {
                 [] => LocalSettings::default(),
-                own => LocalSettings::decode(own).map_err(unavailable)?,
+                own => LocalSettings::decode(own).map_err(unavailable_error)?,
             };
+            if !own.stream_policies.is_empty() {
+                notes.push("the resource policy of its stream is not restored; set it with PutResourcePolicy".to_owned());
+            }
             let kinesis = own.kinesis.clone().filter(|it| it.status == KinesisStatus::Active);
             let AllSettings { definition, mut own, mut later } = AllSettings::of(&definition, &own);
-            let global = self.control.global_state();
-            later.inherits_from_replicas = global.has_succession()
-                && global.cluster().is_some_and(|it| it.id == found.owner.cluster);
+            let global = self.archive.node.control.global_state();
+            let is_successor = global.supports_succession()
+                && global.cluster().is_some_and(|it| it.id == resolved.owner.cluster);
+            later.inherits_from_replicas = is_successor && source_table.is_some();
+            if is_successor && source_table.is_none() {
+                notes.push(
+                    "replicas that are added later inherit no policy or other settings, because the backup does \
+                     not record its table; set them in each region"
+                        .to_owned(),
+                );
+            }
             // A destination belongs to a name in a region, so a copy never writes to its source's stream.
-            if later.inherits_from_replicas
+            if is_successor
                 && to == meta.name
-                && found.owner.region == self.options.region
+                && resolved.owner.region == self.archive.node.options.region
             {
                 later.kinesis = kinesis.map(|it| (it.stream_arn, it.precision));
             }
             // Time to live would delete the items that have expired since, for which an old copy is kept.
-            if found.owner.vault.is_some() && self.feature_level().allows(Feature::VaultRecovery) {
+            if resolved.owner.vault.is_some()
+                && self.archive.node.feature_level().allows(Feature::VaultRecovery)
+            {
                 later.ttl = None;
             }
             // Nothing would consume the change log.
-            if !self.archive.is_kept() && later.recovery_days.take().is_some() {
+            if !self.archive.is_configured() && later.recovery_days.take().is_some() {
                 tracing::warn!(
                     table = to,
                     "the table is restored with point-in-time recovery disabled, because this node has no archive"
                 );
             }
-            self.downgrade_policy(to, &mut own)?;
+            let arn = table_arn(&self.archive.node.options.region, to);
+            notes.extend(self.fit_policy(ArnMapping { from: &source_arn, to: &arn }, &mut own)?);
             (definition, own, later)
         } else {
-            let restored = restored_as_usual(&definition);
-            let restored =
-                restored.map_err(|why| RestoreError::Refused(why.message().unwrap_or_default()))?;
-            (restored, Vec::new(), LaterSettings::default())
+            let restored = default_restored_definition(&definition);
+            let restored = restored
+                .map_err(|reason| RestoreError::Refused(reason.message().unwrap_or_default()))?;
+            (restored, Vec::new(), DeferredSettings::default())
         };
         definition
-            .check_level(self.feature_level())
+            .check_level(self.archive.node.feature_level())
             .map_err(|error| RestoreError::Refused(error.to_string()))?;
-        let (table, backup) = match found.subject {
-            Subject::Table(id) => (id, None),
-            Subject::Backup(id) => (own_backup(self, id).unwrap_or_default(), Some(id)),
+        if self.archive.node.feature_level().allows(Feature::RestoreProvenance) {
+            later.notes.clone_from(&notes);
+        }
+        let backup = match resolved.subject {
+            Subject::Table(_) => None,
+            Subject::Backup(id) => Some(id),
         };
         let (job, test) = match requester {
             Requester::Call => (None, None),
             Requester::Job(number) => (Some(number), None),
             Requester::Test(run) => (None, Some(run)),
         };
+        let requested_region = resolved.owner.region.clone();
         let source = RestoreSource {
-            table_arn: table_arn(&found.owner.region, &meta.name),
-            owner: Some(found.owner)
+            table_arn: source_arn,
+            owner: Some(resolved.owner)
                 .filter(|owner| Some(owner) != self.archive.own_archive().as_ref()),
-            table,
+            table: source_table.unwrap_or_default(),
             table_name: meta.name,
             backup_arn: None,
             backup,
@@ -197,43 +233,37 @@ impl Restores {
             is_scratch: kind == RestoreKind::Scratch,
             job,
             test,
+            complete_ms: None,
         };
+        let source = self.archive.most_complete_source(source).await?;
+        self.archive.claim_source(&source).await?;
+        let completeness = restore_completeness(&source, &requested_region);
         let ranges = self.archive.ranges_for_restore(&definition, &source).await;
-        let made = self
-            .make_table(to, definition, TableOrigin::Restore(Box::new(source), own, ranges))
+        let created = self
+            .archive
+            .node
+            .place_and_create_table(
+                to,
+                definition,
+                TableOrigin::Restore(Box::new(source), own, ranges),
+            )
             .await;
-        made.map_err(not_made)?.map_err(|refusal| RestoreError::Refused(refusal.to_string()))?;
-        Ok(started(to, at_ms, &lineage))
-    }
-
-    /// Fits the resource policy of a table that is restored to this cluster's feature level, or refuses it.
-    fn downgrade_policy(&self, table: &str, own: &mut [LocalChange]) -> Result<(), RestoreError> {
-        for change in own {
-            let LocalChange::SetPolicy { text, .. } = change else { continue };
-            if let Some(downgraded) = policy_level::downgraded(text, self.feature_level()) {
-                *text = downgraded;
-                tracing::warn!(
-                    table,
-                    "the resource policy is restored without statements about other services, \
-                     which have no effect and which older nodes cannot parse"
-                );
-            }
-            if let Ok(policy) = meridian_access::Policy::of_resource(text) {
-                policy_level::check(&policy, self.feature_level()).map_err(|error| {
-                    RestoreError::Refused(format!("cannot restore the resource policy: {error}"))
-                })?;
-            }
+        created
+            .map_err(creation_error)?
+            .map_err(|refusal| RestoreError::Refused(refusal.to_string()))?;
+        for note in &notes {
+            tracing::warn!(table = to, %note, "a restored table differs from its source");
         }
-        Ok(())
+        Ok(RestoreStarted { completeness, ..restore_started_response(to, at_ms, &lineage, notes) })
     }
 
     /// How far a table is restored.
     pub fn restore_progress(&self, table: &str) -> Result<RestoreProgress, RestoreError> {
         let record = self.restored_table(table)?;
-        let restored = record.restore.as_ref().and_then(|restore| restore.restored());
+        let restored = record.restore.as_ref().and_then(|restore| restore.total_progress());
         let pending = record.restore.as_ref().map_or(0, |restore| restore.pending.len());
         let failure = record.restore.as_ref().and_then(|restore| restore.failures.values().next());
-        let since_ms = self.options.clock.now_ms().saturating_sub(record.created_ms);
+        let since_ms = self.archive.node.options.clock.now_ms().saturating_sub(record.created_ms);
         Ok(RestoreProgress {
             table: table.to_owned(),
             status: TableState::from(record.status),
@@ -248,7 +278,7 @@ impl Restores {
     }
 
     fn restored_table(&self, name: &str) -> Result<Arc<TableRecord>, RestoreError> {
-        let table = self.visible_table(name);
+        let table = self.archive.node.visible_table(name);
         let table = table.ok_or_else(|| RestoreError::TableNotFound(name.to_owned()))?;
         if table.restore.is_none() {
             return Err(RestoreError::Refused(format!("table {name} was not restored")));
@@ -256,16 +286,20 @@ impl Restores {
         Ok(table)
     }
 
-    /// Deletes a table that is being restored, which clients cannot, or one that was for a comparison only.
+    /// Deletes a table that is being restored, which clients cannot do, or a scratch table of a verification.
     #[boxed]
-    pub async fn table_drop(&self, name: &str) -> Result<Dropped, RestoreError> {
+    pub async fn drop_restored_table(&self, name: &str) -> Result<Dropped, RestoreError> {
+        if self.archive.node.visible_table(name).is_some_and(|table| table.restore.is_none()) {
+            let reason = format!("table {name} is not being restored: delete it with DeleteTable");
+            return Err(RestoreError::Refused(reason));
+        }
         let table = self.restored_table(name)?;
         if table.status != TableStatus::Creating && !table.is_scratch() {
-            let why = format!("table {name} is restored: delete it with DeleteTable");
-            return Err(RestoreError::Refused(why));
+            let reason = format!("table {name} is restored: delete it with DeleteTable");
+            return Err(RestoreError::Refused(reason));
         }
         let command = self.drop_command(&table);
-        self.propose_to_region(&command).await?;
+        self.archive.node.propose_to_region(&command).await?;
         tracing::info!(table = name, "deleted a table that was being restored");
         Ok(Dropped { table: name.to_owned(), status: TableState::Deleting })
     }
@@ -275,7 +309,7 @@ impl Restores {
         if table.status == TableStatus::Creating {
             return Command::DropRestoring { table: table.id };
         }
-        self.only_for(
+        self.archive.node.restrict_to_table(
             table,
             Command::DeleteTable { name: table.name.clone(), force: false, backup: None },
         )

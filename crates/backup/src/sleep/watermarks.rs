@@ -14,7 +14,7 @@
 
 use crate::archive::Archive;
 use crate::bundles::queue::SealedSegment;
-use crate::objects::{ObjectError, Objects, as_put, extent, note_damaged};
+use crate::objects::{ObjectError, Objects, log_damage, separate_damage, watermark_order};
 use futures_util::future::try_join_all;
 use meridian_archive::{ObjectName, SleepingWatermarks, Subject, TableMeta, Watermark};
 use meridian_base::{PartitionId, TableId, boxed, is_ahead_of_clock};
@@ -31,14 +31,15 @@ use std::time::Duration;
 const CHECKS_MAX: usize = 256;
 /// How long the list waits for the checks. A slower check takes effect in a later liveness round.
 const CHECKS_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long a watermark stays listed that does not move any more, ms: a reader may have got the partition's own just
-/// before that passed it.
-const KEPT_MS: u64 = 60_000;
+/// How long a watermark stays listed after it stops advancing: a reader may have fetched the partition's own watermark
+/// just before that overtook the listed one.
+const RETENTION_MS: u64 = 60_000;
 
 /// Awake partitions close a commit time when a liveness round ends. The upload waits for them in steps of this length.
 const BATCHING_DELAY: Duration = Duration::from_millis(100);
 const BATCHING_STEPS_MAX: usize = 5;
-/// Liveness rounds are a second apart, so the one that is nearest to the end of the upload interval counts.
+/// Liveness rounds are a second apart, so an upload may be this early, in the round that is nearest to the end of the
+/// upload interval.
 const INTERVAL_TOLERANCE: Duration = Duration::from_millis(700);
 /// The lists of a lower feature level are deleted after this many bundles have repeated their watermarks.
 const BUNDLES_BEFORE_CLEANUP: u64 = 10;
@@ -47,56 +48,61 @@ const BUNDLE_BYTES: usize = 4 * 1024 * 1024;
 
 /// Runs until it is dropped.
 #[boxed]
-pub async fn run(node: Arc<Archive>) {
-    let (mut rounds, mut watermark_list, mut report) =
-        (node.liveness_round.subscribe(), None, None);
+pub async fn run(archive: Arc<Archive>) {
+    let mut rounds = archive.node.liveness_round.subscribe();
+    let mut watermark_list = None;
+    let mut report = None;
     let mut expected = 0;
-    while node.is_kept() && rounds.changed().await.is_ok() {
+    while archive.is_configured() && rounds.changed().await.is_ok() {
         let round = Arc::clone(&rounds.borrow_and_update());
         for step in 0..BATCHING_STEPS_MAX {
-            if expected > 0 && step == 0 || node.uploads.partitions() < expected {
+            if expected > 0 && step == 0 || archive.uploads.partitions() < expected {
                 rt::sleep(BATCHING_DELAY).await;
             }
         }
-        expected = node.uploads.partitions();
-        if watermark_list.is_none() && (expected > 0 || archived(&round).next().is_some()) {
-            watermark_list =
-                node.objects_of(Subject::REGION).map(|objects| WatermarkList::new(&node, objects));
+        expected = archive.uploads.partitions();
+        if watermark_list.is_none()
+            && (expected > 0 || archived_partitions(&round).next().is_some())
+        {
+            watermark_list = archive
+                .objects_of(Subject::REGION)
+                .map(|objects| WatermarkList::new(&archive, objects));
         }
         let Some(watermark_list) = &mut watermark_list else { continue };
-        let report = report.get_or_insert_with(|| node.tasks.begin("archive", "watermarks"));
-        watermark_list.measure(&round);
-        match watermark_list.follow(&round).await {
-            Ok(()) => report.works(true),
-            Err(why) => {
-                tracing::warn!(%why, "uploading the watermarks of this node failed and will be retried");
+        let report =
+            report.get_or_insert_with(|| archive.node.tasks.begin("archive", "watermarks"));
+        watermark_list.record_lags(&round);
+        match watermark_list.advance_and_upload(&round).await {
+            Ok(()) => report.record_success(true),
+            Err(error) => {
+                tracing::warn!(why = %error, "uploading the watermarks of this node failed and will be retried");
                 metrics::counter!("meridian_archive_failures_total").increment(1);
-                report.fails(why);
+                report.record_failure(error);
             }
         }
     }
 }
 
-fn archived(round: &LivenessRound) -> impl Iterator<Item = &Arc<SleepingPartition>> {
+fn archived_partitions(round: &LivenessRound) -> impl Iterator<Item = &Arc<SleepingPartition>> {
     round.partitions.iter().filter(|one| one.has(Consumer::Archive))
 }
 
 type Check = rt::JoinHandle<Result<Option<Watermark>, ObjectError>>;
 
-/// Keeps this node's list.
+/// Maintains this node's list of watermarks.
 struct WatermarkList {
-    node: Arc<Archive>,
+    archive: Arc<Archive>,
     objects: Arc<Objects>,
     listed: SleepingWatermarks,
     /// Whether `listed` has what an earlier process of this node stored.
     is_loaded: bool,
-    /// What the table of a listed partition was when the two were compared with the archive.
+    /// The table record of each listed partition at the time of its comparison with the archive.
     checked: BTreeMap<PartitionId, Arc<TableRecord>>,
     checking: BTreeMap<PartitionId, (Arc<TableRecord>, Check)>,
     /// For each partition in the last liveness round: its stored time, or when it was first seen,
     /// in ms.
     stored_ms: BTreeMap<PartitionId, u64>,
-    tidy_at: rt::Instant,
+    cleanup_at: rt::Instant,
     /// The segments that were taken from the queue and are not stored yet.
     segments: Vec<SealedSegment>,
     has_changed: bool,
@@ -109,16 +115,16 @@ struct WatermarkList {
 }
 
 impl WatermarkList {
-    fn new(node: &Arc<Archive>, objects: Arc<Objects>) -> WatermarkList {
+    fn new(archive: &Arc<Archive>, objects: Arc<Objects>) -> WatermarkList {
         WatermarkList {
-            node: Arc::clone(node),
+            archive: Arc::clone(archive),
             objects,
             listed: SleepingWatermarks::default(),
             is_loaded: false,
             checked: BTreeMap::new(),
             checking: BTreeMap::new(),
             stored_ms: BTreeMap::new(),
-            tidy_at: rt::now() + node.check_every(),
+            cleanup_at: rt::now() + archive.readback_interval(),
             segments: Vec::new(),
             has_changed: false,
             upload_at: rt::now(),
@@ -130,7 +136,8 @@ impl WatermarkList {
 
     /// The spare copy of the list, and the list.
     fn list_names(&self) -> [ObjectName; 2] {
-        [true, false].map(|is_spare| ObjectName::Sleeping { node: self.node.id(), is_spare })
+        [true, false]
+            .map(|is_spare| ObjectName::Sleeping { node: self.archive.node.id(), is_spare })
     }
 
     async fn load(&mut self) -> Result<(), ObjectError> {
@@ -138,7 +145,7 @@ impl WatermarkList {
             self.listed.0.extend(self.objects.sleeping_list(name).await?.0);
         }
         self.has_old_lists = !self.listed.0.is_empty();
-        let bundles = self.objects.bundle_names(Some(self.node.id())).await?;
+        let bundles = self.objects.bundle_names(Some(self.archive.node.id())).await?;
         self.listed.0.extend(self.objects.newest_watermarks(&bundles).await?.0);
         if let Some((ObjectName::Bundle { sequence, .. }, _)) = bundles.last() {
             self.sequence = *sequence;
@@ -147,18 +154,18 @@ impl WatermarkList {
         Ok(())
     }
 
-    async fn follow(&mut self, round: &LivenessRound) -> Result<(), ObjectError> {
+    async fn advance_and_upload(&mut self, round: &LivenessRound) -> Result<(), ObjectError> {
         if !self.is_loaded {
             self.load().await?;
         }
         self.begin_checks(round);
-        // What is wrong with one table holds back no other.
-        let admitted = self.admit().await;
+        // An error of one table does not delay the others.
+        let admitted = self.collect_checks().await;
         let mut moved = Vec::new();
-        for one in archived(round) {
+        for one in archived_partitions(round) {
             if is_ahead_of_clock(one.newest.ms(), round.closed_ms) {
                 // Its archiver must record that the clocks were set back.
-                self.node.hosting.want(one.spec.partition, true);
+                self.archive.node.hosting.request_wake(one.spec.partition, true);
             } else if let Some((_, mark)) = self.listed.0.get_mut(&one.spec.partition)
                 && mark.position == one.position
             {
@@ -167,14 +174,14 @@ impl WatermarkList {
             }
         }
         // While uploads fail, the queue becomes overdue and accepts nothing more.
-        let (offered, segments) = self.node.uploads.take();
+        let (offered, segments) = self.archive.uploads.take();
         self.segments.extend(segments);
         self.has_changed |= !moved.is_empty() || !offered.is_empty();
         for (id, (table, new)) in offered {
             let (_, mark) = self.listed.0.entry(id).or_insert((table, new));
-            *mark = std::cmp::max_by_key(*mark, new, extent);
+            *mark = std::cmp::max_by_key(*mark, new, watermark_order);
         }
-        let has_bundles = self.node.feature_level().allows(Feature::Bundles);
+        let has_bundles = self.archive.node.feature_level().allows(Feature::Bundles);
         let bytes: usize = self.segments.iter().map(|(_, sealed)| sealed.len()).sum();
         let [spare, list] = self.list_names();
         if self.has_changed && (rt::now() >= self.upload_at || bytes >= BUNDLE_BYTES) {
@@ -184,19 +191,19 @@ impl WatermarkList {
                 self.has_old_lists = true;
                 self.objects.put(&list, self.listed.encode()).await?;
             }
-            self.node.uploads.uploaded();
+            self.archive.uploads.record_uploaded();
             self.stored_ms.extend(moved);
             self.has_changed = false;
         }
-        if rt::now() >= self.tidy_at && !self.listed.0.is_empty() {
-            self.tidy_at = rt::now() + self.node.check_every();
-            self.objects.keep_keys().await?.inspect(note_damaged);
+        if rt::now() >= self.cleanup_at && !self.listed.0.is_empty() {
+            self.cleanup_at = rt::now() + self.archive.readback_interval();
+            self.objects.verify_and_repair_keys().await?.inspect(log_damage);
             if !has_bundles {
                 self.objects.put(&spare, self.listed.encode()).await?;
             } else if self.has_old_lists && self.bundles_stored >= BUNDLES_BEFORE_CLEANUP {
                 self.has_old_lists = self.objects.delete(&[spare, list]).await.is_err();
             }
-            self.forget(round).await?;
+            self.remove_superseded(round).await?;
         }
         admitted
     }
@@ -204,47 +211,54 @@ impl WatermarkList {
     async fn put_bundle(&mut self) -> Result<(), ObjectError> {
         let began = rt::now();
         // A retry gets a new name, because the failed upload may still arrive.
-        let now_ms = self.node.options.clock.now_ms();
+        let now_ms = self.archive.node.options.clock.now_ms();
         self.sequence = (self.sequence.max(now_ms) | 1).saturating_add(1);
-        let name = ObjectName::Bundle { node: self.node.id(), sequence: self.sequence };
+        let name = ObjectName::Bundle { node: self.archive.node.id(), sequence: self.sequence };
         let fingerprint =
             self.objects.put_bundle(name, self.listed.clone(), &self.segments).await?;
         if !self.segments.is_empty() {
-            self.node.uploads.verify_later(name, fingerprint);
+            self.archive.uploads.verify_later(name, fingerprint);
         }
         let bytes = self.segments.drain(..).map(|(segment, _)| segment.bytes).sum();
         metrics::counter!("meridian_archive_bytes_total").increment(bytes);
         self.bundles_stored += 1;
-        self.upload_at = began + self.node.upload_interval().saturating_sub(INTERVAL_TOLERANCE);
+        self.upload_at = began + self.archive.upload_interval().saturating_sub(INTERVAL_TOLERANCE);
         Ok(())
     }
 
-    /// Has partitions compared with the archive that are new to the list, or whose table has changed.
+    /// Starts a comparison with the archive for each partition that is new to the list, or whose table has changed.
     fn begin_checks(&mut self, round: &LivenessRound) {
-        let catalog = self.node.catalog();
-        for one in archived(round) {
+        let catalog = self.archive.node.catalog();
+        for one in archived_partitions(round) {
             let Some(table) = catalog.table_by_id(one.spec.table) else { continue };
             let id = one.spec.partition;
-            let is_known = self.checked.get(&id).is_some_and(|then| Arc::ptr_eq(then, table))
+            let is_known = self
+                .checked
+                .get(&id)
+                .is_some_and(|checked_table| Arc::ptr_eq(checked_table, table))
                 && self.listed.0.get(&id).is_some_and(|(_, mark)| mark.position == one.position);
             if !is_known && self.checking.len() < CHECKS_MAX {
-                let check =
-                    own_watermark(Arc::clone(&self.node), Arc::clone(one), Arc::clone(table));
+                let check = verified_watermark(
+                    Arc::clone(&self.archive),
+                    Arc::clone(one),
+                    Arc::clone(table),
+                );
                 self.checking.entry(id).or_insert_with(|| (Arc::clone(table), rt::spawn(check)));
             }
         }
     }
 
-    /// Lists the partitions that were found whole, and wakes the others.
-    async fn admit(&mut self) -> Result<(), ObjectError> {
-        let (deadline, mut done) = (rt::now() + CHECKS_TIMEOUT, Ok(()));
+    /// Lists the partitions that were found to be fully archived, and wakes the others.
+    async fn collect_checks(&mut self) -> Result<(), ObjectError> {
+        let deadline = rt::now() + CHECKS_TIMEOUT;
+        let mut done = Ok(());
         for (id, (table, mut check)) in std::mem::take(&mut self.checking) {
             let left = deadline.saturating_duration_since(rt::now());
             let Ok(found) = rt::timeout(left, &mut check).await else {
                 self.checking.insert(id, (table, check));
                 continue;
             };
-            match as_put(found.unwrap_or(Ok(None))) {
+            match separate_damage(found.unwrap_or(Ok(None))) {
                 Ok(Ok(Some(own))) => {
                     let (_, mark) = self.listed.0.entry(id).or_insert((table.id, own));
                     if mark.position != own.position {
@@ -252,26 +266,26 @@ impl WatermarkList {
                     }
                     self.checked.insert(id, table);
                 }
-                Ok(Ok(None) | Err(_)) => self.node.hosting.want(id, true),
-                Err(why) => done = Err(why),
+                Ok(Ok(None) | Err(_)) => self.archive.node.hosting.request_wake(id, true),
+                Err(error) => done = Err(error),
             }
         }
         done
     }
 
-    /// Takes watermarks off the list that readers find without it.
-    async fn forget(&mut self, round: &LivenessRound) -> Result<(), ObjectError> {
+    /// Removes the watermarks that readers can find without the list.
+    async fn remove_superseded(&mut self, round: &LivenessRound) -> Result<(), ObjectError> {
         let mut checks = Vec::new();
         for (id, (table, mark)) in &self.listed.0 {
-            // Then another node speaks for it, and its own watermark stands still.
-            let sleeps_on = |one: Arc<SleepingPartition>| {
+            // If the partition still sleeps, another node represents it, and its own watermark does not advance.
+            let still_sleeps = |one: Arc<SleepingPartition>| {
                 one.position == mark.position && one.has(Consumer::Archive)
             };
-            if mark.commit_ms.saturating_add(KEPT_MS) < round.closed_ms
-                && !self.node.hosting.sleeping_partition(*id).is_some_and(sleeps_on)
+            if mark.commit_ms.saturating_add(RETENTION_MS) < round.closed_ms
+                && !self.archive.node.hosting.sleeping_partition(*id).is_some_and(still_sleeps)
                 && checks.len() < CHECKS_MAX
             {
-                checks.push(passed(Arc::clone(&self.node), *table, *mark));
+                checks.push(superseded_partition(Arc::clone(&self.archive), *table, *mark));
             }
         }
         for id in try_join_all(checks).await?.into_iter().flatten() {
@@ -281,51 +295,52 @@ impl WatermarkList {
         Ok(())
     }
 
-    /// Shows how far behind the archive of each table is, just before the list is stored.
-    fn measure(&mut self, round: &LivenessRound) {
+    /// Records the archive lag of each table, just before the list is stored.
+    fn record_lags(&mut self, round: &LivenessRound) {
         self.stored_ms.retain(|id, _| round.has(*id));
-        let (now_ms, mut lags) = (self.node.options.clock.now_ms(), BTreeMap::new());
-        for one in archived(round) {
+        let now_ms = self.archive.node.options.clock.now_ms();
+        let mut lags = BTreeMap::new();
+        for one in archived_partitions(round) {
             let stored_ms = *self.stored_ms.entry(one.spec.partition).or_insert(round.closed_ms);
             let lag_ms: &mut u64 = lags.entry(one.spec.table).or_default();
             *lag_ms = now_ms.saturating_sub(stored_ms).max(*lag_ms);
         }
         for (table, lag_ms) in lags {
-            self.node.show_lag(table, Duration::from_millis(lag_ms));
+            self.archive.record_lag(table, Duration::from_millis(lag_ms));
         }
     }
 }
 
-/// The watermark that a partition stored itself, if the archive has all of it and describes its table as it is.
-async fn own_watermark(
-    node: Arc<Archive>,
+/// A partition's own watermark, if the partition is fully archived and the table's description is current.
+async fn verified_watermark(
+    archive: Arc<Archive>,
     sleeping: Arc<SleepingPartition>,
     table: Arc<TableRecord>,
 ) -> Result<Option<Watermark>, ObjectError> {
     let id = sleeping.spec.partition;
-    let Some(objects) = node.objects_of(Subject::Table(table.id)) else { return Ok(None) };
+    let Some(objects) = archive.objects_of(Subject::Table(table.id)) else { return Ok(None) };
     if table.partitions.first() == Some(&id) {
-        let now = node.table_meta(&node.control.region_state(), &table);
-        let is_true = |meta: TableMeta| meta == TableMeta { at_ms: meta.at_ms, ..now };
-        if !objects.meta(u64::MAX).await?.is_some_and(is_true) {
+        let now = archive.table_meta(&archive.node.control.region_state(), &table);
+        let is_current = |meta: TableMeta| meta == TableMeta { at_ms: meta.at_ms, ..now };
+        if !objects.meta(u64::MAX).await?.is_some_and(is_current) {
             return Ok(None);
         }
     }
-    Ok(objects.own_watermark(id).await?.filter(|mark| mark.position == sleeping.position))
+    Ok(objects.partition_watermark(id).await?.filter(|mark| mark.position == sleeping.position))
 }
 
-/// The partition of a listed watermark, once its own is as far. Where no archiver will ever store one, the listed
-/// one becomes its own.
-async fn passed(
-    node: Arc<Archive>,
+/// Returns the partition of a listed watermark once its own watermark has caught up. If the partition has no archiver
+/// any more, the listed watermark is stored as its own.
+async fn superseded_partition(
+    archive: Arc<Archive>,
     table: TableId,
     listed: Watermark,
 ) -> Result<Option<PartitionId>, ObjectError> {
     let partition = listed.partition;
-    let Some(objects) = node.objects_of(Subject::Table(table)) else { return Ok(None) };
-    match as_put(objects.own_watermark(partition).await)? {
-        Ok(Some(own)) if extent(&own) >= extent(&listed) => {}
-        _ if node.is_archived(table, partition) => return Ok(None),
+    let Some(objects) = archive.objects_of(Subject::Table(table)) else { return Ok(None) };
+    match separate_damage(objects.partition_watermark(partition).await)? {
+        Ok(Some(own)) if watermark_order(&own) >= watermark_order(&listed) => {}
+        _ if archive.is_archived(table, partition) => return Ok(None),
         _ => objects.adopt_tail(partition).await?,
     }
     Ok(Some(partition))

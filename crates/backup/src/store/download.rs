@@ -3,7 +3,7 @@
 //! Tested by `store/tests.rs`.
 
 use super::retry::{Attempts, Retry};
-use super::{Store, StoreError, admit, within};
+use super::{Store, StoreError, reserve_transfer, with_stall_timeout};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use meridian_base::boxed;
@@ -17,11 +17,11 @@ use std::sync::Arc;
 /// Bytes of one read from a file, which is enough for most objects. The library's own stream switches threads for
 /// every 8 KiB.
 const FILE_READ_BYTES: u64 = 8 * 1024 * 1024;
-/// Most bytes that are allocated on the strength of a response header.
+/// Most bytes that are allocated in advance, based on the length in a response header.
 const PREALLOCATED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// What to download.
-pub struct Wanted {
+pub struct DownloadRequest {
     /// None for the whole object.
     pub range: Option<Range<u64>>,
     /// The download fails with `Precondition` if the object has another ETag.
@@ -59,9 +59,14 @@ impl Download {
 impl Store {
     /// Returns none if the object does not exist.
     #[boxed]
-    pub async fn get(&self, path: &Path, wanted: Wanted) -> Result<Option<Download>, StoreError> {
+    pub async fn get(
+        &self,
+        path: &Path,
+        wanted: DownloadRequest,
+    ) -> Result<Option<Download>, StoreError> {
         let mut attempts = Attempts::new(wanted.retry);
-        let (mut download, mut furthest) = (None, 0);
+        let mut download = None;
+        let mut furthest = 0;
         loop {
             let is_resumed = download.is_some();
             let error = match self.attempt_get(path, &wanted, &mut download).await {
@@ -92,7 +97,7 @@ impl Store {
     async fn attempt_get(
         &self,
         path: &Path,
-        wanted: &Wanted,
+        wanted: &DownloadRequest,
         download: &mut Option<Download>,
     ) -> Result<(), StoreError> {
         let (range, if_match, expected_bytes) = match download {
@@ -103,14 +108,16 @@ impl Store {
         };
         let range = range.map(GetRange::Bounded);
         let options = GetOptions { range, if_match, ..GetOptions::default() };
-        let (budget, timeout) = (&self.traffic.downloads, self.traffic.stall_timeout);
-        let mut permit = admit(budget, expected_bytes).await;
-        let response = within(timeout, self.inner.get_opts(path, options)).await?;
+        let budget = &self.traffic.downloads;
+        let timeout = self.traffic.stall_timeout;
+        let mut permit = reserve_transfer(budget, expected_bytes).await;
+        let response = with_stall_timeout(timeout, self.inner.get_opts(path, options)).await?;
         let size = response.range.end.saturating_sub(response.range.start);
         if size > expected_bytes {
-            // Two downloads that waited for more while holding a part could deadlock.
+            // Release the permit first: two downloads that each waited for more of the budget while holding some of it
+            // could deadlock.
             drop(permit);
-            permit = admit(budget, size).await;
+            permit = reserve_transfer(budget, size).await;
         } else if let Some(permit) = &mut permit {
             drop(permit.split(permit.num_permits().saturating_sub(to_usize(size))));
         }
@@ -124,7 +131,7 @@ impl Store {
             missing: response.range.clone(),
         });
         let mut body = body(response);
-        while let Some(bytes) = within(timeout, body.try_next()).await? {
+        while let Some(bytes) = with_stall_timeout(timeout, body.try_next()).await? {
             download.append(bytes);
         }
         drop(permit);

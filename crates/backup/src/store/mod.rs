@@ -14,7 +14,7 @@ mod retry;
 #[cfg(test)]
 mod tests;
 
-pub use download::{Download, Wanted};
+pub use download::{Download, DownloadRequest};
 pub use retry::{Retry, is_denied, is_in_cold_storage, is_missing_bucket};
 
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -47,22 +47,22 @@ pub enum StoreError {
 }
 
 /// The limits that the requests of a node share.
-pub struct Traffic {
+pub struct TrafficLimits {
     /// How long one attempt may make no progress.
     stall_timeout: Duration,
     downloads: Semaphore,
     uploads: Semaphore,
 }
 
-impl Traffic {
+impl TrafficLimits {
     pub fn new(stall_timeout: Duration) -> Arc<Self> {
         let budget = || Semaphore::new(IN_FLIGHT_BYTES_MAX as usize);
-        Arc::new(Traffic { stall_timeout, downloads: budget(), uploads: budget() })
+        Arc::new(TrafficLimits { stall_timeout, downloads: budget(), uploads: budget() })
     }
 }
 
 /// Waits until a transfer may start. One that exceeds the budget runs alone.
-async fn admit(budget: &Semaphore, bytes: u64) -> Option<SemaphorePermit<'_>> {
+async fn reserve_transfer(budget: &Semaphore, bytes: u64) -> Option<SemaphorePermit<'_>> {
     if bytes <= SMALL_BYTES_MAX {
         return None;
     }
@@ -70,7 +70,7 @@ async fn admit(budget: &Semaphore, bytes: u64) -> Option<SemaphorePermit<'_>> {
     Some(budget.acquire_many(bytes).await.expect("the semaphore is never closed"))
 }
 
-async fn within<T>(
+async fn with_stall_timeout<T>(
     timeout: Duration,
     call: impl Future<Output = object_store::Result<T>>,
 ) -> Result<T, StoreError> {
@@ -81,12 +81,12 @@ async fn within<T>(
 #[derive(Clone)]
 pub struct Store {
     inner: Arc<dyn ObjectStore>,
-    traffic: Arc<Traffic>,
+    traffic: Arc<TrafficLimits>,
     storage_class: Option<String>,
 }
 
 impl Store {
-    pub fn new(inner: Arc<dyn ObjectStore>, traffic: Arc<Traffic>) -> Self {
+    pub fn new(inner: Arc<dyn ObjectStore>, traffic: Arc<TrafficLimits>) -> Self {
         Store { inner, traffic, storage_class: None }
     }
 
@@ -103,8 +103,10 @@ impl Store {
         mode: PutMode,
         retry: Retry,
     ) -> Result<(), StoreError> {
-        let (size, payload) = (bytes.len() as u64, PutPayload::from(bytes));
-        let (mut attempts, mut rate) = (Attempts::new(retry), UPLOAD_BYTES_PER_S_MIN);
+        let size = bytes.len() as u64;
+        let payload = PutPayload::from(bytes);
+        let mut attempts = Attempts::new(retry);
+        let mut rate = UPLOAD_BYTES_PER_S_MIN;
         let mut has_stalled = false;
         loop {
             let attributes =
@@ -112,8 +114,10 @@ impl Store {
             let attributes = attributes.into_iter().collect();
             let options = PutOptions { mode: mode.clone(), attributes, ..PutOptions::default() };
             let timeout = self.traffic.stall_timeout + Duration::from_secs(size / rate);
-            let permit = admit(&self.traffic.uploads, size).await;
-            let done = within(timeout, self.inner.put_opts(path, payload.clone(), options)).await;
+            let permit = reserve_transfer(&self.traffic.uploads, size).await;
+            let done =
+                with_stall_timeout(timeout, self.inner.put_opts(path, payload.clone(), options))
+                    .await;
             drop(permit);
             let Err(error) = done else { return Ok(()) };
             // Each of these timeouts holds the budget for minutes, so only the first is retried.
@@ -141,10 +145,11 @@ impl Store {
 
     /// The names of the folders in a folder, in order; none if there is no such folder.
     #[boxed]
-    pub async fn folders(&self, at: &str) -> Result<Vec<String>, StoreError> {
-        let at = Path::from(at);
-        let request = || stream::once(self.inner.list_with_delimiter(Some(&at))).boxed();
-        let paths = self.collect(&at, request, |listed| Some(listed.common_prefixes)).await?;
+    pub async fn folders(&self, folder_path: &str) -> Result<Vec<String>, StoreError> {
+        let folder_path = Path::from(folder_path);
+        let request = || stream::once(self.inner.list_with_delimiter(Some(&folder_path))).boxed();
+        let paths =
+            self.collect(&folder_path, request, |listed| Some(listed.common_prefixes)).await?;
         let names = paths.iter().flatten().filter_map(Path::filename);
         let mut names: Vec<String> = names.map(str::to_owned).collect();
         names.sort_unstable();
@@ -176,9 +181,10 @@ impl Store {
     ) -> Result<Vec<T>, StoreError> {
         let mut attempts = Attempts::new(Retry::Once);
         loop {
-            let (mut entries, mut selected) = (request(), Vec::new());
+            let mut entries = request();
+            let mut selected = Vec::new();
             let error = loop {
-                match within(2 * self.traffic.stall_timeout, entries.try_next()).await {
+                match with_stall_timeout(2 * self.traffic.stall_timeout, entries.try_next()).await {
                     Ok(Some(entry)) => selected.extend(select(entry)),
                     Ok(None) => return Ok(selected),
                     Err(StoreError::Stalled) => return Err(StoreError::Stalled),

@@ -13,8 +13,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The backoffs of this many retries total about a minute.
 const PERSISTENT_RETRIES_MAX: u32 = 12;
 
-/// The marks of a denial in the text of an error. Of a refused deletion in an Azure batch, the client library keeps only
-/// the status and the reason phrase.
+/// The substrings that identify an access denial in an error message. For a refused deletion in an Azure batch, the
+/// client library keeps only the status and the reason phrase.
 const DENIALS: [&str; 6] = [
     "AccessDenied",
     "AuthorizationFailure",
@@ -60,7 +60,7 @@ impl Attempts {
         }
         self.retries += 1;
         metrics::counter!("meridian_object_store_retries_total").increment(1);
-        // Otherwise the caller reports a lasting failure soon enough.
+        // Only persistent retries are logged. With a single retry, the caller soon reports the failure itself.
         if self.retry == Retry::Persistently {
             tracing::warn!(object = %path, %error, "an object store request failed and will be retried");
         }

@@ -49,7 +49,8 @@ impl Link {
                 if stall == Some(number) {
                     std::future::pending::<()>().await;
                 }
-                let (_turn, size) = (link.wire.lock().await, packet.len() as u64);
+                let _turn = link.wire.lock().await;
+                let size = packet.len() as u64;
                 rt::sleep(Duration::from_millis(size * 1000 / link.bytes_per_s)).await;
                 link.carried_bytes.fetch_add(size, Relaxed);
                 link.in_flight_bytes.fetch_sub(size, Relaxed);
@@ -147,11 +148,12 @@ async fn behind_link(bytes_per_s: u64) -> (Store, Arc<Remote>, Path) {
     let remote = Arc::new(Remote { objects: InMemory::new(), link, faults: Mutex::default() });
     let path = Path::from("a");
     remote.objects.put(&path, content(0).into()).await.unwrap();
-    (Store::new(Arc::clone(&remote) as _, Traffic::new(STALL_TIMEOUT)), remote, path)
+    (Store::new(Arc::clone(&remote) as _, TrafficLimits::new(STALL_TIMEOUT)), remote, path)
 }
 
 async fn get(store: &Store, path: &Path, retry: Retry) -> Result<Vec<u8>, StoreError> {
-    let wanted = Wanted { range: None, e_tag: None, expected_bytes: OBJECT_BYTES as u64, retry };
+    let wanted =
+        DownloadRequest { range: None, e_tag: None, expected_bytes: OBJECT_BYTES as u64, retry };
     Ok(store.get(path, wanted).await?.unwrap().bytes)
 }
 
@@ -226,10 +228,10 @@ async fn transient_failures_are_retried_and_others_are_not() {
 async fn a_range_of_a_file_is_read_in_pieces() {
     let folder = tempfile::tempdir().unwrap();
     let files = crate::buckets::open_folder(folder.path());
-    let (store, path) =
-        (Store::new(files, Traffic::new(Duration::from_secs(600))), Path::from("a"));
+    let store = Store::new(files, TrafficLimits::new(Duration::from_secs(600)));
+    let path = Path::from("a");
     std::fs::write(folder.path().join("a"), content(0)).unwrap();
     let range = Some(70_001..u64::from(u32::MAX));
-    let wanted = Wanted { range, e_tag: None, expected_bytes: 0, retry: Retry::Once };
+    let wanted = DownloadRequest { range, e_tag: None, expected_bytes: 0, retry: Retry::Once };
     assert!(store.get(&path, wanted).await.unwrap().unwrap().bytes == content(0)[70_001..]);
 }

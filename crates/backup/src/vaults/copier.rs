@@ -22,7 +22,7 @@ use meridian_control::copy_origin::CopyOrigin;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{BackupRecord, Command, RegionState, RunCommand};
 use meridian_replica::tasks::backoff::Backoff;
-use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::leader_tasks::NextTick;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use meridian_replica::tasks::subtasks::Subtasks;
 use meridian_replica::tasks::task::Task;
@@ -49,7 +49,7 @@ enum CopyError {
     NoArchive(u64),
 }
 
-fn pending(state: &RegionState) -> impl Iterator<Item = (&String, &BackupRecord)> {
+fn pending_copies(state: &RegionState) -> impl Iterator<Item = (&String, &BackupRecord)> {
     state.backups().filter(|backup| backup.is_available()).flat_map(|backup| {
         let incomplete = backup.copies.iter().filter(|(_, copy)| !copy.is_complete);
         let ready =
@@ -59,47 +59,47 @@ fn pending(state: &RegionState) -> impl Iterator<Item = (&String, &BackupRecord)
 }
 
 pub struct Copier {
-    node: Arc<Archive>,
+    archive: Arc<Archive>,
     vaults: Subtasks<String>,
     audits: Subtasks<String>,
 }
 
 impl Copier {
-    pub fn new(node: Arc<Archive>) -> Self {
-        Copier { node, vaults: Subtasks::default(), audits: Subtasks::default() }
+    pub fn new(archive: Arc<Archive>) -> Self {
+        Copier { archive, vaults: Subtasks::default(), audits: Subtasks::default() }
     }
 }
 
 #[async_trait]
 impl RegionTask for Copier {
-    async fn tick(&mut self, _: u64) -> Result<Next, String> {
-        let state = self.node.control.region_state();
+    async fn tick(&mut self, _: u64) -> Result<NextTick, String> {
+        let state = self.archive.node.control.region_state();
         let aborted = state.all_backups().values().flat_map(|it| it.aborted_copies.keys());
-        let wanted = pending(&state).map(|(vault, _)| vault).chain(aborted).cloned();
+        let wanted = pending_copies(&state).map(|(vault, _)| vault).chain(aborted).cloned();
         self.vaults.reconcile(wanted, |vault| {
-            Task::start_background(fill(Arc::clone(&self.node), vault.clone()))
+            Task::start_background(run_vault(Arc::clone(&self.archive), vault.clone()))
         });
-        if self.node.feature_level().allows(Feature::VaultRecovery) {
-            self.audits.start_missing(self.node.vault_names().map(str::to_owned), |vault| {
-                Task::start_background(checks::audit(Arc::clone(&self.node), vault.clone()))
+        if self.archive.node.feature_level().allows(Feature::VaultRecovery) {
+            self.audits.start_missing(self.archive.vault_names().map(str::to_owned), |vault| {
+                Task::start_background(checks::audit(Arc::clone(&self.archive), vault.clone()))
             });
         }
         Ok(Some(POLL_INTERVAL))
     }
 }
 
-async fn fill(node: Arc<Archive>, vault: String) {
+async fn run_vault(archive: Arc<Archive>, vault: String) {
     let mut backoff = Backoff::new(POLL_INTERVAL, BACKOFF_MAX);
     let mut swept = BTreeMap::new();
     loop {
-        let is_clean = clean(&node, &vault, &mut swept).await;
-        let state = node.control.region_state();
-        let own = pending(&state).filter(|(name, _)| **name == vault);
+        let is_clean = clean_aborted_copies(&archive, &vault, &mut swept).await;
+        let state = archive.node.control.region_state();
+        let own = pending_copies(&state).filter(|(name, _)| **name == vault);
         let mut backups: Vec<BackupRecord> = own.map(|(_, backup)| backup.clone()).collect();
         drop(state);
         // After an outage, the newest backups matter most.
         backups.reverse();
-        let attempts = stream::iter(backups).map(|backup| attempt(&node, &vault, backup));
+        let attempts = stream::iter(backups).map(|backup| attempt(&archive, &vault, backup));
         let outcomes: Vec<bool> = attempts.buffer_unordered(COPIES_AT_ONCE).boxed().collect().await;
         if is_clean && outcomes.iter().all(|is_copied| *is_copied) {
             backoff.reset();
@@ -108,21 +108,26 @@ async fn fill(node: Arc<Archive>, vault: String) {
     }
 }
 
-/// Deletes the objects of aborted copies at once, and again when no upload can be in flight. `swept` holds those that
-/// were deleted once, with the time of their second deletion. Returns whether every deletion succeeded.
-async fn clean(node: &Archive, vault: &str, swept: &mut BTreeMap<BackupId, u64>) -> bool {
-    let (state, mut is_clean) = (node.control.region_state(), true);
+/// Deletes the objects of aborted copies immediately, and again when no upload can be in flight. `swept` holds those
+/// that were deleted once, with the time of their second deletion. Returns whether every deletion succeeded.
+async fn clean_aborted_copies(
+    archive: &Archive,
+    vault: &str,
+    swept: &mut BTreeMap<BackupId, u64>,
+) -> bool {
+    let state = archive.node.control.region_state();
+    let mut is_clean = true;
     swept.retain(|id, _| state.all_backups().contains_key(id));
     for backup in state.all_backups().values() {
         let Some(&quiet_ms) = backup.aborted_copies.get(vault) else { continue };
-        let is_early = node.options.clock.now_ms() < quiet_ms;
+        let is_early = archive.node.options.clock.now_ms() < quiet_ms;
         if is_early && swept.get(&backup.id) == Some(&quiet_ms) {
             continue;
         }
         let outcome = if is_early {
-            node.delete_copy(vault, backup).await.map(|_| _ = swept.insert(backup.id, quiet_ms))
+            archive.delete_copy(vault, backup).await.map(|_| _ = swept.insert(backup.id, quiet_ms))
         } else {
-            finish_cleaning(node, vault, backup, quiet_ms).await
+            finish_cleaning(archive, vault, backup, quiet_ms).await
         };
         if let Err(error) = outcome {
             tracing::warn!(backup = backup.id.0, vault, %error, "cannot delete an aborted copy; retrying");
@@ -133,24 +138,24 @@ async fn clean(node: &Archive, vault: &str, swept: &mut BTreeMap<BackupId, u64>)
 }
 
 async fn finish_cleaning(
-    node: &Archive,
+    archive: &Archive,
     vault: &str,
     record: &BackupRecord,
     quiet_ms: u64,
 ) -> Result<(), VaultError> {
     let backup = record.id;
-    if node.delete_copy(vault, record).await? == Deletion::FoundComplete && !record.deleting {
+    if archive.delete_copy(vault, record).await? == Deletion::FoundComplete && !record.deleting {
         tracing::info!(backup = backup.0, vault, "an aborted copy is kept, because it is complete");
         let command = Command::Run(RunCommand::Copy { backup, vault: vault.to_owned() });
-        node.propose_to_region(&command).await?;
+        archive.node.propose_to_region(&command).await?;
     }
     let cleaned = RunCommand::CopyCleaned { backup, vault: vault.to_owned(), quiet_ms };
-    Ok(node.propose_to_region(&Command::Run(cleaned)).await?)
+    Ok(archive.node.propose_to_region(&Command::Run(cleaned)).await?)
 }
 
-async fn attempt(node: &Archive, vault: &str, backup: BackupRecord) -> bool {
-    let _attempt = node.copy_attempts.begin(vault, backup.id);
-    let mut state = node.control.watch_region();
+async fn attempt(archive: &Archive, vault: &str, backup: BackupRecord) -> bool {
+    let _attempt = archive.copy_attempts.begin(vault, backup.id);
+    let mut state = archive.node.control.watch_region();
     let is_withdrawn = |state: &Arc<RegionState>| {
         let record = state.all_backups().get(&backup.id);
         record.is_none_or(|it| {
@@ -160,22 +165,23 @@ async fn attempt(node: &Archive, vault: &str, backup: BackupRecord) -> bool {
     let outcome = tokio::select! {
         biased;
         _ = async { state.wait_for(is_withdrawn).await.is_ok() } => return true,
-        outcome = copy(node, vault, &backup) => outcome,
+        outcome = copy(archive, vault, &backup) => outcome,
     };
     let is_first_failure = backup.copies.get(vault).is_some_and(|copy| copy.error.is_none());
     if let Err(CopyError::Archive(ObjectError::Archive(error))) = &outcome
         && is_first_failure
     {
-        node.report_damage(error).await;
+        archive.report_damage(error).await;
     }
-    let (id, error) = (backup.id, outcome.err().map(|error| error.to_string()));
+    let id = backup.id;
+    let error = outcome.err().map(|error| error.to_string());
     match &error {
         None => tracing::info!(backup = id.0, vault, "a backup was copied"),
-        Some(why) => {
+        Some(error) => {
             tracing::warn!(
                 backup = id.0,
                 vault,
-                why,
+                why = error,
                 "copying a backup failed and will be retried"
             );
             metrics::counter!("meridian_backup_failures_total").increment(1);
@@ -187,30 +193,36 @@ async fn attempt(node: &Archive, vault: &str, backup: BackupRecord) -> bool {
     }
     let is_copied = error.is_none();
     let command = Command::Run(RunCommand::Copied { backup: id, vault: vault.to_owned(), error });
-    node.propose_to_region(&command).await.is_ok() && is_copied
+    archive.node.propose_to_region(&command).await.is_ok() && is_copied
 }
 
-async fn copy(node: &Archive, vault: &str, backup: &BackupRecord) -> Result<(), CopyError> {
-    let source = node.objects_of(Subject::Backup(backup.id));
-    let source = source.ok_or(CopyError::NoArchive(node.id().0))?;
-    let target = node.copy_in(vault, backup.id)?;
-    let bulk = node.copy_in(vault, backup.id)?.with_storage_class(node.storage_class_of(vault));
+async fn copy(archive: &Archive, vault: &str, backup: &BackupRecord) -> Result<(), CopyError> {
+    let source = archive.objects_of(Subject::Backup(backup.id));
+    let source = source.ok_or(CopyError::NoArchive(archive.node.id().0))?;
+    let target = archive.objects_of_copy(vault, backup.id)?;
+    let bulk = archive
+        .objects_of_copy(vault, backup.id)?
+        .with_storage_class(archive.storage_class_of(vault));
     let stored = BTreeSet::from_iter(target.list("").await?);
     let meta_name = ObjectName::Meta { at_ms: backup.at_ms };
     if stored.contains(&meta_name) && verify(&target, backup.at_ms).await.is_ok() {
         return Ok(());
     }
     let found = backup_objects(&source, backup.at_ms).await.map_err(CopyError::Archive)?;
-    let (meta, parts) = found.ok_or_else(|| CopyError::Archive(source.gone(&meta_name)))?;
+    let (meta, parts) =
+        found.ok_or_else(|| CopyError::Archive(source.missing_object_error(&meta_name)))?;
     // This creates the data key in the default storage class, before `bulk` looks for one.
     target.seal(&meta_name, Vec::new()).await?;
 
     let mut names: Vec<ObjectName> = parts.iter().flat_map(|part| &part.names).copied().collect();
     let wanted: Vec<ObjectName> =
         names.iter().filter(|name| !stored.contains(name)).copied().collect();
-    let (source, target, bulk) = (&source, &target, &bulk);
+    let source = &source;
+    let target = &target;
+    let bulk = &bulk;
     let copied = stream::iter(wanted).map(|name| async move {
-        let plain = source.must_get_bulk(&name, OBJECT_BYTES).await.map_err(CopyError::Archive)?;
+        let plain =
+            source.get_required_bulk(&name, OBJECT_BYTES).await.map_err(CopyError::Archive)?;
         let bytes = if holds_items(&name) { bulk } else { target }.put(&name, plain).await?;
         metrics::counter!("meridian_vault_bytes_total").increment(bytes);
         Ok::<(), CopyError>(())
@@ -228,11 +240,14 @@ async fn copy(node: &Archive, vault: &str, backup: &BackupRecord) -> Result<(), 
 
     let stored = BTreeSet::from_iter(target.list("").await?);
     if let Some(name) = names.iter().find(|name| !stored.contains(name)) {
-        return Err(target.gone(name).into());
+        return Err(target.missing_object_error(name).into());
     }
     if !stored.contains(&meta_name) {
-        let own = CopyOrigin::of(backup).added_to(meta.own.clone(), node.feature_level());
-        target.put(&meta_name, TableMeta { at_ms: backup.at_ms, own, ..meta }.encode()).await?;
+        let local_settings = CopyOrigin::of(backup)
+            .add_to_settings(meta.local_settings.clone(), archive.node.feature_level());
+        target
+            .put(&meta_name, TableMeta { at_ms: backup.at_ms, local_settings, ..meta }.encode())
+            .await?;
     }
     verify(target, backup.at_ms).await.map_err(CopyError::Incomplete)
 }

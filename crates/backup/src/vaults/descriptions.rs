@@ -1,4 +1,5 @@
-//! Stores and reads the descriptions of a region in a vault: the numbered meta objects of [`Subject::REGION`].
+//! Stores and reads the descriptions of a region: the numbered meta objects of [`Subject::REGION`]. Where a function
+//! takes a vault, `None` stands for the archive.
 //!
 //! # Invariants
 //!
@@ -30,6 +31,10 @@ pub struct Descriptions {
 }
 
 impl Descriptions {
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+
     /// The newest description; `None` if there is none, or it cannot be read.
     #[boxed]
     pub async fn newest(&self) -> Result<Option<RegionDescription>, VaultError> {
@@ -43,7 +48,7 @@ impl Descriptions {
         name: &ObjectName,
     ) -> Result<Result<RegionDescription, String>, ObjectError> {
         let named = |error| format!("{}: {error}", self.objects.name_of(name));
-        match self.objects.must(name).await {
+        match self.objects.get_required(name).await {
             Ok(plain) => Ok(RegionDescription::decode(&plain).map_err(named)),
             Err(ObjectError::Archive(error)) => Ok(Err(error.to_string())),
             Err(error) => Err(error),
@@ -70,20 +75,24 @@ impl Descriptions {
 }
 
 impl Archive {
+    fn unusable_store_error(&self, vault: Option<&str>) -> VaultError {
+        vault.map_or(VaultError::NoArchive, |vault| self.unusable_vault_error(vault))
+    }
+
     async fn descriptions_of(
         &self,
-        vault: &str,
+        vault: Option<&str>,
         owner: Option<ArchiveOwner>,
     ) -> Result<Descriptions, VaultError> {
-        let owner = owner.map(|it| ArchiveOwner { vault: Some(vault.to_owned()), ..it });
-        let objects = owner.and_then(|it| self.unheld_objects_in(it, Subject::REGION));
-        let objects = objects.ok_or_else(|| self.unusable(vault))?;
+        let owner = owner.map(|it| ArchiveOwner { vault: vault.map(str::to_owned), ..it });
+        let objects = owner.and_then(|it| self.unshared_objects_in(it, Subject::REGION));
+        let objects = objects.ok_or_else(|| self.unusable_store_error(vault))?;
         Ok(Descriptions { names: objects.list("meta").await?, objects })
     }
 
     /// Lists this region's descriptions. No data key is cached, so that the loss of one is noticed.
     #[boxed]
-    pub async fn own_descriptions(&self, vault: &str) -> Result<Descriptions, VaultError> {
+    pub async fn own_descriptions(&self, vault: Option<&str>) -> Result<Descriptions, VaultError> {
         self.descriptions_of(vault, self.own_archive()).await
     }
 
@@ -99,12 +108,14 @@ impl Archive {
     #[boxed]
     pub async fn cluster_descriptions(
         &self,
-        vault: &str,
+        vault: Option<&str>,
         cluster: &str,
     ) -> Result<VaultDescriptions, VaultError> {
-        self.vault_store(vault)?;
+        if self.store(vault).is_none() {
+            return Err(self.unusable_store_error(vault));
+        }
         let mut all = VaultDescriptions::default();
-        let owners = self.archive_owners(Some(vault)).await?;
+        let owners = self.archive_owners(vault).await?;
         for owner in owners.into_iter().filter(|it| it.cluster == cluster) {
             let region = owner.region.clone();
             let stored = self.descriptions_of(vault, Some(owner)).await?;

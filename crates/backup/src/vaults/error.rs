@@ -14,6 +14,8 @@ pub enum VaultError {
         "node {node} has no key for vault {vault}, because its key_command has not succeeded yet; see the log of the node"
     )]
     NoKey { node: u64, vault: String },
+    #[error("this node has no archive: its configuration sets neither archive_dir nor archive_url")]
+    NoArchive,
     #[error("the vault no longer has the copy; {0}")]
     Lost(#[from] NotFinalized),
     #[error(transparent)]

@@ -18,7 +18,7 @@ pub mod descriptions;
 pub mod error;
 
 use crate::archive::Archive;
-use crate::objects::{ObjectError, Objects, as_put};
+use crate::objects::{ObjectError, Objects, separate_damage};
 use crate::restore::reading::backup_objects;
 use crate::store::{Store, is_denied, is_in_cold_storage};
 use error::VaultError;
@@ -42,11 +42,14 @@ pub(crate) enum Deletion {
 
 impl Archive {
     pub(crate) fn vault_store(&self, vault: &str) -> Result<Store, VaultError> {
-        self.store(Some(vault)).map(|(store, _)| store).ok_or_else(|| self.unusable(vault))
+        self.store(Some(vault))
+            .map(|(store, _)| store)
+            .ok_or_else(|| self.unusable_vault_error(vault))
     }
 
-    fn unusable(&self, vault: &str) -> VaultError {
-        let (node, vault) = (self.id().0, vault.to_owned());
+    fn unusable_vault_error(&self, vault: &str) -> VaultError {
+        let node = self.node.id().0;
+        let vault = vault.to_owned();
         if self.vault_names().any(|name| name == vault) {
             VaultError::NoKey { node, vault }
         } else {
@@ -55,16 +58,20 @@ impl Archive {
     }
 
     /// The objects of the copy of one of this region's backups.
-    pub(crate) fn copy_in(&self, vault: &str, backup: BackupId) -> Result<Objects, VaultError> {
+    pub(crate) fn objects_of_copy(
+        &self,
+        vault: &str,
+        backup: BackupId,
+    ) -> Result<Objects, VaultError> {
         let owner = self.own_archive().map(|own| ArchiveOwner { vault: Some(vault.into()), ..own });
-        let objects = owner.and_then(|it| self.unheld_objects_in(it, Subject::Backup(backup)));
-        objects.ok_or_else(|| self.unusable(vault))
+        let objects = owner.and_then(|it| self.unshared_objects_in(it, Subject::Backup(backup)));
+        objects.ok_or_else(|| self.unusable_vault_error(vault))
     }
 
     /// How many objects of a copy the vault lists, if it responds.
     #[boxed]
     pub async fn copied_objects(&self, vault: &str, backup: BackupId) -> Option<u64> {
-        let objects = self.copy_in(vault, backup).ok()?;
+        let objects = self.objects_of_copy(vault, backup).ok()?;
         let names = objects.list("").await.ok()?;
         Some(names.len() as u64)
     }
@@ -72,21 +79,21 @@ impl Archive {
     /// Checks a copy that is recorded as complete, and corrects the record if the vault lacks any part of it.
     #[boxed]
     pub async fn confirm_copy(&self, vault: &str, id: BackupId) -> Result<(), VaultError> {
-        let state = self.control.region_state();
+        let state = self.node.control.region_state();
         let Some(backup) = state.all_backups().get(&id).filter(|it| it.is_in(vault)) else {
             return Ok(());
         };
-        match as_put(verify(&self.copy_in(vault, id)?, backup.at_ms).await)? {
+        match separate_damage(verify(&self.objects_of_copy(vault, id)?, backup.at_ms).await)? {
             Ok(()) => Ok(()),
             Err(_) => self.record_loss(vault, id).await,
         }
     }
 
     async fn record_loss(&self, vault: &str, backup: BackupId) -> Result<(), VaultError> {
-        self.feature_level().require(Feature::VaultRecovery)?;
+        self.node.feature_level().require(Feature::VaultRecovery)?;
         tracing::warn!(vault, backup = backup.0, "a vault no longer has the copy of a backup");
         let command = Command::Run(RunCommand::CopyLost { backup, vault: vault.to_owned() });
-        match self.propose_to_region(&command).await {
+        match self.node.propose_to_region(&command).await {
             // A refusal shows that the loss is already recorded, or that the backup is deleted.
             Ok(()) | Err(ProposalError::Refused(_)) => Ok(()),
             Err(error) => Err(error.into()),
@@ -99,7 +106,7 @@ impl Archive {
         vault: &str,
         backup: &BackupRecord,
     ) -> Result<Deletion, VaultError> {
-        let objects = match self.copy_in(vault, backup.id) {
+        let objects = match self.objects_of_copy(vault, backup.id) {
             Err(VaultError::Unconfigured { .. }) => {
                 tracing::warn!(
                     vault,
@@ -110,13 +117,13 @@ impl Archive {
             }
             objects => objects?,
         };
-        let metas = objects.list("meta").await?;
+        let metas = objects.list_confirmed("meta").await?;
         // The record calls for removing an unfinished copy, but the vault may have a complete one. The meta object
         // of an aborted copy is no proof, because it can arrive after the other objects were deleted.
         if !backup.is_in(vault)
             && !metas.is_empty()
             && (!backup.aborted_copies.contains_key(vault)
-                || as_put(verify(&objects, backup.at_ms).await)?.is_ok())
+                || is_complete(&objects, backup.at_ms).await?)
         {
             return Ok(Deletion::FoundComplete);
         }
@@ -134,14 +141,22 @@ impl Archive {
     }
 }
 
+/// Whether a copy can be restored. A failed check is repeated, because a listing may have missed objects.
+async fn is_complete(objects: &Objects, at_ms: u64) -> Result<bool, ObjectError> {
+    if separate_damage(verify(objects, at_ms).await)?.is_ok() {
+        return Ok(true);
+    }
+    Ok(separate_damage(verify(objects, at_ms).await)?.is_ok())
+}
+
 /// Plans a restore from a copy, and fails unless the vault lists every object of that plan. Items are not read.
 #[boxed]
 async fn verify(copy: &Objects, at_ms: u64) -> Result<(), ObjectError> {
     let found = backup_objects(copy, at_ms).await?;
-    let (_, parts) = found.ok_or_else(|| copy.gone(&ObjectName::Meta { at_ms }))?;
+    let (_, parts) = found.ok_or_else(|| copy.missing_object_error(&ObjectName::Meta { at_ms }))?;
     let stored = BTreeSet::from_iter(copy.list("").await?);
     let missing = parts.iter().flat_map(|part| &part.names).find(|name| !stored.contains(name));
-    missing.map_or(Ok(()), |name| Err(copy.gone(name)))
+    missing.map_or(Ok(()), |name| Err(copy.missing_object_error(name)))
 }
 
 /// The full names of the objects of a copy that must be retrieved from cold storage before it can be restored.

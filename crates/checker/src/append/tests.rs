@@ -29,7 +29,7 @@ fn a_serial_history_is_in_order() {
 fn half_a_transaction_is_found() {
     let history =
         [append(&[(1, 10), (2, 20)], 1), read(&[(1, &[10]), (2, &[])], 2), read(&[(2, &[20])], 3)];
-    assert_eq!(check_append(&history), [Anomaly::Circle(vec![1, 0])]);
+    assert_eq!(check_append(&history), [Anomaly::Cycle(vec![1, 0])]);
 }
 
 #[test]
@@ -41,10 +41,7 @@ fn two_readers_that_disagree_about_the_order_are_found() {
         read(&[(1, &[]), (2, &[20])], 2),
     ];
     let found = check_append(&history);
-    assert!(
-        matches!(found.as_slice(), [Anomaly::Circle(circle)] if circle.len() == 4),
-        "{found:?}"
-    );
+    assert!(matches!(found.as_slice(), [Anomaly::Cycle(cycle)] if cycle.len() == 4), "{found:?}");
 }
 
 #[test]

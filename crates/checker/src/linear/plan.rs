@@ -1,10 +1,10 @@
-//! What must be searched of a history: its calls as effects with deadlines, in time order.
+//! Prepares a history for the search, by turning its calls into effects with deadlines, in time order.
 //!
 //! # Invariants
 //!
 //! - Dropping a call does not change the verdict: the call had no effect, observed nothing, or was
 //!   not observable.
-//! - A deadline moves only forward to the return of a reader that needs the effect.
+//! - A deadline only moves earlier, to the return of a reader that needs the effect.
 //!
 //! Tested through `linear/tests.rs`.
 
@@ -15,21 +15,21 @@ use crate::history::{Call, Operation, Reply, State};
 /// Deadline of an effect that need not happen at all.
 pub(super) const NEVER: u64 = u64::MAX;
 
-/// What a call does to the key, or tells about it.
+/// What a call writes to the key, or observes about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// The key held exactly this.
+    /// The key had this state.
     Read(State),
-    /// The key held something else than this.
+    /// The key had a different state.
     Differs(State),
-    /// The key holds this from now on.
+    /// The key gets this state.
     Write(State),
-    /// The key held the first and holds the second from now on.
+    /// The key had the first state, and gets the second.
     Swap(State, State),
 }
 
 impl Effect {
-    /// What the effect leaves behind, for those that change the key.
+    /// The state that the effect writes, if it writes one.
     pub(super) fn new_state(self) -> Option<State> {
         match self {
             Effect::Read(_) | Effect::Differs(_) => None,
@@ -37,8 +37,8 @@ impl Effect {
         }
     }
 
-    /// What the key must hold for the effect, where only one content will do.
-    pub(super) fn needs(self) -> Option<State> {
+    /// The state that the key must have for the effect, if only one state is possible.
+    pub(super) fn required_state(self) -> Option<State> {
         match self {
             Effect::Read(state) | Effect::Swap(state, _) => Some(state),
             Effect::Write(_) | Effect::Differs(_) => None,
@@ -46,7 +46,7 @@ impl Effect {
     }
 }
 
-/// One call to be placed.
+/// A call for which the search must find a linearization point.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Step {
     pub(super) effect: Effect,
@@ -55,28 +55,28 @@ pub(super) struct Step {
     pub(super) deadline: u64,
 }
 
-/// A point in time order.
+/// The start or end of a step's interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Edge {
+pub(super) enum Event {
     /// A step may take effect from here.
     Open,
     /// A step must have taken effect.
     Close,
 }
 
-/// An answer that refutes itself: a condition refused by the very content that it asked for.
+/// A condition failed although its response reported exactly the expected state.
 pub(super) struct SelfContradiction;
 
-/// The steps of a history and what is known of them beforehand.
+/// The steps of a history, with precomputed facts that prune the search.
 pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
     /// Opens and closes, by time; at equal times opens come first, so that touching calls overlap.
-    pub(super) edges: Vec<(u64, Edge, usize)>,
-    /// For each content that comes into being once: the steps that need it.
+    pub(super) events: Vec<(u64, Event, usize)>,
+    /// For each state that is written only once, the steps that need it.
     pub(super) readers: BTreeMap<State, Vec<usize>>,
-    /// Steps that write a content which nobody needs and which does not come back.
-    pub(super) unseen: BTreeSet<usize>,
-    /// True if some step only tells what the key did not hold.
+    /// The steps that write a state which no step needs and no other step writes.
+    pub(super) unread: BTreeSet<usize>,
+    /// Whether any step is an [`Effect::Differs`].
     pub(super) has_differs: bool,
 }
 
@@ -95,42 +95,44 @@ impl Plan {
             }
         }
         let has_differs = steps.iter().any(|step| matches!(step.effect, Effect::Differs(_)));
-        let once = states_written_once(initial, &steps);
-        tighten(&mut steps, &once);
-        let steps = without_invisible(steps, &once, has_differs);
-        Ok(Plan::of_steps(steps, &once, has_differs))
+        let written_once = states_written_once(initial, &steps);
+        tighten_deadlines(&mut steps, &written_once);
+        let steps = without_unread_unknown_writes(steps, &written_once, has_differs);
+        Ok(Plan::of_steps(steps, &written_once, has_differs))
     }
 
-    fn of_steps(steps: Vec<Step>, once: &BTreeSet<State>, has_differs: bool) -> Plan {
+    fn of_steps(steps: Vec<Step>, written_once: &BTreeSet<State>, has_differs: bool) -> Plan {
         let mut readers: BTreeMap<State, Vec<usize>> =
-            once.iter().map(|state| (*state, Vec::new())).collect();
+            written_once.iter().map(|state| (*state, Vec::new())).collect();
         for (index, step) in steps.iter().enumerate() {
             let required = step.deadline != NEVER;
-            if let Some(list) = step.effect.needs().and_then(|state| readers.get_mut(&state))
+            if let Some(list) =
+                step.effect.required_state().and_then(|state| readers.get_mut(&state))
                 && required
             {
                 list.push(index);
             }
         }
-        let needed: BTreeSet<State> = steps.iter().filter_map(|step| step.effect.needs()).collect();
-        let unseen = steps
+        let needed: BTreeSet<State> =
+            steps.iter().filter_map(|step| step.effect.required_state()).collect();
+        let unread = steps
             .iter()
             .enumerate()
             .filter(|(_, step)| match step.effect {
-                Effect::Write(state) => once.contains(&state) && !needed.contains(&state),
+                Effect::Write(state) => written_once.contains(&state) && !needed.contains(&state),
                 Effect::Read(_) | Effect::Differs(_) | Effect::Swap(..) => false,
             })
             .map(|(index, _)| index)
             .collect();
-        let mut edges = Vec::with_capacity(steps.len() * 2);
+        let mut events = Vec::with_capacity(steps.len() * 2);
         for (index, step) in steps.iter().enumerate() {
-            edges.push((step.invoked, Edge::Open, index));
+            events.push((step.invoked, Event::Open, index));
             if step.deadline != NEVER {
-                edges.push((step.deadline.max(step.invoked), Edge::Close, index));
+                events.push((step.deadline.max(step.invoked), Event::Close, index));
             }
         }
-        edges.sort_unstable();
-        Plan { steps, edges, readers, unseen, has_differs }
+        events.sort_unstable();
+        Plan { steps, events, readers, unread, has_differs }
     }
 }
 
@@ -153,27 +155,28 @@ fn effect_of(operation: &Operation) -> Result<Option<Effect>, SelfContradiction>
     })
 }
 
-/// Contents that come into being exactly once, the initial one included.
+/// Returns the states that are written exactly once. The initial state counts as one write.
 fn states_written_once(initial: State, steps: &[Step]) -> BTreeSet<State> {
-    let mut births: BTreeMap<State, u32> = BTreeMap::from([(initial, 1)]);
+    let mut write_counts: BTreeMap<State, u32> = BTreeMap::from([(initial, 1)]);
     for state in steps.iter().filter_map(|step| step.effect.new_state()) {
-        *births.entry(state).or_insert(0) += 1;
+        *write_counts.entry(state).or_insert(0) += 1;
     }
-    births.into_iter().filter(|(_, count)| *count == 1).map(|(state, _)| state).collect()
+    write_counts.into_iter().filter(|(_, count)| *count == 1).map(|(state, _)| state).collect()
 }
 
 /// Moves each deadline to the first return of a step that needs the effect, along chains of swaps.
-fn tighten(steps: &mut [Step], once: &BTreeSet<State>) {
+fn tighten_deadlines(steps: &mut [Step], written_once: &BTreeSet<State>) {
     let writer_of: BTreeMap<State, usize> = steps
         .iter()
         .enumerate()
         .filter_map(|(index, step)| step.effect.new_state().map(|state| (state, index)))
-        .filter(|(state, _)| once.contains(state))
+        .filter(|(state, _)| written_once.contains(state))
         .collect();
     let mut work: Vec<usize> = (0..steps.len()).collect();
     while let Some(index) = work.pop() {
         let deadline = steps[index].deadline;
-        let Some(&writer) = steps[index].effect.needs().and_then(|state| writer_of.get(&state))
+        let Some(&writer) =
+            steps[index].effect.required_state().and_then(|state| writer_of.get(&state))
         else {
             continue;
         };
@@ -184,19 +187,23 @@ fn tighten(steps: &mut [Step], once: &BTreeSet<State>) {
     }
 }
 
-/// Drops unknown writes that no step needs: an explanation with one of them is one without it.
-/// A step that only tells what the key did not hold may need any write, so then all are kept.
-fn without_invisible(steps: Vec<Step>, once: &BTreeSet<State>, has_differs: bool) -> Vec<Step> {
+/// Drops the unknown writes that no step needs, because a linearization remains valid without them. An
+/// [`Effect::Differs`] may need any write, so all are kept if there is one.
+fn without_unread_unknown_writes(
+    steps: Vec<Step>,
+    written_once: &BTreeSet<State>,
+    has_differs: bool,
+) -> Vec<Step> {
     if has_differs {
         return steps;
     }
     let needed_states: BTreeSet<State> =
-        steps.iter().filter_map(|step| step.effect.needs()).collect();
+        steps.iter().filter_map(|step| step.effect.required_state()).collect();
     steps
         .into_iter()
         .filter(|step| match step.effect.new_state() {
             Some(state) if step.deadline == NEVER => {
-                !once.contains(&state) && needed_states.contains(&state)
+                !written_once.contains(&state) && needed_states.contains(&state)
             }
             Some(_) | None => true,
         })

@@ -1,16 +1,16 @@
-//! The walk through a planned history.
+//! The search for a linearization of a planned history.
 //!
 //! # Invariants
 //!
 //! - `done` of a configuration names only steps that are open.
-//! - A step that reads takes effect as soon as the content fits: that never rules anything out.
+//! - A read takes effect as soon as the state matches, which never excludes a valid linearization.
 //!
 //! Tested through `linear/tests.rs`.
 
 use std::collections::BTreeSet;
 
 use super::Decision;
-use super::plan::{Edge, Effect, NEVER, Plan};
+use super::plan::{Effect, Event, NEVER, Plan};
 use crate::history::State;
 
 /// One way to explain everything that has returned so far.
@@ -22,24 +22,24 @@ struct Configuration {
 }
 
 impl Configuration {
-    fn has(&self, step: usize) -> bool {
+    fn is_applied(&self, step: usize) -> bool {
         self.done.binary_search(&step).is_ok()
     }
 
-    fn mark(&mut self, step: usize) {
-        if let Err(place) = self.done.binary_search(&step) {
-            self.done.insert(place, step);
+    fn mark_applied(&mut self, step: usize) {
+        if let Err(index) = self.done.binary_search(&step) {
+            self.done.insert(index, step);
         }
     }
 
-    fn retire(&mut self, step: usize) {
-        if let Ok(place) = self.done.binary_search(&step) {
-            self.done.remove(place);
+    fn remove_applied(&mut self, step: usize) {
+        if let Ok(index) = self.done.binary_search(&step) {
+            self.done.remove(index);
         }
     }
 }
 
-/// The state of the walk.
+/// The state of the search.
 pub(super) struct Search<'a> {
     plan: &'a Plan,
     open: BTreeSet<usize>,
@@ -56,16 +56,18 @@ impl<'a> Search<'a> {
     pub(super) fn run(mut self, initial: State) -> Decision {
         let mut configurations =
             BTreeSet::from([Configuration { state: initial, done: Vec::new() }]);
-        for &(_, edge, step) in &self.plan.edges {
-            match edge {
-                Edge::Open => {
+        for &(_, event, step) in &self.plan.events {
+            match event {
+                Event::Open => {
                     self.open.insert(step);
                     if self.plan.steps[step].effect.new_state().is_none() {
-                        configurations =
-                            configurations.into_iter().map(|one| self.settled(one)).collect();
+                        configurations = configurations
+                            .into_iter()
+                            .map(|configuration| self.with_reads_applied(configuration))
+                            .collect();
                     }
                 }
-                Edge::Close => {
+                Event::Close => {
                     let Some(next) = self.close(&configurations, step) else {
                         return Decision::OutOfBudget;
                     };
@@ -88,18 +90,20 @@ impl<'a> Search<'a> {
         let mut result = BTreeSet::new();
         let mut seen: BTreeSet<Configuration> = BTreeSet::new();
         let mut work: Vec<Configuration> = configurations.iter().cloned().collect();
-        while let Some(one) = work.pop() {
+        while let Some(configuration) = work.pop() {
             self.steps_left = self.steps_left.checked_sub(1)?;
-            if one.has(target) {
-                result.insert(one);
-            } else if seen.insert(one.clone()) {
+            if configuration.is_applied(target) {
+                result.insert(configuration);
+            } else if seen.insert(configuration.clone()) {
                 let next: Vec<usize> = self
                     .open
                     .iter()
                     .copied()
-                    .filter(|step| self.may_take(&one, *step, target))
+                    .filter(|step| self.can_apply(&configuration, *step, target))
                     .collect();
-                work.extend(next.into_iter().map(|step| self.taken(&one, step)));
+                work.extend(
+                    next.into_iter().map(|step| self.with_step_applied(&configuration, step)),
+                );
             }
         }
         self.open.remove(&target);
@@ -107,67 +111,69 @@ impl<'a> Search<'a> {
         Some(
             result
                 .into_iter()
-                .map(|mut one| {
-                    one.retire(target);
-                    one
+                .map(|mut configuration| {
+                    configuration.remove_applied(target);
+                    configuration
                 })
                 .collect(),
         )
     }
 
     /// Whether the step can be the next to change the key, on the way to `target`.
-    fn may_take(&self, one: &Configuration, step: usize, target: usize) -> bool {
-        if one.has(step) {
+    fn can_apply(&self, configuration: &Configuration, step: usize, target: usize) -> bool {
+        if configuration.is_applied(step) {
             return false;
         }
         let fits = match self.plan.steps[step].effect {
             Effect::Read(_) | Effect::Differs(_) => false,
-            // Nobody reads it: taken only for its own sake, or to tell contents apart.
-            Effect::Write(_) if self.plan.unseen.contains(&step) => {
+            // An unread write is needed only if it is the target, or to satisfy an `Effect::Differs`.
+            Effect::Write(_) if self.plan.unread.contains(&step) => {
                 step == target || self.plan.has_differs
             }
             Effect::Write(_) => true,
-            Effect::Swap(expected, _) => expected == one.state,
+            Effect::Swap(expected, _) => expected == configuration.state,
         };
-        fits && self.readers_served(one, step)
+        fits && self.readers_have_run(configuration, step)
     }
 
-    /// A content that does not come back may go only when all who need it have had it.
-    fn readers_served(&self, one: &Configuration, by: usize) -> bool {
-        let Some(readers) = self.plan.readers.get(&one.state) else { return true };
-        readers.iter().all(|reader| *reader == by || self.closed[*reader] || one.has(*reader))
+    /// A state that cannot recur may be overwritten only after all steps that need it have taken effect.
+    fn readers_have_run(&self, configuration: &Configuration, by: usize) -> bool {
+        let Some(readers) = self.plan.readers.get(&configuration.state) else { return true };
+        readers.iter().all(|reader| {
+            *reader == by || self.closed[*reader] || configuration.is_applied(*reader)
+        })
     }
 
-    fn taken(&self, one: &Configuration, step: usize) -> Configuration {
-        let mut next = one.clone();
+    fn with_step_applied(&self, configuration: &Configuration, step: usize) -> Configuration {
+        let mut next = configuration.clone();
         let effect = self.plan.steps[step].effect;
         if matches!(effect, Effect::Write(_)) && !self.plan.has_differs {
-            // Writes that nobody reads hide directly before this one.
-            for hidden in self.open.iter().filter(|open| self.plan.unseen.contains(open)) {
+            // Unread writes are linearized directly before this one, which hides them.
+            for hidden in self.open.iter().filter(|open| self.plan.unread.contains(open)) {
                 if self.plan.steps[*hidden].deadline != NEVER {
-                    next.mark(*hidden);
+                    next.mark_applied(*hidden);
                 }
             }
         }
-        next.mark(step);
+        next.mark_applied(step);
         if let Some(state) = effect.new_state() {
             next.state = state;
         }
-        self.settled(next)
+        self.with_reads_applied(next)
     }
 
-    /// Lets every open step that only tells about the content take effect if the content fits.
-    fn settled(&self, mut one: Configuration) -> Configuration {
+    /// Lets every open step that only observes the key take effect, if the state matches.
+    fn with_reads_applied(&self, mut configuration: Configuration) -> Configuration {
         for step in &self.open {
             let fits = match self.plan.steps[*step].effect {
-                Effect::Read(state) => state == one.state,
-                Effect::Differs(state) => state != one.state,
+                Effect::Read(state) => state == configuration.state,
+                Effect::Differs(state) => state != configuration.state,
                 Effect::Write(_) | Effect::Swap(..) => false,
             };
             if fits {
-                one.mark(*step);
+                configuration.mark_applied(*step);
             }
         }
-        one
+        configuration
     }
 }

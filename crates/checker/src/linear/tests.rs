@@ -197,7 +197,8 @@ fn generated(draws: &[Draw]) -> Vec<Operation> {
             state = new;
         }
         let reply = if *heard || !writes { reply } else { Reply::Unknown };
-        let (invoked, completed) = (point - before, point + after);
+        let invoked = point - before;
+        let completed = point + after;
         history.push(Operation { client: 0, call, reply, invoked, completed });
     }
     history
@@ -253,11 +254,13 @@ proptest! {
         let stale = pick.index(history.len()) as u64;
         for (offset, value) in [(10, 900_001), (20, 900_002)] {
             let call = Call::Put(Some(Value(value)));
-            let (invoked, completed) = (last + offset, last + offset + 5);
+            let invoked = last + offset;
+            let completed = last + offset + 5;
             history.push(Operation { client: 1, call, reply: Reply::Done, invoked, completed });
         }
         let seen = if stale == 0 { Value(900_001) } else { Value(stale) };
-        let (invoked, completed) = (last + 30, last + 35);
+        let invoked = last + 30;
+        let completed = last + 35;
         let reply = Reply::Got(Some(seen));
         // An unknown write of exactly that value could still arrive late; that is no mistake.
         prop_assume!(!history.iter().any(|one| {

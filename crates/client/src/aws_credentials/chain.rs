@@ -1,18 +1,20 @@
-//! The order in which a profile and the roles of the machine are asked for a key.
+//! The credential provider chain: the order in which a profile and the machine's roles are tried for a key.
 //!
 //! # Invariants
 //!
-//! - A source that is configured and fails is an error. The next source would be another identity.
+//! - The failure of a configured source is an error, because the next source would yield a different identity.
 //!
 //! Tested by `tests.rs`.
 
-use super::roles::{self, Lease, Sts};
+use super::roles::{self, ExpiringKey, Sts};
+use super::transport::OwnClient;
 use crate::AccessKey;
 use crate::aws_endpoint::{self, AwsService};
 use crate::aws_profile::{Environment, Profile};
 use crate::tls::Trust;
 use anyhow::{Context, bail, ensure};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(120);
@@ -28,14 +30,14 @@ const SIGN_ON: [&str; 3] = ["sso_session", "sso_start_url", "login_session"];
 #[derive(Clone)]
 pub(super) struct Chain {
     environment: Environment,
-    /// None for the default profile, unless it was asked for.
+    /// `None` for the default profile, unless the user named it.
     profile: Option<String>,
     has_profile_source: bool,
     /// Whether a setting names a role of the machine, or the address of the instance metadata.
     has_role_setting: bool,
-    /// The region of the endpoint, if that belongs to AWS.
+    /// The region of the endpoint, if the endpoint belongs to AWS.
     pub aws_region: Option<String>,
-    /// The authorities of such an endpoint. Those of the process are often a cluster's own.
+    /// The CAs for an AWS endpoint. The process's default CAs are often those of a cluster.
     pub aws_trust: Option<Trust>,
 }
 
@@ -60,27 +62,30 @@ impl Chain {
         self.profile.is_none() && !self.has_profile_source && self.aws_region.is_none()
     }
 
-    /// Whether there is no source to ask.
+    /// Whether no source of keys is configured.
     pub fn is_empty(&self) -> bool {
         self.is_optional() && !self.has_role_setting
     }
 
     /// Reads the files again, so that a replaced key or token is found.
-    pub async fn load(&self) -> anyhow::Result<Lease> {
+    pub async fn load(&self) -> anyhow::Result<ExpiringKey> {
         let profile = Profile::read(&self.environment, self.profile.as_deref())?;
-        let (sts, variable) = (self.sts(&profile), |name: &str| self.environment.get(name));
+        let sts = self.sts(&profile);
+        let variable = |name: &str| self.environment.get(name);
         if has_source(&profile) || profile.is_named && !profile.exists() {
-            of_profile(&profile, &sts, 0).await.with_context(|| format!("profile {}", profile.name))
+            load_profile(&profile, &sts, 0)
+                .await
+                .with_context(|| format!("profile {}", profile.name))
         } else if let Some(file) = variable(TOKEN_FILE_VARIABLE) {
             let role = variable("AWS_ROLE_ARN");
             let role = role.with_context(|| format!("{TOKEN_FILE_VARIABLE} needs AWS_ROLE_ARN"))?;
             sts.web_identity(&role, variable("AWS_ROLE_SESSION_NAME").as_deref(), &file).await
         } else if roles::container_url(&self.environment).is_some() {
-            roles::of_container(&self.environment).await
+            roles::load_container_key(&self.environment).await
         } else {
             let hint =
                 "no access key is set; set AWS_ACCESS_KEY_ID, name a profile, or attach a role";
-            roles::of_instance(&profile).await.context(hint)
+            roles::load_instance_key(&profile).await.context(hint)
         }
     }
 
@@ -89,14 +94,16 @@ impl Chain {
         let region = region.or_else(|| self.environment.get("AWS_DEFAULT_REGION"));
         let region = region.as_deref().or(profile.get("region")).unwrap_or("us-east-1").to_owned();
         let url = aws_endpoint::configured(profile, AwsService::Sts, &region);
-        Sts { url, region, trust: self.aws_trust.clone() }
+        let transport = Arc::new(OwnClient::External { trust: self.aws_trust.clone() });
+        Sts { url, region, transport }
     }
 }
 
-/// The key in the variables `PREFIX_ACCESS_KEY_ID` and its companions.
+/// The key in `PREFIX_ACCESS_KEY_ID`, `PREFIX_SECRET_ACCESS_KEY` and `PREFIX_SESSION_TOKEN`.
 pub(super) fn key_of(environment: &Environment, prefix: &str) -> Option<AccessKey> {
     let get = |name: &str| environment.get(&format!("{prefix}_{name}"));
-    let (id, secret) = (get("ACCESS_KEY_ID")?, get("SECRET_ACCESS_KEY")?);
+    let id = get("ACCESS_KEY_ID")?;
+    let secret = get("SECRET_ACCESS_KEY")?;
     Some(AccessKey { id, secret, token: get("SESSION_TOKEN") })
 }
 
@@ -105,7 +112,7 @@ fn has_source(profile: &Profile) -> bool {
 }
 
 /// `depth` counts the profiles that led to this one.
-async fn of_profile(profile: &Profile, sts: &Sts, depth: usize) -> anyhow::Result<Lease> {
+async fn load_profile(profile: &Profile, sts: &Sts, depth: usize) -> anyhow::Result<ExpiringKey> {
     // A source profile prefers its key to its role, so that a profile can be its own source.
     let role = profile.get("role_arn").filter(|_| depth == 0 || profile.get(KEY_ID).is_none());
     match (role, profile.get(TOKEN_FILE)) {
@@ -113,12 +120,12 @@ async fn of_profile(profile: &Profile, sts: &Sts, depth: usize) -> anyhow::Resul
             sts.web_identity(role, profile.get("role_session_name"), file).await
         }
         (Some(_), None) if profile.get("mfa_serial").is_some() => {
-            Err(unsupported(profile, "mfa_serial"))
+            Err(unsupported_setting_error(profile, "mfa_serial"))
         }
         (Some(role), None) => {
             sts.assume_role(role, profile, &source_key(profile, sts, depth).await?).await
         }
-        (None, _) => own_key(profile).await,
+        (None, _) => key_without_role(profile).await,
     }
 }
 
@@ -129,13 +136,13 @@ async fn source_key(profile: &Profile, sts: &Sts, depth: usize) -> anyhow::Resul
         (Some(name), None) => {
             ensure!(depth < SOURCE_PROFILES_MAX, "the `source_profile` settings form a loop");
             let source = Profile::read(environment, Some(name))?;
-            let lease = Box::pin(of_profile(&source, sts, depth + 1)).await;
+            let lease = Box::pin(load_profile(&source, sts, depth + 1)).await;
             Ok(lease.with_context(|| format!("source profile {name}"))?.key)
         }
         (None, Some("Environment")) => key_of(environment, "AWS")
             .context("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for its `credential_source`"),
-        (None, Some("EcsContainer")) => Ok(roles::of_container(environment).await?.key),
-        (None, Some("Ec2InstanceMetadata")) => Ok(roles::of_instance(profile).await?.key),
+        (None, Some("EcsContainer")) => Ok(roles::load_container_key(environment).await?.key),
+        (None, Some("Ec2InstanceMetadata")) => Ok(roles::load_instance_key(profile).await?.key),
         _ => bail!(
             "`role_arn` needs one of `source_profile`, `{TOKEN_FILE}` and `credential_source`, \
              which is Environment, EcsContainer or Ec2InstanceMetadata"
@@ -143,17 +150,17 @@ async fn source_key(profile: &Profile, sts: &Sts, depth: usize) -> anyhow::Resul
     }
 }
 
-async fn own_key(profile: &Profile) -> anyhow::Result<Lease> {
+async fn key_without_role(profile: &Profile) -> anyhow::Result<ExpiringKey> {
     let get = |key: &str| profile.get(key).map(str::to_owned);
     if let Some((id, secret)) = get(KEY_ID).zip(get("aws_secret_access_key")) {
         let key = AccessKey { id, secret, token: get("aws_session_token") };
-        return Ok(Lease { key, expires_ms: u64::MAX });
+        return Ok(ExpiringKey { key, expires_ms: u64::MAX });
     }
     if let Some(command) = profile.get("credential_process") {
-        return of_process(command).await;
+        return run_credential_process(command).await;
     }
     if let Some(setting) = SIGN_ON.iter().find(|key| profile.get(key).is_some()) {
-        return Err(unsupported(profile, setting));
+        return Err(unsupported_setting_error(profile, setting));
     }
     bail!(
         "it does not exist, or has no access key, `role_arn` or `credential_process`; \
@@ -161,7 +168,7 @@ async fn own_key(profile: &Profile) -> anyhow::Result<Lease> {
     )
 }
 
-fn unsupported(profile: &Profile, setting: &str) -> anyhow::Error {
+fn unsupported_setting_error(profile: &Profile, setting: &str) -> anyhow::Error {
     anyhow::anyhow!(
         "`{setting}` is not supported; use a second profile with \
          `credential_process = aws configure export-credentials --profile {}`",
@@ -169,7 +176,7 @@ fn unsupported(profile: &Profile, setting: &str) -> anyhow::Error {
     )
 }
 
-async fn of_process(command: &str) -> anyhow::Result<Lease> {
+async fn run_credential_process(command: &str) -> anyhow::Result<ExpiringKey> {
     let mut process = tokio::process::Command::new("sh");
     process.args(["-c", command]).stdout(Stdio::piped()).kill_on_drop(true);
     let running = process.spawn().context("cannot start `credential_process`")?;
@@ -178,5 +185,5 @@ async fn of_process(command: &str) -> anyhow::Result<Lease> {
     ensure!(output.status.success(), "`credential_process` failed ({})", output.status);
     let value: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     ensure!(value["Version"] == 1, "`credential_process` must print JSON with Version 1");
-    Lease::parse(|name| value[name].as_str()).context("the output of `credential_process`")
+    ExpiringKey::parse(|name| value[name].as_str()).context("the output of `credential_process`")
 }

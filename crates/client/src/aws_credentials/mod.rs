@@ -12,6 +12,10 @@ mod chain;
 mod roles;
 #[cfg(test)]
 mod tests;
+mod transport;
+
+pub use roles::{ContainerToken, ECS_AGENT_URL, INSTANCE_METADATA_URL, Role};
+pub use transport::Transport;
 
 use crate::aws_profile::{Environment, Profile};
 use crate::tls::Trust;
@@ -20,14 +24,14 @@ use anyhow::bail;
 use chain::Chain;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use roles::Lease;
+use roles::ExpiringKey;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// A key is renewed this long before it expires, or after half of its lifetime if that is later.
 const RENEWAL_MARGIN_MS: u64 = 5 * 60 * 1000;
-/// The time between failed renewals, and for which a key is tried that had expired on arrival.
+/// The time between failed renewals. A key that had expired on arrival is also used for this long.
 const RETRY_INTERVAL_MS: u64 = 10_000;
 /// How long the first calls wait for a role before they use the placeholder.
 const ROLE_WAIT: Duration = Duration::from_millis(250);
@@ -37,14 +41,26 @@ pub const REJECTED_KEY: [&str; 2] = ["ExpiredTokenException", "UnrecognizedClien
 
 type Loading = Shared<BoxFuture<'static, Result<AccessKey, String>>>;
 
+#[derive(Clone)]
 enum Provider {
     Fixed(AccessKey),
     Chain(Chain),
+    Role { role: Role, transport: Arc<dyn Transport> },
+}
+
+impl Provider {
+    async fn load(&self) -> anyhow::Result<ExpiringKey> {
+        match self {
+            Provider::Fixed(key) => Ok(ExpiringKey { key: key.clone(), expires_ms: u64::MAX }),
+            Provider::Chain(chain) => chain.load().await,
+            Provider::Role { role, transport } => role.load(Arc::clone(transport)).await,
+        }
+    }
 }
 
 #[derive(Default)]
 struct Cache {
-    lease: Option<Lease>,
+    lease: Option<ExpiringKey>,
     renew_ms: u64,
     loading: Option<Loading>,
     first_call: Option<Instant>,
@@ -91,12 +107,18 @@ impl Credentials {
         Ok(Credentials::fixed(key.unwrap_or_else(placeholder)))
     }
 
+    /// Uses only this role, whatever the environment and the profiles say.
+    pub fn of_role(role: Role, transport: Arc<dyn Transport>) -> Credentials {
+        let provider = Provider::Role { role, transport };
+        Credentials { provider, region: None, cache: Arc::default() }
+    }
+
     fn fixed(key: AccessKey) -> Credentials {
         Credentials { provider: Provider::Fixed(key), region: None, cache: Arc::default() }
     }
 
-    /// Names the endpoint that is called. One of AWS never gets the placeholder, so the instance's role is tried too,
-    /// and its `trust` also applies to STS.
+    /// Sets the endpoint that will be called. An AWS endpoint never gets the placeholder, so the instance's role is
+    /// tried too, and `trust` also applies to STS.
     pub fn for_url(mut self, url: &str, trust: Option<Trust>) -> Credentials {
         if let Provider::Chain(chain) = &mut self.provider {
             chain.aws_region = aws_endpoint::region_of(url);
@@ -106,21 +128,23 @@ impl Credentials {
     }
 
     pub async fn key(&self) -> anyhow::Result<AccessKey> {
-        let chain = match &self.provider {
+        let is_optional = match &self.provider {
             Provider::Fixed(key) => return Ok(key.clone()),
             Provider::Chain(chain) if chain.is_empty() => return Ok(placeholder()),
-            Provider::Chain(chain) => chain,
+            Provider::Chain(chain) => chain.is_optional(),
+            Provider::Role { .. } => false,
         };
         let (usable, loading, deadline) = {
-            let (mut cache, now_ms) = (lock(&self.cache), now_ms());
+            let mut cache = lock(&self.cache);
+            let now_ms = now_ms();
             let valid = cache.lease.as_ref().filter(|lease| now_ms < lease.expires_ms);
-            let may_be_unsigned = chain.is_optional() && !cache.is_placeholder_rejected;
+            let may_be_unsigned = is_optional && !cache.is_placeholder_rejected;
             let usable =
                 valid.map(|it| it.key.clone()).or_else(|| may_be_unsigned.then(placeholder));
             if let Some(key) = usable.as_ref().filter(|_| now_ms < cache.renew_ms) {
                 return Ok(key.clone());
             }
-            let loading = cache.loading.get_or_insert_with(|| self.load(chain.clone())).clone();
+            let loading = cache.loading.get_or_insert_with(|| self.load()).clone();
             (usable, loading, *cache.first_call.get_or_insert_with(Instant::now) + ROLE_WAIT)
         };
         match usable {
@@ -132,16 +156,17 @@ impl Credentials {
     }
 
     /// Loads a key in a task, so that a caller that gives up does not cancel it.
-    fn load(&self, chain: Chain) -> Loading {
+    fn load(&self) -> Loading {
+        let provider = self.provider.clone();
         let cache = Arc::clone(&self.cache);
         let task = tokio::spawn(async move {
-            let loaded = chain.load().await.map_err(|error| format!("{error:#}"));
+            let loaded = provider.load().await.map_err(|error| format!("{error:#}"));
             lock(&cache).store(loaded, now_ms())
         });
-        task.map(|ended| ended.unwrap_or_else(|error| Err(error.to_string()))).boxed().shared()
+        task.map(|result| result.unwrap_or_else(|error| Err(error.to_string()))).boxed().shared()
     }
 
-    /// Discards a key that the endpoint rejected. Returns false if there cannot be another one.
+    /// Discards a key that the endpoint rejected. Returns false if no source can provide another key.
     pub async fn discard(&self, rejected: &AccessKey) -> bool {
         let mut cache = lock(&self.cache);
         cache.is_placeholder_rejected |= rejected.id == PLACEHOLDER_ID;
@@ -149,15 +174,23 @@ impl Credentials {
         if cache.lease.take_if(|lease| is_rejected(&lease.key)).is_some() {
             cache.renew_ms = 0;
         }
-        matches!(&self.provider, Provider::Chain(chain) if !chain.is_empty())
+        match &self.provider {
+            Provider::Fixed(_) => false,
+            Provider::Chain(chain) => !chain.is_empty(),
+            Provider::Role { .. } => true,
+        }
     }
 }
 
 impl Cache {
-    fn store(&mut self, loaded: Result<Lease, String>, now_ms: u64) -> Result<AccessKey, String> {
+    fn store(
+        &mut self,
+        loaded: Result<ExpiringKey, String>,
+        now_ms: u64,
+    ) -> Result<AccessKey, String> {
         self.loading = None;
         self.renew_ms = now_ms + RETRY_INTERVAL_MS;
-        let Lease { key, mut expires_ms } = loaded.inspect_err(|error| {
+        let ExpiringKey { key, mut expires_ms } = loaded.inspect_err(|error| {
             if self.lease.as_ref().is_some_and(|lease| now_ms < lease.expires_ms) {
                 tracing::warn!(error, "cannot renew an AWS access key; keeping the current one");
             }
@@ -167,7 +200,7 @@ impl Cache {
             expires_ms = now_ms + RETRY_INTERVAL_MS;
         }
         self.renew_ms = expires_ms - RENEWAL_MARGIN_MS.min((expires_ms - now_ms) / 2);
-        self.lease = Some(Lease { key: key.clone(), expires_ms });
+        self.lease = Some(ExpiringKey { key: key.clone(), expires_ms });
         Ok(key)
     }
 }

@@ -27,16 +27,18 @@ impl Mock {
         };
         std::fs::write(mock.folder.path().join("config"), mock.expand(config)).unwrap();
         std::fs::write(mock.folder.path().join("token"), "a+token\n").unwrap();
-        let (requests, fault) = (mock.requests.clone(), mock.fault.clone());
+        let requests = mock.requests.clone();
+        let fault = mock.fault.clone();
         tokio::spawn(async move {
             let mut held = Vec::new();
             loop {
-                let (mut socket, mut bytes) = (listener.accept().await.unwrap().0, Vec::new());
+                let mut socket = listener.accept().await.unwrap().0;
+                let mut bytes = Vec::new();
                 while !is_complete(&bytes) && socket.read_buf(&mut bytes).await.unwrap() > 0 {}
-                let (request, (start, status)) =
-                    (String::from_utf8(bytes).unwrap(), *fault.lock().unwrap());
-                let (status, body) =
-                    (if request.starts_with(start) { status } else { 200 }, body(&request));
+                let request = String::from_utf8(bytes).unwrap();
+                let (start, status) = *fault.lock().unwrap();
+                let status = if request.starts_with(start) { status } else { 200 };
+                let body = body(&request);
                 requests.lock().unwrap().push(request);
                 if status != 0 {
                     let response = format!(

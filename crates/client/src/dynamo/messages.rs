@@ -1,6 +1,6 @@
 //! The HTTP form of a DynamoDB request and of an error response.
 
-use crate::{AccessKey, operator_key, region_of_environment};
+use crate::{AccessKey, SigningScope, operator_key, region_from_environment};
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
@@ -26,9 +26,9 @@ pub struct Signer {
 
 impl Signer {
     /// Uses the operator's key, or else the key that AWS's tools take from the environment, if there is one.
-    pub fn of_environment() -> Option<Signer> {
-        let region = region_of_environment().unwrap_or_else(|| "us-east-1".to_owned());
-        let key = operator_key::get().cloned().or_else(AccessKey::of_environment)?;
+    pub fn from_environment() -> Option<Signer> {
+        let region = region_from_environment().unwrap_or_else(|| "us-east-1".to_owned());
+        let key = operator_key::get().cloned().or_else(AccessKey::from_environment)?;
         Some(Signer { key, region })
     }
 }
@@ -51,7 +51,7 @@ pub fn signature_headers(
 ) -> Vec<(String, String)> {
     match signer {
         Some(Signer { key, region }) => key.headers(
-            ("dynamodb", region),
+            SigningScope { service: "dynamodb", region },
             &operation_headers(host, operation),
             "POST",
             "/",

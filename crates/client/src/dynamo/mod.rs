@@ -17,10 +17,12 @@ pub use messages::{
 };
 
 use crate::AccessKey;
-use crate::http::{Endpoint, NoAnswer, REGION_HEADER, authority};
+use crate::http::{Endpoint, NoResponse, REGION_HEADER, authority};
 use bytes::Bytes;
 use http::StatusCode;
 use serde_json::{Value, json};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// How long a client waits for a response, including the time to connect.
@@ -55,27 +57,42 @@ pub enum Outcome {
     Unknown(String),
 }
 
-/// A client of one endpoint.
+/// A client of one endpoint, or of several that can replace each other.
 pub struct Client {
-    endpoint: Endpoint,
+    endpoints: Vec<Endpoint>,
+    /// The index of the endpoint that is tried first.
+    preferred: Arc<AtomicUsize>,
     signer: Option<Signer>,
     timeout: Duration,
 }
 
 impl Client {
-    /// A client of `http://host:port` or `https://host:port` that waits [`CALL_TIMEOUT`] for each answer.
+    /// A client of `http://host:port` or `https://host:port` that waits [`CALL_TIMEOUT`] for each response.
     pub fn new(url: &str) -> anyhow::Result<Client> {
         Client::with_timeout(url, CALL_TIMEOUT)
     }
 
-    /// A client that waits `timeout` for each answer.
+    /// A client that waits `timeout` for each response.
     pub fn with_timeout(url: &str, timeout: Duration) -> anyhow::Result<Client> {
-        let endpoint = Endpoint::new(authority(url)?);
-        Ok(Client { endpoint, signer: Signer::of_environment(), timeout })
+        Client::of_any(&[url.to_owned()], Arc::default(), timeout)
     }
 
-    /// Signs with this key for a region, or not at all, whatever the environment says.
-    pub fn signing(self, key: Option<AccessKey>, region: &str) -> Client {
+    /// A client that sends each call to the URL whose index is in `preferred`, and to the following ones if it could
+    /// not be sent there. Each attempt may take `timeout`.
+    pub fn of_any(
+        urls: &[String],
+        preferred: Arc<AtomicUsize>,
+        timeout: Duration,
+    ) -> anyhow::Result<Client> {
+        let mut endpoints = Vec::new();
+        for url in urls {
+            endpoints.push(Endpoint::new(authority(url)?));
+        }
+        Ok(Client { endpoints, preferred, signer: Signer::from_environment(), timeout })
+    }
+
+    /// Signs requests with `key` for `region`, or leaves them unsigned, regardless of the environment.
+    pub fn with_access_key(self, key: Option<AccessKey>, region: &str) -> Client {
         Client { signer: key.map(|key| Signer { key, region: region.to_owned() }), ..self }
     }
 
@@ -104,39 +121,63 @@ impl Client {
         body: &Value,
         timeout: Duration,
     ) -> (Outcome, Option<String>) {
-        let (host, body) = (self.endpoint.address(), body.to_string().into());
+        let first = self.preferred.load(Ordering::Relaxed);
+        let mut result = (Outcome::NotSent("the client has no endpoint".to_owned()), None);
+        for turn in 0..self.endpoints.len() {
+            let endpoint = &self.endpoints[(first + turn) % self.endpoints.len()];
+            result = self.call_endpoint(endpoint, operation, body, timeout).await;
+            if !matches!(result.0, Outcome::NotSent(_)) {
+                break;
+            }
+        }
+        result
+    }
+
+    async fn call_endpoint(
+        &self,
+        endpoint: &Endpoint,
+        operation: Operation,
+        body: &Value,
+        timeout: Duration,
+    ) -> (Outcome, Option<String>) {
+        let host = endpoint.address();
+        let body = body.to_string().into();
         let request = match request(host, operation, self.signer.as_ref(), body) {
             Ok(request) => request,
             Err(error) => return (failed("InvalidRequest", json!(error.to_string())), None),
         };
-        match self.endpoint.call(request, timeout).await {
-            Ok(answer) => {
+        match endpoint.call(request, timeout).await {
+            Ok(response) => {
                 let region =
-                    answer.headers().get(REGION_HEADER).and_then(|name| name.to_str().ok());
-                (self.explained(outcome(answer.status(), answer.body())), region.map(str::to_owned))
+                    response.headers().get(REGION_HEADER).and_then(|name| name.to_str().ok());
+                (
+                    self.with_signing_hint(outcome(response.status(), response.body())),
+                    region.map(str::to_owned),
+                )
             }
-            Err(NoAnswer::NotSent(why)) => (Outcome::NotSent(why.to_string()), None),
-            Err(NoAnswer::Unknown(why)) => (Outcome::Unknown(why.to_string()), None),
+            Err(NoResponse::NotSent(reason)) => (Outcome::NotSent(reason.to_string()), None),
+            Err(NoResponse::Unknown(reason)) => (Outcome::Unknown(reason.to_string()), None),
         }
     }
 
     /// Performs one operation that must succeed.
-    pub async fn must(&self, operation: Operation, body: &Value) -> anyhow::Result<Value> {
+    pub async fn call_checked(&self, operation: Operation, body: &Value) -> anyhow::Result<Value> {
         let name = operation.name();
         match self.call(operation, body).await {
-            Outcome::Ok(answer) => Ok(answer),
+            Outcome::Ok(response) => Ok(response),
             Outcome::NotSent(error) => anyhow::bail!("{name}: NotSent: {error:?}"),
             Outcome::Failed { code, body } => anyhow::bail!("{name}: {code}: {body}"),
-            Outcome::Unknown(why) => anyhow::bail!("{name}: {why}"),
+            Outcome::Unknown(reason) => anyhow::bail!("{name}: {reason}"),
         }
     }
 
     /// Adds a hint to the refusal of an unsigned request.
-    fn explained(&self, outcome: Outcome) -> Outcome {
+    fn with_signing_hint(&self, outcome: Outcome) -> Outcome {
         match outcome {
             Outcome::Failed { code, body } if self.signer.is_none() && is_refusal(&code) => {
                 let message = error_message(&body).map_or_else(|| body.to_string(), str::to_owned);
-                let hint = "where access keys are required, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+                let hint = "where access keys are required, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; \
+                            `meridian key create NAME --tables '*' --manage-tables` creates a key";
                 failed(&code, json!(format!("{message} ({hint})")))
             }
             other => other,
@@ -165,7 +206,7 @@ fn outcome(status: StatusCode, body: &Bytes) -> Outcome {
     }
     let body = parsed.unwrap_or(Value::Null);
     let code = error_code(&body).map_or_else(|| status.as_u16().to_string(), str::to_owned);
-    // A server returns 503 only before it has begun. After any other 5xx, the outcome is unknown.
+    // A server returns 503 only before it has begun to execute a request. After any other 5xx, the outcome is unknown.
     if status.is_client_error() || status == StatusCode::SERVICE_UNAVAILABLE {
         Outcome::Failed { code, body }
     } else {
@@ -187,9 +228,9 @@ mod tests {
             let mut held = Vec::new();
             for (answers, hangs) in scripts {
                 let (mut socket, _) = listener.accept().await.unwrap();
-                for answer in answers {
+                for response in answers {
                     read_request(&mut socket).await;
-                    socket.write_all(answer.as_bytes()).await.unwrap();
+                    socket.write_all(response.as_bytes()).await.unwrap();
                 }
                 if hangs {
                     held.push(socket);

@@ -127,7 +127,8 @@ impl<T> SeriesMap<T> {
     }
 
     fn render(&self, filter: &Filter, kind: &str, samples: fn(&Key, &T) -> String) -> String {
-        let (mut series, mut page) = (self.retain(filter), String::new());
+        let mut series = self.retain(filter);
+        let mut page = String::new();
         series.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
         for family in series.chunk_by(|(one, _), (other, _)| one.name() == other.name()) {
             page += &format!("# TYPE {} {kind}\n", family[0].0.name());
@@ -139,7 +140,8 @@ impl<T> SeriesMap<T> {
 }
 
 fn histogram_samples(key: &Key, buckets: &Buckets) -> String {
-    let (mut lines, mut total) = (String::new(), 0);
+    let mut lines = String::new();
+    let mut total = 0;
     for (bound, count) in buckets.counts() {
         total += count;
         lines += &sample(key, "_bucket", Some(("le", &bound)), total);

@@ -29,7 +29,7 @@ pub struct Directory {
 impl Directory {
     /// The paths of the certificate and its key.
     pub fn files(&self, name: &str) -> [PathBuf; 2] {
-        ["crt", "key"].map(|end| self.path.join(format!("{name}.{end}")))
+        ["crt", "key"].map(|extension| self.path.join(format!("{name}.{extension}")))
     }
 
     pub fn issue(&self, name: &str, part: Part, hosts: &[String], days: u32) -> anyhow::Result<()> {
@@ -48,8 +48,8 @@ impl Directory {
 
     /// Fails if a file exists and may not be replaced.
     pub fn check(&self, name: &str) -> anyhow::Result<()> {
-        let there = self.files(name).into_iter().find(|file| !self.may_replace && file.exists());
-        let Some(file) = there else { return Ok(()) };
+        let existing = self.files(name).into_iter().find(|file| !self.may_replace && file.exists());
+        let Some(file) = existing else { return Ok(()) };
         Err(anyhow!("{} already exists; --force replaces it", file.display()))
     }
 
@@ -61,22 +61,25 @@ impl Directory {
     }
 
     fn write_file(&self, file: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
-        let begun = tempfile::Builder::new()
+        let temporary = tempfile::Builder::new()
             .permissions(Permissions::from_mode(mode))
             .tempfile_in(&self.path);
-        let written = begun.and_then(|mut new| {
-            new.write_all(text.as_bytes())?;
-            new.as_file().sync_all()?;
-            let named =
-                if self.may_replace { new.persist(file) } else { new.persist_noclobber(file) };
-            named.map(drop).map_err(|refused| refused.error)
+        let written = temporary.and_then(|mut temporary| {
+            temporary.write_all(text.as_bytes())?;
+            temporary.as_file().sync_all()?;
+            let persisted = if self.may_replace {
+                temporary.persist(file)
+            } else {
+                temporary.persist_noclobber(file)
+            };
+            persisted.map(drop).map_err(|failure| failure.error)
         });
         written.with_context(|| format!("cannot write {}", file.display()))
     }
 }
 
 /// Issues a certificate for the loopback addresses, and first creates an authority in `folder` if it has none.
-pub fn for_this_machine(folder: &Path, name: &str, part: Part) -> anyhow::Result<TlsFiles> {
+pub fn issue_for_loopback(folder: &Path, name: &str, part: Part) -> anyhow::Result<TlsFiles> {
     let folder = Directory { path: folder.to_owned(), may_replace: true };
     let [authority, _] = folder.files(AUTHORITY);
     if !authority.exists() {

@@ -6,10 +6,10 @@ use std::error::Error as StdError;
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Explains a failed handshake, or a connection that broke because of one; *it* is the other side.
+/// Explains a failed handshake, or a connection that broke because of one. In the message, *it* is the peer.
 pub fn explain(error: &(dyn StdError + 'static)) -> String {
     match tls_error(error) {
-        Some(error) => of_tls(error),
+        Some(error) => explain_tls_error(error),
         None if error.downcast_ref().is_some_and(is_hang_up) => {
             "it closed the connection during the TLS handshake".to_owned()
         }
@@ -17,19 +17,14 @@ pub fn explain(error: &(dyn StdError + 'static)) -> String {
     }
 }
 
-/// Whether the other side answered a TLS handshake as one does that knows nothing of TLS.
-pub fn speaks_no_tls(error: &io::Error) -> bool {
-    matches!(tls_error(error), Some(Error::InvalidMessage(_))) || is_hang_up(error)
-}
-
-/// The error of TLS among the causes of another.
+/// Finds the TLS error in the chain of an error's causes.
 fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(found) = error.downcast_ref::<Error>() {
             return Some(found);
         }
-        // An `io::Error` hides its own cause: its `source` is the cause of that.
+        // The `source` of an `io::Error` skips the error that it wraps.
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         next = match inner {
             Some(inner) => Some(inner),
@@ -40,26 +35,26 @@ fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
 }
 
 fn is_hang_up(error: &io::Error) -> bool {
-    has_left(error) || error.kind() == io::ErrorKind::UnexpectedEof
+    is_closed_by_peer(error) || error.kind() == io::ErrorKind::UnexpectedEof
 }
 
-/// Whether a write failed because the other side has closed the connection.
-pub(super) fn has_left(error: &io::Error) -> bool {
+/// Whether a write failed because the peer has closed the connection.
+pub(super) fn is_closed_by_peer(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset};
     [BrokenPipe, ConnectionAborted, ConnectionReset].contains(&error.kind())
 }
 
-fn of_tls(error: &Error) -> String {
+fn explain_tls_error(error: &Error) -> String {
     match error {
-        Error::InvalidCertificate(error) => of_certificate(error),
-        Error::AlertReceived(alert) => of_alert(*alert),
+        Error::InvalidCertificate(error) => explain_certificate_error(error),
+        Error::AlertReceived(alert) => explain_alert(*alert),
         Error::NoCertificatesPresented => "it presented no certificate".to_owned(),
         Error::InvalidMessage(_) => "it does not speak TLS".to_owned(),
         other => other.to_string(),
     }
 }
 
-fn of_certificate(error: &CertificateError) -> String {
+fn explain_certificate_error(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "its certificate is not signed by a trusted authority: it belongs to another cluster, or its \
@@ -67,8 +62,8 @@ fn of_certificate(error: &CertificateError) -> String {
                 .to_owned()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            // Those that rustls lists are in the words of its own types.
-            let names: Vec<&str> = presented.iter().map(|name| plain(name)).collect();
+            // rustls lists the names in the debug format of its own types.
+            let names: Vec<&str> = presented.iter().map(|name| bare_name(name)).collect();
             format!("its certificate is for {}, not for {}", names.join(", "), expected.to_str())
         }
         CertificateError::ExpiredContext { not_after, .. } => {
@@ -83,15 +78,15 @@ fn of_certificate(error: &CertificateError) -> String {
     }
 }
 
-/// `name` of `DnsName("name")`, or `address` of `IpAddress(address)`.
-fn plain(name: &str) -> &str {
+/// Extracts `name` from `DnsName("name")`, or `address` from `IpAddress(address)`.
+fn bare_name(name: &str) -> &str {
     let inner = name.split_once('(').map_or(name, |(_, inner)| inner);
     inner.trim_end_matches(')').trim_matches('"')
 }
 
-fn of_alert(alert: AlertDescription) -> String {
+fn explain_alert(alert: AlertDescription) -> String {
     match alert {
-        // The latter where an authority of the same name is trusted.
+        // `DecryptError` occurs if the peer trusts another authority with the same name.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
             "it does not trust the authority of the local certificate: it belongs to another cluster, or that \
              authority is missing from its CA file"

@@ -13,14 +13,14 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::path::Path;
 
-/// Reads all certificates of a file, in its order; at least one.
+/// Reads the certificates of a file, in order. A file without any is an error.
 pub(super) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     certificates_in(read(file)?)
 }
 
 /// Finds the certificates in the content of a file.
 pub fn certificates_in(bytes: Vec<u8>) -> Result<Vec<CertificateDer<'static>>, String> {
-    if !has(&bytes, "-----BEGIN ") {
+    if !contains_text(&bytes, "-----BEGIN ") {
         let certificate = CertificateDer::from(bytes);
         return match Validity::of(&certificate) {
             Some(_) => Ok(vec![certificate]),
@@ -32,15 +32,15 @@ pub fn certificates_in(bytes: Vec<u8>) -> Result<Vec<CertificateDer<'static>>, S
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     let found = found.map_err(|error| format!("has a damaged PEM section: {error}"))?;
     if found.is_empty() {
-        let what = if has(&bytes, "PRIVATE KEY-----") {
+        let problem = if contains_text(&bytes, "PRIVATE KEY-----") {
             "contains a private key but no certificate; check whether the two files are swapped"
         } else {
             "contains no BEGIN CERTIFICATE section"
         };
-        return Err(what.to_owned());
+        return Err(problem.to_owned());
     }
     match found.iter().position(|certificate| Validity::of(certificate).is_none()) {
-        Some(at) => Err(format!("has a damaged certificate at position {}", at + 1)),
+        Some(index) => Err(format!("has a damaged certificate at position {}", index + 1)),
         None => Ok(found),
     }
 }
@@ -52,14 +52,16 @@ pub(super) fn key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
 
 /// Finds the private key in the content of a file.
 pub fn key_in(bytes: Vec<u8>) -> Result<PrivateKeyDer<'static>, String> {
-    if has(&bytes, "BEGIN ENCRYPTED PRIVATE KEY") || has(&bytes, "Proc-Type: 4,ENCRYPTED") {
+    if contains_text(&bytes, "BEGIN ENCRYPTED PRIVATE KEY")
+        || contains_text(&bytes, "Proc-Type: 4,ENCRYPTED")
+    {
         return Err("is encrypted with a passphrase, which is not supported; remove it with \
                     `openssl pkey -in FILE -out NEW`, and make the file readable only by the process"
             .to_owned());
     }
-    if has(&bytes, "-----BEGIN ") {
+    if contains_text(&bytes, "-----BEGIN ") {
         return PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| {
-            if has(&bytes, "BEGIN CERTIFICATE") {
+            if contains_text(&bytes, "BEGIN CERTIFICATE") {
                 "contains a certificate but no private key; check whether the two files are swapped"
                     .to_owned()
             } else {
@@ -78,12 +80,12 @@ fn read(file: &Path) -> Result<Vec<u8>, String> {
         Ok(text) if text.is_empty() => Err("is empty".to_owned()),
         Ok(text) if text.contains("-----BEGIN ") => Ok(text.into_bytes()),
         // The PEM parser would silently skip the sections that are in UTF-16.
-        Err(error) if has(&bytes, "B\0E\0G\0I\0N") => Err(unreadable(error)),
+        Err(error) if contains_text(&bytes, "B\0E\0G\0I\0N") => Err(unreadable(error)),
         // DER, or PEM with comments in a legacy code page.
         Ok(_) | Err(_) => Ok(bytes),
     }
 }
 
-fn has(bytes: &[u8], text: &str) -> bool {
+fn contains_text(bytes: &[u8], text: &str) -> bool {
     bytes.windows(text.len()).any(|part| part == text.as_bytes())
 }

@@ -11,9 +11,9 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use std::fmt;
 use std::str::FromStr;
 
-/// The end of every such name.
+/// The suffix of the DNS names that identify a holder.
 const DOMAIN: &str = ".meridian.internal";
-/// Longest part of a DNS name between two dots, bytes.
+/// The longest label of a DNS name.
 const LABEL_BYTES_MAX: usize = 63;
 
 /// The name of a cluster in certificates: lower-case letters, digits and dashes.
@@ -24,9 +24,11 @@ impl FromStr for ClusterName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let good = text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
-        let inner = !text.starts_with('-') && !text.ends_with('-');
-        if good && inner && (1..=LABEL_BYTES_MAX).contains(&text.len()) {
+        let has_valid_characters =
+            text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
+        let has_no_outer_dash = !text.starts_with('-') && !text.ends_with('-');
+        if has_valid_characters && has_no_outer_dash && (1..=LABEL_BYTES_MAX).contains(&text.len())
+        {
             return Ok(ClusterName(text.to_owned()));
         }
         Err("a cluster name consists of up to 63 lower-case letters, digits and dashes".to_owned())
@@ -45,18 +47,18 @@ impl ClusterName {
         format!("nodes.{self}{DOMAIN}")
     }
 
-    /// That name, as a server is asked for it.
-    pub fn asked_for(&self) -> ServerName<'static> {
+    /// The name that a client expects of any node of the cluster.
+    pub fn server_name(&self) -> ServerName<'static> {
         ServerName::try_from(self.of_nodes()).expect("a cluster's name is part of a DNS name")
     }
 }
 
-/// What somebody other than a node may do.
+/// The role of a holder that is not a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Nodes believe it where a request comes from.
+    /// Nodes trust the client address that it forwards.
     Router,
-    /// Makes admin calls without the cluster's secret.
+    /// May make admin calls without the cluster secret.
     Admin,
 }
 
@@ -70,14 +72,14 @@ impl Role {
     }
 }
 
-/// What a holder is in its cluster.
+/// A holder's function in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     Node(u64),
     Role(Role),
 }
 
-/// Who a certificate is for.
+/// The subject of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Holder {
     pub cluster: ClusterName,
@@ -94,7 +96,7 @@ impl fmt::Display for Holder {
 }
 
 impl Holder {
-    /// The DNS names that say so.
+    /// The DNS names that identify this holder.
     pub fn dns_names(&self) -> Vec<String> {
         let cluster = &self.cluster;
         match self.part {
@@ -114,13 +116,13 @@ impl Holder {
         Some(Holder { cluster: cluster.parse().ok()?, part })
     }
 
-    /// Who a certificate is for; none where it names nobody, or more than one. The certificate itself is not
-    /// checked.
+    /// The holder of a certificate, or `None` if the certificate names no holder or several. The certificate is not
+    /// verified.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Holder> {
         let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
-        let mut named = certificate.valid_dns_names().filter_map(Holder::from_dns_name);
-        let first = named.next()?;
-        named.all(|other| other == first).then_some(first)
+        let mut holders = certificate.valid_dns_names().filter_map(Holder::from_dns_name);
+        let first = holders.next()?;
+        holders.all(|other| other == first).then_some(first)
     }
 }
 
@@ -152,7 +154,7 @@ mod tests {
     fn a_cluster_has_a_name_that_dns_allows() {
         assert_eq!(cluster_error("Prod"), cluster_error(""));
         assert_eq!(cluster_error("a.b"), cluster_error("-a"));
-        assert!(ClusterName::from_str(&"a".repeat(63)).unwrap().asked_for().to_str().len() > 63);
+        assert!(ClusterName::from_str(&"a".repeat(63)).unwrap().server_name().to_str().len() > 63);
         assert!(ClusterName::from_str(&"a".repeat(64)).is_err());
     }
 

@@ -23,11 +23,11 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-/// A certificate is valid from this long ago, for machines whose clocks are behind.
-const BEFORE: Duration = Duration::from_secs(3600);
+/// Certificates are backdated by this much, for machines whose clocks are behind.
+const BACKDATING: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Characters of a line of PEM (RFC 7468).
-const PEM_LINE: usize = 64;
+/// The line length of PEM (RFC 7468).
+const PEM_LINE_CHARACTERS: usize = 64;
 
 /// A certificate with its key, as PEM.
 pub struct Issued {
@@ -43,32 +43,33 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes an authority for a cluster.
+    /// Creates an authority for a cluster.
     pub fn create(cluster: &ClusterName, days: u32) -> Result<(Authority, Issued), String> {
         let key = SigningKey::generate()?;
         let mut params = authority_params(cluster, &key);
-        begin(&mut params, days)?;
+        set_serial_and_validity(&mut params, days)?;
         let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;
         let certificate = certificate.der().clone();
-        let issued = issued(&certificate, &key);
+        let issued = encode_issued(&certificate, &key);
         let issuer = Issuer::new(params, key);
         Ok((Authority { cluster: cluster.clone(), certificate, issuer }, issued))
     }
 
-    /// Reads an authority that [`Authority::create`] made. An error names its file.
+    /// Reads an authority that [`Authority::create`] created. An error names the file at fault.
     pub fn read(certificate_file: &Path, key_file: &Path) -> Result<Authority, String> {
-        let named = |file: &Path, text: String| format!("{} {text}", file.display());
+        let with_file_name = |file: &Path, text: String| format!("{} {text}", file.display());
         let found = files::certificates(certificate_file);
-        let mut found = found.map_err(|text| named(certificate_file, text))?;
-        // The first of a bundle is the newest: those of before are trusted, and issue nothing more.
+        let mut found = found.map_err(|text| with_file_name(certificate_file, text))?;
+        // The first certificate of a bundle is the newest. Older authorities are still trusted, but issue no
+        // certificates.
         let certificate = found.swap_remove(0);
         let cluster = cluster_of(&certificate).ok_or_else(|| {
             let text = "was not created by `meridian cert ca`; issue the certificates with your own authority, \
                         with the names that docs/operations/certificates.md lists";
-            named(certificate_file, text.to_owned())
+            with_file_name(certificate_file, text.to_owned())
         })?;
-        let key = files::key(key_file).map_err(|text| named(key_file, text))?;
-        let key = SigningKey::read(&key).map_err(|text| named(key_file, text))?;
+        let key = files::key(key_file).map_err(|text| with_file_name(key_file, text))?;
+        let key = SigningKey::read(&key).map_err(|text| with_file_name(key_file, text))?;
         let issuer = Issuer::new(authority_params(&cluster, &key), key);
         Ok(Authority { cluster, certificate, issuer })
     }
@@ -89,7 +90,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        begin(&mut params, days)?;
+        set_serial_and_validity(&mut params, days)?;
         let key = SigningKey::generate()?;
         let certificate =
             params.signed_by(&key, &self.issuer).map_err(|error| error.to_string())?;
@@ -100,27 +101,27 @@ impl Authority {
                     .to_owned()
             })?;
         }
-        Ok(issued(certificate.der(), &key))
+        Ok(encode_issued(certificate.der(), &key))
     }
 }
 
 fn authority_params(cluster: &ClusterName, key: &SigningKey) -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.distinguished_name = common_name(&format!("{AUTHORITY_OF}{cluster}"));
+    params.distinguished_name = common_name(&format!("{AUTHORITY_NAME_PREFIX}{cluster}"));
     params.key_identifier_method = KeyIdMethod::PreSpecified(key.id());
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
 
-const AUTHORITY_OF: &str = "Meridian authority of cluster ";
+const AUTHORITY_NAME_PREFIX: &str = "Meridian authority of cluster ";
 
-/// The cluster in the name of an authority.
+/// The cluster that an authority's common name refers to.
 fn cluster_of(certificate: &CertificateDer<'_>) -> Option<ClusterName> {
     let anchor = webpki::anchor_from_trusted_cert(certificate).ok()?;
-    // The name has one part, whose text comes last.
+    // The subject has a single attribute, whose text is at the end of the encoding.
     let subject = String::from_utf8_lossy(&anchor.subject).into_owned();
-    subject.split_once(AUTHORITY_OF)?.1.parse().ok()
+    subject.split_once(AUTHORITY_NAME_PREFIX)?.1.parse().ok()
 }
 
 fn common_name(text: &str) -> DistinguishedName {
@@ -133,29 +134,30 @@ fn alternative_name(host: &str) -> Result<SanType, String> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(SanType::IpAddress(address));
     }
-    let wrong = || format!("{host} is neither a DNS name nor an IP address; leave out the port");
-    let plain = host.strip_prefix("*.").unwrap_or(host);
-    rustls::pki_types::DnsName::try_from(plain).map_err(|_| wrong())?;
-    Ok(SanType::DnsName(host.try_into().map_err(|_| wrong())?))
+    let invalid_host =
+        || format!("{host} is neither a DNS name nor an IP address; leave out the port");
+    let without_wildcard = host.strip_prefix("*.").unwrap_or(host);
+    rustls::pki_types::DnsName::try_from(without_wildcard).map_err(|_| invalid_host())?;
+    Ok(SanType::DnsName(host.try_into().map_err(|_| invalid_host())?))
 }
 
-/// Numbers a certificate and lets it begin now.
-fn begin(params: &mut CertificateParams, days: u32) -> Result<(), String> {
+/// Assigns a serial number, and a validity period that starts now.
+fn set_serial_and_validity(params: &mut CertificateParams, days: u32) -> Result<(), String> {
     let now = SystemTime::now();
-    params.not_before = (now - BEFORE).into();
+    params.not_before = (now - BACKDATING).into();
     params.not_after = (now + DAY * days).into();
     params.serial_number = Some(serial_number()?.into());
     Ok(())
 }
 
-fn issued(certificate: &CertificateDer<'_>, key: &SigningKey) -> Issued {
+fn encode_issued(certificate: &CertificateDer<'_>, key: &SigningKey) -> Issued {
     Issued { certificate: pem("CERTIFICATE", certificate), key: pem("PRIVATE KEY", key.pkcs8()) }
 }
 
 fn pem(label: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let mut pem = format!("-----BEGIN {label}-----\n");
-    for line in text.as_bytes().chunks(PEM_LINE) {
+    for line in text.as_bytes().chunks(PEM_LINE_CHARACTERS) {
         pem.push_str(&String::from_utf8_lossy(line));
         pem.push('\n');
     }

@@ -29,7 +29,7 @@ mod trust;
 mod validity;
 mod verify;
 
-pub use failure::{explain, speaks_no_tls};
+pub use failure::explain;
 pub use files::{certificates_in, key_in};
 pub use holder::{ClusterName, Holder, Part, Role};
 pub use issue::{Authority, Issued};
@@ -46,17 +46,17 @@ use std::str::FromStr;
 /// Whether connections are encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum TlsMode {
-    /// Never.
+    /// Connections are never encrypted.
     #[default]
     Off,
-    /// Where the other side does it too: on the way from one of the others to the other.
+    /// Connections are encrypted if the peer also supports TLS. This mode is for the transition between the other two.
     Optional,
-    /// Always; who does not is refused.
+    /// Connections are always encrypted. A peer without TLS is refused.
     Required,
 }
 
 impl TlsMode {
-    /// The name in files.
+    /// The name in configuration files.
     pub fn name(self) -> &'static str {
         match self {
             TlsMode::Off => "off",

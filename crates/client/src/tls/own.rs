@@ -21,19 +21,19 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::SystemTime;
 
-/// What is offered to clients, the preferred one first.
-const HTTP: [&[u8]; 2] = [b"h2", b"http/1.1"];
+/// The ALPN protocols that are offered to clients, in order of preference.
+const ALPN_PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
-/// Where certificate, key and authorities are.
+/// The paths of a certificate, its key and the trusted authorities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
-    /// Whom to trust; needed between nodes, and for certificates of clients.
+    /// The trusted authorities. They are required between nodes, and to verify client certificates.
     pub authority: Option<PathBuf>,
 }
 
-/// One of them.
+/// One of the [`TlsFiles`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TlsFile {
     Certificate,
@@ -41,7 +41,7 @@ pub enum TlsFile {
     Authority,
 }
 
-/// What is wrong with a file.
+/// An error in one of the [`TlsFiles`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct FileProblem {
@@ -50,21 +50,22 @@ pub struct FileProblem {
     pub text: String,
 }
 
-/// How a listener, or whoever dials, uses TLS.
+/// The TLS settings of a listener or a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Encryption {
     pub tls: Tls,
-    /// Without it the other side may do without.
+    /// If false, the peer may connect without TLS.
     pub is_required: bool,
 }
 
-/// The certificate of this process and whom it trusts. Clones share it, so that all of them follow a renewal.
+/// The certificate of this process and the authorities that it trusts. Clones share the state, so a renewal affects all
+/// of them.
 #[derive(Clone)]
 pub struct Tls(Arc<Shared>);
 
 struct Shared {
     loaded: RwLock<Arc<Loaded>>,
-    /// Whether [`Tls::between_nodes`] found the certificate good.
+    /// Whether [`Tls::between_nodes`] has accepted the certificate.
     is_for_nodes: AtomicBool,
 }
 
@@ -75,17 +76,17 @@ struct Loaded {
     validity: Validity,
     holder: Option<Holder>,
     https: Arc<ServerConfig>,
-    /// None without authorities.
+    /// `None` if there are no authorities.
     between_nodes: Option<BetweenNodes>,
 }
 
 struct BetweenNodes {
-    accepting: Arc<ServerConfig>,
-    dialling: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
+    client: Arc<ClientConfig>,
 }
 
 impl Tls {
-    /// Reads the files and checks that they fit each other and are valid now.
+    /// Reads the files, and checks that they match each other and are currently valid.
     pub fn read(files: TlsFiles) -> Result<Tls, FileProblem> {
         let loaded = RwLock::new(Arc::new(load(files)?));
         Ok(Tls(Arc::new(Shared { loaded, is_for_nodes: AtomicBool::new(false) })))
@@ -95,110 +96,115 @@ impl Tls {
         self.0.loaded.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn take(&self, new: Arc<Loaded>) {
+    fn store(&self, new: Arc<Loaded>) {
         *self.0.loaded.write().unwrap_or_else(PoisonError::into_inner) = new;
     }
 
-    /// Reads the same files again. New connections use what is new; says whether anything is. What is shown to nodes
-    /// has to be good for them again, and for the same holder.
+    /// Reloads the files for new connections, and returns whether they changed. A certificate that is used between
+    /// nodes must still be valid for that purpose, and must name the same holder.
     pub fn renew(&self) -> Result<bool, FileProblem> {
-        let (old, new) = (self.loaded(), load(self.files())?);
+        let old = self.loaded();
+        let new = load(self.files())?;
         if *old == new {
             return Ok(false);
         }
         if self.0.is_for_nodes.load(Relaxed) {
             let holder = new.between_nodes()?;
-            if let Some(known) = old.holder.as_ref().filter(|known| **known != holder) {
+            if let Some(current) = old.holder.as_ref().filter(|current| **current != holder) {
                 let file = new.files.certificate.display();
                 let text =
-                    format!("{file} is for {holder}, but the current certificate is for {known}");
+                    format!("{file} is for {holder}, but the current certificate is for {current}");
                 return Err(FileProblem { file: TlsFile::Certificate, text });
             }
         }
-        self.take(Arc::new(new));
+        self.store(Arc::new(new));
         Ok(true)
     }
 
-    /// Takes over what `other` has, in all clones.
+    /// Replaces the state of this value and its clones with that of `other`.
     pub fn replace(&self, other: &Tls) {
-        self.take(other.loaded());
+        self.store(other.loaded());
     }
 
     pub fn files(&self) -> TlsFiles {
         self.loaded().files.clone()
     }
 
-    /// Who the certificate is for, where it says so.
+    /// The holder that the certificate names, if any.
     pub fn holder(&self) -> Option<Holder> {
         self.loaded().holder.clone()
     }
 
-    /// From when to when the certificate is valid.
+    /// The certificate's validity period.
     pub fn validity(&self) -> Validity {
         self.loaded().validity
     }
 
-    /// Checks what nodes and routers will check of each other, from now on at each renewal too, and gives the name in
-    /// the certificate.
+    /// Checks that nodes and routers will accept the certificate, and returns its holder. Every later renewal repeats
+    /// the check.
     pub fn between_nodes(&self) -> Result<Holder, FileProblem> {
         let holder = self.loaded().between_nodes()?;
         self.0.is_for_nodes.store(true, Relaxed);
         Ok(holder)
     }
 
-    /// The role of somebody who showed a certificate, in the cluster of the own one.
+    /// The role of a peer's certificate, if that certificate belongs to the same cluster as the local one.
     pub fn role_of(&self, other: &Holder) -> Option<Role> {
         let loaded = self.loaded();
-        let is_ours = loaded.holder.as_ref().is_some_and(|own| own.cluster == other.cluster);
+        let is_same_cluster =
+            loaded.holder.as_ref().is_some_and(|local| local.cluster == other.cluster);
         match other.part {
-            Part::Role(role) if is_ours => Some(role),
+            Part::Role(role) if is_same_cluster => Some(role),
             Part::Role(_) | Part::Node(_) => None,
         }
     }
 
-    /// How clients are served.
+    /// The server configuration for clients.
     pub fn https(&self) -> Arc<ServerConfig> {
         self.loaded().https.clone()
     }
 
-    /// How nodes are served, which must show a certificate; none without authorities.
-    pub fn accepting_nodes(&self) -> Option<Arc<ServerConfig>> {
-        Some(self.loaded().between_nodes.as_ref()?.accepting.clone())
+    /// The server configuration for nodes, which must present a certificate. `None` if there are no authorities.
+    pub fn node_server_config(&self) -> Option<Arc<ServerConfig>> {
+        Some(self.loaded().between_nodes.as_ref()?.server.clone())
     }
 
-    /// How nodes of the own cluster are connected to; none without authorities and a name.
-    pub fn dialling_nodes(&self) -> Option<(Arc<ClientConfig>, ClusterName)> {
+    /// The client configuration for the nodes of this cluster. `None` if there are no authorities, or the certificate
+    /// names no holder.
+    pub fn node_client_config(&self) -> Option<(Arc<ClientConfig>, ClusterName)> {
         let loaded = self.loaded();
         let cluster = loaded.holder.as_ref()?.cluster.clone();
-        Some((loaded.between_nodes.as_ref()?.dialling.clone(), cluster))
+        Some((loaded.between_nodes.as_ref()?.client.clone(), cluster))
     }
 }
 
 impl Loaded {
     fn between_nodes(&self) -> Result<Holder, FileProblem> {
         let file = self.files.certificate.display();
-        let wrong = |text: String| FileProblem { file: TlsFile::Certificate, text };
+        let certificate_problem = |text: String| FileProblem { file: TlsFile::Certificate, text };
         let Some(authority) = &self.files.authority else {
             let text = "is required to authenticate the nodes of the cluster".to_owned();
             return Err(FileProblem { file: TlsFile::Authority, text });
         };
         for (purpose, usage) in [(Purpose::Server, "serverAuth"), (Purpose::Client, "clientAuth")] {
             verify(&self.chain, &self.authorities, purpose).map_err(|error| match error {
-                // The latter where the other authority has the same name.
+                // The signature is invalid if a different authority has the same name.
                 webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey => {
-                    wrong(format!(
+                    certificate_problem(format!(
                         "{file} is not signed by any authority in {}; add the one that signed it",
                         authority.display()
                     ))
                 }
-                webpki::Error::RequiredEkuNotFoundContext(_) => wrong(format!(
+                webpki::Error::RequiredEkuNotFoundContext(_) => certificate_problem(format!(
                     "{file} cannot be used between nodes: its extended key usage lacks {usage}"
                 )),
-                other => wrong(format!("{file} will be rejected by other nodes: {other}")),
+                other => {
+                    certificate_problem(format!("{file} will be rejected by other nodes: {other}"))
+                }
             })?;
         }
         self.holder.clone().ok_or_else(|| {
-            wrong(format!(
+            certificate_problem(format!(
                 "{file} does not identify its holder; it needs the DNS names node-ID.CLUSTER.meridian.internal \
                  and nodes.CLUSTER.meridian.internal, or router.CLUSTER.meridian.internal, which `meridian cert` adds"
             ))
@@ -208,7 +214,7 @@ impl Loaded {
 
 impl PartialEq for Loaded {
     fn eq(&self, other: &Self) -> bool {
-        // The key fits the certificate.
+        // The key is not compared, because the certificate determines it.
         self.files == other.files
             && self.chain == other.chain
             && self.authorities == other.authorities
@@ -237,7 +243,7 @@ fn load(files: TlsFiles) -> Result<Loaded, FileProblem> {
     let chain = files::certificates(&files.certificate)
         .map_err(|text| problem(TlsFile::Certificate, &files.certificate, text))?;
     let key = files::key(&files.key).map_err(|text| problem(TlsFile::Key, &files.key, text))?;
-    let certified = certified(chain, key).map_err(|error| {
+    let certified = certified_key(chain, key).map_err(|error| {
         let text = match error {
             Error::InconsistentKeys(_) => {
                 format!("is not the key of the certificate in {}", files.certificate.display())
@@ -247,9 +253,10 @@ fn load(files: TlsFiles) -> Result<Loaded, FileProblem> {
         problem(TlsFile::Key, &files.key, text)
     })?;
     let chain = certified.cert.clone();
-    let validity = chain.first().and_then(|one| Validity::of(one));
-    let validity = validity.expect("the reader of the file left out what has no validity");
-    valid_now(validity, SystemTime::now())
+    let validity = chain.first().and_then(|certificate| Validity::of(certificate));
+    let validity =
+        validity.expect("`files::certificates` rejects a certificate without a validity period");
+    check_validity(validity, SystemTime::now())
         .map_err(|text| problem(TlsFile::Certificate, &files.certificate, text))?;
     let authorities = match &files.authority {
         None => Vec::new(),
@@ -257,8 +264,8 @@ fn load(files: TlsFiles) -> Result<Loaded, FileProblem> {
             files::certificates(file).map_err(|text| problem(TlsFile::Authority, file, text))?
         }
     };
-    let own = Arc::new(SingleCertAndKey::from(certified));
-    let (https, between_nodes) = configured(&own, &authorities).map_err(|error| {
+    let resolver = Arc::new(SingleCertAndKey::from(certified));
+    let (https, between_nodes) = build_configs(&resolver, &authorities).map_err(|error| {
         let path = files.authority.as_ref().unwrap_or(&files.certificate);
         problem(TlsFile::Authority, path, format!("cannot be used: {error}"))
     })?;
@@ -266,26 +273,26 @@ fn load(files: TlsFiles) -> Result<Loaded, FileProblem> {
     Ok(Loaded { files, chain, authorities, validity, holder, https, between_nodes })
 }
 
-/// Puts the certificate of the key first.
-fn certified(
+/// Moves the certificate that matches the key to the front of the chain.
+fn certified_key(
     mut chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<CertifiedKey, Error> {
     let key = provider().key_provider.load_private_key(key)?;
-    let fits = |one: &CertificateDer<'static>| {
-        let alone = CertifiedKey::new(vec![one.clone()], key.clone());
+    let matches_key = |certificate: &CertificateDer<'static>| {
+        let candidate = CertifiedKey::new(vec![certificate.clone()], key.clone());
         matches!(
-            alone.keys_match(),
+            candidate.keys_match(),
             Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown))
         )
     };
-    let at = chain.iter().position(fits);
-    let at = at.ok_or(Error::InconsistentKeys(InconsistentKeys::KeyMismatch))?;
-    chain[..=at].rotate_right(1);
+    let index = chain.iter().position(matches_key);
+    let index = index.ok_or(Error::InconsistentKeys(InconsistentKeys::KeyMismatch))?;
+    chain[..=index].rotate_right(1);
     Ok(CertifiedKey::new(chain, key))
 }
 
-fn valid_now(validity: Validity, now: SystemTime) -> Result<(), String> {
+fn check_validity(validity: Validity, now: SystemTime) -> Result<(), String> {
     if validity.end <= now {
         return Err(format!(
             "expired on {}; issue a new one, with `meridian cert` or your own authority",
@@ -302,21 +309,21 @@ fn valid_now(validity: Validity, now: SystemTime) -> Result<(), String> {
     Ok(())
 }
 
-type Configured = (Arc<ServerConfig>, Option<BetweenNodes>);
+type Configs = (Arc<ServerConfig>, Option<BetweenNodes>);
 
-fn configured(
-    own: &Arc<SingleCertAndKey>,
+fn build_configs(
+    resolver: &Arc<SingleCertAndKey>,
     authorities: &[CertificateDer<'static>],
-) -> Result<Configured, Box<dyn std::error::Error>> {
+) -> Result<Configs, Box<dyn std::error::Error>> {
     let provider = Arc::new(provider());
-    let serving = |verifier| -> Result<ServerConfig, Error> {
+    let server_config = |verifier| -> Result<ServerConfig, Error> {
         let builder = ServerConfig::builder_with_provider(provider.clone());
         let builder = builder.with_safe_default_protocol_versions()?;
-        Ok(builder.with_client_cert_verifier(verifier).with_cert_resolver(own.clone()))
+        Ok(builder.with_client_cert_verifier(verifier).with_cert_resolver(resolver.clone()))
     };
-    let alpn = || HTTP.map(<[u8]>::to_vec).to_vec();
+    let alpn = || ALPN_PROTOCOLS.map(<[u8]>::to_vec).to_vec();
     if authorities.is_empty() {
-        let mut https = serving(WebPkiClientVerifier::no_client_auth())?;
+        let mut https = server_config(WebPkiClientVerifier::no_client_auth())?;
         https.alpn_protocols = alpn();
         return Ok((Arc::new(https), None));
     }
@@ -325,14 +332,14 @@ fn configured(
         roots.add(authority.clone())?;
     }
     let roots = Arc::new(roots);
-    let of_clients =
+    let client_verifier =
         || WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-    let mut https = serving(of_clients().allow_unauthenticated().build()?)?;
+    let mut https = server_config(client_verifier().allow_unauthenticated().build()?)?;
     https.alpn_protocols = alpn();
-    let accepting = Arc::new(serving(of_clients().build()?)?);
-    let dialling = ClientConfig::builder_with_provider(provider.clone())
+    let server = Arc::new(server_config(client_verifier().build()?)?);
+    let client = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots.clone())
-        .with_client_cert_resolver(own.clone());
-    Ok((Arc::new(https), Some(BetweenNodes { accepting, dialling: Arc::new(dialling) })))
+        .with_client_cert_resolver(resolver.clone());
+    Ok((Arc::new(https), Some(BetweenNodes { server, client: Arc::new(client) })))
 }

@@ -9,7 +9,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
 use rustls::pki_types::PrivateKeyDer;
 
-/// Bytes of a serial number, and of the name of a key (RFC 7093, method 1).
+/// The length of a serial number, and of a key identifier (RFC 7093, method 1).
 const ID_BYTES: usize = 20;
 
 pub(super) struct SigningKey {
@@ -19,17 +19,17 @@ pub(super) struct SigningKey {
 
 impl SigningKey {
     pub(super) fn generate() -> Result<SigningKey, String> {
-        let made =
+        let generated =
             EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &SystemRandom::new());
-        SigningKey::of(made.map_err(|error| error.to_string())?.as_ref())
+        SigningKey::from_pkcs8(generated.map_err(|error| error.to_string())?.as_ref())
     }
 
     pub(super) fn read(key: &PrivateKeyDer<'_>) -> Result<SigningKey, String> {
-        SigningKey::of(key.secret_der())
+        SigningKey::from_pkcs8(key.secret_der())
             .map_err(|_| "is not a key that `meridian cert ca` created".to_owned())
     }
 
-    fn of(pkcs8: &[u8]) -> Result<SigningKey, String> {
+    fn from_pkcs8(pkcs8: &[u8]) -> Result<SigningKey, String> {
         let random = SystemRandom::new();
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, pkcs8, &random);
         let pair = pair.map_err(|error| error.to_string())?;
@@ -41,7 +41,7 @@ impl SigningKey {
         &self.pkcs8
     }
 
-    /// What certificates call the key.
+    /// The key identifier in certificates.
     pub(super) fn id(&self) -> Vec<u8> {
         digest(&SHA256, self.der_bytes()).as_ref().iter().take(ID_BYTES).copied().collect()
     }
@@ -64,11 +64,11 @@ impl rcgen::SigningKey for SigningKey {
     }
 }
 
-/// A serial number that no other certificate has.
+/// A random serial number.
 pub(super) fn serial_number() -> Result<Vec<u8>, String> {
     let mut serial = [0; ID_BYTES];
     SystemRandom::new().fill(&mut serial).map_err(|error| error.to_string())?;
-    // Positive, and of full length.
+    // Make the number positive, and avoid a leading zero byte.
     serial[0] = (serial[0] & 0x7f) | 0x40;
     Ok(serial.to_vec())
 }

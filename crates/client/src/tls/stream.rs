@@ -6,7 +6,7 @@
 //!   reduced the error to a few words.
 //! - A write to a connection that the peer has closed returns the peer's reason, if it sent one.
 
-use super::failure::{explain, has_left};
+use super::failure::{explain, is_closed_by_peer};
 use super::holder::Holder;
 use rustls::client::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -28,11 +28,13 @@ pub enum MaybeTls<S> {
 pub struct Encrypted<S> {
     stream: TlsStream<S>,
     failure: Failure,
-    /// The error of writing to somebody who has left, until all is read that came before.
-    left: Option<io::Error>,
+    /// The error of a write to a closed connection. It is held back until the data that the peer sent earlier has been
+    /// read.
+    pending_write_error: Option<io::Error>,
 }
 
-/// Why TLS ended a connection, once it has. A server refuses a certificate only after the client's handshake.
+/// The reason why TLS ended a connection, if it has. A server refuses a certificate only after the client has finished
+/// its handshake.
 #[derive(Debug, Clone, Default)]
 pub struct Failure(Arc<OnceLock<String>>);
 
@@ -42,7 +44,7 @@ impl Failure {
     }
 }
 
-/// Takes the handshake of somebody who connected.
+/// Performs the server's side of the handshake.
 pub async fn accept<S>(stream: S, config: Arc<ServerConfig>) -> io::Result<MaybeTls<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -50,7 +52,7 @@ where
     Ok(MaybeTls::encrypted(TlsAcceptor::from(config).accept(stream).await?.into()))
 }
 
-/// Shakes hands with whom was connected to, which must prove to be `name`.
+/// Performs the client's side of the handshake. The server's certificate must be valid for `name`.
 pub async fn connect<S>(
     stream: S,
     config: Arc<ClientConfig>,
@@ -63,7 +65,7 @@ where
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
-    /// Reads, and remembers why that failed.
+    /// Reads, and records the reason for a failure.
     fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buf));
         Poll::Ready(read.inspect_err(|error| {
@@ -71,30 +73,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         }))
     }
 
-    /// Writes. Where that fails because the other side has left, it may have said why before, so the error waits for
-    /// what is still to be read. Reading into nothing loses no data.
+    /// Writes. If the peer has closed the connection, it may first have sent an alert with the reason, so the error is
+    /// held back until a read completes. That read uses an empty buffer, and therefore loses no data.
     fn poll_write<T>(
         &mut self,
         cx: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut TlsStream<S>>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if self.left.is_none() {
+        if self.pending_write_error.is_none() {
             match ready!(write(Pin::new(&mut self.stream), cx)) {
-                Err(error) if has_left(&error) => self.left = Some(error),
+                Err(error) if is_closed_by_peer(&error) => self.pending_write_error = Some(error),
                 written => return Poll::Ready(written),
             }
         }
         ready!(self.poll_read(cx, &mut ReadBuf::new(&mut [])))?;
-        Poll::Ready(Err(self.left.take().unwrap_or_else(|| io::ErrorKind::BrokenPipe.into())))
+        Poll::Ready(Err(self
+            .pending_write_error
+            .take()
+            .unwrap_or_else(|| io::ErrorKind::BrokenPipe.into())))
     }
 }
 
 impl<S> MaybeTls<S> {
     fn encrypted(stream: TlsStream<S>) -> Self {
-        MaybeTls::Tls(Box::new(Encrypted { stream, failure: Failure::default(), left: None }))
+        MaybeTls::Tls(Box::new(Encrypted {
+            stream,
+            failure: Failure::default(),
+            pending_write_error: None,
+        }))
     }
 
-    /// Tells why TLS ended the connection, later.
+    /// A handle that later reports why TLS ended the connection.
     pub fn failure(&self) -> Failure {
         match self {
             MaybeTls::Plain(_) => Failure::default(),
@@ -106,13 +115,13 @@ impl<S> MaybeTls<S> {
         matches!(self, MaybeTls::Tls(_))
     }
 
-    /// Who the other side has proved to be, where it showed a certificate that says so.
+    /// The holder of the peer's certificate, if the peer presented one that names a holder.
     pub fn holder(&self) -> Option<Holder> {
         let MaybeTls::Tls(encrypted) = self else { return None };
         Holder::of(encrypted.stream.get_ref().1.peer_certificates()?.first()?)
     }
 
-    /// Whether both sides agreed to speak HTTP/2.
+    /// Whether the handshake negotiated HTTP/2.
     pub fn speaks_http2(&self) -> bool {
         match self {
             MaybeTls::Plain(_) => false,

@@ -158,7 +158,8 @@ fn errors_in_a_file_are_reported_with_its_name() {
 
 #[test]
 fn a_certificate_of_another_authority_is_no_use_between_nodes() {
-    let (folder, other) = (with_node(), with_node());
+    let folder = with_node();
+    let other = with_node();
     let files = TlsFiles { authority: Some(other.path("ca.crt")), ..folder.files("node") };
     let problem = Tls::read(files).unwrap().between_nodes().unwrap_err();
     assert!(problem.text.contains("is not signed by any authority in"), "{problem}");
@@ -169,7 +170,8 @@ fn a_certificate_of_another_authority_is_no_use_between_nodes() {
 
 #[test]
 fn an_authority_issues_only_with_its_own_key_and_for_hosts() {
-    let (folder, other) = (Folder::new("prod"), Folder::new("prod"));
+    let folder = Folder::new("prod");
+    let other = Folder::new("prod");
     let mixed = Authority::read(&folder.path("ca.crt"), &other.path("ca.key")).unwrap();
     let error = mixed.issue(&node("prod", 1), &[], DAYS).err().unwrap();
     assert!(error.contains("does not match"), "{error}");
@@ -219,12 +221,12 @@ async fn handshake(dialler: &Tls, acceptor: &Tls) -> [Result<Option<Holder>, Str
     let address = listener.local_addr().unwrap();
     let accepting = async {
         let (stream, _) = listener.accept().await.unwrap();
-        ended(accept(stream, acceptor.accepting_nodes().unwrap()).await).await
+        ended(accept(stream, acceptor.node_server_config().unwrap()).await).await
     };
     let dialling = async {
         let stream = TcpStream::connect(address).await.unwrap();
-        let (config, cluster) = dialler.dialling_nodes().unwrap();
-        ended(connect(stream, config, cluster.asked_for()).await).await
+        let (config, cluster) = dialler.node_client_config().unwrap();
+        ended(connect(stream, config, cluster.server_name()).await).await
     };
     let (accepted, dialled) = tokio::join!(accepting, dialling);
     [dialled, accepted]
@@ -247,8 +249,10 @@ async fn nodes_of_a_cluster_know_each_other_and_no_others() {
     let folder = with_node();
     folder.issue("two", &node("prod", 2), DAYS);
     folder.issue("staging", &node("staging", 2), DAYS);
-    let (one, two) = (folder.files("node"), folder.files("two"));
-    let (one, two) = (Tls::read(one).unwrap(), Tls::read(two).unwrap());
+    let one = folder.files("node");
+    let two = folder.files("two");
+    let one = Tls::read(one).unwrap();
+    let two = Tls::read(two).unwrap();
     let [dialler, acceptor] = handshake(&one, &two).await;
     assert_eq!(dialler, Ok(Some(node("prod", 2))));
     assert_eq!(acceptor, Ok(Some(node("prod", 1))));
@@ -275,7 +279,8 @@ async fn nodes_of_a_cluster_know_each_other_and_no_others() {
 
 #[tokio::test]
 async fn who_writes_after_a_refusal_learns_its_reason() {
-    let (folder, other) = (with_node(), with_node());
+    let folder = with_node();
+    let other = with_node();
     let acceptor = Tls::read(folder.files("node")).unwrap();
     other.change("ca.crt", |own| (own + &read(&folder.path("ca.crt"))).into());
     let refused = Tls::read(other.files("node")).unwrap();
@@ -283,12 +288,12 @@ async fn who_writes_after_a_refusal_learns_its_reason() {
     let address = listener.local_addr().unwrap();
     let accepting = async {
         let (stream, _) = listener.accept().await.unwrap();
-        accept(stream, acceptor.accepting_nodes().unwrap()).await.err().unwrap()
+        accept(stream, acceptor.node_server_config().unwrap()).await.err().unwrap()
     };
     let dialling = async {
         let stream = TcpStream::connect(address).await.unwrap();
-        let (config, cluster) = refused.dialling_nodes().unwrap();
-        connect(stream, config, cluster.asked_for()).await.unwrap()
+        let (config, cluster) = refused.node_client_config().unwrap();
+        connect(stream, config, cluster.server_name()).await.unwrap()
     };
     let (_, mut stream) = tokio::join!(accepting, dialling);
     // The other side is gone. The first writes may still find room in the socket.
@@ -323,7 +328,7 @@ async fn https_addresses_are_spoken_to_by_those_who_trust_them() {
     };
     let ca = folder.path("ca.crt");
     let ask = async |trust: Trust| {
-        let endpoint = Endpoint::new(url.clone()).trusting(trust);
+        let endpoint = Endpoint::new(url.clone()).with_trust(trust);
         let answer = endpoint.call(http::Request::default(), Duration::from_secs(20)).await;
         answer.map(|answer| String::from_utf8(answer.body().to_vec()).unwrap())
     };
@@ -331,7 +336,8 @@ async fn https_addresses_are_spoken_to_by_those_who_trust_them() {
         assert_eq!(ask(Trust::read(Some(&ca), None).unwrap()).await.unwrap(), "");
         let holder = Holder { cluster: cluster("prod"), part: Part::Role(Role::Admin) };
         folder.issue("admin", &holder, DAYS);
-        let (certificate, key) = (folder.path("admin.crt"), folder.path("admin.key"));
+        let certificate = folder.path("admin.crt");
+        let key = folder.path("admin.key");
         let named = Trust::read(Some(&ca), Some((&certificate, &key))).unwrap();
         assert_eq!(ask(named).await.unwrap(), holder.to_string());
         let foreign = Folder::new("prod").path("ca.crt");

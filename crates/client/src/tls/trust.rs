@@ -22,25 +22,25 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// The variable that names a file of authorities to AWS's tools.
+/// The environment variable in which AWS's tools expect a CA file.
 const BUNDLE_VARIABLE: &str = "AWS_CA_BUNDLE";
 
-/// Whom to trust, and what to show.
+/// The TLS settings of a client: the trusted authorities and the client certificate.
 #[derive(Debug, Clone)]
 pub struct Trust {
     config: Arc<ClientConfig>,
-    /// Whom servers must prove to be; the host that was connected to where absent.
+    /// The name that a server's certificate must have, or `None` for the host that the client connects to.
     name: Option<ServerName<'static>>,
-    /// The file of the authorities, where there is one.
+    /// The CA file, if there is one.
     authority: Option<PathBuf>,
 }
 
-/// What the command line says of it, for the whole process.
-static OF_PROCESS: OnceLock<Trust> = OnceLock::new();
+/// The default of the process, which the command line sets.
+static PROCESS_DEFAULT: OnceLock<Trust> = OnceLock::new();
 
 impl Trust {
-    /// Trusts the authorities of a file, or of the machine, and shows a certificate where one is given with its
-    /// key. An error names the file.
+    /// Trusts the authorities of a file, or else those of the system. `certificate` is the pair of a client certificate
+    /// and its key. An error names the file at fault.
     pub fn read(
         authority: Option<&Path>,
         certificate: Option<(&Path, &Path)>,
@@ -48,14 +48,16 @@ impl Trust {
         let mut roots = RootCertStore::empty();
         match authority {
             None => {
-                // Those that cannot be read are as good as absent: whoever needs them is told that nobody knows the
-                // server's certificate.
+                // Unreadable certificates are skipped. A connection that needs one of them fails with an unknown
+                // issuer.
                 roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
             }
             Some(file) => {
-                let named = |text: String| format!("{} {text}", file.display());
-                for one in files::certificates(file).map_err(named)? {
-                    roots.add(one).map_err(|error| named(format!("cannot be used: {error}")))?;
+                let with_file_name = |text: String| format!("{} {text}", file.display());
+                for root in files::certificates(file).map_err(with_file_name)? {
+                    roots
+                        .add(root)
+                        .map_err(|error| with_file_name(format!("cannot be used: {error}")))?;
                 }
             }
         }
@@ -66,39 +68,40 @@ impl Trust {
         let config = match certificate {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
-                let named = |file: &Path, text: String| format!("{} {text}", file.display());
-                let chain =
-                    files::certificates(certificate).map_err(|text| named(certificate, text))?;
-                let read = files::key(key).map_err(|text| named(key, text))?;
-                let certified = CertifiedKey::from_der(chain, read, &provider())
-                    .map_err(|error| named(key, format!("cannot be used: {error}")))?;
+                let with_file_name =
+                    |file: &Path, text: String| format!("{} {text}", file.display());
+                let chain = files::certificates(certificate)
+                    .map_err(|text| with_file_name(certificate, text))?;
+                let private_key = files::key(key).map_err(|text| with_file_name(key, text))?;
+                let certified = CertifiedKey::from_der(chain, private_key, &provider())
+                    .map_err(|error| with_file_name(key, format!("cannot be used: {error}")))?;
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
             }
         };
         Ok(Trust { config: Arc::new(config), name: None, authority: authority.map(Path::to_owned) })
     }
 
-    /// Trusts the nodes of a cluster, wherever they are, and shows them the certificate of this process. None where
+    /// Trusts the nodes of a cluster at any address, and presents the certificate of this process. Returns `None` if
     /// there are no authorities, or the certificate names no cluster.
     pub fn of_nodes(tls: &Tls) -> Option<Trust> {
-        let (config, cluster) = tls.dialling_nodes()?;
-        Some(Trust { config, name: Some(cluster.asked_for()), authority: None })
+        let (config, cluster) = tls.node_client_config()?;
+        Some(Trust { config, name: Some(cluster.server_name()), authority: None })
     }
 
-    /// Sets what the whole process trusts and shows, before anything connects. Without `authority` the variable
-    /// `AWS_CA_BUNDLE` names the file.
+    /// Sets the default of the process. Call this before the first connection. Without `authority`, the variable
+    /// `AWS_CA_BUNDLE` names the CA file.
     pub fn install(
         authority: Option<&Path>,
         certificate: Option<(&Path, &Path)>,
     ) -> Result<(), String> {
-        // A second one would come too late for connections that exist.
-        let _ = OF_PROCESS.set(Trust::with_bundle(authority, certificate)?);
+        // A second call has no effect, because existing connections would keep the first settings.
+        let _ = PROCESS_DEFAULT.set(Trust::with_bundle(authority, certificate)?);
         Ok(())
     }
 
-    /// The variable that makes a child process trust the same, where the command line named a file.
+    /// The environment variable that makes a child process trust the same authorities, if they come from a file.
     pub fn for_children() -> Option<(&'static str, PathBuf)> {
-        let authority = OF_PROCESS.get()?.authority.as_ref()?;
+        let authority = PROCESS_DEFAULT.get()?.authority.as_ref()?;
         Some((BUNDLE_VARIABLE, authority.clone()))
     }
 
@@ -114,16 +117,17 @@ impl Trust {
         }
     }
 
-    /// That of the process. Files are read when the first connection needs them.
+    /// The default of the process. Its files are read when the first connection needs them.
     pub(crate) fn of_process() -> io::Result<Trust> {
-        if let Some(trust) = OF_PROCESS.get() {
+        if let Some(trust) = PROCESS_DEFAULT.get() {
             return Ok(trust.clone());
         }
         let trust = Trust::with_bundle(None, None).map_err(io::Error::other)?;
-        Ok(OF_PROCESS.get_or_init(|| trust).clone())
+        Ok(PROCESS_DEFAULT.get_or_init(|| trust).clone())
     }
 
-    /// Encrypts a connection to `host:port`, which has to prove that it is that host, or a node.
+    /// Encrypts a connection to `host:port`. The server's certificate must name that host, or a node in the case of
+    /// [`Trust::of_nodes`].
     pub async fn encrypt<S>(&self, stream: S, address: &str) -> io::Result<MaybeTls<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -134,10 +138,10 @@ impl Trust {
     }
 }
 
-/// The name that the server at `host:port` must prove.
+/// The name that the certificate of the server at `host:port` must have.
 fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-    let wrong = |_| io::Error::other(format!("{address} is not a valid TLS server name"));
-    ServerName::try_from(host).map_err(wrong)
+    let invalid_name = |_| io::Error::other(format!("{address} is not a valid TLS server name"));
+    ServerName::try_from(host).map_err(invalid_name)
 }

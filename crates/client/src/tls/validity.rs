@@ -8,7 +8,7 @@ const INTEGER: u8 = 0x02;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 const SEQUENCE: u8 = 0x30;
-/// The version, which the first one lacks.
+/// The tag of the version field, which a version 1 certificate lacks.
 const VERSION: u8 = 0xa0;
 
 /// The times between which a certificate is valid.
@@ -19,10 +19,10 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// Reads it; none where the bytes are no certificate.
+    /// Reads the validity period, or returns `None` if the bytes are not a certificate.
     pub(super) fn of(certificate: &[u8]) -> Option<Validity> {
-        let mut whole = Der(Der(certificate).expect(SEQUENCE)?);
-        let mut signed = Der(whole.expect(SEQUENCE)?);
+        let mut outer = Der(Der(certificate).expect(SEQUENCE)?);
+        let mut signed = Der(outer.expect(SEQUENCE)?);
         if signed.0.first() == Some(&VERSION) {
             signed.expect(VERSION)?;
         }
@@ -31,27 +31,28 @@ impl Validity {
             signed.expect(SEQUENCE)?;
         }
         let mut times = Der(signed.expect(SEQUENCE)?);
-        let (begin, end) = (times.element()?, times.element()?);
-        Some(Validity { begin: time(begin)?, end: time(end)? })
+        let begin = times.time()?;
+        let end = times.time()?;
+        Some(Validity { begin, end })
     }
 
-    /// How long it is still valid.
+    /// The remaining time until the certificate expires.
     pub fn left(&self, now: SystemTime) -> Duration {
         self.end.duration_since(now).unwrap_or_default()
     }
 
-    /// The day on which it ends, as `2027-12-22`.
+    /// The expiry date, such as `2027-12-22`.
     pub fn last_day(&self) -> String {
         day(self.end)
     }
 }
 
-/// The day of a time, for people.
+/// Formats the date of a time, such as `2027-12-22`.
 pub(super) fn day(time: SystemTime) -> String {
     humantime::format_rfc3339_seconds(time).to_string().chars().take(10).collect()
 }
 
-/// Elements of DER one after the other: tag, length, content.
+/// A reader of consecutive DER elements, each of which has a tag, a length and content.
 struct Der<'a>(&'a [u8]);
 
 impl<'a> Der<'a> {
@@ -60,7 +61,7 @@ impl<'a> Der<'a> {
         let (&first, mut rest) = rest.split_first()?;
         let length = match first {
             0..=0x7f => usize::from(first),
-            // So many bytes of length follow; a certificate is smaller than 4 GB.
+            // The low bits count the length bytes that follow. A certificate is smaller than 4 GB.
             0x81..=0x84 => {
                 let (bytes, after) = rest.split_at_checked(usize::from(first & 0x7f))?;
                 rest = after;
@@ -73,12 +74,17 @@ impl<'a> Der<'a> {
         Some((tag, content))
     }
 
+    fn time(&mut self) -> Option<SystemTime> {
+        let (tag, content) = self.element()?;
+        parse_time(tag, content)
+    }
+
     fn expect(&mut self, wanted: u8) -> Option<&'a [u8]> {
         self.element().filter(|(tag, _)| *tag == wanted).map(|(_, content)| content)
     }
 }
 
-fn time((tag, content): (u8, &[u8])) -> Option<SystemTime> {
+fn parse_time(tag: u8, content: &[u8]) -> Option<SystemTime> {
     let digits = std::str::from_utf8(content).ok()?.strip_suffix('Z')?;
     let century = match (tag, digits.get(..2)?) {
         (UTC_TIME, year) if year < "50" => "20",
@@ -86,14 +92,15 @@ fn time((tag, content): (u8, &[u8])) -> Option<SystemTime> {
         (GENERALIZED_TIME, _) => "",
         _ => return None,
     };
-    let whole = format!("{century}{digits}");
-    let at = |from: usize| whole.get(from..from + 2);
-    let [month, day, hour, minute, second] = [at(4)?, at(6)?, at(8)?, at(10)?, at(12)?];
-    let text = format!("{}-{month}-{day}T{hour}:{minute}:{second}Z", whole.get(..4)?);
-    if whole.len() != 14 {
+    let timestamp = format!("{century}{digits}");
+    let two_digits = |offset: usize| timestamp.get(offset..offset + 2);
+    let [month, day, hour, minute, second] =
+        [two_digits(4)?, two_digits(6)?, two_digits(8)?, two_digits(10)?, two_digits(12)?];
+    let text = format!("{}-{month}-{day}T{hour}:{minute}:{second}Z", timestamp.get(..4)?);
+    if timestamp.len() != 14 {
         return None;
     }
-    // Some authorities began long ago, which is as good as the beginning of this clock.
+    // The validity of some authorities begins before 1970, which is treated as the Unix epoch.
     if *text < *"1970" { Some(UNIX_EPOCH) } else { humantime::parse_rfc3339(&text).ok() }
 }
 
@@ -104,7 +111,8 @@ mod tests {
     #[test]
     fn both_forms_of_time_are_read() {
         let read = |tag: u8, text: &str| {
-            time((tag, text.as_bytes())).map(|t| humantime::format_rfc3339_seconds(t).to_string())
+            parse_time(tag, text.as_bytes())
+                .map(|t| humantime::format_rfc3339_seconds(t).to_string())
         };
         for (tag, text, expected) in [
             (UTC_TIME, "261222091730Z", Some("2026-12-22T09:17:30Z")),

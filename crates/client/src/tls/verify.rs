@@ -4,23 +4,22 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage};
 
-/// What a certificate is shown for.
+/// The purpose for which a certificate is presented.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// To those who connect.
     Server,
-    /// To those who are connected to.
     Client,
 }
 
-/// Checks the first certificate of a chain as the other side does.
+/// Verifies the first certificate of a chain in the same way as a peer does.
 pub(super) fn verify(
     chain: &[CertificateDer<'_>],
     authorities: &[CertificateDer<'_>],
     purpose: Purpose,
 ) -> Result<(), Error> {
-    let (first, others) = chain.split_first().ok_or(Error::BadDer)?;
-    let anchors = authorities.iter().filter_map(|one| webpki::anchor_from_trusted_cert(one).ok());
+    let (first, intermediates) = chain.split_first().ok_or(Error::BadDer)?;
+    let anchors =
+        authorities.iter().filter_map(|authority| webpki::anchor_from_trusted_cert(authority).ok());
     let anchors: Vec<_> = anchors.collect();
     let usage = match purpose {
         Purpose::Server => KeyUsage::server_auth(),
@@ -29,11 +28,11 @@ pub(super) fn verify(
     let algorithms = provider().signature_verification_algorithms.all;
     let certificate = EndEntityCert::try_from(first)?;
     certificate
-        .verify_for_usage(algorithms, &anchors, others, UnixTime::now(), usage, None, None)
+        .verify_for_usage(algorithms, &anchors, intermediates, UnixTime::now(), usage, None, None)
         .map(drop)
 }
 
-/// The cryptography that all of TLS here uses.
+/// The cryptography provider of all TLS connections.
 pub(super) fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }

@@ -26,7 +26,7 @@ pub enum Principal {
     /// Has no credentials, which suffices for a cluster without a secret and access keys.
     #[default]
     Anonymous,
-    /// Whoever started the console.
+    /// The user who started the console.
     Owner,
     /// Signed in with the access key of this id.
     Key(String),
@@ -35,12 +35,13 @@ pub enum Principal {
 #[derive(Default)]
 pub struct Credentials {
     pub principal: Principal,
-    /// The flags that give these credentials to `meridian admin` and `meridian drill`, except for a signed-in key.
+    /// The flags that pass these credentials to `meridian admin` and `meridian drill`. They do not include a signed-in
+    /// key.
     pub flags: Vec<String>,
     secret: Option<Secret>,
     admin_key: Option<AccessKey>,
     api_key: Option<AccessKey>,
-    /// By URL. They are kept for their connections.
+    /// The clients by URL. They are cached so that their connections are reused.
     admin_clients: Mutex<BTreeMap<String, Arc<AdminClient>>>,
     api_clients: Mutex<BTreeMap<String, Arc<Client>>>,
 }
@@ -58,7 +59,7 @@ impl Credentials {
     pub fn of_owner(owner: &Owner) -> anyhow::Result<Credentials> {
         let read_secret = |file: &Path| {
             Secret::read(file)
-                .map_err(|why| anyhow!("--cluster-secret-file {} {why}", file.display()))
+                .map_err(|reason| anyhow!("--cluster-secret-file {} {reason}", file.display()))
         };
         let admin_key = owner.access_key_file.as_deref().map(AccessKey::read).transpose()?;
         let files = [
@@ -74,7 +75,7 @@ impl Credentials {
             principal: Principal::Owner,
             flags: flags.flatten().collect(),
             secret: owner.secret_file.as_deref().map(read_secret).transpose()?,
-            api_key: admin_key.clone().or_else(AccessKey::of_environment),
+            api_key: admin_key.clone().or_else(AccessKey::from_environment),
             admin_key,
             ..Credentials::default()
         })
@@ -85,10 +86,15 @@ impl Credentials {
         self.admin_key.as_ref().filter(|_| self.principal != Principal::Owner)
     }
 
+    /// Routers accept only the cluster secret.
+    pub fn uses_access_key(&self) -> bool {
+        self.admin_key.is_some()
+    }
+
     pub fn new_admin_client(&self, url: &str, timeout: Duration) -> AdminClient {
         let client = AdminClient::new(url, self.secret.clone(), timeout);
         match &self.admin_key {
-            Some(key) => client.signing(key.clone()),
+            Some(key) => client.with_access_key(key.clone()),
             None => client,
         }
     }
@@ -105,7 +111,8 @@ impl Credentials {
         if let Some(client) = clients.get(url) {
             return Ok(Arc::clone(client));
         }
-        let client = Client::with_timeout(url, API_TIMEOUT)?.signing(self.api_key.clone(), region);
+        let client =
+            Client::with_timeout(url, API_TIMEOUT)?.with_access_key(self.api_key.clone(), region);
         Ok(Arc::clone(clients.entry(url.to_owned()).or_insert(Arc::new(client))))
     }
 }

@@ -1,4 +1,4 @@
-//! Who a browser is, and what the cluster lets it do.
+//! Authenticates browser sessions, and determines their permissions in the cluster.
 
 pub mod credentials;
 pub mod probes;

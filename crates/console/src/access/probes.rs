@@ -1,6 +1,6 @@
-//! Asks the cluster what some credentials may do. The console evaluates no policies itself.
+//! Probes the cluster for the permissions of a set of credentials. The console evaluates no policies itself.
 //!
-//! Each question goes to all nodes at once, so that a region that is down causes no delay.
+//! Each probe goes to all nodes concurrently, so that a region that is down causes no delay.
 //!
 //! Tested by `tests/console/test_console_access.py`.
 
@@ -18,9 +18,9 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Timeout for a question that a page waits for.
+/// Timeout for a probe that a page waits for.
 const PAGE_TIMEOUT: Duration = Duration::from_millis(700);
-/// Timeout for a question at startup or sign-in.
+/// Timeout for a probe at startup or sign-in.
 const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A permission of the admin API.
@@ -38,7 +38,7 @@ impl Permission {
         }
     }
 
-    /// A call that needs the permission and changes nothing. No table can have this name.
+    /// A call that needs the permission and changes nothing. No table can be named `-`.
     fn probe(self) -> Call<Value> {
         match self {
             Permission::Read => calls::regions().verbatim(),
@@ -47,12 +47,12 @@ impl Permission {
     }
 }
 
-/// The first conclusive result, if there is one in time.
-pub async fn first<T>(
-    questions: impl IntoIterator<Item = impl Future<Output = Option<T>>>,
+/// Returns the first conclusive result of the probes, if one arrives in time.
+pub async fn first_conclusive_result<T>(
+    probes: impl IntoIterator<Item = impl Future<Output = Option<T>>>,
     time: Duration,
 ) -> Option<T> {
-    let mut pending: FuturesUnordered<_> = questions.into_iter().collect();
+    let mut pending: FuturesUnordered<_> = probes.into_iter().collect();
     let conclusive = async {
         loop {
             if let Some(result) = pending.next().await? {
@@ -63,16 +63,19 @@ pub async fn first<T>(
     timeout(time, conclusive).await.ok()?
 }
 
-/// None if no node responds.
+/// Returns `None` if no node responds.
 pub async fn has_permission(
     credentials: &Credentials,
     cluster: &Cluster,
     permission: Permission,
 ) -> Option<bool> {
-    let questions: Vec<_> =
+    let probes: Vec<_> =
         cluster.nodes().map(|(_, node)| node_permits(credentials, node, permission)).collect();
-    first(questions, if permission == Permission::Read { PAGE_TIMEOUT } else { SIGN_IN_TIMEOUT })
-        .await
+    first_conclusive_result(
+        probes,
+        if permission == Permission::Read { PAGE_TIMEOUT } else { SIGN_IN_TIMEOUT },
+    )
+    .await
 }
 
 async fn node_permits(
@@ -88,7 +91,7 @@ async fn node_permits(
     }
 }
 
-/// Whether the node's DynamoDB API accepts the signature, whatever the policies allow.
+/// Whether the node's DynamoDB API accepts the signature, regardless of what the policies allow.
 async fn api_accepts(credentials: &Credentials, region: &str, node: &Node) -> Option<bool> {
     let client = credentials.api(&node.endpoint, region).ok()?;
     match client.call(Operation::ListTables, &json!({"Limit": 1})).await {
@@ -102,32 +105,35 @@ async fn requires_keys(region: &str, node: &Node) -> Option<bool> {
     api_accepts(&Credentials::default(), region, node).await.map(|accepts| !accepts)
 }
 
-/// Whether the cluster has a secret or requires access keys; none if no node responds.
+/// Whether the cluster has a secret or requires access keys, or `None` if no node responds.
 pub async fn is_protected(cluster: &Cluster) -> Option<bool> {
-    async fn ask(region: &str, node: &Node) -> Option<bool> {
+    async fn probe_node(region: &str, node: &Node) -> Option<bool> {
         let is_open = node_permits(&Credentials::default(), node, Permission::Read).await?;
         Some(!is_open || requires_keys(region, node).await?)
     }
-    let questions: Vec<_> = cluster.nodes().map(|(region, node)| ask(region, node)).collect();
-    first(questions, PAGE_TIMEOUT).await
+    let probes: Vec<_> = cluster.nodes().map(|(region, node)| probe_node(region, node)).collect();
+    first_conclusive_result(probes, PAGE_TIMEOUT).await
 }
 
 /// Fails unless a node responds, and all that respond refuse unsigned requests.
 pub async fn all_require_keys(cluster: &Cluster) -> anyhow::Result<()> {
-    let ask = |(region, node)| timeout(SIGN_IN_TIMEOUT, requires_keys(region, node));
-    let answers = join_all(cluster.nodes().map(ask).collect::<Vec<_>>()).await;
-    for ((_, node), answer) in cluster.nodes().zip(&answers) {
-        if *answer == Ok(Some(false)) {
+    let probe_node = |(region, node)| timeout(SIGN_IN_TIMEOUT, requires_keys(region, node));
+    let responses = join_all(cluster.nodes().map(probe_node).collect::<Vec<_>>()).await;
+    for ((_, node), response) in cluster.nodes().zip(&responses) {
+        if *response == Ok(Some(false)) {
             bail!("node {} accepts unsigned requests; set require_access_keys = true", node.id);
         }
     }
-    ensure!(answers.contains(&Ok(Some(true))), "cannot verify this, because no node is responding");
+    ensure!(
+        responses.contains(&Ok(Some(true))),
+        "cannot verify this, because no node is responding"
+    );
     Ok(())
 }
 
-/// Whether a node has verified the signature of an access key; none if no node responds.
+/// Whether a node has verified the signature of an access key, or `None` if no node responds.
 pub async fn is_authentic(credentials: &Credentials, cluster: &Cluster) -> Option<bool> {
-    async fn ask(credentials: &Credentials, region: &str, node: &Node) -> Option<bool> {
+    async fn probe_node(credentials: &Credentials, region: &str, node: &Node) -> Option<bool> {
         // The admin API does not know the keys of a credentials file, and the DynamoDB API may check no keys at all.
         Some(
             node_permits(credentials, node, Permission::Read).await?
@@ -135,7 +141,7 @@ pub async fn is_authentic(credentials: &Credentials, cluster: &Cluster) -> Optio
                     && api_accepts(credentials, region, node).await?),
         )
     }
-    let questions: Vec<_> =
-        cluster.nodes().map(|(region, node)| ask(credentials, region, node)).collect();
-    first(questions, SIGN_IN_TIMEOUT).await
+    let probes: Vec<_> =
+        cluster.nodes().map(|(region, node)| probe_node(credentials, region, node)).collect();
+    first_conclusive_result(probes, SIGN_IN_TIMEOUT).await
 }

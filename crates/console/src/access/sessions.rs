@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - Anonymous access and the token exist only on a loopback address.
+//! - Anonymous access and the token exist only on a loopback address. A public `--host` disables anonymous access.
 //! - The anonymous session has no credentials, so a wrong guess about the cluster's protection grants nothing.
 //! - Sessions exist only in memory.
 //!
@@ -12,14 +12,14 @@ use super::credentials::{Credentials, Principal};
 use super::probes::{self, Permission};
 use crate::options::Options;
 use meridian_client::cluster_file::Cluster;
-use meridian_server::admin::same;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use subtle::ConstantTimeEq;
 
-/// The session that was used least recently ends when there are more.
+/// Beyond this many sessions, the least recently used one is closed.
 const SESSIONS_MAX: usize = 256;
-/// Sessions that one access key can have, so that it cannot displace those of others.
+/// The most sessions of one access key, so that one key cannot evict the sessions of others.
 const SESSIONS_PER_KEY_MAX: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 /// How long a response of the cluster about permissions is reused.
@@ -27,7 +27,7 @@ const RESPONSE_TTL: Duration = Duration::from_secs(5);
 
 pub struct Session {
     pub credentials: Arc<Credentials>,
-    /// Every form must return it.
+    /// Every submitted form must contain this token.
     pub csrf_token: String,
     /// The value of the cookie.
     pub id: String,
@@ -40,14 +40,14 @@ impl Session {
         Arc::new(Session { credentials, csrf_token: random_token(), id: random_token(), may_read })
     }
 
-    /// While no node responds, the last response holds.
+    /// While no node responds, the last known result applies.
     pub async fn may_read(&self, cluster: &Cluster) -> bool {
-        let ask = probes::has_permission(&self.credentials, cluster, Permission::Read);
-        self.may_read.get(ask).await.unwrap_or(self.credentials.signed_in_key().is_none())
+        let probe = probes::has_permission(&self.credentials, cluster, Permission::Read);
+        self.may_read.get(probe).await.unwrap_or(self.credentials.signed_in_key().is_none())
     }
 }
 
-/// The cluster's latest response to a question, and when it was last asked.
+/// The latest result of a probe, and the time of the last attempt.
 #[derive(Default)]
 struct CachedResponse(Mutex<(Option<bool>, Option<Instant>)>);
 
@@ -56,12 +56,12 @@ impl CachedResponse {
         lock(&self.0).0
     }
 
-    async fn get(&self, ask: impl Future<Output = Option<bool>>) -> Option<bool> {
-        let (known, asked) = *lock(&self.0);
-        if known.is_some() && asked.is_some_and(|at| at.elapsed() < RESPONSE_TTL) {
+    async fn get(&self, probe: impl Future<Output = Option<bool>>) -> Option<bool> {
+        let (known, probed_at) = *lock(&self.0);
+        if known.is_some() && probed_at.is_some_and(|time| time.elapsed() < RESPONSE_TTL) {
             return known;
         }
-        let response = ask.await;
+        let response = probe.await;
         let mut state = lock(&self.0);
         *state = (response.or(state.0), Some(Instant::now()));
         state.0
@@ -72,11 +72,11 @@ pub struct Sessions {
     is_loopback: bool,
     owner: Arc<Credentials>,
     anonymous: Arc<Session>,
-    /// Set where the options decide whether the cluster is protected.
+    /// Whether the cluster requires credentials, if the options say so. Otherwise the console probes the cluster.
     is_protected: Option<bool>,
     found_protected: CachedResponse,
     token: Mutex<Option<String>>,
-    /// With the time of their last use, the oldest first.
+    /// The open sessions with the time of their last use, the oldest first.
     open: Mutex<VecDeque<(Arc<Session>, Instant)>>,
 }
 
@@ -88,7 +88,7 @@ impl Sessions {
             is_loopback,
             owner: Arc::new(owner),
             anonymous: Session::new(Arc::default()),
-            is_protected: (has_credentials || !is_loopback)
+            is_protected: (has_credentials || !is_loopback || options.public_host().is_some())
                 .then_some(true)
                 .or(options.is_protected),
             found_protected: CachedResponse::default(),
@@ -97,43 +97,45 @@ impl Sessions {
         })
     }
 
-    /// The credentials of whoever started the console.
+    /// The credentials of the user who started the console.
     pub fn owner(&self) -> Arc<Credentials> {
         Arc::clone(&self.owner)
     }
 
     /// A cluster counts as protected until a node has shown that it is not.
     async fn needs_sign_in(&self, cluster: &Cluster) -> bool {
-        // Each unsigned call would be logged by the nodes of a protected cluster.
+        // A protected cluster is not probed again, because its nodes would log each unsigned call.
         match self.is_protected.or(self.found_protected.last().filter(|found| *found)) {
             Some(known) => known,
             None => self.found_protected.get(probes::is_protected(cluster)).await != Some(false),
         }
     }
 
-    /// None if no token is needed or allowed.
+    /// Issues the one-time token, unless none is needed or allowed.
     pub async fn issue_token(&self, cluster: &Cluster) -> Option<String> {
         let is_useful = self.is_loopback && self.needs_sign_in(cluster).await;
         is_useful.then(|| lock(&self.token).insert(random_token()).clone())
     }
 
     pub fn redeem_token(&self, given: &str) -> Option<Arc<Session>> {
-        lock(&self.token).take_if(|token| same(given.as_bytes(), token.as_bytes()))?;
+        lock(&self.token).take_if(|token| given.as_bytes().ct_eq(token.as_bytes()).into())?;
         Some(self.open(Arc::clone(&self.owner)))
     }
 
     pub fn open(&self, credentials: Arc<Credentials>) -> Arc<Session> {
-        let (session, mut open) = (Session::new(credentials), lock(&self.open));
-        let principal = |at: &usize| &open[*at].0.credentials.principal;
-        let own: Vec<usize> =
-            (0..open.len()).filter(|at| *principal(at) == session.credentials.principal).collect();
-        // The owner could not sign in again.
-        let oldest = (0..open.len()).find(|at| *principal(at) != Principal::Owner);
-        let evicted = match own.len() >= SESSIONS_PER_KEY_MAX {
-            true => own.first().copied(),
+        let session = Session::new(credentials);
+        let mut open = lock(&self.open);
+        let principal = |index: &usize| &open[*index].0.credentials.principal;
+        let same_principal: Vec<usize> = (0..open.len())
+            .filter(|index| *principal(index) == session.credentials.principal)
+            .collect();
+        // The owner's session is never evicted, because the owner could not sign in again.
+        let oldest = (0..open.len()).find(|index| *principal(index) != Principal::Owner);
+        let evicted = match same_principal.len() >= SESSIONS_PER_KEY_MAX {
+            true => same_principal.first().copied(),
             false => oldest.filter(|_| open.len() >= SESSIONS_MAX),
         };
-        evicted.and_then(|at| open.remove(at));
+        evicted.and_then(|index| open.remove(index));
         open.push_back((Arc::clone(&session), Instant::now()));
         session
     }
@@ -153,8 +155,10 @@ impl Sessions {
     fn resume(&self, id: &str) -> Option<Arc<Session>> {
         let mut open = lock(&self.open);
         open.retain(|(_, used)| used.elapsed() < IDLE_TIMEOUT);
-        let at = open.iter().position(|(session, _)| same(id.as_bytes(), session.id.as_bytes()))?;
-        let (session, _) = open.remove(at)?;
+        let index = open
+            .iter()
+            .position(|(session, _)| id.as_bytes().ct_eq(session.id.as_bytes()).into())?;
+        let (session, _) = open.remove(index)?;
         open.push_back((Arc::clone(&session), Instant::now()));
         Some(session)
     }
@@ -180,12 +184,14 @@ mod tests {
     use meridian_client::AccessKey;
 
     fn sessions(is_protected: bool, is_loopback: bool) -> (Sessions, Cluster) {
-        let (endpoint, admin) = (String::new(), String::new());
+        let endpoint = String::new();
+        let admin = String::new();
         let options = Options {
             source: Source::Node { region: "eu".to_owned(), endpoint, admin },
             owner: Owner::default(),
             is_protected: Some(is_protected),
             is_playground: false,
+            sample: None,
             reports: "reports".into(),
             scenarios: None,
             hosts: Vec::new(),

@@ -3,33 +3,80 @@
 
 use super::plan::{Plan, Work};
 use crate::scenarios::REGION_LOSS;
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
+use meridian_admin::health::Command;
 use meridian_drill::cli::durations::rpo_limit;
 
-fn admin(words: &[&str]) -> Work {
-    Work::Admin(words.iter().map(|word| (*word).to_owned()).collect())
+/// The value of the field `to` that removes the write region of a table.
+pub const EVERY_REGION: &str = "*";
+
+/// The periods of `meridian report` that the console offers, each with its description.
+pub const REPORT_PERIODS: [(&str, &str); 4] = [
+    ("7d", "the last 7 days"),
+    ("30d", "the last 30 days"),
+    ("90d", "the last 90 days"),
+    ("all", "everything that is recorded"),
+];
+
+fn admin_work(words: &[&str]) -> Work {
+    Work::Command(["admin"].iter().chain(words).map(|word| (*word).to_owned()).collect())
 }
 
-pub fn evacuate(visit: &Visit) -> Result<Plan, Refusal> {
+pub fn fail_back(visit: &PageRequest) -> Result<Plan, Refusal> {
     let region = visit.region("region")?;
-    let explanation = "The region replicates its remaining writes and then stops accepting requests. The router \
-                       moves to another region. No write is lost.";
-    let work = admin(&["region", "evacuate", region]);
-    Ok(Plan::new(format!("Evacuate {region}"), explanation, work).confirmed_by(region))
+    let returns_write_regions = visit.parameters.get("return-write-regions").is_some();
+    let mut words = vec!["failback".to_owned(), region.to_owned(), "--yes".to_owned()];
+    let explanation = if returns_write_regions {
+        "The region catches up, replicates its stranded writes, and serves traffic again. It gets back the write \
+         regions that a failover or an evacuation has moved."
+    } else {
+        words.push("--keep-write-regions".to_owned());
+        "The region catches up, replicates its stranded writes, and serves traffic again."
+    };
+    Ok(Plan::new(format!("Fail back to {region}"), explanation, Work::Command(words)))
 }
 
-pub fn fail_back(visit: &Visit) -> Result<Plan, Refusal> {
+pub fn mark_lost(visit: &PageRequest) -> Result<Plan, Refusal> {
     let region = visit.region("region")?;
-    let explanation =
-        "The region catches up, replicates its stranded writes, and serves traffic again.";
-    Ok(Plan::new(
-        format!("Fail back to {region}"),
-        explanation,
-        admin(&["region", "failback", region]),
-    ))
+    let is_without_majority = visit.parameters.get("without-majority").is_some();
+    let is_forced = visit.parameters.get("force").is_some();
+    let mut words = vec!["region", "fail", region];
+    let mut warnings = Vec::new();
+    if is_without_majority {
+        words.push("--without-majority");
+        warnings.push(format!(
+            "The other regions have no majority without {region}. If any of its nodes still runs, the cluster splits in two."
+        ));
+    }
+    if is_forced {
+        words.push("--force");
+        warnings
+            .push("A region that is Lost takes its place, and may lack many writes.".to_owned());
+    }
+    let explanation = "The other regions stop waiting for this one, and take over the tables that they have. Its \
+                       latest writes stay stranded until you fail back.";
+    let mut plan = Plan::new(format!("Mark {region} Lost"), explanation, admin_work(&words));
+    // A link must not be able to override the checks of the cluster.
+    let requested =
+        Some(Command::Fail { region: region.to_owned(), is_without_majority, is_forced });
+    let alternative = visit.health().summary.next.as_ref().and_then(|step| step.otherwise.as_ref());
+    if !warnings.is_empty() && alternative.is_none_or(|step| step.command != requested) {
+        plan.obstacles.push(
+            "The state of the cluster does not call for this. See the next step on the overview."
+                .to_owned(),
+        );
+    }
+    plan.warnings = warnings;
+    Ok(plan.confirmed_by(region))
 }
 
-fn node(visit: &Visit) -> Result<String, Refusal> {
+pub fn start_node(visit: &PageRequest) -> Result<Plan, Refusal> {
+    let id = node_argument(visit)?;
+    let explanation = "The playground starts the node with the data that it had.";
+    Ok(Plan::new(format!("Start node {id}"), explanation, admin_work(&["node", "start", &id])))
+}
+
+fn node_argument(visit: &PageRequest) -> Result<String, Refusal> {
     let views = visit.snapshot.regions.values().filter_map(|region| region.latest());
     let members = views.flat_map(|view| &view.status.nodes).map(|node| node.id);
     let mut ids = visit.snapshot.nodes.keys().copied().chain(members).map(|id| id.to_string());
@@ -37,52 +84,58 @@ fn node(visit: &Visit) -> Result<String, Refusal> {
         .ok_or_else(|| Refusal::not_found("The cluster has no such node."))
 }
 
-pub fn drain(visit: &Visit) -> Result<Plan, Refusal> {
-    let id = node(visit)?;
+pub fn drain(visit: &PageRequest) -> Result<Plan, Refusal> {
+    let id = node_argument(visit)?;
     let explanation = "Every replica moves from this node to the other nodes of its region. A replica stays if \
                        no other node can host it.";
-    let plan = Plan::new(format!("Drain node {id}"), explanation, admin(&["node", "drain", &id]));
+    let plan =
+        Plan::new(format!("Drain node {id}"), explanation, admin_work(&["node", "drain", &id]));
     Ok(plan.confirmed_by(&format!("node {id}")))
 }
 
-pub fn remove(visit: &Visit) -> Result<Plan, Refusal> {
-    let id = node(visit)?;
+pub fn remove(visit: &PageRequest) -> Result<Plan, Refusal> {
+    let id = node_argument(visit)?;
     let explanation = "The node leaves the cluster permanently, and its id cannot be reused. A running node is \
                        drained first.";
-    let plan = Plan::new(format!("Remove node {id}"), explanation, admin(&["node", "remove", &id]));
+    let plan =
+        Plan::new(format!("Remove node {id}"), explanation, admin_work(&["node", "remove", &id]));
     Ok(plan.confirmed_by(&format!("node {id}")))
 }
 
-pub fn cancel_operation(visit: &Visit) -> Result<Plan, Refusal> {
+pub fn cancel_operation(visit: &PageRequest) -> Result<Plan, Refusal> {
     let id = visit.parameters.text("id");
     if !id.starts_with(|first: char| first.is_ascii_lowercase()) {
         return Err(Refusal::not_found("There is no such operation."));
     }
     let explanation = "An evacuation or a drain is rolled back, and a table that is being restored is deleted. A failback \
                        or a table copy stops without a rollback.";
-    Ok(Plan::new(format!("Cancel {id}"), explanation, admin(&["operations", "cancel", id]))
+    Ok(Plan::new(format!("Cancel {id}"), explanation, admin_work(&["operations", "cancel", id]))
         .confirmed_by(id))
 }
 
-pub fn split(visit: &Visit) -> Result<Plan, Refusal> {
+pub fn split(visit: &PageRequest) -> Result<Plan, Refusal> {
     visit.require_read()?;
-    let (region, table) = (visit.region("region")?, visit.parameters.text("table"));
-    let known = visit.snapshot.latest_region(region).and_then(|view| view.tables.get(table));
-    let mut ids =
-        known.into_iter().flat_map(|table| &table.partitions).map(|one| one.id.to_string());
+    let region = visit.region("region")?;
+    let table = visit.parameters.text("table");
+    let table_view = visit.snapshot.latest_region(region).and_then(|view| view.tables.get(table));
+    let mut ids = table_view
+        .into_iter()
+        .flat_map(|table| &table.partitions)
+        .map(|partition| partition.id.to_string());
     let id = ids.find(|id| id == visit.parameters.text("partition"));
     let id = id.ok_or_else(|| {
         Refusal::not_found("The table has no such partition. It may have been split.")
     })?;
-    check_is_no_flag(table, "partition split")?;
+    reject_flag_like_name(table, "partition split")?;
     let explanation = "The partition is split in half, and its writes pause briefly. Partitions cannot be \
                        merged.";
-    let work = admin(&["partition", "split", table, "--partition", &id, "--in", region]);
+    let work = admin_work(&["partition", "split", table, "--partition", &id, "--in", region]);
     Ok(Plan::new(format!("Split partition {id} of {table}"), explanation, work).confirmed_by(table))
 }
 
-/// Flags follow the words of a command, so a name cannot be protected with `--`.
-pub(super) fn check_is_no_flag(table: &str, command: &str) -> Result<(), String> {
+/// Rejects a table name that would be parsed as a flag. The console appends flags after the name, so it cannot use
+/// `--`.
+pub(super) fn reject_flag_like_name(table: &str, command: &str) -> Result<(), String> {
     if table.starts_with('-') {
         return Err(format!(
             "The console cannot pass a table name that begins with a hyphen. Run \"meridian admin {command}\"."
@@ -92,18 +145,19 @@ pub(super) fn check_is_no_flag(table: &str, command: &str) -> Result<(), String>
 }
 
 /// The table that the form names, as an argument of `command`.
-fn table<'a>(visit: &'a Visit, command: &str) -> Result<&'a str, Refusal> {
+fn table_argument<'a>(visit: &'a PageRequest, command: &str) -> Result<&'a str, Refusal> {
     visit.require_read()?;
-    let (region, table) = (visit.region("region")?, visit.parameters.text("table"));
+    let region = visit.region("region")?;
+    let table = visit.parameters.text("table");
     if !visit.snapshot.latest_region(region).is_some_and(|view| view.tables.contains_key(table)) {
         return Err(Refusal::not_found("The region has no such table."));
     }
-    check_is_no_flag(table, command)?;
+    reject_flag_like_name(table, command)?;
     Ok(table)
 }
 
-pub fn set_rpo(visit: &Visit) -> Result<Plan, Refusal> {
-    let table = table(visit, "table set-rpo")?;
+pub fn set_rpo(visit: &PageRequest) -> Result<Plan, Refusal> {
+    let table = table_argument(visit, "table set-rpo")?;
     let (title, limit, explanation) = match visit.parameters.text("limit").trim() {
         "off" => (
             format!("Remove the RPO limit of {table}"),
@@ -111,7 +165,8 @@ pub fn set_rpo(visit: &Visit) -> Result<Plan, Refusal> {
             "An isolated region then accepts writes for as long as clients reach it.",
         ),
         text => {
-            let limit = rpo_limit(text).map_err(|why| format!("The limit is not valid: {why}."))?;
+            let limit =
+                rpo_limit(text).map_err(|reason| format!("The limit is not valid: {reason}."))?;
             (
                 format!("Set the RPO limit of {table} to {limit}"),
                 limit.to_string(),
@@ -120,17 +175,18 @@ pub fn set_rpo(visit: &Visit) -> Result<Plan, Refusal> {
             )
         }
     };
-    let work = admin(&["table", "set-rpo", table, &limit]);
+    let work = admin_work(&["table", "set-rpo", table, &limit]);
     Ok(Plan::new(title, explanation, work).confirmed_by(table))
 }
 
-pub fn move_table(visit: &Visit) -> Result<Plan, Refusal> {
-    let table = table(visit, "table move")?;
-    let plan = if visit.parameters.get("anywhere").is_some() {
+pub fn move_table(visit: &PageRequest) -> Result<Plan, Refusal> {
+    let table = table_argument(visit, "table move")?;
+    let form = &visit.parameters;
+    let plan = if form.get("anywhere").is_some() || form.text("to") == EVERY_REGION {
         Plan::new(
             format!("Remove the write region of {table}"),
             "Every region then accepts writes to the table. If writes to an item conflict, the last writer wins.",
-            admin(&["table", "move", table, "--anywhere"]),
+            admin_work(&["table", "move", table, "--anywhere"]),
         )
     } else {
         let to = visit.region("to")?;
@@ -138,22 +194,23 @@ pub fn move_table(visit: &Visit) -> Result<Plan, Refusal> {
             format!("Move {table} to {to}"),
             "Writes and strong reads are held for about half a second, and are then served only by that region. No \
              update is lost. If the region fails, writes stop until it is marked Lost.",
-            admin(&["table", "move", table, "--to", to]),
+            admin_work(&["table", "move", table, "--to", to]),
         )
     };
     Ok(plan.confirmed_by(table))
 }
 
-pub fn share_reads(visit: &Visit) -> Result<Plan, Refusal> {
-    let table = table(visit, "table share-reads")?;
+pub fn share_reads(visit: &PageRequest) -> Result<Plan, Refusal> {
+    let table = table_argument(visit, "table share-reads")?;
     if visit.parameters.get("off").is_some() {
         return Ok(Plan::new(
             format!("Remove the read share of {table}"),
             "Routers then send the table's eventually consistent reads to the same region as its writes.",
-            admin(&["table", "share-reads", table, "--off"]),
+            admin_work(&["table", "share-reads", table, "--off"]),
         ));
     }
-    let (to, percent) = (visit.region("to")?, visit.parameters.text("percent").trim());
+    let to = visit.region("to")?;
+    let percent = visit.parameters.text("percent").trim();
     let percent = percent.parse::<u8>().ok().filter(|percent| (1..=100).contains(percent));
     let percent =
         percent.ok_or_else(|| "The percentage must be a whole number from 1 to 100.".to_owned())?;
@@ -161,15 +218,15 @@ pub fn share_reads(visit: &Visit) -> Result<Plan, Refusal> {
         format!("Send {percent}% of the reads of {table} to {to}"),
         "Routers send this share of the table's eventually consistent reads to that region, where they can miss \
          the latest writes. Writes and strong reads are not affected.",
-        admin(&["table", "share-reads", table, "--to", to, "--percent", &percent.to_string()]),
+        admin_work(&["table", "share-reads", table, "--to", to, "--percent", &percent.to_string()]),
     ))
 }
 
-pub fn stop_fault(visit: &Visit) -> Result<Plan, Refusal> {
+pub fn stop_fault(visit: &PageRequest) -> Result<Plan, Refusal> {
     let mut faults = visit.snapshot.faults().into_iter().map(|active| &active.fault);
     let fault = faults.find(|fault| fault.id == visit.parameters.text("fault"));
     let fault = fault.ok_or_else(|| Refusal::not_found("This fault is no longer active."))?;
-    // The id was chosen by whoever started the fault.
+    // The id is arbitrary, because the client that started the fault chose it.
     if fault.id.starts_with('-') {
         return Err("The console cannot pass a fault id that begins with a hyphen. Run \"meridian admin fault stop\"."
             .to_owned()
@@ -179,17 +236,29 @@ pub fn stop_fault(visit: &Visit) -> Result<Plan, Refusal> {
     Ok(Plan::new(
         title,
         "The fault ends now instead of at its deadline.",
-        admin(&["fault", "stop", &fault.id]),
+        admin_work(&["fault", "stop", &fault.id]),
     ))
 }
 
-pub fn drill(visit: &Visit) -> Result<Plan, Refusal> {
+pub fn report(visit: &PageRequest) -> Result<Plan, Refusal> {
+    visit.require_read()?;
+    let chosen =
+        REPORT_PERIODS.into_iter().find(|period| period.0 == visit.parameters.text("period"));
+    let (period, description) =
+        chosen.ok_or_else(|| Refusal::not_found("The console offers no such period."))?;
+    let explanation = "The report judges the drills, outages and restore tests of the period by the objectives. It \
+                       changes nothing in the cluster.";
+    Ok(Plan::new(format!("Report on {description}"), explanation, Work::Report { period }))
+}
+
+pub fn drill(visit: &PageRequest) -> Result<Plan, Refusal> {
     if visit.snapshot.cluster.router.is_empty() {
         return Err("Drills need a cluster with a router. Start one with \"meridian playground\"."
             .to_owned()
             .into());
     }
-    let (name, region) = (visit.parameters.text("scenario"), visit.region("region")?);
+    let name = visit.parameters.text("scenario");
+    let region = visit.region("region")?;
     let scenario = visit.app.scenarios.iter().position(|scenario| scenario.name == name);
     let scenario = scenario.ok_or_else(|| Refusal::not_found("No such scenario is installed."))?;
     if name == REGION_LOSS {
@@ -204,7 +273,7 @@ pub fn drill(visit: &Visit) -> Result<Plan, Refusal> {
 }
 
 /// `drill region-loss` measures a failover, and would end with an error if there can be none.
-fn check_can_fail_over(visit: &Visit, region: &str) -> Result<(), String> {
+fn check_can_fail_over(visit: &PageRequest, region: &str) -> Result<(), String> {
     if visit.snapshot.regions.len() < 2 {
         return Err(format!(
             "The drill {REGION_LOSS} needs a second region. Choose a scenario for one region, such as node-crash."

@@ -8,32 +8,42 @@
 //! Tested by `tests/console`.
 
 mod cluster;
+mod evacuate;
 pub mod plan;
+mod protect;
 mod rewind;
 mod tables;
+
+pub use cluster::{EVERY_REGION, REPORT_PERIODS};
 
 use crate::access::credentials::Principal;
 use crate::jobs::{Description, Job, Kind};
 use crate::parameters::link;
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use crate::{command_line, reports};
+use http::StatusCode;
 use meridian_admin::Body;
 use meridian_admin::types::Failback;
 use meridian_client::dynamo::Operation;
+use meridian_client::readable;
 use meridian_drill::cluster::process::{PARENT_VARIABLE, command_without_cluster};
+use meridian_drill::workload::sample::Sample;
 use plan::{Plan, Work};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The variables from which a drill would take the access key of whoever started the console.
+/// The environment variables from which a drill would take the access key of the user who started the console.
 const KEY_VARIABLES: [&str; 3] =
     ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
-pub async fn plan(visit: &Visit<'_>, action: &str) -> Result<Plan, Refusal> {
+pub async fn plan(visit: &PageRequest<'_>, action: &str) -> Result<Plan, Refusal> {
     match action {
-        "evacuate" => cluster::evacuate(visit),
+        "evacuate" => evacuate::plan(visit).await,
         "fail-back" => cluster::fail_back(visit),
+        "mark-lost" => cluster::mark_lost(visit),
+        "start-node" => cluster::start_node(visit),
+        "protect" => protect::plan(visit).await,
         "drain" => cluster::drain(visit),
         "remove" => cluster::remove(visit),
         "cancel-operation" => cluster::cancel_operation(visit),
@@ -43,6 +53,7 @@ pub async fn plan(visit: &Visit<'_>, action: &str) -> Result<Plan, Refusal> {
         "share-reads" => cluster::share_reads(visit),
         "stop-fault" => cluster::stop_fault(visit),
         "drill" => cluster::drill(visit),
+        "report" => cluster::report(visit),
         "create-table" => tables::create_table(visit),
         "add-replica" => tables::add_replica(visit),
         "make-strong" => tables::make_strong(visit),
@@ -59,12 +70,14 @@ pub async fn plan(visit: &Visit<'_>, action: &str) -> Result<Plan, Refusal> {
 }
 
 /// The equivalent command line, before the action is performed.
-pub async fn command(visit: &Visit<'_>, plan: &Plan) -> Result<String, Refusal> {
+pub async fn command(visit: &PageRequest<'_>, plan: &Plan) -> Result<String, Refusal> {
     Ok(match &plan.work {
-        Work::Admin(words) | Work::Rewind { words, .. } => displayed(visit, &admin_words(words)),
+        Work::Command(words) | Work::Protect { words, .. } => display_command(visit, words),
+        Work::Rewind { words, .. } => display_command(visit, &admin_arguments(words)),
         Work::Drill { scenario, region } => {
-            displayed(visit, &drill_words(visit, *scenario, region, Path::new("REPORT")))
+            display_command(visit, &drill_arguments(visit, *scenario, region, Path::new("REPORT")))
         }
+        Work::Report { period } => display_command(visit, &report_arguments(visit, period)),
         Work::Request { region, operation, request, .. } => {
             visit.api(region).await?.command(*operation, request)
         }
@@ -72,7 +85,7 @@ pub async fn command(visit: &Visit<'_>, plan: &Plan) -> Result<String, Refusal> 
 }
 
 /// Performs or starts the action, and returns the page that shows its result.
-pub async fn perform(visit: &Visit<'_>, plan: &Plan) -> Result<String, Refusal> {
+pub async fn perform(visit: &PageRequest<'_>, plan: &Plan) -> Result<String, Refusal> {
     if let Some(name) =
         plan.confirmation.as_ref().filter(|name| *name != visit.parameters.text("confirm").trim())
     {
@@ -92,15 +105,23 @@ pub async fn perform(visit: &Visit<'_>, plan: &Plan) -> Result<String, Refusal> 
             job.finish(true, Value::Null);
             return Ok(format!("{next}&done={}", job.id));
         }
-        Work::Admin(words) => {
-            visit.require_operate().await?;
-            spawn(visit, plan, Kind::Admin, &admin_words(words))?
+        Work::Command(words) => {
+            require_unobstructed(visit, plan).await?;
+            spawn(visit, plan, Kind::Admin, words)?
+        }
+        Work::Protect { words, table_page } => {
+            require_unobstructed(visit, plan).await?;
+            spawn(visit, plan, Kind::Protection(table_page.clone()), words)?
         }
         Work::Rewind { words, review } => {
             visit.require_operate().await?;
-            // The list of the items that were left alone is kept in memory.
+            // Limit the list of skipped items, because the console keeps it in memory.
             let words = [words.as_slice(), &["--list-max=1000".to_owned()]].concat();
-            spawn(visit, plan, Kind::Rewind(review.clone()), &admin_words(&words))?
+            spawn(visit, plan, Kind::Rewind(review.clone()), &admin_arguments(&words))?
+        }
+        Work::Report { period } => {
+            let kind = Kind::Report(reports::period_directory(period));
+            spawn(visit, plan, kind, &report_arguments(visit, period))?
         }
         Work::Drill { scenario, region } => {
             visit.require_operate().await?;
@@ -114,8 +135,17 @@ pub async fn perform(visit: &Visit<'_>, plan: &Plan) -> Result<String, Refusal> 
     Ok(link("/job", &[("id", &job.id.to_string())]))
 }
 
+/// Requires the permission `operate`, and a plan without obstacles. The review page lists those.
+async fn require_unobstructed(visit: &PageRequest<'_>, plan: &Plan) -> Result<(), Refusal> {
+    visit.require_operate().await?;
+    if !plan.obstacles.is_empty() {
+        return Err(Refusal::new(StatusCode::CONFLICT, "Nothing was changed."));
+    }
+    Ok(())
+}
+
 /// Interrupts the drill that the form names, and returns its page.
-pub async fn stop_drill(visit: &Visit<'_>) -> Result<String, Refusal> {
+pub async fn stop_drill(visit: &PageRequest<'_>) -> Result<String, Refusal> {
     visit.require_operate().await?;
     let job = visit
         .job("id")
@@ -127,13 +157,33 @@ pub async fn stop_drill(visit: &Visit<'_>) -> Result<String, Refusal> {
     Ok(link("/job", &[("id", &job.id.to_string())]))
 }
 
+/// Starts the playground's sample table and its traffic, and returns the overview.
+pub async fn start_sample(visit: &PageRequest<'_>) -> Result<String, Refusal> {
+    sample(visit)?.start().await.map_err(|error| readable::sentence(&format!("{error:#}")))?;
+    Ok("/".to_owned())
+}
+
+pub fn stop_sample(visit: &PageRequest) -> Result<String, Refusal> {
+    sample(visit)?.stop();
+    Ok("/".to_owned())
+}
+
+/// Only a playground that needs no credentials has a sample, so every session may use it.
+fn sample<'v>(visit: &'v PageRequest) -> Result<&'v Sample, Refusal> {
+    let sample = visit.app.options.sample.as_ref();
+    sample.ok_or_else(|| {
+        Refusal::not_found("Only a playground without access keys has a sample table.")
+    })
+}
+
 fn start_drill(
-    visit: &Visit,
+    visit: &PageRequest,
     plan: &Plan,
     scenario: usize,
     region: &str,
 ) -> Result<Arc<Job>, Refusal> {
-    let (root, installed) = (&visit.app.options.reports, &visit.app.scenarios[scenario]);
+    let root = &visit.app.options.reports;
+    let installed = &visit.app.scenarios[scenario];
     let unwritable = |error| {
         format!(
             "Cannot write to {} ({error}). Start the console with another --reports.",
@@ -148,9 +198,9 @@ fn start_drill(
         .try_for_each(|text| std::fs::write(scenario_file(&directory, &installed.name), text));
     let started = written.map_err(|error| unwritable(error).into());
     let started = started.and_then(|()| {
-        spawn(visit, plan, Kind::Drill(name), &drill_words(visit, scenario, region, &directory))
+        spawn(visit, plan, Kind::Drill(name), &drill_arguments(visit, scenario, region, &directory))
     });
-    // It contains at most the scenario file.
+    // The directory contains at most the scenario file.
     started.inspect_err(|_| drop(std::fs::remove_dir_all(&directory)))
 }
 
@@ -158,14 +208,29 @@ fn scenario_file(directory: &Path, name: &str) -> String {
     directory.join(format!("{name}.toml")).display().to_string()
 }
 
-fn admin_words(words: &[String]) -> Vec<String> {
+fn admin_arguments(words: &[String]) -> Vec<String> {
     std::iter::once("admin".to_owned()).chain(words.iter().cloned()).collect()
 }
 
-fn drill_words(visit: &Visit, scenario: usize, region: &str, directory: &Path) -> Vec<String> {
+fn report_arguments(visit: &PageRequest, period: &str) -> Vec<String> {
+    let directory = visit.app.options.reports.join(reports::period_directory(period));
+    let mut words =
+        vec!["report".to_owned(), "--report".to_owned(), directory.display().to_string()];
+    if period != "all" {
+        words.extend(["--from".to_owned(), period.to_owned()]);
+    }
+    words
+}
+
+fn drill_arguments(
+    visit: &PageRequest,
+    scenario: usize,
+    region: &str,
+    directory: &Path,
+) -> Vec<String> {
     let scenario = &visit.app.scenarios[scenario];
-    let (file, report) =
-        (scenario_file(directory, &scenario.name), directory.display().to_string());
+    let file = scenario_file(directory, &scenario.name);
+    let report = directory.display().to_string();
     let mut words = match scenario.file {
         Some(_) => vec!["drill", "run", &file, "--region", region, "--yes"],
         None => vec!["drill", &scenario.name, "--lose", region, "--warmup", "2s"],
@@ -183,16 +248,26 @@ fn drill_words(visit: &Visit, scenario: usize, region: &str, directory: &Path) -
     words.into_iter().map(str::to_owned).collect()
 }
 
-fn displayed(visit: &Visit, words: &[String]) -> String {
+fn display_command(visit: &PageRequest, words: &[String]) -> String {
     format!("meridian {} {}", command_line::join(words), visit.displayed_flags())
 }
 
-fn begin(visit: &Visit, plan: &Plan, kind: Kind, command: String) -> Result<Arc<Job>, String> {
+fn begin(
+    visit: &PageRequest,
+    plan: &Plan,
+    kind: Kind,
+    command: String,
+) -> Result<Arc<Job>, String> {
     let author = visit.credentials().principal.clone();
     visit.app.jobs.begin(Description { kind, title: plan.title.clone(), command, author })
 }
 
-fn spawn(visit: &Visit, plan: &Plan, kind: Kind, words: &[String]) -> Result<Arc<Job>, Refusal> {
+fn spawn(
+    visit: &PageRequest,
+    plan: &Plan,
+    kind: Kind,
+    words: &[String],
+) -> Result<Arc<Job>, Refusal> {
     let mut command = command_without_cluster(&visit.app.program);
     command.args(words).args(visit.cluster_flags("/dev/stdin")).args(["--output", "json"]);
     if visit.credentials().principal != Principal::Owner {
@@ -203,17 +278,18 @@ fn spawn(visit: &Visit, plan: &Plan, kind: Kind, words: &[String]) -> Result<Arc
     // A drill signs for this region, which must be one of the cluster's.
     command.envs(visit.snapshot.region_names().first().map(|region| ("AWS_REGION", *region)));
     if visit.app.options.is_playground {
-        // The nodes end with a playground that is killed, so its drill could undo nothing afterwards.
+        // When a playground is killed, its nodes exit too, so a drill that outlived it would have nothing to undo.
         command.env(PARENT_VARIABLE, std::process::id().to_string());
     }
     let key = visit.credentials().signed_in_key().map(|key| {
         json!({"access_key_id": key.id, "secret_access_key": key.secret, "session_token": key.token}).to_string()
     });
-    let job = begin(visit, plan, kind, displayed(visit, words))?;
-    let (running, root) = (Arc::clone(&job), visit.app.options.reports.clone());
+    let job = begin(visit, plan, kind, display_command(visit, words))?;
+    let running = Arc::clone(&job);
+    let root = visit.app.options.reports.clone();
     tokio::spawn(async move {
         let (succeeded, output) = running.run(command, key.unwrap_or_default()).await;
-        // No later command lists these writes again.
+        // Save the stranded writes, because no later command lists them again.
         if Failback::from_json(&output).is_ok()
             && let Err(error) = reports::save_failback(&root, &output)
         {

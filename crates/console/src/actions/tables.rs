@@ -4,35 +4,39 @@
 
 use super::plan::{Plan, Work};
 use crate::api::{fingerprint, key_names, key_of, parse_object};
+use crate::item_json::{self, Syntax};
 use crate::parameters::link;
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use meridian_client::dynamo::Operation;
+use meridian_drill::cli::times::parse_form_time_ms;
 use meridian_drill::workload::strong;
 use serde_json::{Map, Value, json};
-use std::time::SystemTime;
 
 pub const ITEM_CHANGED: &str = "The item was changed or deleted after you opened it, so nothing was saved. Copy your \
                                 text, and open the item again.";
 
-/// A request in the chosen region, whose result the page at `path` shows for a table.
+/// A request in the chosen region. The page at `path` then shows the result for `table`.
 fn request(
-    visit: &Visit,
+    visit: &PageRequest,
     operation: Operation,
     request: Value,
-    (path, table): (&str, &str),
+    path: &str,
+    table: &str,
 ) -> Result<Work, Refusal> {
     let region = visit.region("region")?.to_owned();
     let next = link(path, &[("region", &region), ("table", table)]);
     Ok(Work::Request { region, operation, request, next })
 }
 
-pub fn create_table(visit: &Visit) -> Result<Plan, Refusal> {
-    let (form, table) = (&visit.parameters, visit.parameters.text("table").trim());
+pub fn create_table(visit: &PageRequest) -> Result<Plan, Refusal> {
+    let form = &visit.parameters;
+    let table = visit.parameters.text("table").trim();
     let keys = [("partition_key", "HASH"), ("sort_key", "RANGE")];
     let (definitions, schema): (Vec<Value>, Vec<Value>) = keys
         .into_iter()
         .filter_map(|(field, role)| {
-            let (name, kind) = (form.get(field)?, form.text(&format!("{field}_type")));
+            let name = form.get(field)?;
+            let kind = form.text(&format!("{field}_type"));
             Some((
                 json!({"AttributeName": name, "AttributeType": kind}),
                 json!({"AttributeName": name, "KeyType": role}),
@@ -45,14 +49,15 @@ pub fn create_table(visit: &Visit) -> Result<Plan, Refusal> {
         "KeySchema": schema,
         "BillingMode": "PAY_PER_REQUEST",
     });
-    let work = request(visit, Operation::CreateTable, body, ("/table", table))?;
+    let work = request(visit, Operation::CreateTable, body, "/table", table)?;
     Ok(Plan::new(format!("Create table {table}"), "The table is created in one region.", work))
 }
 
-pub fn add_replica(visit: &Visit) -> Result<Plan, Refusal> {
-    let (table, replica) = (visit.parameters.text("table"), visit.region("replica")?);
+pub fn add_replica(visit: &PageRequest) -> Result<Plan, Refusal> {
+    let table = visit.parameters.text("table");
+    let replica = visit.region("replica")?;
     let body = json!({"TableName": table, "ReplicaUpdates": [{"Create": {"RegionName": replica}}]});
-    let work = request(visit, Operation::UpdateTable, body, ("/table", table))?;
+    let work = request(visit, Operation::UpdateTable, body, "/table", table)?;
     Ok(Plan::new(
         format!("Add a replica of {table} in {replica}"),
         "The region receives a copy of all items.",
@@ -60,49 +65,53 @@ pub fn add_replica(visit: &Visit) -> Result<Plan, Refusal> {
     ))
 }
 
-/// The regions that a form names beside the table's own: its replicas and its witness.
-fn strong_regions<'v>(visit: &'v Visit) -> Result<(Vec<&'v str>, Option<&'v str>), Refusal> {
-    let (second, third) = (visit.region("second")?, visit.region("third")?);
+/// The replicas and the witness that a form names, in addition to the table's own region.
+fn strong_regions<'v>(visit: &'v PageRequest) -> Result<(Vec<&'v str>, Option<&'v str>), Refusal> {
+    let second = visit.region("second")?;
+    let third = visit.region("third")?;
     let is_witness = visit.parameters.text("role") == "witness";
     Ok(if is_witness { (vec![second], Some(third)) } else { (vec![second, third], None) })
 }
 
-pub fn make_strong(visit: &Visit) -> Result<Plan, Refusal> {
-    let (table, (replicas, witness)) = (visit.parameters.text("table"), strong_regions(visit)?);
+pub fn make_strong(visit: &PageRequest) -> Result<Plan, Refusal> {
+    let table = visit.parameters.text("table");
+    let (replicas, witness) = strong_regions(visit)?;
     let body = strong::conversion(table, &replicas, witness);
-    let work = request(visit, Operation::UpdateTable, body, ("/table", table))?;
-    let explanation = "Writes and strongly consistent reads then wait for a second region. Transactions and time to \
-                       live become unavailable. All three regions store every item, even a witness.";
+    let work = request(visit, Operation::UpdateTable, body, "/table", table)?;
+    let explanation = "Writes and strongly consistent reads then wait for a second region. Transactions can then include \
+                       only strong tables with the same regions. All three regions store every item, even a witness.";
     Ok(Plan::new(format!("Make {table} strongly consistent"), explanation, work))
 }
 
-pub fn make_regional(visit: &Visit) -> Result<Plan, Refusal> {
-    let (table, (replicas, witness)) = (visit.parameters.text("table"), strong_regions(visit)?);
+pub fn make_regional(visit: &PageRequest) -> Result<Plan, Refusal> {
+    let table = visit.parameters.text("table");
+    let (replicas, witness) = strong_regions(visit)?;
     let body = strong::reversal(table, &replicas, witness);
-    let work = request(visit, Operation::UpdateTable, body, ("/table", table))?;
+    let work = request(visit, Operation::UpdateTable, body, "/table", table)?;
     let title = format!("Keep {table} only in {}", visit.region("region")?);
-    let explanation = "The other regions delete their copies. The table cannot become strong again while it has items.";
+    let explanation = "The other regions delete their copies. The table then has only one copy.";
     Ok(Plan::new(title, explanation, work).confirmed_by(table))
 }
 
-pub fn enable_recovery(visit: &Visit) -> Result<Plan, Refusal> {
+pub fn enable_recovery(visit: &PageRequest) -> Result<Plan, Refusal> {
     let table = visit.parameters.text("table");
     let body = json!({"TableName": table, "PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": true}});
-    let work = request(visit, Operation::UpdateContinuousBackups, body, ("/backups", table))?;
+    let work = request(visit, Operation::UpdateContinuousBackups, body, "/backups", table)?;
     let explanation = "From now on, the table's changes are written to the archive.";
     Ok(Plan::new(format!("Enable point-in-time recovery for {table}"), explanation, work))
 }
 
-pub fn create_backup(visit: &Visit) -> Result<Plan, Refusal> {
+pub fn create_backup(visit: &PageRequest) -> Result<Plan, Refusal> {
     let table = visit.parameters.text("table");
     let body = json!({"TableName": table, "BackupName": visit.parameters.text("name").trim()});
-    let work = request(visit, Operation::CreateBackup, body, ("/backups", table))?;
+    let work = request(visit, Operation::CreateBackup, body, "/backups", table)?;
     Ok(Plan::new(format!("Back up {table}"), "The backup is kept until it is deleted.", work))
 }
 
-/// From a backup, or else from a table's archive.
-pub fn restore(visit: &Visit) -> Result<Plan, Refusal> {
-    let (form, target) = (&visit.parameters, visit.parameters.text("target").trim());
+/// Plans a restore from a backup, or else from a table's archive.
+pub fn restore(visit: &PageRequest) -> Result<Plan, Refusal> {
+    let form = &visit.parameters;
+    let target = visit.parameters.text("target").trim();
     let mut body = json!({"TargetTableName": target});
     let operation = if let Some(backup) = form.get("backup") {
         body["BackupArn"] = json!(backup);
@@ -110,12 +119,12 @@ pub fn restore(visit: &Visit) -> Result<Plan, Refusal> {
     } else {
         body["SourceTableName"] = json!(form.text("table"));
         match form.get("time") {
-            Some(time) => body["RestoreDateTime"] = json!(seconds(time)?),
+            Some(time) => body["RestoreDateTime"] = json!(parse_epoch_seconds(time)?),
             None => body["UseLatestRestorableTime"] = json!(true),
         }
         Operation::RestoreTableToPointInTime
     };
-    let work = request(visit, operation, body, ("/table", target))?;
+    let work = request(visit, operation, body, "/table", target)?;
     Ok(Plan::new(
         format!("Restore to the new table {target}"),
         "No existing table is changed.",
@@ -123,23 +132,21 @@ pub fn restore(visit: &Visit) -> Result<Plan, Refusal> {
     ))
 }
 
-/// Parses a time in UTC. Browsers omit the seconds if they are zero.
-fn seconds(time: &str) -> Result<u64, String> {
-    let whole = if time.matches(':').count() == 1 { format!("{time}:00") } else { time.to_owned() };
-    let parsed = humantime::parse_rfc3339_weak(&whole).ok();
-    let since_epoch = parsed.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
-    since_epoch
-        .map(|time| time.as_secs())
-        .ok_or_else(|| format!("{time} is not a time such as 2026-11-28T07:30:59."))
+fn parse_epoch_seconds(time: &str) -> Result<u64, String> {
+    let ms = parse_form_time_ms(time).map_err(|forms| format!("{time} is not a time; {forms}."))?;
+    Ok(ms / 1000)
 }
 
 /// Replaces the item that the editor was opened with, unless it has changed. Any other key must be new.
-pub async fn save_item(visit: &Visit<'_>) -> Result<Plan, Refusal> {
-    let (form, table) = (&visit.parameters, visit.parameters.text("table"));
-    let (api, item) =
-        (visit.api(visit.region("region")?).await?, parse_object("item", form.text("item"))?);
+pub async fn save_item(visit: &PageRequest<'_>) -> Result<Plan, Refusal> {
+    let form = &visit.parameters;
+    let table = visit.parameters.text("table");
+    let api = visit.api(visit.region("region")?).await?;
     let description = api.describe(table).await?;
     let names = key_names(&description);
+    let partition_key = names.first().copied().unwrap_or_default();
+    let syntax = Syntax::named(form.text("format"));
+    let item = item_json::parse(form.text("item"), syntax, partition_key)?;
     let key = key_of(&description, &item).ok_or_else(|| {
         format!("The item must contain the key attributes: {}.", names.join(", "))
     })?;
@@ -148,7 +155,7 @@ pub async fn save_item(visit: &Visit<'_>) -> Result<Plan, Refusal> {
         let stored = api.item(table, &key).await?;
         let stored = stored.filter(|stored| fingerprint(stored) == form.text("fingerprint"));
         let stored = stored.ok_or_else(|| ITEM_CHANGED.to_owned())?;
-        (Operation::UpdateItem, edit(table, &key, &stored, &item))
+        (Operation::UpdateItem, update_item_request(table, &key, &stored, &item))
     } else {
         let request = json!({
             "TableName": table,
@@ -158,8 +165,15 @@ pub async fn save_item(visit: &Visit<'_>) -> Result<Plan, Refusal> {
         });
         (Operation::PutItem, request)
     };
-    let next =
-        link("/item", &[("region", api.region), ("table", table), ("key", &key.to_string())]);
+    let next = link(
+        "/item",
+        &[
+            ("region", api.region),
+            ("table", table),
+            ("key", &key.to_string()),
+            ("format", form.text("format")),
+        ],
+    );
     let work = Work::Request { region: api.region.to_owned(), operation, request, next };
     Ok(Plan::new(
         format!("Save an item in {table}"),
@@ -170,12 +184,13 @@ pub async fn save_item(visit: &Visit<'_>) -> Result<Plan, Refusal> {
 
 /// The UpdateItem request that turns `stored` into `edited`, provided that no attribute of either has changed.
 ///
-/// No condition can exclude an attribute of an unknown name, so PutItem would delete one that was just added. The legacy
-/// parameters are used because an expression is limited to 4 KB and 300 operators.
-fn edit(table: &str, key: &Value, stored: &Value, edited: &Value) -> Value {
+/// A condition cannot require the absence of attributes whose names are unknown, so PutItem would delete one that was
+/// just added. The legacy parameters are used because an expression is limited to 4 KB and 300 operators.
+fn update_item_request(table: &str, key: &Value, stored: &Value, edited: &Value) -> Value {
     let mut request = json!({"TableName": table, "Key": key});
     for name in [stored, edited].into_iter().filter_map(Value::as_object).flat_map(Map::keys) {
-        let (old, new) = (stored.get(name), edited.get(name));
+        let old = stored.get(name);
+        let new = edited.get(name);
         request["Expected"][name] =
             old.map_or_else(|| json!({"Exists": false}), |old| json!({"Value": old}));
         if old != new {
@@ -188,11 +203,11 @@ fn edit(table: &str, key: &Value, stored: &Value, edited: &Value) -> Value {
     request
 }
 
-pub fn delete_item(visit: &Visit) -> Result<Plan, Refusal> {
+pub fn delete_item(visit: &PageRequest) -> Result<Plan, Refusal> {
     let table = visit.parameters.text("table");
     let body =
         json!({"TableName": table, "Key": parse_object("key", visit.parameters.text("key"))?});
-    let work = request(visit, Operation::DeleteItem, body, ("/items", table))?;
+    let work = request(visit, Operation::DeleteItem, body, "/items", table)?;
     let explanation = "The item is deleted in every region of the table.";
     Ok(Plan::new(format!("Delete an item from {table}"), explanation, work).confirmed_by(table))
 }
@@ -203,7 +218,10 @@ mod tests {
 
     #[test]
     fn a_time_may_lack_its_seconds() {
-        assert_eq!((seconds("1970-01-01T00:01"), seconds("1970-01-01T00:01:05")), (Ok(60), Ok(65)));
-        assert!(seconds("yesterday").is_err());
+        assert_eq!(
+            (parse_epoch_seconds("1970-01-01T00:01"), parse_epoch_seconds("1970-01-01T00:01:05")),
+            (Ok(60), Ok(65))
+        );
+        assert!(parse_epoch_seconds("yesterday").is_err());
     }
 }

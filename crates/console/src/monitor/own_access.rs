@@ -14,7 +14,7 @@ pub enum OwnAccess {
 }
 
 impl OwnAccess {
-    pub fn must_ask(self, now: Instant) -> bool {
+    pub fn needs_probe(self, now: Instant) -> bool {
         match self {
             OwnAccess::Unknown => true,
             OwnAccess::Granted => false,
@@ -22,9 +22,14 @@ impl OwnAccess {
         }
     }
 
-    /// The state after the cluster's response, which is none if no node responded. A new key may be accepted a moment
-    /// later, but a console without credentials will not be.
-    pub fn after(self, response: Option<bool>, has_credentials: bool, now: Instant) -> OwnAccess {
+    /// The state after a probe, whose `response` is `None` if no node responded. The cluster may accept a new key a
+    /// moment later, but it will never accept a console without credentials.
+    pub fn after_probe(
+        self,
+        response: Option<bool>,
+        has_credentials: bool,
+        now: Instant,
+    ) -> OwnAccess {
         let backoff = match self {
             _ if !has_credentials => BACKOFF_MAX,
             OwnAccess::Refused { backoff, .. } => (backoff * 2).min(BACKOFF_MAX),
@@ -45,10 +50,12 @@ mod tests {
     #[test]
     fn a_console_that_is_refused_asks_rarely() {
         for (has_credentials, expected) in [(false, 24..=24), (true, 30..=34)] {
-            let (mut access, start, mut asked) = (OwnAccess::Unknown, Instant::now(), 0);
+            let mut access = OwnAccess::Unknown;
+            let start = Instant::now();
+            let mut asked = 0;
             for now in (0..24 * 3600).step_by(15).map(|at| start + Duration::from_secs(at)) {
-                if access.must_ask(now) {
-                    access = access.after(Some(false), has_credentials, now);
+                if access.needs_probe(now) {
+                    access = access.after_probe(Some(false), has_credentials, now);
                     asked += 1;
                 }
             }

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_millis(500);
-/// A rate covers at least this time, and a reading is forgotten after the longer one.
+/// A rate covers at least `INTERVAL_MIN`, and a reading is discarded after `INTERVAL_MAX`.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(15);
 
@@ -18,12 +18,12 @@ const INTERVAL_MAX: Duration = Duration::from_secs(15);
 pub struct ReplicaLoad {
     pub items: u64,
     pub bytes: u64,
-    /// Known from the second reading on.
+    /// The request rate, or `None` until there are two readings.
     pub requests_per_s: Option<f64>,
     requests: u64,
 }
 
-/// By partition and node.
+/// The load of each replica, by partition id and node id.
 pub type TableLoad = BTreeMap<(u64, u64), ReplicaLoad>;
 
 /// The previous reading of each table that is being viewed, by region and table.
@@ -39,7 +39,8 @@ impl PartitionLoads {
         region: &str,
         table: &str,
     ) -> TableLoad {
-        let (nodes, call) = (snapshot.ready_nodes(region), calls::replicas(table));
+        let nodes = snapshot.ready_nodes(region);
+        let call = calls::replicas(table);
         let clients: Vec<_> = nodes.iter().map(|node| credentials.admin(&node.admin)).collect();
         let calls: Vec<_> = clients
             .iter()
@@ -55,28 +56,31 @@ impl PartitionLoads {
                 );
             }
         }
-        self.with_rates((region.to_owned(), table.to_owned()), load)
+        self.with_rates(region, table, load)
     }
 
-    fn with_rates(&self, table: (String, String), mut load: TableLoad) -> TableLoad {
+    fn with_rates(&self, region: &str, table: &str, mut load: TableLoad) -> TableLoad {
+        let key = (region.to_owned(), table.to_owned());
         let mut readings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        readings.retain(|_, (at, _)| at.elapsed() < INTERVAL_MAX);
-        match readings.get(&table) {
-            Some((at, previous)) if at.elapsed() < INTERVAL_MIN => return previous.clone(),
-            Some((at, previous)) => {
-                for (replica, now) in &mut load {
-                    // A replica that has slept counts from 0 again.
+        readings.retain(|_, (read_at, _)| read_at.elapsed() < INTERVAL_MAX);
+        match readings.get(&key) {
+            Some((read_at, previous)) if read_at.elapsed() < INTERVAL_MIN => {
+                return previous.clone();
+            }
+            Some((read_at, previous)) => {
+                for (replica, current) in &mut load {
+                    // A replica's request counter restarts at 0 when its partition wakes.
                     let increase = |old: &ReplicaLoad| {
-                        now.requests.checked_sub(old.requests).unwrap_or(now.requests)
+                        current.requests.checked_sub(old.requests).unwrap_or(current.requests)
                     };
-                    now.requests_per_s = previous
+                    current.requests_per_s = previous
                         .get(replica)
-                        .map(|old| increase(old) as f64 / at.elapsed().as_secs_f64());
+                        .map(|old| increase(old) as f64 / read_at.elapsed().as_secs_f64());
                 }
             }
             None => {}
         }
-        readings.insert(table, (Instant::now(), load.clone()));
+        readings.insert(key, (Instant::now(), load.clone()));
         load
     }
 }

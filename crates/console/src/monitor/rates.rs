@@ -18,18 +18,19 @@ pub struct Requests {
 impl Requests {
     pub fn of_node(page: &str) -> Requests {
         let mut counters = Requests::default();
-        for one in series(page, "meridian_requests_total") {
-            counters.all += one.value;
-            match one.label("outcome") {
-                Some("refused") => counters.refused += one.value,
-                Some("failed") => counters.failed += one.value,
+        for sample in series(page, "meridian_requests_total") {
+            counters.all += sample.value;
+            match sample.label("outcome") {
+                Some("refused") => counters.refused += sample.value,
+                Some("failed") => counters.failed += sample.value,
                 _ => {}
             }
         }
-        for one in series(page, "meridian_request_seconds_bucket") {
-            if let Some(seconds) = one.label("le").and_then(|bound| bound.parse::<f64>().ok()) {
+        for sample in series(page, "meridian_request_seconds_bucket") {
+            if let Some(seconds) = sample.label("le").and_then(|bound| bound.parse::<f64>().ok()) {
                 // The cast saturates for the infinite bound.
-                *counters.latencies.entry((seconds * 1e6).round() as u64).or_default() += one.value;
+                *counters.latencies.entry((seconds * 1e6).round() as u64).or_default() +=
+                    sample.value;
             }
         }
         counters
@@ -37,16 +38,16 @@ impl Requests {
 
     pub fn of_router(page: &str) -> Requests {
         let mut counters = Requests::default();
-        for one in series(page, "meridian_router_requests_total") {
-            counters.all += one.value;
-            if one.label("outcome") != Some("answered") {
-                counters.failed += one.value;
+        for sample in series(page, "meridian_router_requests_total") {
+            counters.all += sample.value;
+            if sample.label("outcome") != Some("answered") {
+                counters.failed += sample.value;
             }
         }
         counters
     }
 
-    /// None if the process has restarted in between.
+    /// The rates between two readings, or `None` if the process has restarted in between.
     pub fn rates_since(&self, earlier: &Requests, seconds: f64) -> Option<Requests> {
         let rate = |now: f64, before: f64| (now - before).max(0.0) / seconds;
         let latencies = self.latencies.iter().map(|(bound, count)| {
@@ -60,7 +61,7 @@ impl Requests {
         })
     }
 
-    /// None if there is nothing to add.
+    /// The sum, or `None` if there are no parts.
     pub fn sum<'a>(parts: impl Iterator<Item = &'a Requests>) -> Option<Requests> {
         parts.cloned().reduce(|mut total, part| {
             total.all += part.all;
@@ -73,14 +74,16 @@ impl Requests {
         })
     }
 
-    /// Interpolated within a bucket, as Prometheus does. None without requests.
+    /// A latency quantile, interpolated within its bucket as in Prometheus, or `None` if there were no requests.
     pub fn latency_ms(&self, quantile: f64) -> Option<f64> {
-        let wanted = quantile * self.latencies.values().next_back().filter(|all| **all > 0.0)?;
-        let (mut lower, mut below) = (0.0, 0.0);
+        let target_rank =
+            quantile * self.latencies.values().next_back().filter(|all| **all > 0.0)?;
+        let mut lower = 0.0;
+        let mut below = 0.0;
         for (bound, count) in self.latencies.iter().filter(|(bound, _)| **bound < u64::MAX) {
             let upper = *bound as f64 / 1000.0;
-            if *count >= wanted {
-                return Some(lower + (upper - lower) * (wanted - below) / (count - below));
+            if *count >= target_rank {
+                return Some(lower + (upper - lower) * (target_rank - below) / (count - below));
             }
             (lower, below) = (upper, *count);
         }

@@ -8,10 +8,16 @@
 
 use super::rates::Requests;
 use super::traffic::Traffic;
+use crate::access::credentials::Credentials;
+use meridian_admin::client::AdminClient;
 use meridian_admin::fault::ActiveFault;
 use meridian_admin::health::Report;
 use meridian_admin::health::replicas::ReplicaMove;
-use meridian_admin::types::{ClusterStatus, Lag, Operations, RouterStatus, TableRoute, Tasks};
+use meridian_admin::health::routers::RouterCheck;
+use meridian_admin::types::{
+    ClusterStatus, Lag, Operations, Readiness, Region, RouterStatus, TableAssessment,
+    TableCondition, TableRoute, Tasks,
+};
 use meridian_client::cluster_file::{Cluster, Node};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +28,7 @@ const AGE_MAX: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Poll {
-    /// No poll has ended since a page was opened, or there is no node to ask or no credentials to ask with.
+    /// No poll has finished since a page was opened, or there is no node to poll or no credentials to poll with.
     #[default]
     Pending,
     Succeeded,
@@ -32,7 +38,7 @@ pub enum Poll {
 pub struct Observed<T> {
     pub last: Option<(Arc<T>, Instant)>,
     pub poll: Poll,
-    /// How much longer than usual the data is current, because the next poll is not due before.
+    /// How much longer than usual the data counts as current, because the next poll is not due earlier.
     pub grace: Duration,
 }
 
@@ -99,9 +105,9 @@ pub struct NodeView {
     pub counters: Requests,
     pub rates: Option<Requests>,
     pub faults: Vec<ActiveFault>,
-    /// False if the node was not asked for its faults, or did not list them.
+    /// Whether the node returned its list of faults in this poll.
     pub knows_faults: bool,
-    /// None if the node does not list them.
+    /// The node's background tasks, or `None` if the node did not list them.
     pub tasks: Option<Tasks>,
 }
 
@@ -111,19 +117,21 @@ pub struct RegionView {
     pub status: ClusterStatus,
     /// The findings about its partitions.
     pub findings: Report,
-    /// A global index is a table named TABLE/INDEX.
+    /// The tables by name. A global index appears as a table named TABLE/INDEX.
     pub tables: BTreeMap<String, TableView>,
-    /// By node.
+    /// The replica counts of each node, by node id.
     pub placement: BTreeMap<u64, Placement>,
     /// The replicas that are being copied, as `admin status` lists them.
     pub moves: Vec<ReplicaMove>,
     /// The longest lag of any table behind each origin region; none if a table's lag is unknown.
     pub lag_ms: BTreeMap<String, Option<f64>>,
-    /// The entries of `/admin/lag` that show stalled replication.
-    pub long_lags: Vec<Lag>,
+    /// The entries of `/admin/lag` that are stalled or unknown.
+    pub notable_lags: Vec<Lag>,
+    /// The records of `/admin/regions`, which have the votes in the global group.
+    pub region_records: Vec<Region>,
 }
 
-/// What a node holds.
+/// The replicas that a node hosts.
 #[derive(Clone, Copy, Default)]
 pub struct Placement {
     pub replicas: usize,
@@ -140,11 +148,13 @@ pub struct TableView {
     pub replicas: Vec<String>,
     pub rpo_limit_ms: Option<f64>,
     pub is_strong: bool,
+    /// Whether a region is joining or leaving a strong table.
+    pub is_changing_regions: bool,
     /// The default if the table has neither a write region nor a read share.
     pub route: TableRoute,
-    /// Those that serve requests, in the order of their ranges.
+    /// The partitions that serve requests, in the order of their ranges.
     pub partitions: Vec<Partition>,
-    /// By origin region.
+    /// The replication lag behind each origin region.
     pub lag_ms: BTreeMap<String, Option<f64>>,
 }
 
@@ -162,9 +172,11 @@ pub struct Partition {
 }
 
 pub struct RouterView {
-    /// None for a release whose metrics do not show it.
+    /// The router's status, or `None` if it reports that neither to the console nor in its metrics.
     pub status: Option<RouterStatus>,
-    /// Its failovers since it started.
+    /// The status comes from the metrics.
+    pub is_partial: bool,
+    /// The number of failovers since the router started.
     pub moves: Option<f64>,
     pub counters: Requests,
     pub rates: Option<Requests>,
@@ -180,10 +192,12 @@ pub struct Snapshot {
     /// By region.
     pub operations: BTreeMap<String, Observed<Operations>>,
     pub traffic: Observed<Traffic>,
+    /// The assessments and outlooks of the tables, which are polled only while a page is open.
+    pub readiness: Observed<Readiness>,
 }
 
 impl Snapshot {
-    /// Nothing is known yet.
+    /// A snapshot in which nothing has been polled yet.
     pub fn of(cluster: Arc<Cluster>) -> Snapshot {
         let (nodes, regions, routers, operations, traffic) = Default::default();
         let mut snapshot = Snapshot {
@@ -193,14 +207,15 @@ impl Snapshot {
             routers,
             operations,
             traffic,
+            readiness: Observed::default(),
         };
         snapshot.set_cluster(cluster);
         snapshot
     }
 
     pub fn set_cluster(&mut self, cluster: Arc<Cluster>) {
-        let (mut nodes, mut regions) =
-            (std::mem::take(&mut self.nodes), std::mem::take(&mut self.regions));
+        let mut nodes = std::mem::take(&mut self.nodes);
+        let mut regions = std::mem::take(&mut self.regions);
         self.operations.retain(|name, _| cluster.region(name).is_ok());
         for region in &cluster.regions {
             self.operations.entry(region.name.clone()).or_default();
@@ -222,7 +237,7 @@ impl Snapshot {
         self.cluster.region(region).map(|region| region.nodes.as_slice()).unwrap_or_default()
     }
 
-    /// None if that is not known yet.
+    /// Whether a node is ready, or `None` if that is not known yet.
     pub fn is_ready(&self, node: u64) -> Option<bool> {
         let observed = self.nodes.get(&node).filter(|observed| observed.poll != Poll::Pending)?;
         Some(observed.current().is_some_and(|view| view.unready.is_none()))
@@ -244,6 +259,21 @@ impl Snapshot {
         nodes.map(|node| node.admin.clone()).collect()
     }
 
+    /// Clients for the nodes whose last poll did not fail. A node that is known to hang would delay every result.
+    pub fn responding_clients(
+        &self,
+        credentials: &Credentials,
+        timeout: Duration,
+    ) -> Vec<AdminClient> {
+        let mut clients = Vec::new();
+        for (_, node) in self.cluster.nodes() {
+            if self.nodes.get(&node.id).is_some_and(|it| it.error().is_none()) {
+                clients.push(credentials.new_admin_client(&node.admin, timeout));
+            }
+        }
+        clients
+    }
+
     /// Whether no node of the region is ready.
     pub fn is_down(&self, region: &str) -> bool {
         self.nodes_of(region).iter().all(|node| self.is_ready(node.id) == Some(false))
@@ -263,7 +293,7 @@ impl Snapshot {
     pub fn region_state(&self, name: &str) -> Option<&str> {
         let views = self.regions.values().filter_map(Observed::latest);
         let records = views.flat_map(|view| &view.status.regions);
-        let newest = records.filter(|one| one.name == name).max_by_key(|one| one.epoch);
+        let newest = records.filter(|entry| entry.name == name).max_by_key(|entry| entry.epoch);
         newest.map(|record| record.state.as_str())
     }
 
@@ -271,6 +301,41 @@ impl Snapshot {
     pub fn router_statuses(&self) -> impl Iterator<Item = (&RouterStatus, &RouterView)> {
         let views = self.routers.values().filter_map(Observed::current);
         views.filter_map(|view| Some((view.status.as_ref()?, view)))
+    }
+
+    /// The result of the last poll of each router that has been polled.
+    pub fn router_checks(&self) -> Vec<RouterCheck> {
+        let mut checks = Vec::new();
+        for (url, router) in &self.routers {
+            let view = router.current();
+            let status = match view {
+                Some(view) => view.status.clone().ok_or("its metrics lack the status"),
+                None if router.poll == Poll::Pending => continue,
+                None => Err(router.error().unwrap_or("the response is delayed")),
+            };
+            let is_partial = view.is_some_and(|view| view.is_partial);
+            checks.push(RouterCheck {
+                admin: url.clone(),
+                status: status.map_err(str::to_owned),
+                is_partial,
+            });
+        }
+        checks
+    }
+
+    /// The assessments, unless they are stale or were made before a region went down.
+    pub fn current_assessments(&self) -> Option<&[TableAssessment]> {
+        let all = self.readiness.current()?.assessments.as_slice();
+        let mut down = self.region_names();
+        down.retain(|name| self.is_down(name));
+        let is_outdated = |table: &TableAssessment| {
+            table.condition == TableCondition::Protected
+                && table.served_in.iter().any(|region| down.contains(&region.as_str()))
+        };
+        if !down.is_empty() && all.iter().any(is_outdated) {
+            return None;
+        }
+        Some(all)
     }
 
     /// The region to which the first responsive router sends traffic.
@@ -286,7 +351,7 @@ impl Snapshot {
 
     pub fn is_abandoned(&self, region: &str) -> bool {
         let mut regions = self.router_statuses().flat_map(|(status, _)| &status.regions);
-        regions.any(|one| one.name == region && one.abandoned)
+        regions.any(|entry| entry.name == region && entry.abandoned)
     }
 
     /// The request rates of the nodes that respond, in one region or in all.
@@ -298,7 +363,7 @@ impl Snapshot {
         )
     }
 
-    /// Each active fault once.
+    /// The active faults, without duplicates.
     pub fn faults(&self) -> Vec<&ActiveFault> {
         let all = self.nodes.values().filter_map(Observed::current).flat_map(|view| &view.faults);
         let distinct: BTreeMap<String, &ActiveFault> =

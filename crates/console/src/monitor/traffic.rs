@@ -24,13 +24,14 @@ pub struct Traffic {
 #[derive(Default)]
 pub struct TrafficSum {
     regions: BTreeSet<String>,
-    /// With the requests by the upper bound of their latency in microseconds.
+    /// The sums of each table, and its requests by the upper bound of their latency in microseconds.
     tables: BTreeMap<String, (TableTraffic, BTreeMap<u64, u64>)>,
 }
 
 impl TrafficSum {
     pub fn add(&mut self, node: Top) {
-        // The window of a node that has just started would turn a single request into a high rate.
+        // A node that has just started has a very short window, over which a single request would appear as a high
+        // rate.
         let window_s = node.window_ms.max(1000) as f64 / 1000.0;
         self.regions.insert(node.region);
         for counts in node.tables {
@@ -68,7 +69,8 @@ mod tests {
         for (window_ms, is_write, requests, upto_us) in
             [(30_000, true, 900, 500), (60_000, true, 60, 8000), (40_000, false, 40, 500)]
         {
-            let (table, latencies) = ("t".to_owned(), vec![LatencyBucket { upto_us, requests }]);
+            let table = "t".to_owned();
+            let latencies = vec![LatencyBucket { upto_us, requests }];
             let counts =
                 TableRequests { table, is_write, requests, latencies, ..Default::default() };
             sum.add(Top { window_ms, tables: vec![counts], ..Top::default() });

@@ -5,17 +5,19 @@
 use super::widgets::tabs;
 use crate::monitor::history::events::{Change, Kind};
 use crate::monitor::history::{Metric, Scope, Series};
-use crate::visit::Visit;
-use maud::{Markup, PreEscaped};
+use crate::visit::PageRequest;
+use maud::{Markup, PreEscaped, html};
 use meridian_drill::report::chart::{Line, TimeChart};
 use std::time::Instant;
 
 /// The widths of a chart that fills a row, and of one that fills half of it, in user units.
 pub const WIDE: f64 = 1100.0;
 pub const HALF: f64 = 540.0;
-/// A chart with this unit shows the multiple of it that suits its values.
+/// The width of the copy of a chart that a phone shows.
+const NARROW: f64 = 360.0;
+/// A chart with this unit scales its values to kB, MB, GB or TB.
 pub const BYTES: &str = "bytes";
-/// Each has its own color and dash pattern.
+/// The CSS classes of the lines. Each has its own color and dash pattern.
 const CLASSES: [&str; 6] = ["s1", "s2", "s3", "s4", "s5", "s6"];
 /// A chart marks only the latest events, and names them only if they are few.
 const MARKS_MAX: usize = 100;
@@ -42,12 +44,12 @@ impl Span {
         Span::DAY,
     ];
 
-    pub fn chosen(visit: &Visit, default: Span) -> Span {
+    pub fn from_parameters(visit: &PageRequest, default: Span) -> Span {
         let name = visit.parameters.text("span");
         Span::ALL.into_iter().find(|span| span.name == name).unwrap_or(default)
     }
 
-    pub fn tabs(self, visit: &Visit) -> Markup {
+    pub fn tabs(self, visit: &PageRequest) -> Markup {
         let tab = |span: Span| {
             let href = visit.parameters.link_with(visit.path, &[("span", span.name), ("page", "")]);
             (span.label.to_owned(), href, span.name == self.name)
@@ -57,32 +59,37 @@ impl Span {
 }
 
 /// Lines, each with its name.
-pub type Named = Vec<(String, Series)>;
+pub type NamedSeries = Vec<(String, Series)>;
 
 /// Several metrics of one subject.
-pub fn metrics(scope: Scope, subject: &str, lines: &[(&str, Metric)]) -> Named {
+pub fn series_by_metric(scope: Scope, subject: &str, lines: &[(&str, Metric)]) -> NamedSeries {
     let series = |metric: Metric| Series { scope, subject: subject.to_owned(), metric };
     lines.iter().map(|(name, metric)| ((*name).to_owned(), series(*metric))).collect()
 }
 
 /// One metric of several subjects.
-pub fn subjects<'n>(scope: Scope, names: impl Iterator<Item = &'n str>, metric: Metric) -> Named {
+pub fn series_by_subject<'n>(
+    scope: Scope,
+    names: impl Iterator<Item = &'n str>,
+    metric: Metric,
+) -> NamedSeries {
     names
         .map(|name| (name.to_owned(), Series { scope, subject: name.to_owned(), metric }))
         .collect()
 }
 
-pub fn requests_by_region(visit: &Visit) -> Named {
-    subjects(Scope::Region, visit.snapshot.region_names().into_iter(), Metric::Requests)
+pub fn requests_by_region(visit: &PageRequest) -> NamedSeries {
+    series_by_subject(Scope::Region, visit.snapshot.region_names().into_iter(), Metric::Requests)
 }
 
-/// A chart of a span up to now, which marks the changes of regions and routers. A wide one names them.
-pub fn recent(
-    visit: &Visit,
+/// A chart of the span that ends now. It marks the changes of regions and routers, and a wide chart also labels them.
+pub fn recent_chart(
+    visit: &PageRequest,
     span: Span,
-    (title, unit): (&str, &str),
+    title: &str,
+    unit: &str,
     width: f64,
-    lines: &Named,
+    lines: &NamedSeries,
 ) -> Markup {
     let now = Instant::now();
     let is_marked = |change: &Change| matches!(change.kind, Kind::Region | Kind::Router);
@@ -108,7 +115,13 @@ pub fn recent(
 }
 
 /// Draws series in a chart on whose axis `now` is at `now_s`.
-pub fn draw(visit: &Visit, chart: &TimeChart, lines: &Named, now: Instant, now_s: f64) -> Markup {
+pub fn draw(
+    visit: &PageRequest,
+    chart: &TimeChart,
+    lines: &NamedSeries,
+    now: Instant,
+    now_s: f64,
+) -> Markup {
     let lines = lines.iter().zip(CLASSES.into_iter().cycle()).map(|((name, series), class)| {
         let points = visit
             .app
@@ -125,6 +138,11 @@ pub fn draw(visit: &Visit, chart: &TimeChart, lines: &Named, now: Instant, now_s
     for point in lines.iter_mut().flat_map(|line| &mut line.points) {
         *point = (point.0 + now_s, point.1.map(|value| value / size));
     }
+    let wide = TimeChart { unit, ..*chart };
+    let narrow = TimeChart { width: NARROW, labelled: false, ..wide };
     // The chart escapes all its texts.
-    PreEscaped(TimeChart { unit, ..*chart }.draw(&lines))
+    html! {
+        div.wide-only { (PreEscaped(wide.draw(&lines))) }
+        div.narrow-only { (PreEscaped(narrow.draw(&lines))) }
+    }
 }

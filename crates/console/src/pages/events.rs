@@ -3,36 +3,37 @@
 use super::charts::Span;
 use super::format::{self, count, plural};
 use super::layout::{Page, Section};
-use super::widgets::{self, Tone, badge, hidden, paged};
+use super::widgets::{self, Tone, badge, hidden_field, paginate};
 use crate::monitor::history::Scope;
-use crate::monitor::history::events::{Change, EVENTS_PER_KIND_MAX, Event, Kind};
+use crate::monitor::history::events::{Change, EVENTS_PER_KIND_MAX, Event, Kind, Severity};
 use crate::parameters::link;
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use maud::{Markup, html};
 use std::sync::Arc;
 use std::time::Instant;
 
-pub fn page(visit: &Visit) -> Result<Page, Refusal> {
+pub fn page(visit: &PageRequest) -> Result<Page, Refusal> {
     visit.require_read()?;
-    let (span, text) = (Span::chosen(visit, Span::DAY), visit.parameters.text("text"));
+    let span = Span::from_parameters(visit, Span::DAY);
+    let text = visit.parameters.text("text");
     let kind = Kind::ALL.into_iter().find(|kind| kind.name() == visit.parameters.text("kind"));
-    let wanted = text.trim().to_lowercase();
+    let search_text = text.trim().to_lowercase();
     let is_wanted = |change: &Change| {
         kind.is_none_or(|kind| kind == change.kind)
-            && (wanted.is_empty() || change.text.to_lowercase().contains(&wanted))
+            && (search_text.is_empty() || change.text.to_lowercase().contains(&search_text))
     };
     let (events, bytes, tables) = visit.app.monitor.with_history(|history| {
         let events = history.events(Instant::now(), span.seconds, is_wanted);
         (events, history.bytes(), history.subjects(Scope::Table).count())
     });
     let body = html! {
-        (if_incomplete(visit))
+        (incomplete_history_notice(visit))
         section.card {
             form.row role="search" {
-                (hidden(&[("span", span.name)]))
+                (hidden_field(&[("span", span.name)]))
                 label { "Kind" select name="kind" {
                     option value="" { "All" }
-                    @for one in Kind::ALL { option selected[kind == Some(one)] { (one.name()) } }
+                    @for choice in Kind::ALL { option selected[kind == Some(choice)] { (choice.name()) } }
                 } }
                 label { "Text contains" input type="search" name="text" value=(text) spellcheck="false"; }
                 button { "Filter" }
@@ -51,11 +52,11 @@ pub fn page(visit: &Visit) -> Result<Page, Refusal> {
     ))
 }
 
-/// Says what is missing from the history of a console whose own credentials the cluster refuses.
-pub fn if_incomplete(visit: &Visit) -> Markup {
+/// A notice that the history is incomplete, if the cluster refuses the console's own credentials.
+pub fn incomplete_history_notice(visit: &PageRequest) -> Markup {
     html! {
-        @if visit.app.monitor.is_refused() {
-            (widgets::notice(Tone::Doubtful, html! { p {
+        @if visit.app.monitor.are_own_credentials_refused() {
+            (widgets::notice(Tone::Warning, html! { p {
                 "While no page is open, this console records only nodes and routers, because it has no credentials "
                 "that the cluster accepts. To record everything, start it with " code { "--access-key-file" }
                 " and a key that has the permission " code { "read" } "."
@@ -64,17 +65,18 @@ pub fn if_incomplete(visit: &Visit) -> Markup {
     }
 }
 
-pub fn list(visit: &Visit, events: &[Arc<Event>]) -> Markup {
+pub fn list(visit: &PageRequest, events: &[Arc<Event>]) -> Markup {
     if events.is_empty() {
-        return widgets::empty("There are no such events in this period.");
+        return widgets::empty_state("There are no such events in this period.");
     }
-    let (shown, pages) = paged(visit, events);
+    let (shown, pages) = paginate(visit, events);
     let rows = html! { @for event in shown { (row(visit, event)) } };
     html! { (widgets::table("Events", &["Time", "Kind", "Event", ""], rows)) (pages) }
 }
 
-fn row(visit: &Visit, event: &Event) -> Markup {
-    let (change, span) = (&event.change, ("span", visit.parameters.text("span")));
+fn row(visit: &PageRequest, event: &Event) -> Markup {
+    let change = &event.change;
+    let span = ("span", visit.parameters.text("span"));
     let subject = change.subject.as_str();
     let charts = match change.kind {
         _ if visit.path != "/events" => None,
@@ -82,7 +84,10 @@ fn row(visit: &Visit, event: &Event) -> Markup {
         Kind::Table => Some(link("/table/history", &[("table", subject), span])),
         _ => None,
     };
-    let tone = if change.is_bad { Tone::Bad } else { Tone::Neutral };
+    let tone = match change.severity {
+        Severity::Bad => Tone::Bad,
+        Severity::Info => Tone::Neutral,
+    };
     html! {
         tr {
             td { (format::time(event.time)) }

@@ -1,52 +1,18 @@
 //! Numbers, times and attribute values as text.
 
+use crate::item_json;
+use meridian_client::readable;
+pub use meridian_client::readable::{bytes, count, duration, milliseconds, plural};
 use serde_json::Value;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-/// Stands for a value that is not known.
+/// The placeholder for an unknown value.
 pub const UNKNOWN: &str = "–";
-/// A longer value is cut off in a table cell.
+/// A longer value is truncated in a table cell.
 const PREVIEW_CHARACTERS_MAX: usize = 100;
 
-pub fn known<T>(value: Option<T>, format: impl FnOnce(T) -> String) -> String {
+pub fn or_unknown<T>(value: Option<T>, format: impl FnOnce(T) -> String) -> String {
     value.map_or_else(|| UNKNOWN.to_owned(), format)
-}
-
-pub fn count(value: f64) -> String {
-    let digits = format!("{value:.0}");
-    let groups = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy);
-    groups.collect::<Vec<_>>().join(",")
-}
-
-pub fn plural(number: usize, noun: &str) -> String {
-    format!("{} {noun}{}", count(number as f64), if number == 1 { "" } else { "s" })
-}
-
-pub fn bytes(value: f64) -> String {
-    let units = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)];
-    match units.into_iter().find(|(_, size)| value >= *size) {
-        Some((unit, size)) => format!("{:.1} {unit}", value / size),
-        None => format!("{value:.0} B"),
-    }
-}
-
-pub fn milliseconds(ms: f64) -> String {
-    match ms.abs() {
-        0.0 => "0 ms".to_owned(),
-        ..10.0 => format!("{ms:.1} ms"),
-        ..1_000.0 => format!("{ms:.0} ms"),
-        ..10_000.0 => format!("{:.1} s", ms / 1e3),
-        ..120_000.0 => format!("{:.0} s", ms / 1e3),
-        ..7_200_000.0 => format!("{:.0} min", ms / 60e3),
-        _ => format!("{:.0} h", ms / 3_600e3),
-    }
-}
-
-pub fn duration(duration: Duration) -> String {
-    match duration.as_secs() {
-        seconds @ ..120 => format!("{seconds} s"),
-        _ => milliseconds(duration.as_secs_f64() * 1e3),
-    }
 }
 
 /// As in `2026-11-28 07:30:59 UTC`.
@@ -55,14 +21,11 @@ pub fn time(time: SystemTime) -> String {
 }
 
 pub fn time_of_seconds(since_epoch: f64) -> String {
-    /// The end of the year 9999, after which formatting fails.
-    const SECONDS_MAX: u64 = 253_402_300_799;
-    let time = SystemTime::UNIX_EPOCH + Duration::from_secs((since_epoch as u64).min(SECONDS_MAX));
-    humantime::format_rfc3339_seconds(time).to_string().replace('T', " ").replace('Z', " UTC")
+    readable::time((since_epoch * 1e3) as u64)
 }
 
 /// `PAY_PER_REQUEST` becomes `Pay per request`.
-pub fn words(constant: &str) -> String {
+pub fn sentence_case(constant: &str) -> String {
     let lower = constant.to_ascii_lowercase().replace('_', " ");
     let mut characters = lower.chars();
     characters
@@ -76,24 +39,15 @@ pub fn words(constant: &str) -> String {
 /// The beginning of an attribute value. A scalar is shown without its type.
 pub fn preview(value: &Value) -> String {
     let scalar = ["S", "N", "B"].into_iter().find_map(|kind| value[kind].as_str());
-    let whole = match (scalar, value["BOOL"].as_bool()) {
-        (Some(""), _) => "\"\"".to_owned(),
-        (Some(text), _) => text.to_owned(),
-        (None, Some(flag)) => flag.to_string(),
-        (None, None) => value.to_string(),
+    let full_text = match scalar {
+        Some("") => "\"\"".to_owned(),
+        Some(text) => text.to_owned(),
+        None => item_json::plain_value(value),
     };
-    match whole.char_indices().nth(PREVIEW_CHARACTERS_MAX) {
-        Some((end, _)) => format!("{}…", &whole[..end]),
-        None => whole,
+    match full_text.char_indices().nth(PREVIEW_CHARACTERS_MAX) {
+        Some((end, _)) => format!("{}…", &full_text[..end]),
+        None => full_text,
     }
-}
-
-/// An item as DynamoDB's JSON, with one attribute per line.
-pub fn item(item: &Value) -> String {
-    let attributes = item.as_object().into_iter().flatten();
-    let lines =
-        attributes.map(|(name, value)| format!("  {}: {value}", Value::from(name.as_str())));
-    format!("{{\n{}\n}}", lines.collect::<Vec<_>>().join(",\n"))
 }
 
 /// The values of a key.

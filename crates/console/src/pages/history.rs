@@ -9,7 +9,7 @@ use super::widgets::{self, Tone};
 use crate::monitor::history::events::{Change, Kind};
 use crate::monitor::history::{Metric, Scope};
 use crate::parameters::link;
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use maud::{Markup, html};
 use std::time::Instant;
 
@@ -41,30 +41,53 @@ const TABLE_CHARTS: &[Chart] = &[
     ("Size", BYTES, &[("largest replica", Metric::Size)]),
 ];
 
-pub fn node(visit: &Visit) -> Result<Page, Refusal> {
+/// A node or a table, as the series and the event log identify it.
+struct Subject<'a> {
+    scope: Scope,
+    kind: Kind,
+    name: &'a str,
+}
+
+pub fn node(visit: &PageRequest) -> Result<Page, Refusal> {
     visit.require_read()?;
-    let (id, span) = (visit.parameters.text("id"), Span::chosen(visit, Span::TEN_MINUTES));
+    let id = visit.parameters.text("id");
+    let span = Span::from_parameters(visit, Span::TEN_MINUTES);
     let member = visit.snapshot.cluster.nodes().find(|(_, node)| node.id.to_string() == id);
     let title = match member {
         Some((region, _)) => format!("Node {id} of {region}"),
         None => format!("Node {id}"),
     };
     let note = "Requests are those that this node received from clients and routers.";
-    let body =
-        content(visit, span, (Scope::Node, Kind::Node, id), NODE_CHARTS, note, member.is_some())
-            .ok_or_else(|| Refusal::not_found("The console has no history of such a node."))?;
+    let body = content(
+        visit,
+        span,
+        Subject { scope: Scope::Node, kind: Kind::Node, name: id },
+        NODE_CHARTS,
+        note,
+        member.is_some(),
+    )
+    .ok_or_else(|| Refusal::not_found("The console has no history of such a node."))?;
     Ok(Page::new(Section::Nodes, title, body).with_controls(span.tabs(visit)).live(visit, 2, &[]))
 }
 
-pub fn table(visit: &Visit) -> Result<Page, Refusal> {
+pub fn table(visit: &PageRequest) -> Result<Page, Refusal> {
     visit.require_read()?;
-    let (name, span) = (visit.parameters.text("table"), Span::chosen(visit, Span::TEN_MINUTES));
+    let name = visit.parameters.text("table");
+    let span = Span::from_parameters(visit, Span::TEN_MINUTES);
     let mut regions = visit.snapshot.region_names().into_iter();
-    let region = regions.find(|region| listing::polled(visit, region).any(|one| one == name));
+    let region =
+        regions.find(|region| listing::polled_tables(visit, region).any(|table| table == name));
     let exists = region.is_some() || visit.snapshot.is_pending();
     let note = "Requests are summed over the nodes of all regions that respond, and averaged over 30 to 60 seconds.";
-    let body = content(visit, span, (Scope::Table, Kind::Table, name), TABLE_CHARTS, note, exists)
-        .ok_or_else(|| Refusal::not_found("The console has no history of such a table."))?;
+    let body = content(
+        visit,
+        span,
+        Subject { scope: Scope::Table, kind: Kind::Table, name },
+        TABLE_CHARTS,
+        note,
+        exists,
+    )
+    .ok_or_else(|| Refusal::not_found("The console has no history of such a table."))?;
     let controls = html! {
         (span.tabs(visit))
         @if let Some(region) = region { a.button href=(link("/table", &[("region", region), ("table", name)])) { "Details" } }
@@ -73,15 +96,16 @@ pub fn table(visit: &Visit) -> Result<Page, Refusal> {
     Ok(page.with_controls(controls).live(visit, 2, &[]))
 }
 
-/// None if the subject does not exist and nothing is recorded about it.
+/// Returns `None` if the subject does not exist and has no history.
 fn content(
-    visit: &Visit,
+    visit: &PageRequest,
     span: Span,
-    (scope, kind, subject): (Scope, Kind, &str),
-    shown: &[Chart],
+    subject: Subject<'_>,
+    definitions: &[Chart],
     note: &str,
     exists: bool,
 ) -> Option<Markup> {
+    let Subject { scope, kind, name: subject } = subject;
     let is_about = |change: &Change| change.kind == kind && change.subject == subject;
     let (is_recorded, omitted, own_events) = visit.app.monitor.with_history(|history| {
         let is_recorded = history.subjects(scope).any(|name| name == subject);
@@ -95,18 +119,25 @@ fn content(
         return None;
     }
     let chart = |(title, unit, lines): Chart| {
-        charts::recent(visit, span, (title, unit), HALF, &charts::metrics(scope, subject, lines))
+        charts::recent_chart(
+            visit,
+            span,
+            title,
+            unit,
+            HALF,
+            &charts::series_by_metric(scope, subject, lines),
+        )
     };
     Some(html! {
-        (events::if_incomplete(visit))
+        (events::incomplete_history_notice(visit))
         section.card #charts data-live {
             @if !is_recorded && omitted > 0 {
-                (widgets::notice(Tone::Doubtful, html! { p {
+                (widgets::notice(Tone::Warning, html! { p {
                     "The history is full, and omits this and others, " (count(omitted as f64)) " in all. Use Prometheus for a cluster of this size."
                 } }))
             }
             p.dim { (note) " A gap means that nothing was measured. Vertical lines mark the events of regions and routers." }
-            div.halves { @for one in shown { (chart(*one)) } }
+            div.halves { @for definition in definitions { (chart(*definition)) } }
         }
         section.card #events data-live { h2 { "Events" } (events::list(visit, &own_events)) }
     })

@@ -4,13 +4,13 @@
 //!
 //! Tested by `tests/console`.
 
-use super::format::plural;
-use super::widgets::{Tone, badge, command, error, hidden, notice};
+use super::widgets::{Tone, badge, cluster_state, command, error, hidden_field, notice};
 use crate::access::credentials::Principal;
-use crate::monitor::health::{self, Verdict};
-use crate::visit::{Refusal, Visit};
+use crate::options::Source;
+use crate::visit::{PageRequest, Refusal};
 use http::StatusCode;
 use maud::{DOCTYPE, Markup, html};
+use std::path::Path;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Section {
@@ -45,7 +45,7 @@ const NAVIGATION: &[(Section, &str, &str)] = &[
 pub struct Page {
     section: Section,
     title: String,
-    /// What stands beside the title.
+    /// The controls beside the title.
     controls: Markup,
     body: Markup,
     /// The URL of the live elements, and the interval in seconds.
@@ -82,8 +82,8 @@ impl Page {
         Page { error: Some(refusal), ..self }
     }
 
-    /// Refreshes its live elements from its own URL, with `extra` fields.
-    pub fn live(self, visit: &Visit, interval_s: u8, extra: &[(&str, &str)]) -> Page {
+    /// Makes the page refresh its live elements from its own URL, with the `extra` fields added.
+    pub fn live(self, visit: &PageRequest, interval_s: u8, extra: &[(&str, &str)]) -> Page {
         Page { refresh: (visit.parameters.link_with(visit.path, extra), interval_s), ..self }
     }
 
@@ -106,7 +106,7 @@ pub fn head(title: &str) -> Markup {
     }
 }
 
-pub fn render(visit: &Visit, page: &Page) -> Markup {
+pub fn render(visit: &PageRequest, page: &Page) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -119,7 +119,7 @@ pub fn render(visit: &Visit, page: &Page) -> Markup {
                     div.title { h1 { (page.title) } div.row { (page.controls) } }
                     @if let Some(refusal) = &page.error { (error(&refusal.message)) }
                     @if let Some(job) = visit.job("done") {
-                        (notice(Tone::Good, html! { p { "Done: " (job.about.title) } (command(&job.about.command)) }))
+                        (notice(Tone::Good, html! { p { "Done: " (job.description.title) } (command(&job.description.command)) }))
                     }
                     (page.body)
                 }
@@ -128,10 +128,10 @@ pub fn render(visit: &Visit, page: &Page) -> Markup {
     }
 }
 
-fn header(visit: &Visit, current: Section) -> Markup {
+fn header(visit: &PageRequest, current: Section) -> Markup {
     html! {
         header {
-            a.brand href="/" { img src="/icon.svg" alt="" width="22" height="22"; "Meridian" }
+            a.brand href="/" { img src="/icon.svg" alt="" width="22" height="22"; span { "Meridian" small #cluster { (cluster_name(visit)) } } }
             nav aria-label="Sections" {
                 @for (section, name, href) in NAVIGATION.iter().copied() {
                     a href=(href) aria-current=[(section == current).then_some("page")] { (name) }
@@ -139,10 +139,11 @@ fn header(visit: &Visit, current: Section) -> Markup {
             }
             div.row {
                 (health_badge(visit))
+                button #menu type="button" aria-expanded="false" { "Menu" }
                 button #theme type="button" hidden { "Theme" }
                 @if let Principal::Key(id) = &visit.credentials().principal {
                     form method="post" action="/sign-out" {
-                        (hidden(&[("csrf", &visit.session.csrf_token)]))
+                        (hidden_field(&[("csrf", &visit.session.csrf_token)]))
                         button title=(id) { "Sign out" }
                     }
                 }
@@ -151,15 +152,25 @@ fn header(visit: &Visit, current: Section) -> Markup {
     }
 }
 
-pub fn health_badge(visit: &Visit) -> Markup {
-    let (verdict, report) = health::judge(&visit.snapshot);
+/// What distinguishes this cluster from others: its kind, or the place of its cluster file.
+fn cluster_name(visit: &PageRequest) -> String {
+    match &visit.app.options.source {
+        Source::Node { .. } => "development node".to_owned(),
+        Source::File(_) if visit.snapshot.cluster.control.is_some() => "playground".to_owned(),
+        Source::File(file) => {
+            let absolute = std::path::absolute(file).unwrap_or_default();
+            let directory = absolute.parent().and_then(Path::file_name).unwrap_or_default();
+            Path::new(directory).join(file.file_name().unwrap_or_default()).display().to_string()
+        }
+    }
+}
+
+pub fn health_badge(visit: &PageRequest) -> Markup {
     html! {
         a #health data-live href="/" {
-            @match verdict {
-                _ if !visit.may_read => {}
-                Verdict::Healthy => (badge(Tone::Good, "Healthy")),
-                Verdict::Checking => (badge(Tone::Neutral, "Checking")),
-                Verdict::Unhealthy => (badge(Tone::Bad, &plural(report.problems.len(), "problem"))),
+            @if visit.may_read {
+                @let (tone, label) = cluster_state(visit.health());
+                (badge(tone, &label))
             }
         }
     }

@@ -2,41 +2,38 @@
 //!
 //! Tested by `tests/console`.
 
-use super::format::{self, UNKNOWN, count, known};
+use super::format::{self, UNKNOWN, count, or_unknown};
 use super::layout::{Page, Section};
 use super::widgets::{self, Tone, badge, review_button, staleness};
 use crate::monitor::snapshot::{NodeView, Observed, Poll, Snapshot};
 use crate::parameters::link;
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use maud::{Markup, html};
 use meridian_admin::health::replicas::ReplicaMove;
 use meridian_admin::types::{FailingTask, NodeState, NodeStatus};
 use std::collections::BTreeSet;
 
-const HEADINGS: [&str; 15] = [
+const HEADINGS: [&str; 12] = [
     "Node",
     "State",
     "Addresses",
     "Zone",
-    "Version",
     "#CPU",
     "#Memory",
     "#Free disk",
     "#Clock offset",
     "#Replicas",
-    "#Size",
-    "#Leaders",
     "#Requests/s",
     "Tasks",
     "",
 ];
 
-pub fn page(visit: &Visit) -> Result<Page, Refusal> {
+pub fn page(visit: &PageRequest) -> Result<Page, Refusal> {
     visit.require_read()?;
     let snapshot = &visit.snapshot;
     let rows = html! {
         @for region in snapshot.region_names() {
-            tr.group { th colspan=(HEADINGS.len()) scope="rowgroup" { (region) (widgets::if_stale(visit, region)) } }
+            tr.group { th colspan=(HEADINGS.len()) scope="rowgroup" { (region) (widgets::stale_badge(visit, region)) } }
             @for id in ids(snapshot, region) { (row(snapshot, region, id)) }
         }
     };
@@ -66,31 +63,34 @@ fn row(snapshot: &Snapshot, region: &str, id: u64) -> Markup {
         .flat_map(|view| &view.status.nodes);
     let record = records.find(|node| node.id == id);
     let observed = snapshot.nodes.get(&id);
-    let (view, current) =
-        (observed.and_then(Observed::latest), observed.and_then(Observed::current));
+    let view = observed.and_then(Observed::latest);
+    let current = observed.and_then(Observed::current);
     let placement = snapshot
         .latest_region(region)
         .map(|view| view.placement.get(&id).copied().unwrap_or_default());
-    let (fields, name) = (id.to_string(), format!("node {id}"));
+    let id_text = id.to_string();
+    let name = format!("node {id}");
     html! {
         tr.stale[current.is_none()] data-node=(id) {
-            th scope="row" { a href=(link("/node", &[("id", &fields)])) title="Charts and events" { span.unseen { "History of node " } (id) } }
+            th scope="row" { a href=(link("/node", &[("id", &id_text)])) title="Charts and events" { span.unseen { "History of " } "node " (id) } }
             td { (state(observed, record)) }
             td { (addresses(record)) }
-            td { (record.map_or(UNKNOWN, |node| &node.zone)) }
-            td { (record.and_then(|node| node.version.as_deref()).unwrap_or(UNKNOWN)) }
-            td.number { (known(current.and_then(|view| view.cpu_percent), |percent| format!("{percent:.0} %"))) }
-            td.number { (known(current.and_then(|view| view.resident_bytes), format::bytes)) }
-            td.number { (known(view.and_then(|view| view.disk_free_bytes), format::bytes)) }
-            td.number { (known(view.and_then(|view| view.clock_ahead_ms), format::milliseconds)) }
-            td.number { (known(placement, |held| count(held.replicas as f64))) }
-            td.number { (known(placement.and_then(|held| held.bytes), |bytes| format::bytes(bytes as f64))) }
-            td.number { (known(placement, |held| count(held.leaders as f64))) }
-            td.number { (known(current.and_then(|view| view.rates.as_ref()), |rates| count(rates.all))) }
+            td { (record.map_or(UNKNOWN, |node| &node.zone)) br; small { "release " (record.and_then(|node| node.version.as_deref()).unwrap_or(UNKNOWN)) } }
+            td.number { (or_unknown(current.and_then(|view| view.cpu_percent), |percent| format!("{percent:.0} %"))) }
+            td.number { (or_unknown(current.and_then(|view| view.resident_bytes), format::bytes)) }
+            td.number { (or_unknown(view.and_then(|view| view.disk_free_bytes), format::bytes)) }
+            td.number { (or_unknown(view.and_then(|view| view.clock_ahead_ms), format::milliseconds)) }
+            td.number {
+                @if let Some(held) = placement {
+                    (count(held.replicas as f64)) @if let Some(bytes) = held.bytes { " (" (format::bytes(bytes as f64)) ")" }
+                    br; small { "leads " (count(held.leaders as f64)) }
+                } @else { (UNKNOWN) }
+            }
+            td.number { (or_unknown(current.and_then(|view| view.rates.as_ref()), |rates| count(rates.all))) }
             td { (tasks(current)) }
             td.actions {
-                @if record.is_some_and(|node| node.state == NodeState::Active) { (review_button("drain", &[("node", &fields)], "Drain", &name)) " " }
-                (review_button("remove", &[("node", &fields)], "Remove", &name))
+                @if record.is_some_and(|node| node.state == NodeState::Active) { (review_button("drain", &[("node", &id_text)], "Drain", &name)) " " }
+                (review_button("remove", &[("node", &id_text)], "Remove", &name))
             }
         }
     }
@@ -109,15 +109,17 @@ fn state(observed: Option<&Observed<NodeView>>, record: Option<&NodeStatus>) -> 
         } else {
             (Tone::Bad, "Unreachable")
         };
-        return html! { span title=[observed.error()] { (badge(tone, word)) } " " small { (staleness(observed.age())) } };
+        return html! { span title=[observed.error()] { (badge(tone, word)) } br; small { (staleness(observed.age())) } };
     };
     match (&view.unready, record) {
-        (Some(why), _) => html! { (badge(Tone::Bad, "Not ready")) small.reason { (why) } },
+        (Some(unready_reason), _) => {
+            html! { (badge(Tone::Bad, "Not ready")) small.reason { (unready_reason) } }
+        }
         (None, Some(node)) if node.short_of_disk => badge(Tone::Bad, "Low disk space"),
         (None, Some(node)) if node.wrong_clock => badge(Tone::Bad, "Wrong clock"),
         (None, Some(node)) if !node.alive => badge(Tone::Bad, "Unreachable from its peers"),
         (None, Some(node)) if node.state != NodeState::Active => {
-            badge(Tone::Doubtful, node.state.as_str())
+            badge(Tone::Warning, node.state.as_str())
         }
         (None, _) => badge(Tone::Good, "Ready"),
     }
@@ -131,7 +133,7 @@ fn tasks(view: Option<&NodeView>) -> Markup {
     let failing: u64 = tasks.tasks.iter().map(|task| task.failing).sum();
     html! {
         (count(working as f64)) " running"
-        @if failing > 0 { " " (badge(Tone::Bad, &format!("{} failing", count(failing as f64)))) }
+        @if failing > 0 { br; (badge(Tone::Bad, &format!("{} failing", count(failing as f64)))) }
     }
 }
 
@@ -140,20 +142,20 @@ fn moves(snapshot: &Snapshot) -> Markup {
     let moves: Vec<&ReplicaMove> = views.flat_map(|view| &view.moves).collect();
     let node = |id: u64| format!("node {id}");
     let rows = html! {
-        @for one in &moves {
+        @for replica_move in &moves {
             tr {
-                td.value { (one.table.as_deref().unwrap_or_default()) }
-                td { (one.partition) }
-                td { (known(one.from, node)) }
-                td { (node(one.to)) }
-                td.number { (known(one.bytes, |bytes| format::bytes(bytes as f64))) }
+                td.value { (replica_move.table.as_deref().unwrap_or_default()) }
+                td { (replica_move.partition) }
+                td { (or_unknown(replica_move.from, node)) }
+                td { (node(replica_move.to)) }
+                td.number { (or_unknown(replica_move.bytes, |bytes| format::bytes(bytes as f64))) }
             }
         }
     };
     html! {
         h2 { "Moves" }
         @if moves.is_empty() {
-            (widgets::empty("No replica is being moved or recreated."))
+            (widgets::empty_state("No replica is being moved or recreated."))
         } @else {
             (widgets::table("Moves", &["Table", "Partition", "From", "To", "#Size"], rows))
         }
@@ -178,7 +180,7 @@ fn failing_tasks(snapshot: &Snapshot) -> Markup {
     html! {
         h2 { "Failing tasks" }
         @if failing.is_empty() {
-            (widgets::empty("No background task is failing on a reachable node."))
+            (widgets::empty_state("No background task is failing on a reachable node."))
         } @else {
             (widgets::table("Failing tasks", &["Node", "Task", "Table", "#Failing for", "Last error"], rows))
         }

@@ -2,11 +2,11 @@
 //!
 //! Tested by `tests/console`.
 
-use super::format::{self, count, known, milliseconds};
+use super::format::{self, count, milliseconds, or_unknown};
 use super::layout::{Page, Section};
 use super::widgets::{self, Tone};
 use crate::parameters::link;
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use meridian_admin::calls::{self, Call};
@@ -32,27 +32,29 @@ const SLOW_HEADINGS: [&str; 10] = [
     "#Disk",
 ];
 
-/// The response of each node by its id; none after a timeout.
-async fn ask_all<R: Body>(
-    visit: &Visit<'_>,
+/// The response of each node by its id, or `None` after a timeout.
+async fn query_all<R: Body>(
+    visit: &PageRequest<'_>,
     call: &Call<R>,
 ) -> Vec<(u64, Option<Result<R, CallError>>)> {
-    let mut questions = Vec::new();
+    let mut queries = Vec::new();
     for region in visit.snapshot.region_names() {
         for node in visit.snapshot.nodes_of(region) {
-            let (id, client) = (node.id, visit.credentials().admin(&node.admin));
-            questions.push(async move {
+            let id = node.id;
+            let client = visit.credentials().admin(&node.admin);
+            queries.push(async move {
                 (id, tokio::time::timeout(TIMEOUT, client.send(call)).await.ok())
             });
         }
     }
-    join_all(questions).await
+    join_all(queries).await
 }
 
-pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
+pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
     visit.require_read()?;
-    let (mut nodes, mut missing) = (Vec::new(), Vec::new());
-    for (id, response) in ask_all(visit, &calls::top()).await {
+    let mut nodes = Vec::new();
+    let mut missing = Vec::new();
+    for (id, response) in query_all(visit, &calls::top()).await {
         match response {
             Some(Ok(top)) => nodes.push(top),
             Some(Err(_)) | None => missing.push(id.to_string()),
@@ -62,7 +64,7 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
         section.card #latency data-live {
             h2 { "Latency by table" }
             @if !missing.is_empty() {
-                (widgets::notice(Tone::Doubtful, html! { "These nodes are not included, because they did not respond or run a release older than 0.4.0: " (missing.join(", ")) "." }))
+                (widgets::notice(Tone::Warning, html! { "These nodes are not included, because they did not respond or run a release older than 0.4.0: " (missing.join(", ")) "." }))
             }
             (tables(&nodes))
         }
@@ -75,7 +77,7 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
 fn tables(nodes: &[Top]) -> Markup {
     let rows = top::tables(nodes);
     if rows.is_empty() {
-        return widgets::empty("There are no recent item requests.");
+        return widgets::empty_state("There are no recent item requests.");
     }
     let rows = html! {
         @for row in rows.iter().take(TABLE_ROWS_MAX) {
@@ -97,7 +99,7 @@ fn tables(nodes: &[Top]) -> Markup {
 fn slow_requests(nodes: &[Top]) -> Markup {
     let slow = top::slow_requests(nodes, None);
     if slow.is_empty() {
-        return widgets::empty("No slow requests have been recorded.");
+        return widgets::empty_state("No slow requests have been recorded.");
     }
     widgets::table(
         "Slow requests",
@@ -112,7 +114,7 @@ fn slow_row(slow: &SlowRequest) -> Markup {
             td { (format::time(UNIX_EPOCH + Duration::from_millis(slow.at_ms))) }
             td title={ "Request " (slow.request_id) } { (slow.operation) @if let Some(error) = &slow.error { small.reason { (error) } } }
             td.value { (slow.table) }
-            td { (known(slow.partition, |id| id.to_string())) }
+            td { (or_unknown(slow.partition, |id| id.to_string())) }
             td { (slow.node) @if let Some(other) = slow.served_by.filter(|it| *it != slow.node) { " to " (other) } }
             @for ms in [slow.total_ms, slow.queued_ms, slow.forwarded_ms, slow.raft_ms, slow.disk_ms] { td.number { (milliseconds(ms)) } }
         }
@@ -123,11 +125,11 @@ fn name_of(subject: &InsightsSubject) -> String {
     subject.index.iter().fold(subject.table.clone(), |table, index| format!("{table}/{index}"))
 }
 
-/// Only links, because each reading of keys enters the audit log.
+/// Shows only links, because the audit log records each reading of hot keys.
 fn insights(nodes: &[Top]) -> Markup {
     let subjects = top::insights(nodes);
     if subjects.is_empty() {
-        return widgets::empty(
+        return widgets::empty_state(
             "Keys are counted for tables with Contributor Insights. Enable it with UpdateContributorInsights.",
         );
     }
@@ -141,14 +143,15 @@ fn insights(nodes: &[Top]) -> Markup {
     }
 }
 
-pub async fn keys(visit: &Visit<'_>) -> Result<Page, Refusal> {
+pub async fn keys(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
     visit.require_read()?;
     let index = Some(visit.parameters.text("index").to_owned()).filter(|name| !name.is_empty());
     let subject =
         InsightsSubject { table: visit.parameters.text("table").to_owned(), index: index.clone() };
-    let (mut nodes, mut refusal) = (Vec::new(), Refusal::not_found("No node responded."));
+    let mut nodes = Vec::new();
+    let mut refusal = Refusal::not_found("No node responded.");
     for (_, response) in
-        ask_all(visit, &calls::hot_keys(&subject.table, &HotKeysQuery { index })).await
+        query_all(visit, &calls::hot_keys(&subject.table, &HotKeysQuery { index })).await
     {
         match response {
             Some(Ok(keys)) => nodes.push(keys),
@@ -166,7 +169,7 @@ pub async fn keys(visit: &Visit<'_>) -> Result<Page, Refusal> {
     let body = html! {
         section.card #keys {
             p.dim { "The last 30 to 60 seconds. A row without a sort key counts all items and queries of its partition key." }
-            @if rows.is_empty() { (widgets::empty("No key accesses have been recorded recently.")) } @else {
+            @if rows.is_empty() { (widgets::empty_state("No key accesses have been recorded recently.")) } @else {
                 (widgets::table("Hot keys", &["Key", "Region", "#Accesses/s", "#Throttled"], html! {
                     @for row in &rows {
                         tr {

@@ -1,7 +1,7 @@
 //! The sign-in page.
 
 use super::layout::head;
-use super::widgets::{self, hidden};
+use super::widgets::{self, hidden_field};
 use maud::{DOCTYPE, Markup, html};
 
 pub fn page(csrf_token: &str, has_token: bool, error: Option<&str>) -> Markup {
@@ -13,7 +13,7 @@ pub fn page(csrf_token: &str, has_token: bool, error: Option<&str>) -> Markup {
                 h1.brand { img src="/icon.svg" alt="" width="28" height="28"; "Sign in to Meridian" }
                 @if let Some(error) = error { (widgets::error(error)) }
                 form.card.stack method="post" action="/sign-in" {
-                    (hidden(&[("csrf", csrf_token)]))
+                    (hidden_field(&[("csrf", csrf_token)]))
                     label { "Access key id" input name="key_id" required autofocus autocomplete="username" spellcheck="false"; }
                     label { "Secret access key" input name="secret" type="password" required autocomplete="current-password"; }
                     label { "Session token, for a temporary key" input name="session_token" type="password" autocomplete="off"; }

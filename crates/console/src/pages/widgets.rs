@@ -7,19 +7,22 @@
 //! Tested by `tests/console`.
 
 use super::format;
-use crate::monitor::snapshot::Snapshot;
+use crate::monitor::health::{Health, Verdict};
 use crate::parameters::link;
-use crate::visit::Visit;
+use crate::visit::PageRequest;
 use maud::{Markup, html};
+use meridian_admin::health::summary::{ClusterCondition, RegionCondition};
 use std::time::Duration;
 
 /// The rows of one page of a list.
 const PAGE_ROWS: usize = 25;
+/// The rest of a longer argument, such as an item, wraps like ordinary text.
+const WORDS_MAX: usize = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tone {
     Good,
-    Doubtful,
+    Warning,
     Bad,
     Neutral,
 }
@@ -28,7 +31,7 @@ impl Tone {
     pub fn class(self) -> &'static str {
         match self {
             Tone::Good => "good",
-            Tone::Doubtful => "doubtful",
+            Tone::Warning => "doubtful",
             Tone::Bad => "bad",
             Tone::Neutral => "neutral",
         }
@@ -37,7 +40,7 @@ impl Tone {
     pub fn symbol(self) -> &'static str {
         match self {
             Tone::Good => "✓",
-            Tone::Doubtful => "▲",
+            Tone::Warning => "▲",
             Tone::Bad => "✕",
             Tone::Neutral => "○",
         }
@@ -50,37 +53,51 @@ pub fn badge(tone: Tone, text: &str) -> Markup {
 
 /// The status of a table, an index, a replica or a backup.
 pub fn status_badge(status: &str) -> Markup {
-    let text = format::words(status);
+    let text = format::sentence_case(status);
     let tone = match text.as_str() {
         "Active" | "Available" => Tone::Good,
-        "Creating" | "Updating" | "Deleting" => Tone::Doubtful,
+        "Creating" | "Updating" | "Deleting" => Tone::Warning,
         _ => Tone::Bad,
     };
     badge(tone, &text)
 }
 
-/// The state of a region, in one word if it is well.
-pub fn region_state(snapshot: &Snapshot, name: &str) -> (Tone, String) {
-    let recorded = snapshot.region_state(name).unwrap_or("Active");
-    let is_whole = snapshot.ready_nodes(name).len() == snapshot.nodes_of(name).len();
-    match (snapshot.is_down(name), snapshot.region(name), recorded) {
-        (true, _, "Active") => (Tone::Bad, "Down".to_owned()),
-        (true, _, state) => (Tone::Bad, format!("Down, {state}")),
-        (false, None, _) => (Tone::Neutral, "Unknown".to_owned()),
-        (false, Some(view), "Active") if is_whole && view.findings.problems.is_empty() => {
-            (Tone::Good, "Active".to_owned())
-        }
-        (false, Some(_), "Active") => (Tone::Doubtful, "Degraded".to_owned()),
-        (false, Some(_), state) => (Tone::Doubtful, state.to_owned()),
+/// The tone and the label of the cluster's state.
+pub fn cluster_state(health: &Health) -> (Tone, String) {
+    let problems = format::plural(health.report.problems.len(), "problem");
+    match (health.verdict, health.summary.condition) {
+        (Verdict::Checking, _) => (Tone::Neutral, "Checking".to_owned()),
+        (_, ClusterCondition::Healthy) => (Tone::Good, "Healthy".to_owned()),
+        (_, ClusterCondition::NeedsAttention) => (Tone::Warning, "Needs attention".to_owned()),
+        (_, ClusterCondition::Uninitialized) => (Tone::Warning, "Not initialized".to_owned()),
+        (_, ClusterCondition::Unhealthy) => (Tone::Bad, problems),
+        (_, ClusterCondition::Outage) => (Tone::Bad, "Outage".to_owned()),
     }
+}
+
+/// The tone and the label of a region's state.
+pub fn region_state(visit: &PageRequest, name: &str) -> (Tone, String) {
+    let line = visit.health().region(name);
+    let condition = line.map_or(RegionCondition::Unchecked, |line| line.condition);
+    let tone = match condition {
+        // No region has reported, or the other regions have not noticed the failure yet.
+        RegionCondition::Unchecked if visit.snapshot.is_down(name) => {
+            return (Tone::Bad, "Not responding".to_owned());
+        }
+        RegionCondition::Unchecked => Tone::Neutral,
+        RegionCondition::Down | RegionCondition::Degraded => Tone::Bad,
+        _ if condition.is_normal() => Tone::Good,
+        _ => Tone::Warning,
+    };
+    (tone, format::sentence_case(condition.label()))
 }
 
 pub fn staleness(age: Option<Duration>) -> String {
     age.map_or("no data".to_owned(), |age| format!("stale, {} old", format::duration(age)))
 }
 
-/// Marks what a region has reported, unless that is current.
-pub fn if_stale(visit: &Visit, region: &str) -> Markup {
+/// A badge that marks a region's data as stale, unless it is current.
+pub fn stale_badge(visit: &PageRequest, region: &str) -> Markup {
     let age = visit.snapshot.regions.get(region).and_then(|observed| observed.age());
     html! { @if visit.snapshot.region(region).is_none() { " " (badge(Tone::Neutral, &staleness(age))) } }
 }
@@ -98,15 +115,42 @@ pub fn error(message: &str) -> Markup {
     notice(Tone::Bad, html! { p { (message) } })
 }
 
-pub fn empty(message: &str) -> Markup {
+pub fn empty_state(message: &str) -> Markup {
     html! { p.empty { (message) } }
 }
 
-pub fn command(line: &str) -> Markup {
-    html! { pre.command tabindex="0" aria-label="Command line" { code { (line) } } }
+/// The words of a command line, which stay whole where the line wraps. A flag stays with its value.
+fn code(line: &str) -> Markup {
+    let words = |part: &str| {
+        html! {
+            @for (index, word) in part.splitn(WORDS_MAX, ' ').enumerate() { @if index > 0 { " " } span { (word) } }
+        }
+    };
+    html! {
+        code.words {
+            @for (index, part) in line.trim_end().split(" --").enumerate() {
+                @if index == 0 { (words(part)) } @else { " " span { (words(&format!("--{part}"))) } }
+            }
+        }
+    }
 }
 
-/// A table that scrolls in a narrow window. A heading that begins with `#` is that of a column of numbers.
+/// A message of the cluster, in which backticks enclose commands.
+pub fn message(text: &str) -> Markup {
+    html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { (code(part)) } @else { (part) } } }
+}
+
+/// A command line with a button that copies it.
+pub fn command(line: &str) -> Markup {
+    html! {
+        div.copyable {
+            pre.command tabindex="0" aria-label="Command line" { (code(line)) }
+            button.copy type="button" aria-label="Copy the command" { "Copy" }
+        }
+    }
+}
+
+/// A table, whose cells the script stacks if they do not fit side by side. A heading that begins with `#` is that of a column of numbers.
 pub fn table(label: &str, headings: &[&str], rows: Markup) -> Markup {
     html! {
         div.scroll tabindex="0" role="region" aria-label=(label) {
@@ -120,20 +164,20 @@ pub fn table(label: &str, headings: &[&str], rows: Markup) -> Markup {
     }
 }
 
-pub fn hidden(fields: &[(&str, &str)]) -> Markup {
+pub fn hidden_field(fields: &[(&str, &str)]) -> Markup {
     html! { @for (name, value) in fields { input type="hidden" name=(name) value=(value); } }
 }
 
 /// A form that performs an action.
 pub fn action_form(
-    visit: &Visit,
+    visit: &PageRequest,
     action: &str,
     fields: &[(&str, &str)],
     content: Markup,
 ) -> Markup {
     html! {
         form method="post" action={ "/do/" (action) } {
-            (hidden(&[("csrf", &visit.session.csrf_token)])) (hidden(fields)) (content)
+            (hidden_field(&[("csrf", &visit.session.csrf_token)])) (hidden_field(fields)) (content)
         }
     }
 }
@@ -141,11 +185,11 @@ pub fn action_form(
 /// A button that leads to the page on which an action is reviewed.
 pub fn review_button(action: &str, fields: &[(&str, &str)], label: &str, subject: &str) -> Markup {
     html! {
-        a.button href=(link(&format!("/review/{action}"), fields)) { (label) span.unseen { " " (subject) } }
+        a.button href=(link(&format!("/review/{action}"), fields)) { (label) @if !subject.is_empty() { span.unseen { " " (subject) } } }
     }
 }
 
-/// Links of which one is current; each is its text, its target and whether it is the current one.
+/// Renders tabs. Each link consists of its text, its target, and whether it is the current tab.
 pub fn tabs(label: &str, links: impl IntoIterator<Item = (String, String, bool)>) -> Markup {
     html! {
         nav.tabs aria-label=(label) {
@@ -154,8 +198,13 @@ pub fn tabs(label: &str, links: impl IntoIterator<Item = (String, String, bool)>
     }
 }
 
-/// Shows the page at `path` for another region.
-pub fn region_tabs(visit: &Visit, path: &str, current: &str, fields: &[(&str, &str)]) -> Markup {
+/// Tabs that link to the page at `path` for each region.
+pub fn region_tabs(
+    visit: &PageRequest,
+    path: &str,
+    current: &str,
+    fields: &[(&str, &str)],
+) -> Markup {
     let names = visit.snapshot.region_names();
     let tab = |name: &&str| {
         let text = if visit.snapshot.is_down(name) {
@@ -169,15 +218,16 @@ pub fn region_tabs(visit: &Visit, path: &str, current: &str, fields: &[(&str, &s
 }
 
 /// The rows that the parameter `page` selects, and the links to the other pages.
-pub fn paged<'r, T>(visit: &Visit, rows: &'r [T]) -> (&'r [T], Markup) {
+pub fn paginate<'r, T>(visit: &PageRequest, rows: &'r [T]) -> (&'r [T], Markup) {
     let pages = rows.len().div_ceil(PAGE_ROWS).max(1);
     let page = visit.parameters.text("page").parse::<usize>().unwrap_or(1).clamp(1, pages);
-    let to = |page: usize| visit.parameters.link_with(visit.path, &[("page", &page.to_string())]);
+    let page_link =
+        |page: usize| visit.parameters.link_with(visit.path, &[("page", &page.to_string())]);
     let links = html! {
         @if pages > 1 {
             nav.row aria-label="Pages" {
-                @if page > 1 { a.button href=(to(page - 1)) { "Previous page" } }
-                @if page < pages { a.button href=(to(page + 1)) { "Next page" } }
+                @if page > 1 { a.button href=(page_link(page - 1)) { "Previous page" } }
+                @if page < pages { a.button href=(page_link(page + 1)) { "Next page" } }
                 span.dim { "Page " (page) " of " (pages) }
             }
         }

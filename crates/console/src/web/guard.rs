@@ -8,9 +8,9 @@ use std::net::IpAddr;
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
-/// A drill report has an inline style sheet, and gets an origin of its own.
-pub const REPORT_POLICY: &str =
-    "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; sandbox";
+/// A report has an inline style sheet, and may neither run scripts nor submit forms. It keeps the console's origin,
+/// because its link back would otherwise not carry the session's cookie.
+pub const REPORT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; sandbox allow-same-origin";
 
 /// Whether `Host` names this console, which defeats DNS rebinding. Any port is accepted, because a tunnel changes it.
 pub fn is_own_host(headers: &HeaderMap, address: IpAddr, names: &[String]) -> bool {
@@ -30,27 +30,29 @@ pub fn is_behind_tls_proxy(headers: &HeaderMap, names: &[String]) -> bool {
     let is_named =
         |given: Authority| names.iter().any(|name| name.eq_ignore_ascii_case(given.host()));
     authority(headers).is_some_and(is_named)
-        && (text(headers, "x-forwarded-proto") == Some("https")
-            || text(headers, "origin").is_some_and(|origin| origin.starts_with("https://")))
+        && (header_text(headers, "x-forwarded-proto") == Some("https")
+            || header_text(headers, "origin").is_some_and(|origin| origin.starts_with("https://")))
 }
 
 fn authority(headers: &HeaderMap) -> Option<Authority> {
-    text(headers, header::HOST.as_str()).filter(|host| !host.contains('@'))?.parse().ok()
+    header_text(headers, header::HOST.as_str()).filter(|host| !host.contains('@'))?.parse().ok()
 }
 
-/// False if the browser says that another origin sent the request. Clients that say nothing still need the CSRF token.
+/// False if the browser reports that another origin sent the request. Clients that report nothing still need the CSRF
+/// token.
 pub fn is_same_origin(headers: &HeaderMap, scheme: &str) -> bool {
-    let own = format!("{scheme}://{}", text(headers, header::HOST.as_str()).unwrap_or_default());
+    let own_origin =
+        format!("{scheme}://{}", header_text(headers, header::HOST.as_str()).unwrap_or_default());
     headers
         .get(header::ORIGIN)
-        .is_none_or(|origin| origin.as_bytes().eq_ignore_ascii_case(own.as_bytes()))
+        .is_none_or(|origin| origin.as_bytes().eq_ignore_ascii_case(own_origin.as_bytes()))
         && headers.get("sec-fetch-site").is_none_or(|site| site == "same-origin")
 }
 
 /// Whether another site embeds or fetches the resource, as opposed to linking to it.
 pub fn is_embedded(headers: &HeaderMap) -> bool {
-    matches!(text(headers, "sec-fetch-site"), Some("cross-site" | "same-site"))
-        && text(headers, "sec-fetch-dest") != Some("document")
+    matches!(header_text(headers, "sec-fetch-site"), Some("cross-site" | "same-site"))
+        && header_text(headers, "sec-fetch-dest") != Some("document")
 }
 
 pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -60,12 +62,12 @@ pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
         .find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
 /// Adds the headers that are not set yet.
-pub fn protect(headers: &mut HeaderMap) {
+pub fn add_security_headers(headers: &mut HeaderMap) {
     for (name, value) in [
         ("content-security-policy", POLICY),
         ("x-content-type-options", "nosniff"),

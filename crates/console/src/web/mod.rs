@@ -1,4 +1,4 @@
-//! The HTTP front of the console: checks each request, and signs browsers in and out.
+//! The HTTP entry point of the console, which checks each request and signs browsers in and out.
 //!
 //! # Invariants
 //!
@@ -18,17 +18,17 @@ use crate::access::sessions::Session;
 use crate::app::App;
 use crate::pages::sign_in;
 use crate::parameters::Parameters;
-use crate::visit::Visit;
+use crate::visit::PageRequest;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use hyper::body::Incoming;
 use meridian_client::AccessKey;
-use meridian_server::admin::same;
-use meridian_server::answers::{read_body, text};
-use meridian_server::listener::{Answer, Caller, HttpResponse, Standing};
+use meridian_server::listener::{Caller, ConnectionAuth, HttpHandler, HttpResponse};
+use meridian_server::responses::{read_body, text};
 use response::{html, redirect};
 use std::sync::Arc;
 use std::time::Duration;
+use subtle::ConstantTimeEq;
 
 /// Largest form. An item of 400 KB grows by its JSON syntax and the form's encoding.
 const FORM_BYTES_MAX: usize = 16 << 20;
@@ -37,26 +37,31 @@ const FORM_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Site(pub Arc<App>);
 
-impl Answer for Site {
+impl HttpHandler for Site {
     async fn answer(
         &self,
         request: Request<Incoming>,
         _: Caller,
-        standing: &Standing,
+        connection_auth: &ConnectionAuth,
     ) -> HttpResponse {
-        let mut response = Box::pin(self.handle(request, standing)).await;
-        guard::protect(response.headers_mut());
+        let mut response = Box::pin(self.handle(request, connection_auth)).await;
+        guard::add_security_headers(response.headers_mut());
         response
     }
 
-    fn panicked(&self) -> HttpResponse {
+    fn panic_response(&self) -> HttpResponse {
         text(StatusCode::INTERNAL_SERVER_ERROR, "The request panicked. See the console's log.")
     }
 }
 
 impl Site {
-    async fn handle(&self, request: Request<Incoming>, standing: &Standing) -> HttpResponse {
-        let (app, (head, body)) = (&*self.0, request.into_parts());
+    async fn handle(
+        &self,
+        request: Request<Incoming>,
+        connection_auth: &ConnectionAuth,
+    ) -> HttpResponse {
+        let app = &*self.0;
+        let (head, body) = request.into_parts();
         if !guard::is_own_host(&head.headers, app.address.ip(), &app.options.hosts) {
             let message =
                 "This host name is not allowed. To allow it, start the console with --host.";
@@ -77,7 +82,7 @@ impl Site {
         let cookie = guard::cookie(&head.headers, &self.cookie_name());
         let session = app.sessions.find(cookie, &app.monitor.cluster()).await;
         if session.is_some() {
-            standing.become_known();
+            connection_auth.mark_authenticated();
         }
         if is_post { self.post(&head, body, session).await } else { self.get(&head, session).await }
     }
@@ -86,7 +91,7 @@ impl Site {
         let query = Parameters::parse(head.uri.query().unwrap_or_default().as_bytes());
         if let Some(token) = query.get("token") {
             return match (self.0.sessions.redeem_token(token), session) {
-                (Some(owner), _) => self.enter(head, &owner.id),
+                (Some(owner), _) => self.set_cookie_and_redirect(head, &owner.id),
                 (None, Some(_)) => redirect("/"),
                 (None, None) => {
                     self.sign_in_page(Some("This token is invalid or has already been used."))
@@ -95,7 +100,8 @@ impl Site {
         }
         match session {
             Some(session) if head.uri.path() != "/sign-in" => {
-                routes::get(&Visit::begin(&self.0, session, head.uri.path(), query).await).await
+                routes::get(&PageRequest::begin(&self.0, session, head.uri.path(), query).await)
+                    .await
             }
             _ => self.sign_in_page(None),
         }
@@ -124,7 +130,7 @@ impl Site {
             );
         };
         let form = Parameters::parse(&bytes);
-        if !same(form.text("csrf").as_bytes(), expected.as_bytes()) {
+        if !bool::from(form.text("csrf").as_bytes().ct_eq(expected.as_bytes())) {
             return text(
                 StatusCode::FORBIDDEN,
                 "Nothing was changed, because the form has expired. Reload its page.",
@@ -134,17 +140,29 @@ impl Site {
             None => self.sign_in(head, &form).await,
             Some(session) if path == "/sign-out" => {
                 self.0.sessions.close(&session);
-                self.enter(head, "")
+                self.set_cookie_and_redirect(head, "")
             }
-            Some(session) => routes::post(&Visit::begin(&self.0, session, path, form).await).await,
+            Some(session) => {
+                routes::post(&PageRequest::begin(&self.0, session, path, form).await).await
+            }
         }
     }
 
     async fn sign_in(&self, head: &Parts, form: &Parameters) -> HttpResponse {
+        // A cluster that accepts unsigned requests cannot tell a real access key from an invented one.
+        if self.0.address.ip().is_loopback()
+            && self.0.options.public_host().is_some()
+            && let Err(error) = probes::all_require_keys(&self.0.monitor.cluster()).await
+        {
+            return self.sign_in_page(Some(&format!(
+                "Open the single-use URL that the console printed when it started. You can sign in with an \
+                 access key only if the cluster requires access keys: {error}."
+            )));
+        }
         let field = |name| form.text(name).trim().to_owned();
         let token = Some(field("session_token")).filter(|token| !token.is_empty());
         let key = AccessKey { id: field("key_id"), secret: field("secret"), token };
-        // Anything else could not be sent in a header.
+        // Other characters could not be sent in a header.
         let is_printable = key
             .token
             .iter()
@@ -157,7 +175,9 @@ impl Site {
             false => Some(false),
         };
         match is_authentic {
-            Some(true) => self.enter(head, &self.0.sessions.open(Arc::new(credentials)).id),
+            Some(true) => {
+                self.set_cookie_and_redirect(head, &self.0.sessions.open(Arc::new(credentials)).id)
+            }
             Some(false) => self.sign_in_page(Some("The cluster does not accept this access key.")),
             None => self
                 .sign_in_page(Some("Cannot verify the access key, because no node is responding.")),
@@ -185,8 +205,8 @@ impl Site {
         format!("{prefix}meridian-console-{}", self.0.address.port())
     }
 
-    /// Sets the session cookie and goes to the overview.
-    fn enter(&self, head: &Parts, session_id: &str) -> HttpResponse {
+    /// Sets the session cookie and redirects to the overview.
+    fn set_cookie_and_redirect(&self, head: &Parts, session_id: &str) -> HttpResponse {
         let secure = if self.scheme(head) == "https" { "; Secure" } else { "" };
         let cookie = format!(
             "{}={session_id}; Path=/; HttpOnly; SameSite=Strict{secure}",

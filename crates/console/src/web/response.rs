@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
 use meridian_drill::report::chart;
-use meridian_server::answers::answer;
 use meridian_server::listener::HttpResponse;
+use meridian_server::responses::answer;
 
 pub fn html(status: StatusCode, body: impl Into<Bytes>) -> HttpResponse {
     answer(status, "text/html; charset=utf-8", body)

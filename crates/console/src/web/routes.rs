@@ -4,12 +4,15 @@ use super::guard::REPORT_POLICY;
 use super::response::{html, redirect};
 use crate::pages::layout::{self, Page};
 use crate::pages::{self, backups, drills, items, tables};
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use crate::{actions, reports};
 use http::{HeaderValue, StatusCode, header};
 use meridian_server::listener::HttpResponse;
 
-pub async fn get(visit: &Visit<'_>) -> HttpResponse {
+/// Replaces the opening tag of a report's body.
+const REPORT_BODY: &str = r#"<body><p><a href="/drills">← Back to the console</a></p>"#;
+
+pub async fn get(visit: &PageRequest<'_>) -> HttpResponse {
     let page = match visit.path {
         "/" if !visit.may_read => return redirect("/tables"),
         "/" => pages::overview::page(visit),
@@ -33,7 +36,7 @@ pub async fn get(visit: &Visit<'_>) -> HttpResponse {
         "/backups" => backups::page(visit).await,
         "/backups/new" => backups::forms::create(visit),
         "/backups/restore" => backups::forms::restore(visit).await,
-        "/backups/rewind" => backups::rewind::form(visit),
+        "/backups/rewind" => backups::rewind::form(visit).await,
         "/drills" => drills::page(visit).await,
         "/job" => drills::job::page(visit),
         "/runbook" => pages::runbook::page(visit.parameters.text("name")),
@@ -49,12 +52,14 @@ pub async fn get(visit: &Visit<'_>) -> HttpResponse {
     respond(visit, page)
 }
 
-/// The CSRF token has been checked.
-pub async fn post(visit: &Visit<'_>) -> HttpResponse {
+/// Handles a submitted form. The caller has checked the CSRF token.
+pub async fn post(visit: &PageRequest<'_>) -> HttpResponse {
     let action = visit.path.strip_prefix("/do/").unwrap_or_default();
     let performed = match action {
         "statement" => return respond(visit, items::partiql::run(visit).await),
         "stop-drill" => actions::stop_drill(visit).await,
+        "start-sample" => actions::start_sample(visit).await,
+        "stop-sample" => actions::stop_sample(visit),
         _ => async { actions::perform(visit, &actions::plan(visit, action).await?).await }.await,
     };
     let refusal = match performed {
@@ -64,9 +69,9 @@ pub async fn post(visit: &Visit<'_>) -> HttpResponse {
     // The form is shown again with what the user entered.
     let form = match action {
         "create-table" => tables::create_form(visit),
-        "save-item" => items::editor::submitted(visit),
+        "save-item" => items::editor::submitted_form(visit),
         "create-backup" => backups::forms::create(visit),
-        "preview-rewind" => backups::rewind::form(visit),
+        "preview-rewind" => backups::rewind::form(visit).await,
         "restore" => backups::forms::restore(visit).await,
         _ => pages::review::page(visit, action).await,
     };
@@ -77,21 +82,19 @@ pub async fn post(visit: &Visit<'_>) -> HttpResponse {
     respond(visit, page)
 }
 
-fn respond(visit: &Visit, page: Result<Page, Refusal>) -> HttpResponse {
+fn respond(visit: &PageRequest, page: Result<Page, Refusal>) -> HttpResponse {
     let page = page.unwrap_or_else(Page::of_refusal);
     html(page.status(), layout::render(visit, &page).into_string())
 }
 
-async fn report(visit: &Visit<'_>) -> Result<HttpResponse, Refusal> {
+async fn report(visit: &PageRequest<'_>) -> Result<HttpResponse, Refusal> {
     visit.require_read()?;
-    let (root, name) =
-        (visit.app.options.reports.clone(), visit.parameters.text("name").to_owned());
+    let root = visit.app.options.reports.clone();
+    let name = visit.parameters.text("name").to_owned();
     let content =
         tokio::task::spawn_blocking(move || reports::html(&root, &name)).await.ok().flatten();
-    let mut response = html(
-        StatusCode::OK,
-        content.ok_or_else(|| Refusal::not_found("There is no such report."))?,
-    );
+    let content = content.ok_or_else(|| Refusal::not_found("There is no such report."))?;
+    let mut response = html(StatusCode::OK, content.replacen("<body>", REPORT_BODY, 1));
     response
         .headers_mut()
         .insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(REPORT_POLICY));

@@ -12,8 +12,8 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 
-pub use coverage::Gap;
-pub use planning::{DueTest, Overdue, Planning, Protection};
+pub use coverage::CoverageProblem;
+pub use planning::{DueTest, Overdue, Planning, Protection, RequiredRecovery};
 pub use retention::Retention;
 pub use schedule::{InvalidSchedule, Schedule};
 
@@ -32,7 +32,7 @@ pub struct PlanSettings {
     pub tags: BTreeMap<String, String>,
     /// Patterns of names that are never selected.
     pub exclude: Vec<String>,
-    /// The shortest window of point-in-time recovery that the tables get.
+    /// The minimum window of point-in-time recovery for the selected tables.
     pub recovery_days: Option<u32>,
     pub schedules: Vec<Schedule>,
     pub retention: Retention,
@@ -43,7 +43,7 @@ pub struct PlanSettings {
     pub expires_copies: bool,
     pub restore_test: Option<Schedule>,
     pub overdue_after_ms: u64,
-    /// The names of removed plans whose backups its retention covers. Requires `Feature::PlanAdoption`.
+    /// The names of removed plans to whose backups this plan's retention applies. Requires `Feature::PlanAdoption`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted: Vec<String>,
     /// A paused plan changes nothing, but its backups still become overdue. Requires `Feature::VaultRecovery`.
@@ -57,34 +57,34 @@ pub struct Plan {
     pub id: u64,
     /// Increases with every change of the settings.
     pub version: u64,
-    /// Since when it has its schedules, ms since the Unix epoch. Earlier times are not made up.
+    /// When the schedules last changed, ms since the Unix epoch. Runs scheduled before then are never started.
     pub since_ms: u64,
     pub settings: PlanSettings,
     #[serde(with = "stored::id_map")]
     pub global_tables: BTreeMap<TableId, GlobalRuns>,
 }
 
-/// What the regions of a global table know of each other's part in a plan.
+/// The state of a plan that the regions of a global table share.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GlobalRuns {
     /// Tags are local to a region, and those of one region select the table in all.
     pub tagged_in: BTreeSet<String>,
     /// The scheduled time of the last complete backup in any region.
     pub completed_ms: u64,
-    /// The region that receives the table's writes, and when it last said so. This and the next field require
+    /// The region that receives the table's writes, and when it last reported that. This and the next field require
     /// `Feature::BackupCurrency`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writer: Option<(String, u64)>,
-    /// The region that completed that backup, and what it holds.
+    /// The region that completed the last backup, and a summary of its backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub holder: Option<(String, Holding)>,
+    pub holder: Option<(String, BackupSummary)>,
 }
 
 /// The backups that a region has taken since it became responsible for a table. They supersede those of other regions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holding {
+pub struct BackupSummary {
     pub backups: u32,
-    /// How many hours, days, weeks, months and years have one of them.
+    /// The number of hours, days, weeks, months and years that contain one of these backups.
     #[serde(default)]
     pub periods: [u32; 5],
     /// Whether one of them is in the plan's vault.
@@ -94,7 +94,7 @@ pub struct Holding {
 }
 
 impl Plan {
-    /// The plan that results from applying settings. `id` and `at_ms` count only where the old one has none.
+    /// The plan that results from applying settings. `id` is used only for a new plan, and `at_ms` only for new schedules.
     pub fn replacing(old: Option<&Plan>, settings: PlanSettings, id: u64, at_ms: u64) -> Plan {
         let mut global_tables = old.map(|old| old.global_tables.clone()).unwrap_or_default();
         if old.is_some_and(|old| old.settings.tags != settings.tags) {
@@ -112,8 +112,8 @@ impl Plan {
 }
 
 impl PlanSettings {
-    /// Whether backups may expire that the previous settings kept, or that no plan covered.
-    pub fn keeps_less_than(&self, old: Option<&PlanSettings>) -> bool {
+    /// Whether these settings may expire backups that the `old` settings kept, or that belonged to no plan.
+    pub fn retains_less_than(&self, old: Option<&PlanSettings>) -> bool {
         old.is_some_and(|old| self.retention.is_shorter_than(&old.retention))
             || self.adopted.iter().any(|name| old.is_none_or(|old| !old.adopted.contains(name)))
     }

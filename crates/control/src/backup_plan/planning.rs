@@ -1,22 +1,24 @@
-//! Derives from the control states and the time what the backup plans ask of one region.
+//! Derives a region's work for the backup plans from the control states and the current time.
 //!
 //! # Invariants
 //!
-//! - Only the latest scheduled time is ever due, so any number of missed runs is made up by one.
-//! - Only backups that an existing plan made or adopted expire, and never the newest available one of a table, the
+//! - Only the latest scheduled time is ever due, so a single run replaces any number of missed runs.
+//! - Only backups that an existing plan created or adopted expire, and never the newest available one of a table, the
 //!   newest one with a copy in the plan's vault, or the newest one that passed a restore test. Later backups and
 //!   copies of another region count too.
-//! - A backup that follows a missed run expires nothing, because a clock that jumped ahead produces the same.
+//! - A backup that follows a missed run expires nothing, because a forward clock step also looks like a missed run.
 //!
 //! Tested by `backup_plan/tests`.
 
+mod due_backups;
+
 use super::Plan;
 use super::Retention;
-use super::{GlobalRuns, Holding};
+use super::{BackupSummary, GlobalRuns};
 use crate::feature_level::Feature;
 use crate::global::{GlobalState, PlanCommand, RegionRecord, RegionStatus, TableReport};
 use crate::region::{
-    BackupKind, BackupRecord, Command, LocalChange, NewRun, RegionState, RunCommand, ScheduledRun,
+    BackupKind, BackupRecord, Command, LocalChange, RegionState, RunCommand, ScheduledRun,
     TableRecord, TestResult,
 };
 use crate::table::{GlobalSnapshot, ReplicaStatus};
@@ -24,16 +26,15 @@ use crate::time::iso_label;
 use meridian_base::TableId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The scheduled backups that a region takes at a time.
-const BACKUPS_AT_ONCE: usize = 8;
-/// A recorded time that is further ahead came from a wrong clock, and is ignored.
+/// A recorded time that is further in the future than this came from a wrong clock, and is ignored.
 const AHEAD_MS_MAX: u64 = 3_600_000;
-/// Restore tests run one at a time, so they may be late by this many times as much as backups.
+/// Restore tests run one at a time, so a test is overdue only after this multiple of `overdue_after_ms`.
 const TEST_OVERDUE_FACTOR: u64 = 24;
-/// How often the region that receives a table's writes says so, and how long after that another may take its place.
+/// The interval at which the region that receives a table's writes reports this, and the lease that a report grants.
 const WRITER_RENEWAL_MS: u64 = 60_000;
 const WRITER_LEASE_MS: u64 = 150_000;
 
+/// Derives one region's work for the backup plans at one point in time.
 pub struct Planning<'a> {
     pub(super) global: &'a GlobalState,
     pub(super) region: &'a RegionState,
@@ -46,10 +47,18 @@ pub struct Planning<'a> {
 pub struct DueTest<'a> {
     pub run: ScheduledRun,
     pub backup: &'a BackupRecord,
-    /// The vault to read it from.
+    /// The vault from which the backup is read.
     pub vault: Option<&'a str>,
 }
 
+/// The point-in-time recovery that a backup plan keeps for a table.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RequiredRecovery {
+    pub plan: String,
+    pub days: u32,
+}
+
+/// The kind of scheduled work that is overdue for a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Overdue {
     Backup,
@@ -57,14 +66,14 @@ pub enum Overdue {
     RestoreTest,
 }
 
-/// How well a table is protected by this region's backups, whether or not a plan made them.
+/// How well a table is protected by this region's backups, whether or not a plan created them.
 pub struct Protection<'a> {
     pub table: &'a TableRecord,
     /// The plans for which this region backs it up.
     pub plans: Vec<&'a str>,
     pub newest: Option<&'a BackupRecord>,
     pub newest_copied: Option<&'a BackupRecord>,
-    /// The newest restore test that passed, and the last one of any of its plans if it failed.
+    /// The newest restore test that passed, and the last test of any of the table's plans if that test failed.
     pub passed: Option<&'a TestResult>,
     pub failed: Option<&'a TestResult>,
     pub overdue: BTreeSet<Overdue>,
@@ -93,29 +102,34 @@ impl<'a> Planning<'a> {
         global.backup_plans().iter().filter(|(_, plan)| !plan.settings.is_paused)
     }
 
-    fn credible(&self, ms: u64) -> Option<u64> {
+    fn plausible_time(&self, ms: u64) -> Option<u64> {
         (ms <= self.now_ms.saturating_add(AHEAD_MS_MAX)).then_some(ms)
     }
 
-    /// A plan's restorable backups of a table, by their scheduled times. A damaged one thus displaces no other.
-    pub(super) fn made_by(&self, plan: &Plan, table: TableId) -> BTreeMap<u64, &'a BackupRecord> {
+    /// A plan's restorable backups of a table, by scheduled time. Damaged backups are omitted, so they displace no others.
+    pub(super) fn backups_of_plan(
+        &self,
+        plan: &Plan,
+        table: TableId,
+    ) -> BTreeMap<u64, &'a BackupRecord> {
         let scheduled = self.backups_of(table).iter().filter_map(|backup| {
             let run = backup.run.filter(|run| run.plan == plan.id && is_restorable(backup))?;
-            Some((self.credible(run.scheduled_ms)?, *backup))
+            Some((self.plausible_time(run.scheduled_ms)?, *backup))
         });
         scheduled.collect()
     }
 
-    /// The same, with those that it has adopted. Of several with the same time, one counts until it has expired.
-    fn retained_by(&self, plan: &Plan, table: TableId) -> BTreeMap<u64, &'a BackupRecord> {
+    /// The plan's own and adopted backups of a table, by scheduled time. If several have the same time, only one is
+    /// returned, and the next appears once that one has expired.
+    fn retained_backups(&self, plan: &Plan, table: TableId) -> BTreeMap<u64, &'a BackupRecord> {
         let adopted = self.backups_of(table).iter().filter_map(|backup| {
             let run = backup.run.filter(|_| is_restorable(backup))?;
             let mut names = plan.settings.adopted.iter();
             let is_adopted = names.any(|name| backup.name == backup_name(name, run.scheduled_ms))
                 && self.global.backup_plans().values().all(|other| other.id != run.plan);
-            Some((self.credible(run.scheduled_ms).filter(|_| is_adopted)?, *backup))
+            Some((self.plausible_time(run.scheduled_ms).filter(|_| is_adopted)?, *backup))
         });
-        adopted.chain(self.made_by(plan, table)).collect()
+        adopted.chain(self.backups_of_plan(plan, table)).collect()
     }
 
     pub(super) fn tables(&self) -> impl Iterator<Item = &'a TableRecord> + use<'a> {
@@ -136,7 +150,7 @@ impl<'a> Planning<'a> {
         plan.settings.selector().selects(&table.name, is_tagged)
     }
 
-    fn has_currency(&self) -> bool {
+    fn has_backup_currency(&self) -> bool {
         self.global.feature_level().allows(Feature::BackupCurrency)
     }
 
@@ -146,8 +160,8 @@ impl<'a> Planning<'a> {
         self.responsible_region(plan, table.id, snapshot) == Some(self.region.name())
     }
 
-    /// The global tables that a plan has any region back up. Only that region knows its other tables.
-    pub fn global_tables_in(&self, plan: &Plan, region: &str) -> Vec<String> {
+    /// The global tables that `region` backs up under a plan. Its regional tables are known only to that region.
+    pub fn global_tables_backed_up_in(&self, plan: &Plan, region: &str) -> Vec<String> {
         let mut names = Vec::new();
         for (name, table) in self.global.tables().iter() {
             let runs = plan.global_tables.get(&table.table);
@@ -178,7 +192,7 @@ impl<'a> Planning<'a> {
             let RegionRecord { status, id, .. } = self.global.regions().get(name)?;
             let is_preferred = plan.settings.region.as_ref() == Some(name);
             // Earlier releases choose by name, and all regions must agree.
-            let by_writes = self.has_currency().then(|| {
+            let by_writes = self.has_backup_currency().then(|| {
                 (
                     !snapshot.write_region.is(name),
                     writer.is_none_or(|(writer, _)| writer != name),
@@ -196,39 +210,47 @@ impl<'a> Planning<'a> {
         ranked.min().map(|(.., name)| name.as_str())
     }
 
-    /// The global tables whose plans depend on where they are written.
+    /// The global tables for which the responsible region depends on where they are written.
     pub fn tables_without_write_region(&self) -> BTreeSet<TableId> {
         let plans =
             self.global.backup_plans().values().filter(|plan| plan.settings.region.is_none());
-        let tables = plans.filter(|_| self.has_currency()).flat_map(|plan| self.selected(plan));
-        let is_open = |table: &&TableRecord| {
+        let tables = plans
+            .filter(|_| self.has_backup_currency())
+            .flat_map(|plan| self.selected_tables(plan));
+        let lacks_write_region = |table: &&TableRecord| {
             table.strong().is_none() && table.write_region().is_some_and(|it| it.region.is_none())
         };
-        tables.filter(is_open).map(|table| table.id).collect()
+        tables.filter(lacks_write_region).map(|table| table.id).collect()
     }
 
-    /// Whether this region, having received a write, must say so.
+    /// Whether this region should report itself as the table's writer, because no report exists, its own report is due
+    /// for renewal, or another region's lease has expired.
     fn may_claim_writes(&self, runs: Option<&GlobalRuns>) -> bool {
         runs.and_then(|runs| runs.writer.as_ref()).is_none_or(|(writer, since_ms)| {
             let wait_ms =
                 if writer == self.region.name() { WRITER_RENEWAL_MS } else { WRITER_LEASE_MS };
-            self.credible(*since_ms).is_none_or(|ms| ms + wait_ms < self.now_ms)
+            self.plausible_time(*since_ms).is_none_or(|ms| ms + wait_ms < self.now_ms)
         })
     }
 
-    /// What this region holds of a table, if its newest backup is the newest of all.
-    fn holding(&self, plan: &Plan, table: TableId) -> Option<Holding> {
-        let made = self.made_by(plan, table);
-        made.keys()
+    /// A summary of this region's backups of a table, if they include the newest backup of any region.
+    fn backup_summary(&self, plan: &Plan, table: TableId) -> Option<BackupSummary> {
+        let by_time = self.backups_of_plan(plan, table);
+        by_time
+            .keys()
             .next_back()
-            .filter(|ms| self.has_currency() && **ms >= self.completed_ms(plan, table))?;
-        let since_ms = made.iter().rfind(|(_, backup)| backup.follows_gap).map_or(0, |(ms, _)| *ms);
-        let mut own = made.range(since_ms..).map(|(_, backup)| backup);
+            .filter(|ms| self.has_backup_currency() && **ms >= self.completed_ms(plan, table))?;
+        let since_ms =
+            by_time.iter().rfind(|(_, backup)| backup.follows_gap).map_or(0, |(ms, _)| *ms);
+        let mut own = by_time.range(since_ms..).map(|(_, backup)| backup);
         let tested = self.region.runs_of(table).and_then(|runs| runs.passed.get(&plan.id));
-        Some(Holding {
+        Some(BackupSummary {
             has_tested: tested.is_some_and(|tested| own.clone().any(|it| it.id == tested.backup)),
             backups: u32::try_from(own.clone().count()).unwrap_or(u32::MAX),
-            periods: plan.settings.retention.periods(made.range(since_ms..).map(|(ms, _)| *ms)),
+            periods: plan
+                .settings
+                .retention
+                .period_counts(by_time.range(since_ms..).map(|(ms, _)| *ms)),
             has_copy: plan
                 .settings
                 .vault
@@ -238,86 +260,58 @@ impl<'a> Planning<'a> {
     }
 
     /// The later backups of another region that is not Lost, which supersede this region's.
-    fn superseding(&self, plan: &Plan, table: TableId) -> Option<Holding> {
+    fn superseding_backups(&self, plan: &Plan, table: TableId) -> Option<BackupSummary> {
         let (holder, holding) = plan.global_tables.get(&table)?.holder.as_ref()?;
-        let is_there = self.global.regions().get(holder)?.status != RegionStatus::Lost
+        let is_available = self.global.regions().get(holder)?.status != RegionStatus::Lost
             && self.global.tables.by_id(table)?.status_in(holder) == Some(ReplicaStatus::Active);
         let is_later =
-            self.made_by(plan, table).keys().all(|ms| *ms < self.completed_ms(plan, table));
-        (holder != self.region.name() && is_there && is_later).then_some(*holding)
+            self.backups_of_plan(plan, table).keys().all(|ms| *ms < self.completed_ms(plan, table));
+        (holder != self.region.name() && is_available && is_later).then_some(*holding)
     }
 
-    pub fn selected(&self, plan: &Plan) -> impl Iterator<Item = &'a TableRecord> {
+    pub fn selected_tables(&self, plan: &Plan) -> impl Iterator<Item = &'a TableRecord> {
         self.tables().filter(move |table| Self::is_selected(plan, table))
     }
 
-    pub(super) fn own_tables(&self, plan: &Plan) -> impl Iterator<Item = &'a TableRecord> {
-        self.selected(plan).filter(move |table| self.is_responsible(plan, table))
+    pub(super) fn responsible_tables(&self, plan: &Plan) -> impl Iterator<Item = &'a TableRecord> {
+        self.selected_tables(plan).filter(move |table| self.is_responsible(plan, table))
     }
 
     /// The scheduled time of a table's last complete backup in any region.
     fn completed_ms(&self, plan: &Plan, table: TableId) -> u64 {
         let runs = plan.global_tables.get(&table);
-        runs.and_then(|runs| self.credible(runs.completed_ms)).unwrap_or(0)
+        runs.and_then(|runs| self.plausible_time(runs.completed_ms)).unwrap_or(0)
     }
 
-    /// The time up to which a plan asks for no backup of a table, regardless of this region's runs.
-    fn covered_ms(&self, plan: &Plan, table: &TableRecord) -> u64 {
-        let times = [plan.since_ms, table.created_ms].map(|ms| self.credible(ms).unwrap_or(0));
+    /// The time up to which a plan requires no backup of a table, regardless of this region's runs.
+    fn no_backup_due_until_ms(&self, plan: &Plan, table: &TableRecord) -> u64 {
+        let times =
+            [plan.since_ms, table.created_ms].map(|ms| self.plausible_time(ms).unwrap_or(0));
         times.into_iter().fold(self.completed_ms(plan, table.id), u64::max)
     }
 
-    /// The backups to begin now. Their sizes are left at zero.
-    pub fn due_backups(&self) -> Vec<NewRun> {
-        let all = self.backups.values().flatten();
-        let running = all.filter(|backup| backup.run.is_some() && !backup.is_available()).count();
-        let mut due: BTreeMap<(u64, TableId), NewRun> = BTreeMap::new();
-        for (name, plan) in self.running_plans() {
-            let Some(scheduled_ms) = plan.settings.latest(self.now_ms) else { continue };
-            let preceding_ms = plan.settings.latest(scheduled_ms.saturating_sub(1)).unwrap_or(0);
-            for table in self.own_tables(plan) {
-                let runs = self.region.runs_of(table.id);
-                let previous_ms = runs.and_then(|runs| runs.backed_up_ms.get(&plan.id)).copied();
-                let last_ms = previous_ms.and_then(|ms| self.credible(ms)).unwrap_or(0);
-                let is_busy = self.backups_of(table.id).iter().any(|one| !one.is_available());
-                if is_busy || scheduled_ms <= last_ms.max(self.covered_ms(plan, table)) {
-                    continue;
-                }
-                let run = NewRun {
-                    table: table.id,
-                    name: backup_name(name, scheduled_ms),
-                    run: ScheduledRun { plan: plan.id, scheduled_ms },
-                    previous_ms,
-                    follows_gap: last_ms < preceding_ms,
-                    vault: plan.settings.vault.clone(),
-                    expires_copy: plan.settings.expires_copies,
-                    items: 0,
-                    bytes: 0,
-                    at_ms: self.now_ms,
-                    received_ms: None,
-                    may_share: self.global.feature_level().allows(Feature::Manifests),
-                };
-                // The longest wait comes first, so that a frequent schedule starves no table.
-                due.insert((last_ms, table.id), run);
-            }
-        }
-        due.into_values().take(BACKUPS_AT_ONCE.saturating_sub(running)).collect()
+    /// The longest recovery period of the running plans that select a table.
+    pub fn required_recovery(&self, table: &TableRecord) -> Option<RequiredRecovery> {
+        let plans = self.running_plans().filter(|(_, plan)| Self::is_selected(plan, table));
+        let required = plans.filter_map(|(name, plan)| {
+            Some(RequiredRecovery { days: plan.settings.recovery_days?, plan: name.clone() })
+        });
+        required.max_by_key(|it| it.days)
     }
 
     /// The commands that enable point-in-time recovery, or lengthen its window.
     pub fn recovery_commands(&self) -> Vec<Command> {
         let command = |table: &TableRecord| {
-            let plans =
-                self.running_plans().map(|(_, it)| it).filter(|it| Self::is_selected(it, table));
-            let days = plans.filter_map(|plan| plan.settings.recovery_days).max()?;
-            let (name, change) = (table.name.clone(), LocalChange::Recovery(Some(days)));
+            let days = self.required_recovery(table)?.days;
+            let name = table.name.clone();
+            let change = LocalChange::Recovery(Some(days));
             let command = Command::ChangeOwn { name, change, at_ms: self.now_ms }.only_for(table);
             table.own.recovery.is_none_or(|it| it.days < days).then_some(command)
         };
         self.tables().filter_map(command).collect()
     }
 
-    /// What the other regions have yet to learn about this region's global tables, of which it has recently written some.
+    /// The pending reports on this region's global tables. `written` lists the tables that it has recently written.
     pub fn reports(&self, written: &BTreeSet<TableId>) -> Vec<PlanCommand> {
         let report = |(name, plan): (&String, &Plan)| {
             let tables = self.tables().filter(|it| self.global.tables().contains_key(&it.name));
@@ -326,7 +320,7 @@ impl<'a> Planning<'a> {
                 let is_tagged = plan.settings.selector().selects_tags(&table.own.tags);
                 let was_tagged =
                     runs.is_some_and(|runs| runs.tagged_in.contains(self.region.name()));
-                let newest = self.made_by(plan, table.id).into_keys().next_back();
+                let newest = self.backups_of_plan(plan, table.id).into_keys().next_back();
                 let completed_ms = newest.filter(|ms| *ms > self.completed_ms(plan, table.id));
                 let claims = written.contains(&table.id)
                     && Self::is_selected(plan, table)
@@ -334,12 +328,13 @@ impl<'a> Planning<'a> {
                 let known = runs
                     .and_then(|runs| runs.holder.as_ref())
                     .filter(|(holder, _)| holder == self.region.name());
-                // Two regions can have taken the same run.
+                // Two regions may have completed the same scheduled run, and must not keep replacing each other as the
+                // holder.
                 let may_hold = completed_ms.is_some()
                     || known.is_some()
                     || runs.is_none_or(|it| it.holder.is_none());
                 let holding = self
-                    .holding(plan, table.id)
+                    .backup_summary(plan, table.id)
                     .filter(|it| may_hold && known.is_none_or(|(_, known)| known != it));
                 let written_ms = claims.then_some(self.now_ms);
                 let report =
@@ -347,7 +342,8 @@ impl<'a> Planning<'a> {
                 (is_tagged != was_tagged || completed_ms.is_some() || claims || holding.is_some())
                     .then_some(report)
             });
-            let (tables, region): (Vec<_>, _) = (tables.collect(), self.region.name().to_owned());
+            let tables: Vec<_> = tables.collect();
+            let region = self.region.name().to_owned();
             (!tables.is_empty()).then(|| PlanCommand::Report {
                 name: name.clone(),
                 id: plan.id,
@@ -361,51 +357,53 @@ impl<'a> Planning<'a> {
     /// The backups of a plan that its retention does not keep.
     pub fn expired(&self, plan: &Plan) -> Vec<&'a BackupRecord> {
         let counted = |table: TableId| {
-            let mut made = self.retained_by(plan, table);
-            let newest = made.last_key_value().map(|(_, backup)| *backup);
+            let mut by_time = self.retained_backups(plan, table);
+            let newest = by_time.last_key_value().map(|(_, backup)| *backup);
             if newest.is_some_and(|backup| backup.follows_gap) {
-                made.pop_last();
+                by_time.pop_last();
             }
             let newest = newest.map(|backup| backup.id);
-            (made, newest)
+            (by_time, newest)
         };
         let all: Vec<_> = self.backups.keys().map(|table| (*table, counted(*table))).collect();
         let runs_ms =
-            BTreeSet::from_iter(all.iter().flat_map(|(_, (made, _))| made.keys().copied()));
+            BTreeSet::from_iter(all.iter().flat_map(|(_, (by_time, _))| by_time.keys().copied()));
         let mut expired = Vec::new();
-        for (id, (made, newest)) in all {
+        for (id, (by_time, newest)) in all {
             let table = self.region.table_by_id(id);
             // The tags of a deleted table are unknown.
             let was_selected = |backup: &&BackupRecord| {
                 plan.settings.selector().selects(&backup.table_name, !plan.settings.tags.is_empty())
             };
-            if !table
-                .map_or_else(|| made.values().all(was_selected), |it| Self::is_selected(plan, it))
-            {
+            if !table.map_or_else(
+                || by_time.values().all(was_selected),
+                |it| Self::is_selected(plan, it),
+            ) {
                 continue;
             }
             let is_own = table.is_some_and(|table| self.is_responsible(plan, table));
-            let later = self.superseding(plan, id).filter(|_| !is_own);
-            let made = if later.is_some() { self.retained_by(plan, id) } else { made };
-            let Some(last_ms) = made.keys().next_back().copied() else { continue };
-            let mut times_ms = BTreeSet::from_iter(made.keys().copied());
+            let later = self.superseding_backups(plan, id).filter(|_| !is_own);
+            let by_time = if later.is_some() { self.retained_backups(plan, id) } else { by_time };
+            let Some(last_ms) = by_time.keys().next_back().copied() else { continue };
+            let mut times_ms = BTreeSet::from_iter(by_time.keys().copied());
             let mut retention = plan.settings.retention;
             if table.is_none() && later.is_none() {
-                if retention.last > 0 && !self.has_currency() {
-                    // Release 0.4.0 keeps them, and the upgrade can still be rolled back.
+                if retention.last > 0 && !self.has_backup_currency() {
+                    // Release 0.4.0 keeps these backups, and the upgrade can still be rolled back.
                     continue;
                 }
                 // The backups of a deleted table age as if it had taken part in the later runs.
                 times_ms.extend(runs_ms.range(last_ms..));
             } else if !is_own {
-                retention = retention.remaining(last_ms, self.completed_ms(plan, id), later);
+                retention = retention.remaining_after(last_ms, self.completed_ms(plan, id), later);
             }
-            let kept = retention.kept(&times_ms);
+            let kept = retention.kept_times(&times_ms);
             let is_copied =
                 |it: &&BackupRecord| plan.settings.vault.as_ref().is_some_and(|v| it.is_in(v));
-            let all = self.retained_by(plan, id);
+            let all = self.retained_backups(plan, id);
             let copied = all.values().copied().rfind(is_copied).map(|it| it.id);
-            // Otherwise a copy that takes longer than the retention would never complete.
+            // The copy in progress is exempt. Otherwise a copy that takes longer than the retention would never
+            // complete.
             let is_next_copy = |it: &&BackupRecord| {
                 Some(it.id) > copied
                     && plan.settings.vault.as_ref().is_some_and(|v| it.copies.contains_key(v))
@@ -424,15 +422,15 @@ impl<'a> Planning<'a> {
             let is_expired = |(ms, backup): &(u64, &BackupRecord)| {
                 !kept.contains(ms)
                     && !exempt.contains(&Some(backup.id))
-                    && !self.region.is_backup_read(backup)
+                    && !self.region.is_backup_in_use(backup)
             };
-            expired.extend(made.into_iter().filter(is_expired).map(|(_, backup)| backup));
+            expired.extend(by_time.into_iter().filter(is_expired).map(|(_, backup)| backup));
             expired.extend(self.expired_damaged(plan, id, retention, times_ms));
         }
         expired
     }
 
-    /// The damaged backups of a table that would have expired if they were intact. `times_ms` are those of the others.
+    /// The damaged backups of a table that would have expired if intact. `times_ms` are the times of the intact ones.
     fn expired_damaged(
         &self,
         plan: &Plan,
@@ -442,15 +440,15 @@ impl<'a> Planning<'a> {
     ) -> Vec<&'a BackupRecord> {
         let damaged = Vec::from_iter(self.backups_of(table).iter().filter_map(|backup| {
             let run = backup.run.filter(|run| run.plan == plan.id && backup.damage().is_some())?;
-            Some((self.credible(run.scheduled_ms)?, *backup))
+            Some((self.plausible_time(run.scheduled_ms)?, *backup))
         }));
         if damaged.is_empty() {
             return Vec::new();
         }
         times_ms.extend(damaged.iter().map(|(ms, _)| *ms));
-        let kept = retention.kept(&times_ms);
+        let kept = retention.kept_times(&times_ms);
         let expired = damaged.into_iter().filter(|(ms, _)| !kept.contains(ms));
-        expired.map(|(_, backup)| backup).filter(|it| !self.region.is_backup_read(it)).collect()
+        expired.map(|(_, backup)| backup).filter(|it| !self.region.is_backup_in_use(it)).collect()
     }
 
     pub fn expiry_commands(&self) -> Vec<Command> {
@@ -463,8 +461,8 @@ impl<'a> Planning<'a> {
         self.running_plans().flat_map(|(_, plan)| of_plan(plan)).map(Command::Run).collect()
     }
 
-    /// A table's test for a scheduled time unless it has run, and the scheduled time of its last test.
-    fn test_of(
+    /// The scheduled time of a table's last test, and its test for `scheduled_ms`; `None` if that test is not due.
+    fn due_test_of(
         &self,
         plan: &'a Plan,
         table: &TableRecord,
@@ -472,13 +470,13 @@ impl<'a> Planning<'a> {
     ) -> Option<(u64, DueTest<'a>)> {
         let runs = self.region.runs_of(table.id);
         let last_ms =
-            runs.and_then(|runs| self.credible(*runs.tested_ms.get(&plan.id)?)).unwrap_or(0);
-        if scheduled_ms <= last_ms.max(self.credible(plan.since_ms).unwrap_or(0)) {
+            runs.and_then(|runs| self.plausible_time(*runs.tested_ms.get(&plan.id)?)).unwrap_or(0);
+        if scheduled_ms <= last_ms.max(self.plausible_time(plan.since_ms).unwrap_or(0)) {
             return None;
         }
         let vault = plan.settings.vault.as_deref();
         let is_readable = |backup: &&BackupRecord| vault.is_none_or(|vault| backup.is_in(vault));
-        let backup = self.made_by(plan, table.id).into_values().rfind(is_readable)?;
+        let backup = self.backups_of_plan(plan, table.id).into_values().rfind(is_readable)?;
         Some((
             last_ms,
             DueTest { run: ScheduledRun { plan: plan.id, scheduled_ms }, backup, vault },
@@ -489,8 +487,9 @@ impl<'a> Planning<'a> {
     pub fn due_test(&self) -> Option<DueTest<'a>> {
         let of_plan = |plan: &'a Plan| {
             let scheduled_ms = plan.settings.restore_test.as_ref()?.latest(self.now_ms)?;
-            let due =
-                self.own_tables(plan).filter_map(|table| self.test_of(plan, table, scheduled_ms));
+            let due = self
+                .responsible_tables(plan)
+                .filter_map(|table| self.due_test_of(plan, table, scheduled_ms));
             due.min_by_key(|(last_ms, _)| *last_ms)
         };
         let due = self.running_plans().filter_map(|(_, plan)| of_plan(plan));
@@ -498,25 +497,28 @@ impl<'a> Planning<'a> {
     }
 
     /// The tables that have a backup, or that this region backs up.
-    pub fn protection(&self) -> Vec<Protection<'a>> {
+    pub fn table_protections(&self) -> Vec<Protection<'a>> {
         let mut planned: BTreeMap<TableId, (Vec<&str>, BTreeSet<Overdue>)> = BTreeMap::new();
         for (name, plan) in self.global.backup_plans() {
-            let (settings, late_ms) = (&plan.settings, plan.settings.overdue_after_ms);
+            let settings = &plan.settings;
+            let late_ms = plan.settings.overdue_after_ms;
             let due_ms = settings.latest(self.now_ms.saturating_sub(late_ms)).unwrap_or(0);
             let tests_until_ms =
                 self.now_ms.saturating_sub(late_ms.saturating_mul(TEST_OVERDUE_FACTOR));
             let test_ms = settings.restore_test.as_ref().and_then(|it| it.latest(tests_until_ms));
-            for table in self.own_tables(plan) {
+            for table in self.responsible_tables(plan) {
                 let (plans, overdue) = planned.entry(table.id).or_default();
                 plans.push(name);
-                let made = self.made_by(plan, table.id);
-                let mut current = made.range(due_ms..).map(|(_, backup)| *backup).peekable();
-                let is_missing = current.peek().is_none() && due_ms > self.covered_ms(plan, table);
+                let by_time = self.backups_of_plan(plan, table.id);
+                let mut current = by_time.range(due_ms..).map(|(_, backup)| *backup).peekable();
+                let is_missing =
+                    current.peek().is_none() && due_ms > self.no_backup_due_until_ms(plan, table);
                 let is_uncopied = settings.vault.as_ref().is_some_and(|vault| {
-                    made.range(..=due_ms).any(|(_, it)| it.copies.contains_key(vault))
+                    by_time.range(..=due_ms).any(|(_, it)| it.copies.contains_key(vault))
                         && !current.any(|backup| backup.is_in(vault))
                 });
-                let is_untested = test_ms.is_some_and(|ms| self.test_of(plan, table, ms).is_some());
+                let is_untested =
+                    test_ms.is_some_and(|ms| self.due_test_of(plan, table, ms).is_some());
                 overdue.extend(is_missing.then_some(Overdue::Backup));
                 overdue.extend(is_uncopied.then_some(Overdue::Copy));
                 overdue.extend(is_untested.then_some(Overdue::RestoreTest));

@@ -6,7 +6,7 @@
 //!
 //! Tested by `backup_plan/tests`.
 
-use super::Holding;
+use super::BackupSummary;
 use chrono::{DateTime, Datelike};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// How many of the newest backups are kept, and for how many hours, days and so on the first backup of each.
+/// A plan keeps the `last` newest backups, and the first backup of each of the given number of hours, days and so on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Retention {
     pub last: u32,
@@ -51,7 +51,7 @@ impl Retention {
     }
 
     /// The scheduled times that are kept.
-    pub fn kept(&self, times_ms: &BTreeSet<u64>) -> BTreeSet<u64> {
+    pub fn kept_times(&self, times_ms: &BTreeSet<u64>) -> BTreeSet<u64> {
         let mut kept: BTreeSet<u64> =
             times_ms.iter().rev().take(self.last as usize).copied().collect();
         for (count, period) in self.tiers() {
@@ -63,16 +63,22 @@ impl Retention {
     }
 
     /// How many periods of each calendar rule contain one of these times.
-    pub fn periods(&self, times_ms: impl Iterator<Item = u64> + Clone) -> [u32; 5] {
+    pub fn period_counts(&self, times_ms: impl Iterator<Item = u64> + Clone) -> [u32; 5] {
         self.tiers().map(|(_, period)| {
             let periods = BTreeSet::from_iter(times_ms.clone().map(period));
             u32::try_from(periods.len()).unwrap_or(u32::MAX)
         })
     }
 
-    /// What remains for backups that end at `last_ms`, if another region has continued them until `until_ms`. Each
-    /// period in between counts. If that region's backups are known, only as many count as have one of them.
-    pub fn remaining(&self, last_ms: u64, until_ms: u64, later: Option<Holding>) -> Retention {
+    /// The retention that remains for backups that end at `last_ms`, if another region has continued them until
+    /// `until_ms`. Each period in between is deducted. If `later` is known, only the periods that contain one of that
+    /// region's backups are deducted.
+    pub fn remaining_after(
+        &self,
+        last_ms: u64,
+        until_ms: u64,
+        later: Option<BackupSummary>,
+    ) -> Retention {
         let tiers = self.tiers();
         let [hourly, daily, weekly, monthly, yearly] = std::array::from_fn(|tier| {
             let (count, period) = tiers[tier];

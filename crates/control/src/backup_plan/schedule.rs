@@ -50,7 +50,8 @@ fn field(
     range: RangeInclusive<u64>,
     names: &[&str],
 ) -> Result<u64, String> {
-    let (min, max) = (*range.start(), *range.end());
+    let min = *range.start();
+    let max = *range.end();
     let value = |text: &str| {
         let named = (min..).zip(names).find(|(_, name)| name.eq_ignore_ascii_case(text));
         named.map(|(value, _)| value).or(text.parse().ok()).filter(|value| range.contains(value))
@@ -64,7 +65,7 @@ fn field(
             None => (value(span)?, if step.is_some() { max } else { value(span)? }),
         };
         let step = step.map_or(Ok(1), str::parse::<usize>).ok().filter(|step| *step > 0)?;
-        (first <= last).then(|| (first..=last).step_by(step).fold(0, |bits, at| bits | 1 << at))
+        (first <= last).then(|| (first..=last).step_by(step).fold(0, |bits, bit| bits | 1 << bit))
     };
     let bits = text.split(',').try_fold(0, |bits: u64, one| Some(bits | part(one)?));
     bits.ok_or_else(|| format!("the {name} `{text}` must consist of values from {min} to {max}"))
@@ -92,8 +93,8 @@ impl Schedule {
             weekdays: weekday_bits | weekday_bits >> 7,
             matches_either: !days.starts_with('*') && !weekdays.starts_with('*'),
         };
-        let some_time_ms = 20_000 * DAY_MINUTES * MINUTE_MS;
-        schedule.latest(some_time_ms).ok_or("no such date exists")?;
+        let reference_ms = 20_000 * DAY_MINUTES * MINUTE_MS;
+        schedule.latest(reference_ms).ok_or("no such date exists")?;
         Ok(schedule)
     }
 
@@ -127,6 +128,16 @@ impl Schedule {
         });
         minutes.find(|minute| *minute <= now).map(|minute| minute * MINUTE_MS)
     }
+
+    /// The first scheduled time after a time, both in ms since the Unix epoch.
+    pub fn next_after(&self, at_ms: u64) -> Option<u64> {
+        let now = at_ms / MINUTE_MS;
+        let days = (now / DAY_MINUTES..).take(SEARCHED_DAYS).filter(|day| self.runs_on(*day));
+        let mut minutes = days.flat_map(|day| day * DAY_MINUTES..(day + 1) * DAY_MINUTES);
+        let is_scheduled =
+            |minute: u64| has(self.hours, minute / 60 % 24) && has(self.minutes, minute % 60);
+        minutes.find(|it| *it > now && is_scheduled(*it)).map(|minute| minute * MINUTE_MS)
+    }
 }
 
 impl TryFrom<String> for Schedule {
@@ -147,6 +158,17 @@ impl From<Schedule> for String {
 mod tests {
     use super::*;
     use crate::time::iso_label;
+
+    #[test]
+    fn the_next_time_is_the_first_later_one() {
+        for text in ["*/7 * * * *", "30 3 * * *", "0 0 29 feb *", "@weekly"] {
+            let schedule = Schedule::try_from(text.to_owned()).unwrap();
+            let last_ms = schedule.latest(1_800_000_000_000).unwrap();
+            let next_ms = schedule.next_after(last_ms).unwrap();
+            assert_eq!(schedule.latest(next_ms), Some(next_ms), "{text}");
+            assert_eq!(schedule.latest(next_ms - 1), Some(last_ms), "{text}");
+        }
+    }
 
     #[test]
     fn the_latest_run_follows_the_rules_of_cron() {

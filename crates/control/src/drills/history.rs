@@ -7,16 +7,16 @@
 //!
 //! Tested below.
 
-use crate::shared::Shared;
+use crate::collections::shared::Shared;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const RUNS_MAX: usize = 400;
-/// Results of tables in all runs together.
+/// The most table results in all runs together.
 pub const ROWS_MAX: usize = 10_000;
-/// Results of tables that each run keeps in any case.
+/// The number of table results that each run always keeps.
 const ROWS_KEPT: usize = 10;
-/// Tables with a measurement for the loss of one region.
+/// The most tables with a measurement for the loss of one region.
 pub const MEASURED_MAX: usize = 5_000;
 
 /// Values of the admin API that the state machine needs.
@@ -41,7 +41,7 @@ pub struct Run {
     pub version: Option<String>,
     pub rto_ms: Option<u64>,
     pub rpo_ms: Option<u64>,
-    /// The worst first.
+    /// The results of the tables, the worst first.
     pub tables: Vec<Row>,
     /// How many of the first rows show a problem.
     pub problems: usize,
@@ -64,6 +64,7 @@ pub struct Row {
     pub rto_ms_max: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rpo_ms_max: Option<u64>,
+    /// Whether the table met its objective; `None` if that was not determined.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub is_met: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -81,16 +82,16 @@ pub struct Measured {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
-    /// In the order of their beginnings.
+    /// In the order of their start times.
     pub runs: Vec<Shared<Run>>,
     /// The end of the newest run that was dropped.
     pub dropped_until_ms: Option<u64>,
-    /// By the lost region, the oldest first.
+    /// The measurements for each lost region, the oldest first.
     pub measured: BTreeMap<String, Vec<Measured>>,
 }
 
 impl Run {
-    /// The region whose loss it has measured.
+    /// The region whose loss the run has measured.
     pub fn lost_region(&self) -> Option<&String> {
         self.region.as_ref().filter(|_| !self.is_planned)
     }
@@ -105,8 +106,8 @@ impl History {
     pub(crate) fn record(&mut self, run: &Run) {
         self.measure(run);
         self.runs.retain(|known| known.id != run.id);
-        let at = self.runs.partition_point(|known| known.began_ms <= run.began_ms);
-        self.runs.insert(at, Shared::new(run.clone()));
+        let index = self.runs.partition_point(|known| known.began_ms <= run.began_ms);
+        self.runs.insert(index, Shared::new(run.clone()));
         while self.runs.len() > RUNS_MAX {
             let dropped = self.runs.remove(0);
             self.dropped_until_ms = self.dropped_until_ms.max(Some(dropped.ended_ms));
@@ -115,7 +116,8 @@ impl History {
         self.trim(|_| 0);
     }
 
-    /// Drops rows, from the oldest run on, while there are too many. A run keeps as many as `kept` returns.
+    /// Drops table results, starting with the oldest run, until at most [`ROWS_MAX`] remain. Each run keeps at least as
+    /// many as `kept` returns.
     fn trim(&mut self, kept: impl Fn(&Run) -> usize) {
         let rows: usize = self.runs.iter().map(|run| run.tables.len()).sum();
         let mut excess = rows.saturating_sub(ROWS_MAX);
@@ -133,17 +135,19 @@ impl History {
 
     fn measure(&mut self, run: &Run) {
         let Some(region) = run.lost_region().filter(|_| !run.tables.is_empty()) else { return };
-        // A figure above its limit that was not judged a miss is only the upper bound of a long probe interval.
-        let is_bound = |row: &Row| {
+        // An RTO that exceeds its limit, but has no `is_met`, is only an upper bound that results from a long probe
+        // interval.
+        let is_upper_bound = |row: &Row| {
             row.is_met.is_none() && row.rto_ms.zip(row.rto_ms_max).is_some_and(|(ms, max)| ms > max)
         };
-        let rows = run.tables.iter().filter(|row| row.outcome != NOT_MEASURED && !is_bound(row));
+        let rows =
+            run.tables.iter().filter(|row| row.outcome != NOT_MEASURED && !is_upper_bound(row));
         let tables = rows.map(|row| (row.table.clone(), (row.outcome.clone(), row.rto_ms)));
         let all = self.measured.entry(region.clone()).or_default();
         all.retain(|known| known.run != run.id);
-        let at = all.partition_point(|known| known.at_ms <= run.ended_ms);
+        let index = all.partition_point(|known| known.at_ms <= run.ended_ms);
         all.insert(
-            at,
+            index,
             Measured { run: run.id.clone(), at_ms: run.ended_ms, tables: tables.collect() },
         );
         let mut seen = BTreeSet::new();

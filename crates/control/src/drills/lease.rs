@@ -2,7 +2,7 @@
 //!
 //! The journal lists neither faults nor tables, because their names begin with the id of the drill.
 
-use crate::shared::Shared;
+use crate::collections::shared::Shared;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ pub fn belongs_to(name: &str, drill: &str) -> bool {
     name.strip_prefix(drill).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
 }
 
-/// What never changes during a lease.
+/// The immutable properties of a lease.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
     pub id: String,
@@ -28,7 +28,7 @@ pub struct Terms {
     pub began_ms: u64,
     /// The lease expires when a leader of the global group has seen no renewal for this long.
     pub duration_ms: u64,
-    /// The release of the node that granted it.
+    /// The release of the node that granted the lease.
     pub version: String,
 }
 
@@ -37,7 +37,7 @@ pub struct Lease {
     pub terms: Terms,
     /// The revision of the last renewal or amendment.
     pub revision: u64,
-    /// The drill numbers its claims, so that a delayed renewal does not replace later ones.
+    /// The sequence number of `claims`, so that a delayed renewal does not replace later claims.
     pub claims_version: u64,
     pub claims: Shared<Claims>,
     /// Present once the lease is revoked, which is final.
@@ -47,11 +47,11 @@ pub struct Lease {
 /// The progress of the cluster in undoing a drill.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Undo {
-    /// What the operator should know. These sentences are added to the reason of the run.
+    /// Messages for the operator, which are appended to the reason of the run.
     pub remarks: Vec<String>,
-    /// The regions are restored, and each now deletes its tables of the drill.
+    /// The regions are restored, and each now deletes the drill's tables.
     pub is_deleting: bool,
-    /// The regions that have done so.
+    /// The regions that have deleted those tables.
     pub cleaned: BTreeSet<String>,
 }
 
@@ -62,13 +62,13 @@ pub struct Claims {
     /// The write regions that the operator has chosen for application tables, by table.
     #[serde(default)]
     pub write_regions: BTreeMap<String, String>,
-    /// Where those tables were last seen. The journals of 0.4.0 do not record this.
+    /// The last observed write region and epoch of those tables. The journals of 0.4.0 do not record this.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub seen_routes: BTreeMap<String, SeenRoute>,
     /// The only region that the scenario takes out of service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
-    /// No fault takes that region down.
+    /// The scenario takes `subject` out of service without injecting a fault.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_planned: bool,
 }
@@ -82,27 +82,28 @@ pub struct SeenRoute {
 /// What a drill may have done to a region.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionClaim {
-    /// The epochs and states that the region can have unless someone else has changed it.
+    /// The pairs of epoch and status that the drill itself may have caused. Any other pair means that someone else has
+    /// changed the region.
     pub expected: Vec<(u64, String)>,
-    /// A fault or an action of the drill can have made a router leave the region, or the cluster mark it Lost.
+    /// A fault or an action of the drill may have caused a router to leave the region, or the cluster to mark it Lost.
     pub disrupted: bool,
     /// The region stopped serving, so it needs a failback even if it is still recorded as Active.
     pub had_outage: bool,
 }
 
 impl Claims {
-    pub fn disrupted(&self) -> Vec<String> {
+    pub fn disrupted_regions(&self) -> Vec<String> {
         let claims = self.regions.iter().filter(|(_, claim)| claim.disrupted);
         claims.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Forgets the tables whose journaled write region this is.
+    /// Removes the claims on the tables whose journaled write region is `region`.
     pub fn forget_tables_of(&mut self, region: &str) {
         self.write_regions.retain(|_, original| original != region);
         self.seen_routes.retain(|table, _| self.write_regions.contains_key(table));
     }
 
-    /// Gives up the claim on a region: what happens to it next is not the drill's doing.
+    /// Releases the claim on a region, so that its later changes are not attributed to the drill.
     pub fn release(&mut self, region: &str) {
         self.forget_tables_of(region);
         if let Some(claim) = self.regions.get_mut(region) {

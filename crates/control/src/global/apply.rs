@@ -13,7 +13,7 @@ use super::{
 };
 use crate::feature_level::{Feature, FeatureLevel};
 use crate::node::{NodeAddresses, NodeState};
-use crate::table_route::RouteRefusal;
+use crate::table_settings::table_route::RouteRefusal;
 use meridian_base::{LogIndex, NodeId, RegionId};
 use std::collections::BTreeSet;
 
@@ -24,19 +24,33 @@ impl GlobalState {
             return Err(Refusal::Replayed);
         }
         self.applied = index;
-        let begins = matches!(command, Command::InitCluster { .. } | Command::Refound { .. });
-        if !begins && (self.cluster.is_none() || self.is_predecessor()) {
+        let is_first_command =
+            matches!(command, Command::InitCluster { .. } | Command::Refound { .. });
+        if !is_first_command && (self.cluster.is_none() || self.is_predecessor()) {
             return Err(Refusal::NotInitialised);
         }
-        if self.is_fenced() && command.needs_precondition() {
+        if self.has_conditional_commands() && command.needs_precondition() {
             return Err(Refusal::Unconditional);
         }
-        let (tables, was_fenced) = (self.tables.clone(), self.is_fenced());
+        // `Refound` replaces the whole state, so the previous state says nothing about the next one.
+        let is_checked = cfg!(debug_assertions) && !matches!(command, Command::Refound { .. });
+        let before = is_checked.then(|| self.clone());
+        let result = self.execute_and_reconcile(command);
+        if let Some(before) = before {
+            self.assert_transition(&before, &result);
+        }
+        result
+    }
+
+    /// Executes a command, and then updates the routes and versions of the tables.
+    fn execute_and_reconcile(&mut self, command: &Command) -> CommandResult {
+        let tables = self.tables.clone();
+        let had_conditional_commands = self.has_conditional_commands();
         let done = self.execute(command)?;
-        if self.is_fenced() {
-            self.settle_routes();
+        if self.has_conditional_commands() {
+            self.reconcile_routes();
             let is_new_group = matches!(command, Command::Refound { .. });
-            self.stamp_tables((was_fenced && !is_new_group).then_some(&*tables));
+            self.stamp_tables((had_conditional_commands && !is_new_group).then_some(&*tables));
         }
         Ok(done)
     }
@@ -51,7 +65,7 @@ impl GlobalState {
             | Command::Operation(_)
             | Command::CompleteMove { .. }
             | Command::ShareReads { .. }
-                if !self.is_fenced() =>
+                if !self.has_conditional_commands() =>
             {
                 Err(Refusal::NotFinalized)
             }
@@ -59,6 +73,7 @@ impl GlobalState {
             Command::Share(shares) => self.share(shares),
             Command::CopyLifecycle { node, lifecycle } => self.copy_lifecycle(*node, *lifecycle),
             Command::Operation(command) => self.change_operation(command),
+            Command::Outage(command) => self.change_outages(command),
             Command::Drill(command) => self.change_drills(command),
             Command::CompleteMove { executor, at_ms } => self.complete_move(*executor, *at_ms),
             Command::ShareReads { name, share } => self.share_reads(name, share.as_ref()),
@@ -67,10 +82,12 @@ impl GlobalState {
             }
             Command::Settings(command) => self.change_settings_copies(command),
             Command::Deliveries(report) => self.record_deliveries(report),
+            Command::InheritProgress(inheritance) => self.inherit_progress(inheritance),
             Command::BackupPlan(command) => self.change_plan(command),
             Command::Objective { name, objective } => {
                 self.change_objective(name, objective.as_deref())
             }
+            Command::ExtendObjective { name, objective } => self.extend_objective(name, objective),
             Command::Trigger { name, change } => self.change_trigger(name, change),
             Command::Refound { state } => self.refound(state),
             Command::InitCluster { cluster, regions, at_ms } => {
@@ -100,7 +117,7 @@ impl GlobalState {
                 self.upsert_node(*node, region, zone, addresses)
             }
             Command::ClaimNode { node, claim, region, zone, addresses } => {
-                self.claim_node(*node, *claim, (region, zone), addresses)
+                self.claim_node(*node, *claim, region, zone, addresses)
             }
             Command::DrainNode { node, drain } => self.drain_node(*node, *drain),
             Command::LoseNodeLog { node, loss } => self.lose_node_log(*node, *loss),
@@ -137,7 +154,7 @@ impl GlobalState {
 
     fn init_cluster(&mut self, cluster: &str, regions: &[String], at_ms: u64) -> CommandResult {
         if let Some(known) = &self.cluster {
-            // A second try of the same initialisation is answered as the first one was.
+            // A retry of the same initialisation gets the same result as the first attempt.
             let same = known.id == cluster && regions.iter().all(|r| self.regions.contains_key(r));
             return if same { Ok(Done::Changed) } else { Err(Refusal::InitialisedOtherwise) };
         }
@@ -188,7 +205,7 @@ impl GlobalState {
         Ok(Done::Region(id))
     }
 
-    pub(super) fn region_at(
+    pub(super) fn region_at_epoch(
         &self,
         name: &str,
         expected_epoch: u64,
@@ -201,7 +218,7 @@ impl GlobalState {
     }
 
     fn rebuild_region(&mut self, name: &str, expected_epoch: u64) -> CommandResult {
-        let region = self.region_at(name, expected_epoch)?;
+        let region = self.region_at_epoch(name, expected_epoch)?;
         match region.status {
             RegionStatus::Lost | RegionStatus::Recovering => {}
             RegionStatus::Active | RegionStatus::Draining { .. } | RegionStatus::Evacuated => {
@@ -214,8 +231,9 @@ impl GlobalState {
         region.id.incarnation = incarnation;
         region.epoch += 1;
         let id = region.id;
-        // The region may have been removed below the feature level that records them.
+        // The region may have been removed before the feature level allowed recording its lost replicas.
         self.record_lost_replicas(name);
+        self.change_open_outage(name, |outage| outage.is_discarded = true);
         Ok(Done::Region(id))
     }
 
@@ -226,13 +244,13 @@ impl GlobalState {
         expected_epoch: u64,
         at_ms: u64,
     ) -> CommandResult {
-        let region = self.region_at(name, expected_epoch)?;
+        let region = self.region_at_epoch(name, expected_epoch)?;
         if !region.status.may_become(to) {
             return Err(Refusal::IllegalMove { from: region.status.clone() });
         }
         match to {
-            RegionStatus::Draining { target } => self.target_fits(name, target)?,
-            RegionStatus::Lost | RegionStatus::Evacuated if !self.another_serves(name) => {
+            RegionStatus::Draining { target } => self.check_drain_target(name, target)?,
+            RegionStatus::Lost | RegionStatus::Evacuated if !self.another_region_serves(name) => {
                 return Err(Refusal::LastRegion);
             }
             RegionStatus::Active
@@ -240,6 +258,7 @@ impl GlobalState {
             | RegionStatus::Lost
             | RegionStatus::Recovering => {}
         }
+        self.record_outage_status(name, to, at_ms);
         let region = self.regions.get_mut(name).ok_or(Refusal::RegionNotFound)?;
         if region.status == RegionStatus::Recovering && to.is_active() {
             region.restored_ms = Some(at_ms);
@@ -251,25 +270,27 @@ impl GlobalState {
         region.epoch += 1;
         region.since_ms = at_ms;
         let epoch = region.epoch;
-        // What was reported led to this move, or is older than it.
+        // The reports of silence either caused this transition or predate it.
         self.silences.remove(name);
-        self.settle_operations(name, (&before, to), at_ms);
-        self.record_move(name, before);
+        self.end_affected_operations(name, &before, to, at_ms);
+        self.record_status_change(name, before);
         Ok(Done::Epoch(epoch))
     }
 
-    fn target_fits(&self, name: &str, target: &str) -> Result<(), Refusal> {
+    fn check_drain_target(&self, name: &str, target: &str) -> Result<(), Refusal> {
         let active = self.regions.get(target).is_some_and(|region| region.status.is_active());
         if !active || target == name {
             return Err(Refusal::BadTarget);
         }
         self.check_not_witness(target)?;
         let refusal = |table| RouteRefusal::IsWriteRegion { table, region: name.to_owned() };
-        self.written_in(name, target).pop_first().map_or(Ok(()), |table| Err(refusal(table).into()))
+        self.tables_written_in(name, target)
+            .pop_first()
+            .map_or(Ok(()), |table| Err(refusal(table).into()))
     }
 
-    /// True when a region other than `name` takes traffic.
-    pub(super) fn another_serves(&self, name: &str) -> bool {
+    /// Whether a region other than `name` takes traffic.
+    pub(super) fn another_region_serves(&self, name: &str) -> bool {
         self.regions.iter().any(|(other, region)| other != name && region.takes_traffic())
     }
 
@@ -288,7 +309,7 @@ impl GlobalState {
         }
         let reports = self.silences.entry(about.to_owned()).or_default();
         match since_ms {
-            // Reports may arrive out of order: the newest one holds.
+            // Reports may arrive out of order, and the newest one wins.
             Some(_) if reports.get(by).is_some_and(|known| known.at_ms > at_ms) => {}
             Some(since_ms) => {
                 reports.insert(by.to_owned(), Silence { since_ms, at_ms });
@@ -321,7 +342,8 @@ impl GlobalState {
             }
             Some(node) => (node.state, node.returned, node.claim, node.lifecycle),
         };
-        let (region, zone) = (region.to_owned(), zone.to_owned());
+        let region = region.to_owned();
+        let zone = zone.to_owned();
         let addresses = addresses.clone();
         self.nodes
             .insert(id, NodeRecord { region, zone, addresses, state, returned, claim, lifecycle });
@@ -344,7 +366,7 @@ impl GlobalState {
         if node.state.is_removed() {
             return Err(Refusal::NodeRemoved);
         }
-        // A report that comes again after the return changes nothing.
+        // A duplicate report that arrives after the node has rejoined changes nothing.
         if node.returned != Some(loss) {
             node.state = NodeState::LostLog { loss };
         }
@@ -356,7 +378,7 @@ impl GlobalState {
         if node.state.is_removed() {
             return Err(Refusal::NodeRemoved);
         }
-        if node.state.loss() == Some(loss) {
+        if node.state.log_loss_id() == Some(loss) {
             node.state = node.lifecycle.map_or(NodeState::Active, |it| it.intent.state());
             node.returned = Some(loss);
         }
@@ -365,14 +387,14 @@ impl GlobalState {
 
     pub(super) fn remove_node(&mut self, id: NodeId, replaced_by: Option<NodeId>) -> CommandResult {
         let known = |id: NodeId| self.nodes.get(&id).is_some_and(|node| !node.state.is_removed());
-        if replaced_by.is_some_and(|heir| heir == id || !known(heir)) {
+        if replaced_by.is_some_and(|replacement| replacement == id || !known(replacement)) {
             return Err(Refusal::NodeNotFound);
         }
         let node = self.nodes.get_mut(&id).ok_or(Refusal::NodeNotFound)?;
         if !node.state.is_removed() {
             node.state = NodeState::Removed { replaced_by };
             let region = node.region.clone();
-            self.release_strong_tables(&region);
+            self.update_strong_tables_after_node_removal(&region);
         }
         Ok(Done::Changed)
     }

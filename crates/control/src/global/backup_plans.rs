@@ -1,7 +1,7 @@
 //! Stores the backup plans, and what the regions report about their global tables.
 
 use super::{CommandResult, Done, GlobalState, Refusal};
-use crate::backup_plan::{GlobalRuns, Holding, Plan, PlanSettings};
+use crate::backup_plan::{BackupSummary, GlobalRuns, Plan, PlanSettings};
 use crate::feature_level::Feature;
 use crate::stored;
 use meridian_base::TableId;
@@ -12,7 +12,7 @@ const PLANS_MAX: usize = 100;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PlanCommand {
-    /// Creates or changes a plan, provided that it has this version; none for a new one.
+    /// Creates or changes a plan, provided that its version is `expected_version`, which is `None` for a new plan.
     Apply {
         name: String,
         expected_version: Option<u64>,
@@ -42,8 +42,9 @@ pub struct TableReport {
     /// When the region received a write. This and the next field require `Feature::BackupCurrency`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub written_ms: Option<u64>,
+    /// A summary of the region's backups of the table, if they include the newest backup of any region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub holding: Option<Holding>,
+    pub holding: Option<BackupSummary>,
 }
 
 impl GlobalState {
@@ -68,10 +69,9 @@ impl GlobalState {
                 self.backup_plans.insert(name.clone(), Plan { version: self.revision(), ..plan });
             }
             PlanCommand::Remove { name, id } => {
-                self.backup_plans
-                    .get(name)
-                    .filter(|plan| plan.id == *id)
-                    .ok_or(Refusal::StalePlan)?;
+                if self.backup_plans.get(name).is_none_or(|plan| plan.id != *id) {
+                    return Err(Refusal::StalePlan);
+                }
                 self.backup_plans.remove(name);
             }
             PlanCommand::Report { name, id, region, tables } => {

@@ -10,10 +10,10 @@ use super::{Claim, GlobalState, RegionStatus};
 use crate::feature_level::FeatureLevel;
 use crate::identities;
 use crate::node::{Lifecycle, NodeAddresses};
-use crate::rpo_limit::RpoLimit;
 use crate::stored;
 use crate::table::{DefinitionError, ReplicaStatus, TableDefinition};
-use crate::table_route::{ReadShare, RetainedRoute, RouteRefusal};
+use crate::table_settings::rpo_limit::RpoLimit;
+use crate::table_settings::table_route::{ReadShare, RetainedRoute, RouteRefusal};
 use meridian_base::{NodeId, RegionId, TableId};
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ pub enum Command {
         regions: Vec<String>,
         at_ms: u64,
     },
-    /// Takes over the state of the group that this one replaces; its first command then.
+    /// Installs the state of the group that this group replaces. It is the first command of a replacement group.
     Refound {
         state: Box<GlobalState>,
     },
@@ -38,45 +38,44 @@ pub enum Command {
     },
     /// Starts a new incarnation of a region whose data is abandoned. The region will be backfilled.
     RebuildRegion {
-        /// The region; Lost or Recovering.
+        /// The region, which must be Lost or Recovering.
         region: String,
         /// The epoch that the proposer has seen.
         expected_epoch: u64,
     },
-    /// Adds a node, or takes over its new addresses.
+    /// Adds a node, or updates its zone and addresses.
     UpsertNode {
         #[serde(with = "stored::id")]
         node: NodeId,
         region: String,
         /// Its failure domain within the region.
         zone: String,
-        /// Where it is reached.
         addresses: NodeAddresses,
     },
-    /// Has a node give away its replicas, or takes that back.
+    /// Begins or cancels the drain of a node.
     DrainNode {
         #[serde(with = "stored::id")]
         node: NodeId,
-        /// False takes it back.
+        /// False cancels the drain.
         drain: bool,
     },
-    /// A node lost its Raft log: it leaves every group of which it is a member.
+    /// Records that a node has lost its Raft log, so that it is removed from all its groups.
     LoseNodeLog {
         #[serde(with = "stored::id")]
         node: NodeId,
         loss: u64,
     },
-    /// A node that lost its log is a member of no group any more, and takes replicas again.
+    /// Records that a node without its log has left all its groups, and can accept replicas again.
     ReturnNode {
         #[serde(with = "stored::id")]
         node: NodeId,
         loss: u64,
     },
-    /// Takes a node away for good.
+    /// Removes a node permanently.
     RemoveNode {
         #[serde(with = "stored::id")]
         node: NodeId,
-        /// The node that takes its place.
+        /// The node that replaces it.
         #[serde(with = "stored::id_option", default)]
         replaced_by: Option<NodeId>,
     },
@@ -85,25 +84,25 @@ pub enum Command {
         name: String,
         #[serde(with = "stored::id")]
         table: TableId,
-        /// What the other regions create.
+        /// The definition from which the other regions create their replicas.
         definition: TableDefinition,
-        /// The region that has it.
+        /// The region that has the table.
         region: String,
         at_ms: u64,
     },
-    /// Adds a replica, Creating.
+    /// Adds a replica with the status Creating.
     AddReplica {
         name: String,
         region: String,
         at_ms: u64,
     },
-    /// The replica is made and filled.
+    /// The replica has been created and backfilled.
     ReplicaActive {
         name: String,
         region: String,
         at_ms: u64,
     },
-    /// The replica cannot be made: the region has another table of that name.
+    /// The replica cannot be created, because the region has another table of that name.
     ReplicaFailed {
         name: String,
         region: String,
@@ -115,12 +114,12 @@ pub enum Command {
         region: String,
         at_ms: u64,
     },
-    /// The replica is deleted. A table with one replica left is global no more. A region that knows of
+    /// The replica has been deleted. A table with one remaining replica is no longer global. A region that knows of
     /// no other replica deletes its own without marking it Deleting.
     ReplicaRemoved {
         name: String,
         region: String,
-        /// Protects a later table of that name from a delayed command. See [`GlobalState::removal_of`].
+        /// Protects a later table of that name from a delayed command. See [`GlobalState::replica_removal_command`].
         #[serde(with = "stored::id_option", default, skip_serializing_if = "Option::is_none")]
         table: Option<TableId>,
         /// Protects a later replica of that table in the region in the same way.
@@ -132,10 +131,10 @@ pub enum Command {
         name: String,
         /// The version that the proposer has seen.
         expected_version: u64,
-        /// The whole new definition; keys stay as they are.
+        /// The complete new definition, whose key schema must be unchanged.
         definition: TableDefinition,
     },
-    /// Moves a region's status.
+    /// Changes a region's status.
     SetRegionState {
         region: String,
         to: RegionStatus,
@@ -143,16 +142,16 @@ pub enum Command {
         expected_epoch: u64,
         at_ms: u64,
     },
-    /// Says that a region hears nothing from another, or hears it again. Repeated while the silence
-    /// lasts, at most every second: old reports do not count.
+    /// Reports that a region cannot reach another, or reaches it again. Reports expire, so the reporter repeats them
+    /// while the silence lasts, at most every second.
     ReportSilence {
         /// The region that reports.
         by: String,
         /// The region that is silent.
         about: String,
-        /// When `by` last heard it; none when it is heard again.
+        /// When `by` last heard from `about`; `None` once the silence has ended.
         since_ms: Option<u64>,
-        /// Now, by the same clock.
+        /// The time of the report, by the same clock.
         at_ms: u64,
     },
     /// Changes users, groups, roles, policies or access keys.
@@ -217,14 +216,14 @@ pub enum Command {
         expected: Vec<super::Expected>,
         commands: Vec<Command>,
     },
-    /// The other replicas have every write of this Deleting one, so its region may delete it.
+    /// Records that the other replicas have every write of this Deleting replica, so that its region may delete it.
     ReplicaDrained {
         name: String,
         region: String,
     },
     /// Decides the pending requests of a region to share its tables.
     Share(super::Shares),
-    /// Returns a table to the only region whose replica stays.
+    /// Returns the ownership of a table to `region`, which has the only replica that is not being deleted.
     Release {
         name: String,
         region: String,
@@ -236,7 +235,7 @@ pub enum Command {
         lifecycle: Lifecycle,
     },
     Operation(super::operations::OperationCommand),
-    /// Gives the tables of an executor's move their new write region.
+    /// Sets the new write region of the tables that this executor is moving.
     CompleteMove {
         executor: super::operations::Executor,
         at_ms: u64,
@@ -254,12 +253,17 @@ pub enum Command {
         name: String,
         objective: Option<Box<super::RecoveryObjective>>,
     },
+    /// Creates an objective, or adds its tables to the one of that name. Requires `Feature::Protection`.
+    ExtendObjective {
+        name: String,
+        objective: Box<super::RecoveryObjective>,
+    },
     /// Requires `Feature::Delivery`.
     Trigger {
         name: String,
         change: Box<super::TriggerChange>,
     },
-    /// Gives a new record the route that its table has retained in `region`. Requires `Feature::RetainedRoutes`.
+    /// Copies the route that a table has retained in `region` to its new global record. Requires `Feature::RetainedRoutes`.
     RestoreRoute {
         name: String,
         region: String,
@@ -268,6 +272,8 @@ pub enum Command {
     /// This and the next command require `Feature::Succession`.
     Settings(super::SettingsCommand),
     Deliveries(super::DeliveryReport),
+    /// Requires `Feature::SwapPredecessors`.
+    InheritProgress(super::ProgressInheritance),
     /// Marks a region Lost under the `auto` policy. This and the next command require `Feature::AutomaticLosses`.
     MarkLostAutomatically {
         region: String,
@@ -285,20 +291,22 @@ pub enum Command {
         region: String,
         is_witness: bool,
     },
+    /// Requires `Feature::OutageRecords`.
+    Outage(Box<super::OutageCommand>),
 }
 
 stored::stored!(Command);
 
-/// What a command that was carried out answers.
+/// The result of a successfully applied command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
-    /// Nothing more to say.
+    /// The command returns no value.
     Changed,
-    /// The region that was made or rebuilt.
+    /// The region that was added or rebuilt.
     Region(#[serde(with = "stored::id")] RegionId),
-    /// The region's epoch from now on.
+    /// The region's new epoch.
     Epoch(u64),
-    /// The global table's version from now on.
+    /// The global table's new version.
     Version(u64),
 }
 
@@ -308,7 +316,7 @@ pub enum Refusal {
     /// Any command before `InitCluster`.
     #[error("the cluster is not initialised")]
     NotInitialised,
-    /// `InitCluster` for another cluster, or without a region, or with one twice.
+    /// `InitCluster` names another cluster than the existing one, no region, or the same region twice.
     #[error("the cluster is already initialised, or its region names are not distinct")]
     InitialisedOtherwise,
     /// The log index was applied before.
@@ -319,19 +327,16 @@ pub enum Refusal {
     RegionExists,
     #[error("no such region")]
     RegionNotFound,
-    /// There are as many regions, or incarnations of one, as there may be.
+    /// A limit has been reached, such as the number of regions or of a region's incarnations.
     #[error("a limit is reached")]
     LimitExceeded,
-    /// The region changed since.
+    /// The region has changed since the proposer read it.
     #[error("the region is at epoch {current}")]
-    StaleEpoch {
-        /// The epoch that it has.
-        current: u64,
-    },
-    /// The region's status does not allow it.
+    StaleEpoch { current: u64 },
+    /// The region's status does not allow the command.
     #[error("the region is {}", from.name())]
     IllegalMove {
-        /// The status that it has.
+        /// The region's current status.
         from: RegionStatus,
     },
     /// The target of a drain is the region itself, unknown or not Active.
@@ -348,37 +353,30 @@ pub enum Refusal {
     /// The node was removed; its id is not used again.
     #[error("the node was removed")]
     NodeRemoved,
-    /// The node lost its log: it is on its way out of its groups, and comes back by itself.
+    /// The node has lost its log. It is being removed from its groups, and then rejoins automatically.
     #[error("the node lost its log and is rejoining: it can only be removed")]
     NodeLostLog,
     /// The node id belongs to another region.
     #[error("the node belongs to region {region}")]
-    NodeElsewhere {
-        /// The region that has it.
-        region: String,
-    },
+    NodeElsewhere { region: String },
     /// A global table of that name, or of that id, exists.
     #[error("global table {table} exists")]
     TableExists {
-        /// The one that exists.
+        /// The existing table.
         #[serde(with = "stored::id")]
         table: TableId,
     },
-    /// No such global table.
     #[error("no such global table")]
     TableNotFound,
     /// The definition contradicts itself.
     #[error("the definition cannot be stored")]
     Definition(#[source] DefinitionError),
-    /// The new definition has other keys.
+    /// The new definition has a different key schema.
     #[error("the key schema of a table cannot be changed")]
     KeysChanged,
-    /// The global table changed since.
+    /// The global table has changed since the proposer read it.
     #[error("the global table is at version {current}")]
-    StaleVersion {
-        /// The version that it has.
-        current: u64,
-    },
+    StaleVersion { current: u64 },
     /// The region has a replica, or its status does not allow the change.
     #[error("the replica is {status:?}")]
     ReplicaInUse { status: ReplicaStatus },
@@ -426,7 +424,6 @@ pub enum Refusal {
     Witness { region: String },
 }
 
-/// The answer to a command.
 pub type CommandResult = Result<Done, Refusal>;
 
 stored::stored!(CommandResult);

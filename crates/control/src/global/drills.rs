@@ -8,16 +8,16 @@
 //! Tested below.
 
 use super::{CommandResult, Done, GlobalState, Refusal};
+use crate::collections::shared::Shared;
 use crate::drills::history::{self, History, Run};
 use crate::drills::lease::{Claims, Lease, Terms, Undo};
 use crate::feature_level::Feature;
-use crate::shared::Shared;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drills {
     pub lease: Option<Lease>,
-    /// The id of the previous lease, which a delayed request must not acquire again.
+    /// The id of the previous lease, so that a delayed request cannot acquire that lease again.
     pub ended: Option<String>,
     pub history: Shared<History>,
 }
@@ -29,7 +29,7 @@ pub enum DrillCommand {
     Renew {
         id: String,
         version: u64,
-        /// Absent if they have not changed.
+        /// `None` if the claims have not changed.
         claims: Option<Claims>,
     },
     /// The drill has undone its changes.
@@ -52,7 +52,7 @@ pub enum DrillCommand {
         remarks: Vec<String>,
         is_deleting: bool,
     },
-    /// A region has deleted its tables of the drill.
+    /// A region has deleted the drill's tables.
     Cleaned {
         id: String,
         region: String,
@@ -60,7 +60,7 @@ pub enum DrillCommand {
     /// Ends the undo and the lease.
     Finish {
         id: String,
-        /// Why the undo is given up, and what remains.
+        /// Why the undo was abandoned, and which changes remain.
         abandoned: Option<String>,
     },
     Record(Run),
@@ -68,19 +68,24 @@ pub enum DrillCommand {
 
 impl Drills {
     /// The lease, if this drill holds it and it is not revoked.
-    pub fn held_by(&self, id: &str) -> Option<&Lease> {
+    pub fn lease_held_by(&self, id: &str) -> Option<&Lease> {
         self.lease.as_ref().filter(|lease| lease.terms.id == id && lease.undo.is_none())
     }
 
-    /// Whether the lease of a drill is known to be over. Unlike its absence, this also holds in a stale state.
-    pub fn is_over(&self, id: &str) -> bool {
+    /// Whether the lease of a drill is known to have ended. A stale state may lack a live lease, but never reports a
+    /// live lease as ended.
+    pub fn has_lease_ended(&self, id: &str) -> bool {
         self.ended.as_deref() == Some(id)
             || self.lease.as_ref().is_some_and(|it| it.terms.id == id && it.undo.is_some())
     }
 
-    fn lease_mut(&mut self, id: &str, is_revoked: bool) -> Result<&mut Lease, Refusal> {
-        let lease = self.lease.as_mut();
-        let lease = lease.filter(|it| it.terms.id == id && it.undo.is_some() == is_revoked);
+    fn held_lease_mut(&mut self, id: &str) -> Result<&mut Lease, Refusal> {
+        let lease = self.lease.as_mut().filter(|it| it.terms.id == id && it.undo.is_none());
+        lease.ok_or(Refusal::StaleOperation)
+    }
+
+    fn revoked_lease_mut(&mut self, id: &str) -> Result<&mut Lease, Refusal> {
+        let lease = self.lease.as_mut().filter(|it| it.terms.id == id && it.undo.is_some());
         lease.ok_or(Refusal::StaleOperation)
     }
 
@@ -88,54 +93,61 @@ impl Drills {
         self.ended = self.lease.take().map(|lease| lease.terms.id);
     }
 
-    fn apply(&mut self, command: &DrillCommand, now: u64) -> Result<(), Refusal> {
+    fn apply(&mut self, command: &DrillCommand, revision_now: u64) -> Result<(), Refusal> {
         match command {
-            DrillCommand::Acquire(terms) if self.held_by(&terms.id).is_some() => {}
-            DrillCommand::Acquire(terms) if self.lease.is_some() || self.is_over(&terms.id) => {
+            DrillCommand::Acquire(terms) if self.lease_held_by(&terms.id).is_some() => {}
+            DrillCommand::Acquire(terms)
+                if self.lease.is_some() || self.has_lease_ended(&terms.id) =>
+            {
                 return Err(Refusal::StaleOperation);
             }
             DrillCommand::Acquire(terms) => {
-                self.lease =
-                    Some(Lease { terms: terms.clone(), revision: now, ..Lease::default() });
+                self.lease = Some(Lease {
+                    terms: terms.clone(),
+                    revision: revision_now,
+                    ..Lease::default()
+                });
             }
             DrillCommand::Renew { id, version, claims } => {
-                let lease = self.lease_mut(id, false)?;
-                lease.revision = now;
+                let lease = self.held_lease_mut(id)?;
+                lease.revision = revision_now;
                 if let Some(claims) = claims.as_ref().filter(|_| *version > lease.claims_version) {
-                    (lease.claims_version, lease.claims) = (*version, Shared::new(claims.clone()));
+                    lease.claims_version = *version;
+                    lease.claims = Shared::new(claims.clone());
                 }
             }
             DrillCommand::Release { id } => {
-                self.lease_mut(id, false)?;
+                self.held_lease_mut(id)?;
                 self.end();
             }
             DrillCommand::Revoke { id, revision, cause, at_ms } => {
-                let lease = self.lease_mut(id, false)?;
+                let lease = self.held_lease_mut(id)?;
                 if revision.is_some_and(|seen| seen != lease.revision) {
                     return Err(Refusal::StaleOperation);
                 }
                 lease.undo = Some(Undo::default());
-                let run = undone(lease, cause, *at_ms);
+                let run = undone_run(lease, cause, *at_ms);
                 if self.history.run(id).is_none() {
                     self.history.record(&run);
                 }
             }
             DrillCommand::Amend { id, revision, claims, remarks, is_deleting } => {
-                let lease = self.lease_mut(id, true)?;
+                let lease = self.revoked_lease_mut(id)?;
                 if lease.revision != *revision {
                     return Err(Refusal::StaleOperation);
                 }
-                (lease.revision, lease.claims) = (now, Shared::new(claims.clone()));
+                lease.revision = revision_now;
+                lease.claims = Shared::new(claims.clone());
                 let undo = lease.undo.get_or_insert_default();
                 undo.remarks.extend(remarks.iter().cloned());
                 undo.is_deleting = *is_deleting;
             }
             DrillCommand::Cleaned { id, region } => {
-                let undo = self.lease_mut(id, true)?.undo.get_or_insert_default();
+                let undo = self.revoked_lease_mut(id)?.undo.get_or_insert_default();
                 undo.cleaned.insert(region.clone());
             }
             DrillCommand::Finish { id, abandoned } => {
-                let remarks = self.lease_mut(id, true)?.undo.take().unwrap_or_default().remarks;
+                let remarks = self.revoked_lease_mut(id)?.undo.take().unwrap_or_default().remarks;
                 if let Some(run) = self.history.runs.iter_mut().find(|run| run.id == *id) {
                     let sentences = run.reason.take().into_iter().chain(remarks);
                     let reason = Vec::from_iter(sentences.chain(abandoned.clone())).join(" ");
@@ -150,7 +162,7 @@ impl Drills {
     }
 }
 
-fn undone(Lease { terms, claims, .. }: &Lease, cause: &str, at_ms: u64) -> Run {
+fn undone_run(Lease { terms, claims, .. }: &Lease, cause: &str, at_ms: u64) -> Run {
     Run {
         id: terms.id.clone(),
         kind: history::DRILL.to_owned(),
@@ -203,7 +215,8 @@ mod tests {
     }
 
     fn revoke(revision: Option<u64>) -> Command {
-        let (id, cause) = ("one".to_owned(), "It expired.".to_owned());
+        let id = "one".to_owned();
+        let cause = "It expired.".to_owned();
         command(DrillCommand::Revoke { id, revision, cause, at_ms: 9 })
     }
 

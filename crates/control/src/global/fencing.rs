@@ -8,8 +8,8 @@
 //! Tested by `planner/fencing_tests.rs`.
 
 use super::{Command, CommandResult, Done, GlobalState, GlobalTable, Refusal};
+use crate::collections::shared_map::SharedMap;
 use crate::feature_level::Feature;
-use crate::shared_map::SharedMap;
 use crate::table::ReplicaStatus;
 use serde::{Deserialize, Serialize};
 
@@ -43,26 +43,29 @@ impl Command {
 }
 
 impl GlobalState {
-    pub fn is_fenced(&self) -> bool {
+    pub fn has_conditional_commands(&self) -> bool {
         self.feature_level.allows(Feature::Fencing)
     }
 
-    /// That a table's record is as in this state. It never holds if there is no such record.
-    pub fn table_unchanged(&self, name: &str) -> Expected {
+    /// The precondition that a table's record is the same as in this state. It never holds if there is no such record.
+    pub fn table_version_precondition(&self, name: &str) -> Expected {
         let version = self.tables.get(name).map_or(0, |table| table.version);
         Expected::Table { name: name.to_owned(), version }
     }
 
-    /// The form of a command that takes effect only on this state's record of a table, if the feature level has one.
-    pub fn if_unchanged(&self, name: &str, command: Command) -> Command {
-        if !self.is_fenced() {
+    /// Makes a command conditional on this state's record of a table, if the feature level has conditional commands.
+    pub fn if_table_unchanged(&self, name: &str, command: Command) -> Command {
+        if !self.has_conditional_commands() {
             return command;
         }
-        Command::If { expected: vec![self.table_unchanged(name)], commands: vec![command] }
+        Command::If {
+            expected: vec![self.table_version_precondition(name)],
+            commands: vec![command],
+        }
     }
 
     /// The result that the commands would have on this state.
-    pub fn rehearse(&self, commands: &[Command]) -> CommandResult {
+    pub fn dry_run(&self, commands: &[Command]) -> CommandResult {
         self.clone().execute_if(&[], commands)
     }
 
@@ -72,7 +75,8 @@ impl GlobalState {
         commands: &[Command],
     ) -> CommandResult {
         expected.iter().try_for_each(|expected| self.check(expected))?;
-        let (mut next, mut first) = (self.clone(), None);
+        let mut next = self.clone();
+        let mut first = None;
         for command in commands {
             first.get_or_insert(next.execute(command)?);
         }
@@ -82,7 +86,7 @@ impl GlobalState {
 
     fn check(&self, expected: &Expected) -> Result<(), Refusal> {
         match expected {
-            Expected::Region { name, epoch } => self.region_at(name, *epoch).map(drop),
+            Expected::Region { name, epoch } => self.region_at_epoch(name, *epoch).map(drop),
             Expected::Table { name, version } => {
                 let current = self.tables.get(name).map(|table| table.version);
                 let stale = Refusal::StaleVersion { current: current.unwrap_or(0) };
@@ -91,8 +95,8 @@ impl GlobalState {
         }
     }
 
-    /// Gives the current revision to the records that differ from `before`, and to their new replicas. Without
-    /// `before`, every record gets it, and a replica without a generation gets 0.
+    /// Assigns the current revision as the version of the records that differ from `before`, and as the generation of
+    /// their new replicas. Without `before`, it updates every record, and missing generations become 0.
     pub(super) fn stamp_tables(&mut self, before: Option<&SharedMap<String, GlobalTable>>) {
         let changed: Vec<_> = match before {
             Some(before) => self.tables.differing(before).map(|table| table.table).collect(),

@@ -10,72 +10,61 @@
 //! - A global table has at least one replica that is Active, unless its last complete replica was removed with a region.
 //! - Region numbers and node ids are never reused.
 //!
-//! Tested by `global/tests.rs`, over random command sequences too.
+//! `global/invariants.rs` asserts the transitions. Tested by `global/tests.rs`, over random command sequences too.
 
 mod apply;
-mod apply_tables;
 mod backup_plans;
-mod claims;
 mod command;
-mod completeness;
-mod deliveries;
 mod drills;
+pub mod failover;
 mod fencing;
-mod handover;
-mod last_region;
-mod lifecycle;
-mod losses;
+mod invariants;
+mod nodes;
 mod objectives;
 #[cfg(test)]
 mod operation_tests;
 pub mod operations;
+mod outages;
 mod refound;
-mod retirement;
-mod settings_copies;
-mod sharing;
-mod silence;
-mod status;
-mod strong;
-#[cfg(test)]
-mod table_move_tests;
-mod table_moves;
+mod regions;
+mod tables;
 #[cfg(test)]
 pub(crate) mod tests;
 mod triggers;
-mod witnesses;
 
 use crate::strong::Strong;
 pub use backup_plans::{PlanCommand, TableReport};
-pub use claims::Claim;
 pub use command::{Command, CommandResult, Done, Refusal};
-pub use deliveries::{Delivered, DeliveryKey, DeliveryReport};
 pub use drills::{DrillCommand, Drills};
+pub use failover::STANDBY_LAG_MS_MAX;
 pub use fencing::Expected;
-pub use handover::{Completed, Completion, DrainStart, Handover};
-pub use last_region::STANDBY_LAG_MS_MAX;
-pub use losses::AutomaticLoss;
 use meridian_derive::ThreadSafe;
+pub use nodes::claims::Claim;
 pub use objectives::{OBJECTIVES_MAX, RecoveryObjective};
 use operations::Operation;
+pub use outages::OutageCommand;
 use refound::Predecessors;
-pub use settings_copies::SettingsCommand;
-pub use sharing::{ShareRequest, Shares};
-pub use silence::{AutoPolicy, Silence};
-pub use status::{RegionStatus, RpoRole};
-pub use strong::StrongChange;
+pub use regions::handover::{Completed, Completion, DrainStart, Handover};
+pub use regions::losses::AutomaticLoss;
+pub use regions::silence::{AutoPolicy, Silence};
+pub use regions::status::{RegionStatus, RpoRole};
+pub use tables::deliveries::{Delivered, DeliveryKey, DeliveryReport, ProgressInheritance};
+pub use tables::settings_copies::SettingsCommand;
+pub use tables::sharing::{ShareRequest, Shares};
+pub use tables::strong::StrongChange;
 pub use triggers::{TRIGGERS_MAX, Trigger, TriggerChange, TriggerSettings, TriggerSource};
 
 use crate::backup_plan::Plan;
+use crate::collections::shared::Shared;
+use crate::collections::shared_map::SharedMap;
+use crate::collections::table_map::{HasTableId, TableMap};
 use crate::feature_level::FeatureLevel;
 use crate::identities::Identities;
 use crate::node::{Lifecycle, NodeAddresses, NodeState};
-use crate::rpo_limit::RpoLimit;
-use crate::shared::Shared;
-use crate::shared_map::SharedMap;
 use crate::stored::{self, Stored};
 use crate::table::{GlobalSnapshot, ReplicaStatus, TableDefinition};
-use crate::table_map::{HasTableId, TableMap};
-use crate::table_route::{ReadShare, WriteRegion};
+use crate::table_settings::rpo_limit::RpoLimit;
+use crate::table_settings::table_route::{ReadShare, WriteRegion};
 use meridian_base::codec::DecodeError;
 use meridian_base::{LogIndex, NodeId, RegionId, TableId};
 use serde::{Deserialize, Serialize};
@@ -87,19 +76,18 @@ pub struct RegionRecord {
     /// Its number and incarnation.
     #[serde(with = "stored::id")]
     pub id: RegionId,
-    /// Whether it takes traffic.
     pub status: RegionStatus,
-    /// Grows with every change of this record, from 1.
+    /// Starts at 1, and increases with every change of this record unless a field states otherwise.
     pub epoch: u64,
-    /// Since when it has this status, ms since the Unix epoch.
+    /// When the status last changed, ms since the Unix epoch.
     pub since_ms: u64,
     /// When its last failback ended, ms since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_ms: Option<u64>,
-    /// Changes to it do not advance `epoch`.
+    /// Changes to this field do not advance `epoch`.
     #[serde(default, skip_serializing_if = "Handover::is_unused")]
     pub handover: Handover,
-    /// Set while it is Lost or Recovering because of the `auto` policy. Requires `Feature::AutomaticLosses`.
+    /// Set while the region is Lost or Recovering because of the `auto` policy. Requires `Feature::AutomaticLosses`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub automatic_loss: Option<AutomaticLoss>,
     /// A witness votes, but serves no clients. Changes do not advance `epoch`. Requires `Feature::WitnessRole`.
@@ -125,17 +113,15 @@ pub struct NodeRecord {
     pub region: String,
     /// Its failure domain within the region.
     pub zone: String,
-    /// Where it is reached.
     pub addresses: NodeAddresses,
-    /// Whether it takes replicas.
     pub state: NodeState,
-    /// The last loss of its log from which it came back.
+    /// The id of the last log loss after which the node rejoined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returned: Option<u64>,
-    /// The last claim to its id that was granted; none if it never joined with `auto_join`.
+    /// The last granted claim to the node's id; `None` if the node never joined with `auto_join`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<Claim>,
-    /// A copy from its region group.
+    /// A copy of the lifecycle that the node's region group owns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifecycle: Option<Lifecycle>,
 }
@@ -151,7 +137,7 @@ impl NodeRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
     pub status: ReplicaStatus,
-    /// Since when, ms since the Unix epoch.
+    /// When the status last changed, ms since the Unix epoch.
     pub since_ms: u64,
 }
 
@@ -161,14 +147,14 @@ pub struct GlobalTable {
     /// Its id, the same in every region.
     #[serde(with = "stored::id")]
     pub table: TableId,
-    /// What every region creates; deletion protection is each region's own and never set here.
+    /// The definition that all replicas share. Deletion protection is regional, and is never set here.
     pub definition: TableDefinition,
-    /// The copies, by region name.
+    /// The replicas, by region name.
     pub replicas: BTreeMap<String, Replica>,
     /// The regions whose replicas were removed. The others may still have replication cursors for them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub former_replicas: BTreeSet<String>,
-    /// Grows with every change of this record. With `Feature::Fencing` it is the revision of the last change.
+    /// Increases with every change of this record. With `Feature::Fencing` it is the revision of the last change.
     pub version: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rpo_limit: Option<RpoLimit>,
@@ -177,7 +163,7 @@ pub struct GlobalTable {
     /// By region number, the revision that added each asynchronous replica; 0 if that preceded `Feature::Fencing`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub generations: BTreeMap<u16, u64>,
-    /// The Deleting replicas whose writes the others have. This decision is final.
+    /// The Deleting replicas whose writes have all reached the other replicas. This decision is final.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub drained: BTreeSet<String>,
     /// The Deleting replicas that were never complete. Requires `Feature::Takeovers`.
@@ -203,7 +189,7 @@ impl HasTableId for GlobalTable {
 }
 
 impl GlobalTable {
-    /// What a region's catalog keeps of it.
+    /// The part of this record that a region's catalog stores.
     pub fn snapshot(&self) -> GlobalSnapshot {
         let status = |(region, replica): (&String, &Replica)| (region.clone(), replica.status);
         GlobalSnapshot {
@@ -217,12 +203,12 @@ impl GlobalTable {
     }
 }
 
-/// Which cluster this is.
+/// The identity of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterInfo {
-    /// Unique text, made when the cluster was initialised.
+    /// A unique id, generated when the cluster was initialised.
     pub id: String,
-    /// When, ms since the Unix epoch.
+    /// When the cluster was initialised, ms since the Unix epoch.
     pub created_ms: u64,
 }
 
@@ -236,19 +222,19 @@ pub struct GlobalState {
     #[serde(with = "stored::id_map")]
     pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
     pub(crate) tables: TableMap<GlobalTable>,
-    /// Reports of silence: region that is silent → region that says so → since when.
+    /// The reports of silence, by the silent region and then by the reporting region.
     pub(crate) silences: BTreeMap<String, BTreeMap<String, Silence>>,
     /// Users, groups, roles, policies and access keys.
     #[serde(default, skip_serializing_if = "is_unused")]
     pub(crate) identities: Shared<Identities>,
-    /// What this group took over from those that it replaces.
+    /// What this group has inherited from the groups that it replaces.
     #[serde(default, skip_serializing_if = "Predecessors::is_none")]
     pub(crate) predecessors: Predecessors,
     #[serde(default, skip_serializing_if = "FeatureLevel::is_baseline")]
     pub(crate) feature_level: FeatureLevel,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_safe_defaults: bool,
-    /// For each region, the last attempt to share a table that was decided.
+    /// For each region, the number of its last request to share a table that this group has granted or refused.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) decided_shares: BTreeMap<String, u64>,
     /// The latest operation of each kind on each region, the oldest first.
@@ -261,11 +247,13 @@ pub struct GlobalState {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) objectives: Shared<BTreeMap<String, RecoveryObjective>>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) triggers: BTreeMap<String, crate::shared::Shared<Trigger>>,
+    pub(crate) triggers: BTreeMap<String, crate::collections::shared::Shared<Trigger>>,
     #[serde(default, skip_serializing_if = "stored::is_default")]
-    pub(crate) settings_copies: settings_copies::SettingsCopies,
+    pub(crate) settings_copies: tables::settings_copies::SettingsCopies,
     #[serde(with = "stored::id_map", default, skip_serializing_if = "SharedMap::is_empty")]
     pub(crate) deliveries: SharedMap<TableId, Vec<Delivered>>,
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub(crate) outages: Shared<crate::outages::History>,
 }
 
 fn is_unused(identities: &Identities) -> bool {
@@ -300,7 +288,7 @@ impl GlobalState {
         self.applied
     }
 
-    /// The cluster; none before `InitCluster`.
+    /// `None` before `InitCluster`.
     pub fn cluster(&self) -> Option<&ClusterInfo> {
         self.cluster.as_ref()
     }
@@ -330,7 +318,7 @@ impl GlobalState {
         &self.identities
     }
 
-    /// The nodes, removed ones too.
+    /// All nodes, including removed ones.
     pub fn nodes(&self) -> &BTreeMap<NodeId, NodeRecord> {
         &self.nodes
     }
@@ -351,7 +339,7 @@ impl GlobalState {
         self.nodes.iter().filter(here).map(|(id, node)| (*id, node))
     }
 
-    /// The lowest node id above all that were ever known: for a node that has none yet.
+    /// The id for a new node, which is greater than every id that was ever registered.
     pub fn next_node(&self) -> NodeId {
         NodeId(self.nodes.last_key_value().map_or(1, |(id, _)| id.0.saturating_add(1)))
     }

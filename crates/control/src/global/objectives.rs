@@ -10,7 +10,7 @@
 use super::{CommandResult, Done, GlobalState, Refusal};
 use crate::feature_level::Feature;
 use crate::region::TableRecord;
-use crate::table_selector::{TableSelector, Tags};
+use crate::table_selector::{ENTRIES_MAX, SELECTOR_BYTES_MAX, TableSelector, Tags};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -28,6 +28,12 @@ pub struct RecoveryObjective {
 impl RecoveryObjective {
     pub fn selector(&self) -> TableSelector<'_> {
         TableSelector { tables: &self.tables, tags: &self.tags, exclude: &self.exclude }
+    }
+
+    /// The size that [`SELECTOR_BYTES_MAX`] limits.
+    pub fn selector_bytes(&self) -> usize {
+        let names = self.tables.iter().chain(&self.exclude);
+        names.chain(self.tags.keys()).chain(self.tags.values()).map(String::len).sum()
     }
 }
 
@@ -49,6 +55,30 @@ impl GlobalState {
                 let tags = self.settings_copies.tags(table.id, other);
                 other != region && tags.is_some_and(|tags| selector.selects_tags(tags))
             })
+    }
+
+    /// Refuses to extend an objective that differs in anything but its tables.
+    pub(super) fn extend_objective(
+        &mut self,
+        name: &str,
+        addition: &RecoveryObjective,
+    ) -> CommandResult {
+        if !self.feature_level.allows(Feature::Protection) {
+            return Err(Refusal::NotFinalized);
+        }
+        let mut extended = addition.clone();
+        if let Some(known) = self.objectives.get(name) {
+            extended.tables.clone_from(&known.tables);
+            if extended != *known {
+                return Err(Refusal::StaleVersion { current: self.revision() });
+            }
+            let new = addition.tables.iter().filter(|table| !known.tables.contains(table));
+            extended.tables.extend(new.cloned());
+        }
+        if extended.tables.len() > ENTRIES_MAX || extended.selector_bytes() > SELECTOR_BYTES_MAX {
+            return Err(Refusal::LimitExceeded);
+        }
+        self.change_objective(name, Some(&extended))
     }
 
     pub(super) fn change_objective(
@@ -119,6 +149,32 @@ mod tests {
         let mut successor = Cluster { state: GlobalState::new() };
         successor.done(stored.refound_command(1));
         assert_eq!(successor.state.objectives()["gold"], cluster.state.objectives()["gold"]);
+    }
+
+    fn extend(table: &str, rto_ms: u64) -> Command {
+        let objective = RecoveryObjective {
+            tables: vec![table.to_owned()],
+            rto_ms_max: Some(rto_ms),
+            ..RecoveryObjective::default()
+        };
+        Command::ExtendObjective { name: "gold".to_owned(), objective: Box::new(objective) }
+    }
+
+    #[test]
+    fn an_extension_keeps_the_tables_and_the_limits() {
+        let mut cluster = Cluster::of(&["a"], 1);
+        cluster.finalize(FeatureLevel(4));
+        assert_eq!(cluster.refused(extend("one", 1)), Refusal::NotFinalized);
+        cluster.finalize(FeatureLevel(5));
+        for table in ["one", "two", "one"] {
+            cluster.done(extend(table, 1));
+        }
+        assert!(matches!(cluster.refused(extend("three", 2)), Refusal::StaleVersion { .. }));
+        let largest = "x".repeat(SELECTOR_BYTES_MAX);
+        assert_eq!(cluster.refused(extend(&largest, 1)), Refusal::LimitExceeded);
+        assert_eq!(cluster.state.objectives()["gold"].tables, ["one", "two"]);
+        let sample = include_bytes!("../../samples/extension-commands-1.bin");
+        crate::tests::check("extension-commands-1", sample, &[extend("one", 1)]);
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! The records of operations on region "a": who may advance them, and what ends them.
 
+use super::SettingsCommand;
 use super::operations::*;
-use super::settings_copies::SettingsCommand;
 use super::tests::{Cluster, upsert};
 use super::{Command, Completion, Refusal, RegionStatus};
 use crate::feature_level::FeatureLevel;
 use crate::region::tests::definition;
-use crate::regional_settings::{MissingSetting, RegionalSettings};
+use crate::table_settings::regional_settings::{MissingSetting, RegionalSettings};
 use meridian_base::TableId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,9 @@ const SECOND: Executor = Executor { node: 2, tag: 8 };
 /// Region "a" shares the table "t" with "b".
 fn cluster() -> Cluster {
     let mut cluster = Cluster::of(&["a", "b"], 1);
-    let (name, table, definition) = (|| "t".to_owned(), TableId(1), definition());
+    let name = || "t".to_owned();
+    let table = TableId(1);
+    let definition = definition();
     cluster.done(Command::CreateGlobalTable {
         name: name(),
         table,
@@ -43,7 +45,8 @@ fn evacuation(is_aborted: bool) -> Work {
 }
 
 fn rebuild() -> Work {
-    let (nodes, tables) = (BTreeMap::new(), Selection::Former);
+    let nodes = BTreeMap::new();
+    let tables = Selection::Former;
     Work::Add(Add { is_rebuild: true, nodes, founder: None, tables, has_joined: false })
 }
 
@@ -130,7 +133,7 @@ fn a_late_handover_completes_a_failback_that_was_reported_as_failed() {
     cluster.done(delayed);
     let failback = cluster.state.operation("a", Kind::Failback).unwrap();
     assert!(failback.is_completed() && failback.is_proven);
-    assert_eq!(failback.took_ms(), 15);
+    assert_eq!(failback.total_duration_ms(), 15);
 }
 
 #[test]
@@ -140,7 +143,8 @@ fn the_tables_of_a_removed_region_are_remembered_until_a_rebuild_completes() {
         cluster.done(Command::RetireRegion { region: "a".into(), expected_epoch, at_ms: 9 });
         cluster.state.last_removal("a").unwrap().tables.clone()
     };
-    let (mut cluster, tables) = (cluster(), BTreeSet::from(["t".to_owned()]));
+    let mut cluster = cluster();
+    let tables = BTreeSet::from(["t".to_owned()]);
     cluster.moved("a", RegionStatus::Lost).unwrap();
     assert_eq!(retire(&mut cluster), tables);
     assert_eq!(retire(&mut cluster), tables, "a repeated removal");

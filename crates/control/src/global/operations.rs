@@ -16,20 +16,22 @@ use meridian_base::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long after its end a repeated command refers to the same operation on a table, ms.
+/// For how long after a table operation has ended a repeated admin command reports that operation instead of starting
+/// another.
 pub(crate) const REPEATABLE_MS: u64 = 24 * 3_600_000;
 
+/// The record of a long operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
-    /// The revision at which it began.
+    /// The revision at which the operation began.
     pub id: u64,
     pub region: String,
     pub work: Work,
     pub executor: Executor,
     pub started_ms: u64,
-    /// Whether it moved traffic with a proven handover.
+    /// Whether the operation moved traffic with a proven handover.
     pub is_proven: bool,
-    /// When and how it ended.
+    /// The end time and the outcome.
     pub ended: Option<(u64, Outcome)>,
 }
 
@@ -37,7 +39,7 @@ pub struct Operation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Executor {
     pub node: u64,
-    /// Chosen at random, so that it does not survive a restart.
+    /// Chosen at random, so that an execution after a restart has a different tag.
     pub tag: u64,
 }
 
@@ -91,12 +93,13 @@ pub struct Evacuate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failback {
     pub force: bool,
-    /// The end of the previous failback. This one lists the writes that were stranded since.
+    /// When the previous failback ended. This failback lists the writes that were stranded after that time.
     pub stranded_since_ms: u64,
     /// When the region became Lost or Evacuated, if it did.
     pub away_since_ms: Option<u64>,
 }
 
+/// The arguments and progress of adding or rebuilding a region.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Add {
     pub is_rebuild: bool,
@@ -120,12 +123,12 @@ pub struct Founder {
 pub enum Selection {
     None,
     All,
-    /// Those that it had before its removal.
+    /// The tables that the region had before its removal.
     Former,
     Named(Vec<String>),
 }
 
-/// What the removal of a region takes away.
+/// The nodes and table replicas that are removed with a region.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removal {
     #[serde(with = "stored::id_list")]
@@ -186,8 +189,8 @@ impl Operation {
         matches!(self.ended, Some((_, Outcome::Completed)))
     }
 
-    /// How long it ran; 0 until it has ended.
-    pub fn took_ms(&self) -> u64 {
+    /// The duration of the operation; 0 until it has ended.
+    pub fn total_duration_ms(&self) -> u64 {
         self.ended.as_ref().map_or(0, |(at_ms, _)| at_ms.saturating_sub(self.started_ms))
     }
 
@@ -224,7 +227,7 @@ impl GlobalState {
             && self.tables_of(region).all(|(.., replica)| replica.status != ReplicaStatus::Creating)
     }
 
-    /// What the latest removal of a region took away.
+    /// The nodes and replicas of the latest removal of a region.
     pub fn last_removal(&self, region: &str) -> Option<&Removal> {
         let Work::Remove(removal) = &self.operation(region, Kind::Remove)?.work else {
             return None;
@@ -232,14 +235,16 @@ impl GlobalState {
         Some(removal)
     }
 
-    /// What removing a region would take away now. A region whose rebuild did not complete keeps its former tables.
-    pub fn removal(&self, region: &str) -> Removal {
+    /// The nodes and replicas that removing a region would remove now. After an incomplete rebuild, the result also
+    /// lists the tables of the previous removal.
+    pub fn planned_removal(&self, region: &str) -> Removal {
         let names = |are_lost: bool| {
             let chosen =
                 self.tables_of(region).filter(|(_, it, _)| it.is_lost_with(region) == are_lost);
             chosen.map(|(name, ..)| name.clone()).collect::<BTreeSet<_>>()
         };
-        let (mut tables, gone) = (names(false), names(true));
+        let mut tables = names(false);
+        let gone = names(true);
         if self.operation(region, Kind::Add).is_some_and(|it| !it.is_completed()) {
             tables.extend(self.last_removal(region).into_iter().flat_map(|it| &it.tables - &gone));
         }
@@ -258,20 +263,20 @@ impl GlobalState {
                 self.begin_operation(region, work.clone(), *executor, *at_ms);
             }
             OperationCommand::Update { from, to, work } => {
-                let operation = self.executed_by(*from)?;
+                let operation = self.running_operation_of(*from)?;
                 operation.executor = *to;
                 if let Some(work) = work {
                     operation.work.clone_from(work);
                 }
             }
             OperationCommand::End { executor, outcome, at_ms } => {
-                let operation = self.executed_by(*executor)?;
+                let operation = self.running_operation_of(*executor)?;
                 operation.ended = Some((*at_ms, outcome.clone()));
                 let fences =
                     operation.work.kind() == Kind::Failback && *outcome == Outcome::Cancelled;
                 let name = operation.region.clone();
                 if let Some(region) = self.regions.get_mut(&name).filter(|_| fences) {
-                    // The executor may be about to complete the handover.
+                    // A new epoch fences the executor, which may be about to complete the handover.
                     region.epoch += 1;
                 }
             }
@@ -281,7 +286,8 @@ impl GlobalState {
 
     fn begin_operation(&mut self, region: &str, work: Work, executor: Executor, started_ms: u64) {
         self.operations.retain(|it| !it.is(region, work.kind()));
-        let (id, region) = (self.revision(), region.to_owned());
+        let id = self.revision();
+        let region = region.to_owned();
         self.operations.push(Operation {
             id,
             region,
@@ -293,18 +299,22 @@ impl GlobalState {
         });
     }
 
-    pub(super) fn executed_by(&mut self, executor: Executor) -> Result<&mut Operation, Refusal> {
+    pub(super) fn running_operation_of(
+        &mut self,
+        executor: Executor,
+    ) -> Result<&mut Operation, Refusal> {
         let found =
             self.operations.iter_mut().find(|it| it.is_running() && it.executor == executor);
         found.ok_or(Refusal::StaleOperation)
     }
 
-    /// Saves what a retirement is about to take away. The earlier operations concern nodes that no longer exist.
+    /// Records the nodes and replicas that a retirement is about to remove, and deletes the region's earlier operations,
+    /// which concern those nodes.
     pub(super) fn record_removal(&mut self, region: &str, at_ms: u64) {
         if self.nodes_of(region).next().is_none() {
             return;
         }
-        let work = Work::Remove(self.removal(region));
+        let work = Work::Remove(self.planned_removal(region));
         self.operations.retain(|it| it.region != region);
         self.begin_operation(region, work, Executor::default(), at_ms);
         if let Some(removal) = self.operations.last_mut() {
@@ -312,11 +322,12 @@ impl GlobalState {
         }
     }
 
-    /// Ends the operations that a region's change of status completes or overtakes.
-    pub(super) fn settle_operations(
+    /// Ends the operations that a region's change of status completes or makes obsolete.
+    pub(super) fn end_affected_operations(
         &mut self,
         region: &str,
-        (from, to): (&RegionStatus, &RegionStatus),
+        from: &RegionStatus,
+        to: &RegionStatus,
         at_ms: u64,
     ) {
         use RegionStatus::{Active, Draining, Evacuated, Recovering};
@@ -340,7 +351,7 @@ impl GlobalState {
     }
 
     /// Completes a failback, even if its executor has reported a failure because the outcome was unknown to it.
-    pub(super) fn settle_handover(&mut self, completion: &Completion) {
+    pub(super) fn record_handover_outcome(&mut self, completion: &Completion) {
         let kind = if completion.is_failback { Kind::Failback } else { Kind::Evacuate };
         let Some(operation) = self.operations.iter_mut().find(|it| it.is(&completion.region, kind))
         else {

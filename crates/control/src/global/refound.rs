@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - Until its first command, [`Command::Refound`], a replica shows what
-//!   it knew of the previous group, and accepts no other command.
+//! - Until the first command, [`Command::Refound`], a replica serves its last state of the previous group, and
+//!   accepts no other command.
 //! - No epoch, version, region number or revision that the previous group may have assigned is
 //!   reused.
 //!
@@ -14,21 +14,21 @@ use crate::feature_level::Feature;
 use crate::table::ReplicaStatus;
 use serde::{Deserialize, Serialize};
 
-/// How many changes of one thing the group before may have made that its successor does not know.
+/// The most changes that the previous group may have made to one record without its successor knowing.
 const UNKNOWN_CHANGES_MAX: u64 = 1_000_000;
 /// More entries than a group applies in a millisecond.
 const REVISIONS_PER_MS: u64 = 1_000;
-/// How many regions it may have added.
+/// The most regions that the previous group may have added without its successor knowing.
 const UNKNOWN_REGIONS_MAX: u16 = 16;
 
-/// What a group took over from those that it replaces.
+/// What a group has inherited from the groups that it replaces.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Predecessors {
-    /// The revision that they reached at most.
+    /// An upper bound of the revisions that those groups reached.
     pub(super) revision: u64,
-    /// The region numbers up to this one may be taken.
+    /// The region numbers up to this one may already be in use.
     pub(super) region_number: u16,
-    /// True until the group has its own state.
+    /// True while the replica still serves the previous group's state, before `Refound` is applied.
     is_shown: bool,
 }
 
@@ -42,12 +42,12 @@ impl GlobalState {
     /// What each replacement of the global group adds to the epoch of a region.
     pub const EPOCHS_PER_GROUP: u64 = UNKNOWN_CHANGES_MAX;
 
-    /// Grows with every change, whichever group made it: the newest of several answers has the highest.
+    /// Increases with every change, also across replacements of the group. The newest of several states has the highest.
     pub fn revision(&self) -> u64 {
         self.predecessors.revision.saturating_add(self.applied.0)
     }
 
-    /// What a replica of the next group shows until that has a state.
+    /// The state that a replica of the next group serves until it applies `Refound`.
     pub fn for_successor(&self) -> GlobalState {
         let mut next = self.clone();
         next.predecessors.revision = self.revision();
@@ -56,9 +56,9 @@ impl GlobalState {
         next
     }
 
-    /// The first command of the next group. Its revision also depends on the time, so that it passes that of a rival,
-    /// however often the rival was replaced. Regions refuse the steps of a lower revision. That applies at every
-    /// feature level, because the rival may have finalized an upgrade.
+    /// The first command of the next group. Its revision also depends on the time, so that it exceeds that of a competing
+    /// group, however often that group was replaced. Regions refuse the commands of a lower revision. This applies at every
+    /// feature level, because the competing group may have finalized an upgrade.
     pub fn refound_command(&self, now_ms: u64) -> Command {
         let mut state = Box::new(self.clone());
         let revision = &mut state.predecessors.revision;
@@ -66,7 +66,7 @@ impl GlobalState {
         Command::Refound { state }
     }
 
-    /// Whether this is the state of the group before.
+    /// Whether this is still the state of the previous group.
     pub fn is_predecessor(&self) -> bool {
         self.predecessors.is_shown
     }

@@ -257,10 +257,13 @@ fn reports_end_with_the_move_that_they_led_to() {
 }
 
 fn table(kind: &str, region: &str) -> Command {
-    let (name, region, at_ms) = ("t".to_owned(), region.to_owned(), 4);
+    let name = "t".to_owned();
+    let region = region.to_owned();
+    let at_ms = 4;
     match kind {
         "create" => {
-            let (table, definition) = (TableId(7), definition());
+            let table = TableId(7);
+            let definition = definition();
             Command::CreateGlobalTable { name, table, definition, region, at_ms }
         }
         "add" => Command::AddReplica { name, region, at_ms },
@@ -315,7 +318,8 @@ fn an_rpo_limit_needs_its_feature_level_and_ends_with_the_last_other_replica() {
         cluster.done(table(kind, region));
     }
     assert_eq!(cluster.refused(set(7, limit)), Refusal::NotFinalized);
-    let (level, confirmed) = (FeatureLevel(2), cluster.state.members().collect());
+    let level = FeatureLevel(2);
+    let confirmed = cluster.state.members().collect();
     cluster.done(Command::RaiseFeatureLevel { level, confirmed });
     assert_eq!(cluster.refused(set(8, limit)), Refusal::TableNotFound);
     assert_eq!(cluster.done(set(7, limit)), Done::Version(4));

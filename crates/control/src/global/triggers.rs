@@ -1,8 +1,8 @@
 //! Stores the triggers of the cluster. Their positions are in the partitions.
 
 use super::{CommandResult, Done, GlobalState, Refusal};
+use crate::collections::shared::Shared;
 use crate::feature_level::Feature;
-use crate::shared::Shared;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ pub const TRIGGERS_MAX: usize = 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trigger {
-    /// The revision that created it.
+    /// The revision at which the trigger was created.
     pub id: u64,
     /// The revision of its last change.
     pub version: u64,
@@ -23,9 +23,9 @@ pub struct Trigger {
 pub struct TriggerSource {
     /// A name, so that the trigger outlasts a swap, a new table of that name and the rebuild of a region.
     pub table: String,
-    /// The region that delivers its whole stream. Without one, each region delivers the writes that originated in it.
+    /// The region that delivers its whole stream. If `None`, each region delivers the writes that originated in it.
     pub region: Option<String>,
-    /// The first commit time that it receives; 0 for the trim horizon.
+    /// The first commit time that the trigger receives; 0 for the trim horizon.
     pub since_ms: u64,
 }
 
@@ -38,6 +38,7 @@ pub struct TriggerSettings {
     /// Event patterns in JSON, of which a record must match one.
     pub filters: Vec<String>,
     pub reports_item_failures: bool,
+    /// Whether a failed batch is split in two before it is retried.
     pub bisects: bool,
     pub retries_max: Option<u32>,
     pub record_age_ms_max: Option<u64>,
@@ -60,7 +61,8 @@ impl GlobalState {
         if !self.feature_level.allows(Feature::Delivery) {
             return Err(Refusal::NotFinalized);
         }
-        let (revision, is_full) = (self.revision(), self.triggers.len() >= TRIGGERS_MAX);
+        let revision = self.revision();
+        let is_full = self.triggers.len() >= TRIGGERS_MAX;
         match (change.clone(), self.triggers.get_mut(name)) {
             (TriggerChange::Create(..), None) if is_full => return Err(Refusal::LimitExceeded),
             (TriggerChange::Create(source, settings), None) => {

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Currency {
-    /// It has not been away, or has caught up since.
+    /// The region has not been cut off from the others, or has caught up since.
     #[default]
     Current,
-    /// It serves although it has been away, because no reachable region is current.
+    /// The region may have missed writes, but serves because no reachable region is current.
     MayBeStale,
-    /// It has been away, and refuses routed writes and strong reads.
+    /// The region may have missed writes, and refuses routed writes and strong reads.
     CatchingUp,
 }
 
@@ -37,8 +37,8 @@ impl Currency {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProbeCurrency {
     pub currency: Currency,
-    /// The regions from which it is or was cut off, and with which it has not caught up since.
+    /// The regions from which this region is or was cut off, and with which it has not caught up since.
     pub gaps: BTreeSet<String>,
-    /// It has served clients while it was cut off from most other regions, and no region has replaced it.
+    /// The region has served clients while it was cut off from most other regions, and no region has replaced it.
     pub has_kept_serving: bool,
 }

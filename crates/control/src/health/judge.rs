@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - A node is slow only in comparison with most of its peers, so one peer's complaint deposes nobody.
+//! - A node is slow only in comparison with most of its peers, so the report of a single peer evicts no node.
 //! - At most a third of a region's nodes stay evicted, unless more are stalled.
 //! - Time in which the process did not run counts as neither a slow sync nor an impairment.
 //!
@@ -28,31 +28,33 @@ const IO_WINDOW_MS: u64 = 5_000;
 const LATE_MS: u64 = 50;
 /// The most time that one sample accounts for. The process was paused for the rest.
 const STEP_MS_MAX: u64 = 500;
-/// How long a slow node must perform well before it is healthy again. A relapse doubles it.
+/// How long a slow node must perform well before it is healthy again. This probation doubles if the node soon becomes
+/// slow again.
 const PROBATION_MS_MIN: u64 = 30_000;
-/// The longest probation, and the time after which earlier ones are forgotten.
+/// The longest probation. A node that stays healthy for this long starts again with the shortest probation.
 const PROBATION_MS_MAX: u64 = 600_000;
 /// The number of samples in a [`Window`].
 const WINDOW: u32 = 10;
-/// So many samples of a window may disagree with the rest.
+/// The most samples of a window that may disagree with the rest.
 const EXCEPTIONS_MAX: u32 = 2;
 
 /// What a node has measured.
 #[derive(Debug, Clone, Default)]
 pub struct Sample {
-    /// Since the previous sample; [`SAMPLE_INTERVAL_MS`] unless the timer fired late.
+    /// The time since the previous sample; [`SAMPLE_INTERVAL_MS`] unless the timer fired late.
     pub elapsed_ms: u64,
     /// The duration of the last sync of the Raft log, or of the engine's disk if that is longer.
     pub last_sync_ms: u64,
     /// For how long the current write or sync has been pending.
     pub pending_sync_ms: u64,
-    /// Read from and written to devices since the previous sample.
+    /// The bytes read from and written to devices since the previous sample.
     pub io_bytes: u64,
     /// See [`NodeReport::round_trips_ms`].
     pub round_trips_ms: BTreeMap<u64, u64>,
     pub is_short_of_disk: bool,
+    /// See [`NodeReport::has_spare_space`].
     pub has_spare_space: bool,
-    /// The size of the region.
+    /// The number of nodes in the region.
     pub nodes: usize,
 }
 
@@ -61,7 +63,7 @@ pub struct Sample {
 struct Window(u16);
 
 impl Window {
-    /// Adds a sample, and returns in how many the condition held.
+    /// Adds a sample, and returns the number of samples in which the condition held.
     fn push(&mut self, holds: bool) -> u32 {
         self.0 = (self.0 << 1 | u16::from(holds)) & ((1 << WINDOW) - 1);
         self.0.count_ones()
@@ -81,12 +83,12 @@ pub struct Judge {
     late: Window,
     slow_disk: Window,
     slow_network: Window,
-    /// Samples above half the thresholds.
+    /// The samples in which the node exceeded half of a slowness threshold.
     marginal: Window,
     /// The verdict that lasts until the probation ends.
-    held: Verdict,
+    probation_verdict: Verdict,
     probation_ms: u64,
-    /// The time served of the probation, or the time since it ended.
+    /// The elapsed time of the probation, or the time since it ended.
     recovered_ms: u64,
     impairment: Option<Impairment>,
     /// Samples that contradict `impairment`.
@@ -114,7 +116,7 @@ impl Judge {
         let is_busy = self.is_disk_busy || is_starved;
 
         self.compare(sync_ms, is_starved, step_ms, peers);
-        let verdict = if sync_ms >= STALLED_MS { Verdict::Stalled } else { self.held };
+        let verdict = if sync_ms >= STALLED_MS { Verdict::Stalled } else { self.probation_verdict };
         let slowness = slowness(sync_ms, &sample.round_trips_ms, peers);
         let cause = slowness.filter(|_| !is_busy || pending_ms >= HUNG_MS);
         let impairment = self.track_impairment(cause, step_ms);
@@ -156,9 +158,11 @@ impl Judge {
     ) {
         let usual_ms = upper_median(peers.values().map(|peer| peer.sync_ms));
         let is_disk_slow = |ms| usual_ms.is_some_and(|usual| is_outlier(ms, usual, SLOW_SYNC_MS));
-        // A starved node responds late whatever its network does, and its load would follow its leaderships.
+        // A node that is short of CPU responds late regardless of its network, and transferring its leaderships would
+        // only move the load to another node.
         let is_network_slow = |scale| !is_starved && is_slow_to_reach(self.node, scale, peers);
-        let (has_slow_network, has_marginal_network) = (is_network_slow(1), is_network_slow(2));
+        let has_slow_network = is_network_slow(1);
+        let has_marginal_network = is_network_slow(2);
         let is_marginal = is_disk_slow(2 * sync_ms) || has_marginal_network;
         let stalls_alone = self.pending_sync_ms >= STALLED_MS && is_disk_slow(self.pending_sync_ms);
         let [disk, network, marginal] = [
@@ -170,29 +174,33 @@ impl Judge {
             self.begin_probation(Verdict::SlowDisk);
         } else if network >= WINDOW - EXCEPTIONS_MAX {
             self.begin_probation(Verdict::SlowNetwork);
-        } else if self.held.is_healthy() {
+        } else if self.probation_verdict.is_healthy() {
             self.recovered_ms += step_ms;
         } else {
             self.recovered_ms =
                 if marginal > EXCEPTIONS_MAX { 0 } else { self.recovered_ms + step_ms };
             if self.recovered_ms >= self.probation_ms {
-                (self.held, self.recovered_ms) = (Verdict::Healthy, 0);
+                self.probation_verdict = Verdict::Healthy;
+                self.recovered_ms = 0;
             }
         }
     }
 
     fn begin_probation(&mut self, verdict: Verdict) {
-        if self.held.is_healthy() {
-            // A node that receives replicas can be slow whenever the planner resumes, and must not wait ever longer.
-            let is_relapse = self.recovered_ms < PROBATION_MS_MAX && !self.is_disk_busy;
-            let doubled_ms = if is_relapse { 2 * self.probation_ms } else { 0 };
+        if self.probation_verdict.is_healthy() {
+            // A busy disk does not double the probation, because a node that receives replicas may become slow each
+            // time that the planner resumes its moves.
+            let is_slow_again = self.recovered_ms < PROBATION_MS_MAX && !self.is_disk_busy;
+            let doubled_ms = if is_slow_again { 2 * self.probation_ms } else { 0 };
             self.probation_ms = doubled_ms.clamp(PROBATION_MS_MIN, PROBATION_MS_MAX);
         }
-        (self.held, self.recovered_ms) = (verdict, 0);
+        self.probation_verdict = verdict;
+        self.recovered_ms = 0;
     }
 
-    /// An impairment dates from the start of the pending sync, and survives an occasional good sample. Such a sample
-    /// never completes the time that degrades a region.
+    /// Updates the current impairment, and returns it if it must be reported. An impairment dates from the start of the
+    /// pending sync, and continues despite an occasional good sample. A good sample cannot be the one with which the
+    /// impairment reaches [`DEGRADED_AFTER_MS`].
     fn track_impairment(&mut self, cause: Option<Cause>, step_ms: u64) -> Option<Impairment> {
         let Some(ongoing) = &mut self.impairment else {
             self.unimpaired = Window::default();
@@ -200,7 +208,8 @@ impl Judge {
             self.impairment = cause.map(|cause| Impairment { duration_ms, cause });
             return self.impairment;
         };
-        let is_reported = cause.is_some() || self.previous.impairment.is_some_and(is_lasting);
+        let is_reported =
+            cause.is_some() || self.previous.impairment.is_some_and(lasts_long_enough_to_degrade);
         ongoing.duration_ms += step_ms;
         ongoing.cause = cause.unwrap_or(ongoing.cause);
         if self.unimpaired.push(cause.is_none()) > EXCEPTIONS_MAX {
@@ -209,7 +218,8 @@ impl Judge {
         self.impairment.filter(|_| is_reported)
     }
 
-    /// Stalled nodes come first, then those that are evicted already, then the lowest ids.
+    /// Whether this node is evicted. The limit of a third of the nodes admits stalled nodes first, then those that are
+    /// already evicted, and then the lowest ids.
     fn is_evicted(
         &self,
         verdict: Verdict,
@@ -224,7 +234,7 @@ impl Judge {
     }
 }
 
-fn is_lasting(impairment: Impairment) -> bool {
+fn lasts_long_enough_to_degrade(impairment: Impairment) -> bool {
     impairment.duration_ms >= DEGRADED_AFTER_MS
 }
 
@@ -234,16 +244,17 @@ fn is_outlier(ms: u64, usual_ms: u64, floor_ms: u64) -> bool {
 
 /// Whether the round trips of most peers to `node`, multiplied by `scale`, far exceed those among themselves.
 fn is_slow_to_reach(node: NodeId, scale: u64, peers: &BTreeMap<NodeId, NodeReport>) -> bool {
-    let complains = |peer: &&NodeReport| {
+    let reports_slow = |peer: &&NodeReport| {
         let others = peer.round_trips_ms.iter().filter(|(id, _)| **id != node.0);
         let usual_ms = lower_median(others.map(|(_, ms)| *ms));
         let ms = peer.round_trips_ms.get(&node.0).map(|ms| ms.saturating_mul(scale));
         ms.zip(usual_ms).is_some_and(|(ms, usual)| is_outlier(ms, usual, SLOW_ROUND_TRIP_MS))
     };
-    peers.values().filter(complains).count() * 2 > peers.len().max(2)
+    peers.values().filter(reports_slow).count() * 2 > peers.len().max(2)
 }
 
-/// What is too slow in absolute terms. Round trips to busy peers reflect their load, and are ignored.
+/// Whether the disk or the network is too slow in absolute terms. Round trips to busy peers reflect their load, and
+/// are ignored.
 fn slowness(
     sync_ms: u64,
     round_trips_ms: &BTreeMap<u64, u64>,

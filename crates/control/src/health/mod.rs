@@ -35,7 +35,7 @@ pub const DEGRADED_AFTER_MS: u64 = 3_000;
 pub const TARGET_LAG_MS_MAX: u64 = 5_000;
 
 /// Syncs up to this duration are never slow.
-const SLOW_SYNC_MS: u64 = 100;
+pub const SLOW_SYNC_MS: u64 = 100;
 /// Round trips up to this duration are never slow.
 const SLOW_ROUND_TRIP_MS: u64 = 50;
 /// How many times slower than its peers a slow node is.

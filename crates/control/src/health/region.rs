@@ -4,7 +4,8 @@
 //!
 //! # Invariants
 //!
-//! - A region is degraded only if most of its reporting nodes agree, and they hear at least half of the region.
+//! - A region is degraded only if most of its reporting nodes agree, and each of them reaches at least half of its
+//!   nodes.
 //! - A node without a report, such as one of an earlier release, neither degrades its region nor qualifies it as a
 //!   target.
 //!
@@ -33,7 +34,7 @@ pub struct Members {
     pub count: usize,
     /// The recent reports of the nodes that respond.
     pub reports: BTreeMap<NodeId, NodeReport>,
-    /// For how long each of the others has not responded.
+    /// For how long each unresponsive node has been silent.
     pub silent_ms: BTreeMap<NodeId, u64>,
 }
 
@@ -76,7 +77,7 @@ impl Layout {
     }
 
     pub fn assess(&self, members: &Members) -> Assessment {
-        // A large region has far more sets than nodes, and only those with a suspect voter need a verdict.
+        // A large region has far more sets of voters than nodes, so only the sets with a suspect voter are evaluated.
         let is_suspect = |id: &NodeId| {
             members.impairment(&[*id]).is_some() || !members.has_fast_majority(&[*id])
         };
@@ -89,7 +90,8 @@ impl Layout {
             affected.iter().filter_map(|(voters, n)| Some((members.impairment(voters)?, *n)));
         let mut impaired: Vec<(Impairment, u64)> = impaired.collect();
         impaired.sort_unstable_by(|a, b| b.cmp(a));
-        let (partitions, mut counted) = (self.partitions, 0);
+        let partitions = self.partitions;
+        let mut counted = 0;
         let of_half = impaired.iter().find_map(|(impairment, count)| {
             counted += count;
             (2 * counted >= partitions).then_some(*impairment)
@@ -99,15 +101,16 @@ impl Layout {
             partitions_impaired: impaired.iter().map(|(_, count)| count).sum(),
             longest: impaired.first().map(|(impairment, _)| *impairment),
             is_fast: affected.iter().all(|(voters, _)| members.has_fast_majority(voters)),
-            degradation: of_half
-                .filter(|it| it.duration_ms >= DEGRADED_AFTER_MS && members.hears_half()),
+            degradation: of_half.filter(|it| {
+                it.duration_ms >= DEGRADED_AFTER_MS && members.reaches_half_of_region()
+            }),
         }
     }
 }
 
 impl Members {
-    /// False for a node that is cut off from its region, and so cannot speak for it.
-    fn hears_half(&self) -> bool {
+    /// False for a node that is cut off from its region, and therefore cannot assess it.
+    fn reaches_half_of_region(&self) -> bool {
         2 * self.silent_ms.len() <= self.count
     }
 
@@ -123,7 +126,7 @@ impl Members {
         let without_majority = lost.get(voters.len().saturating_sub(1) / 2).copied();
         let full_ms = |id: &NodeId| self.reports.get(id)?.full_ms;
         let responding = voters.iter().filter(|id| !self.silent_ms.contains_key(id));
-        // `None` is the least, so one voter with space suffices.
+        // `None` orders first, so one voter with space suffices.
         let without_space = responding.map(full_ms).min().flatten();
         without_majority.max(without_space.map(lasting(Cause::FullDisks)))
     }

@@ -3,7 +3,7 @@
 //! These types are sent between nodes, and [`RegionHealth`] is also part of `/admin/status`. Missing fields have their
 //! defaults, so that a later release can add some.
 //!
-//! Tested below, and the sent form by the samples of `meridian-replica`.
+//! Tested below. The samples of `meridian-replica` test the encoding.
 
 use super::{OUTLIER_FACTOR, SLOW_ROUND_TRIP_MS, SLOW_SYNC_MS};
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use std::fmt;
 pub enum Verdict {
     #[default]
     Healthy,
-    /// Round trips to it take much longer than those among its peers.
+    /// Round trips to the node take much longer than those among its peers.
     SlowNetwork,
     /// Its syncs take much longer than those of its peers, or did recently.
     SlowDisk,
@@ -93,7 +93,7 @@ impl fmt::Display for Cause {
     }
 }
 
-/// An ongoing impairment. They are ordered by duration.
+/// An ongoing impairment. Impairments are ordered by duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Impairment {
     pub duration_ms: u64,
@@ -105,18 +105,18 @@ pub struct Impairment {
 #[serde(default)]
 pub struct NodeReport {
     pub verdict: Verdict,
-    /// It gives up its leaderships and is assigned nothing new.
+    /// The node transfers its leaderships away, and is assigned no new replicas or leaderships.
     pub is_evicted: bool,
     /// The duration of the last or the pending sync, whichever is longer.
     pub sync_ms: u64,
-    /// The same for the round trips to its responding regional peers, by node id.
+    /// The duration of the last or the pending round trip to each responding peer in the region, by node id.
     pub round_trips_ms: BTreeMap<u64, u64>,
     /// Its disk or processor is under heavy load.
     pub is_busy: bool,
-    /// It would be impaired if it were not busy.
+    /// The node would be impaired if it were not busy.
     pub is_overloaded: bool,
     pub impairment: Option<Impairment>,
-    /// For how long it has been short of disk space.
+    /// For how long the node has been short of disk space.
     pub full_ms: Option<u64>,
     /// At least twice `disk_free_bytes_min` is free.
     pub has_spare_space: bool,
@@ -130,14 +130,21 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// Whether the report is far from affecting any verdict, so that peers need it less often.
-    pub fn is_unremarkable(&self) -> bool {
+    /// Whether the measurements are well below their thresholds, so that the report can be sent less often. Slow round
+    /// trips to a minority of the peers concern only [those peers](NodeReport::slow_peers).
+    pub fn is_well_below_thresholds(&self) -> bool {
         self.verdict.is_healthy()
             && self.sync_ms <= SLOW_SYNC_MS / 2
-            && self.round_trips_ms.values().all(|ms| *ms <= SLOW_ROUND_TRIP_MS / 2)
+            && 2 * self.slow_peers().count() < self.round_trips_ms.len().max(1)
             && self.impairment.is_none()
             && self.full_ms.is_none()
             && self.degradation.is_none()
+    }
+
+    /// The peers whose round trip is near its threshold or above it.
+    pub fn slow_peers(&self) -> impl Iterator<Item = u64> {
+        let slow = self.round_trips_ms.iter().filter(|(_, ms)| **ms > SLOW_ROUND_TRIP_MS / 2);
+        slow.map(|(id, _)| *id)
     }
 }
 
@@ -152,7 +159,7 @@ pub struct NodeHealth {
     pub round_trip_ms: u64,
     pub is_busy: bool,
     pub is_impaired: bool,
-    /// It gives up its leaderships and is assigned nothing new.
+    /// See [`NodeReport::is_evicted`].
     pub is_evicted: bool,
 }
 
@@ -169,8 +176,8 @@ impl NodeHealth {
         }
     }
 
-    /// Whether a group would commit faster by relying on this node instead of `leader`. A verdict alone does not
-    /// tell: disks that slow down together have none, or get it a moment apart.
+    /// Whether a group would commit faster by relying on this node instead of `leader`. The verdicts alone do not
+    /// decide this, because disks that slow down together stay healthy, or become slow at slightly different times.
     pub fn outperforms(&self, leader: &NodeHealth) -> bool {
         let is_eligible = self.verdict.is_healthy()
             || leader.verdict == Verdict::Stalled && self.verdict != Verdict::Stalled;
@@ -190,9 +197,9 @@ pub struct RegionHealth {
     pub degraded_ms: Option<u64>,
     pub partitions: u64,
     pub partitions_impaired: u64,
-    /// It performs well enough to take over another region's traffic. Its status and its lag are not considered.
+    /// The region performs well enough to take over another region's traffic, regardless of its status and lag.
     pub is_target: bool,
-    /// It asks load balancers to send their traffic elsewhere; see [`super::Withdrawal`].
+    /// The region asks load balancers to send their traffic elsewhere; see [`super::Withdrawal`].
     pub is_withdrawn: bool,
     /// The greatest replication lag from each other region: 0 if they share no table, and absent if it is unknown.
     pub lag_ms: BTreeMap<String, u64>,

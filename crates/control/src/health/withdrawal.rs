@@ -10,7 +10,8 @@ use super::{ProbeHealth, RegionHealth, TARGET_LAG_MS_MAX, Verdict};
 
 /// How long a withdrawn region must be healthy before it asks for traffic again.
 const RECOVERY_MS: u64 = 60_000;
-/// How long a region stays withdrawn without an alternative. One slow sync there must not move traffic back.
+/// How long a region stays withdrawn while no other region can serve. The delay prevents one slow sync in the other
+/// region from moving the traffic back.
 const NO_ALTERNATIVE_MS_MAX: u64 = 5_000;
 
 /// The state behind `/health/region`. Times are readings of one monotonic clock.
@@ -72,7 +73,8 @@ mod tests {
 
     #[test]
     fn a_region_returns_after_a_healthy_minute_once_it_has_caught_up() {
-        let (mut withdrawal, others) = (Withdrawal::default(), [region("b", None, 3_100)]);
+        let mut withdrawal = Withdrawal::default();
+        let others = [region("b", None, 3_100)];
         let mut update = |s: u64, own| withdrawal.update(s * 1_000, &own, false, &others);
         assert!(!update(1, region("a", None, 9_000)), "lag alone withdraws nothing");
         assert!(update(10, region("a", Some(3_000), 0)));
@@ -91,7 +93,8 @@ mod tests {
             (withdrawn, false),
         ] {
             for (degraded_ms, has_notice) in [(Some(3_000), false), (None, true)] {
-                let (own, others) = (region("a", degraded_ms, 0), std::slice::from_ref(&other));
+                let own = region("a", degraded_ms, 0);
+                let others = std::slice::from_ref(&other);
                 let found = Withdrawal::default().update(10_000, &own, has_notice, others);
                 assert_eq!(found, expected, "{other:?}");
             }
@@ -100,7 +103,8 @@ mod tests {
 
     #[test]
     fn a_degraded_region_returns_when_the_alternative_is_gone() {
-        let (mut withdrawal, own) = (Withdrawal::default(), region("a", Some(3_000), 0));
+        let mut withdrawal = Withdrawal::default();
+        let own = region("a", Some(3_000), 0);
         assert!(withdrawal.update(10_000, &own, false, &[region("b", None, 0)]));
         assert!(withdrawal.update(15_000, &own, false, &[]));
         assert!(!withdrawal.update(15_200, &own, false, &[]));

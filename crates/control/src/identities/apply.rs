@@ -7,22 +7,22 @@
 //! Tested by `identities/tests.rs`.
 
 use super::{
-    AccessKey, Change, DOCUMENTS_BYTES_MAX, ENTRIES_MAX, GROUPS_MAX, Holder, Holding, Identities,
+    AccessKey, Change, DOCUMENTS_BYTES_MAX, ENTRIES_MAX, GROUPS_MAX, Grants, Holder, Identities,
     Kind, POLICIES_MAX, Refusal, Sealed,
 };
 
-type Applied = Result<(), Refusal>;
+type ApplyResult = Result<(), Refusal>;
 
-fn too_many(most: usize, what: &str) -> Refusal {
+fn too_many_error(most: usize, what: &str) -> Refusal {
     Refusal::TooMany { most: u64::try_from(most).unwrap_or(u64::MAX), what: what.to_owned() }
 }
 
-fn no_policy(name: &str) -> Refusal {
+fn no_policy_error(name: &str) -> Refusal {
     Refusal::NoPolicy { name: name.to_owned() }
 }
 
 impl Identities {
-    pub(crate) fn apply(&mut self, change: &Change) -> Applied {
+    pub(crate) fn apply(&mut self, change: &Change) -> ApplyResult {
         if self.is_unused() && !matches!(change, Change::Begin { .. }) {
             return Err(Refusal::NoIdentityKey);
         }
@@ -41,15 +41,15 @@ impl Identities {
                     return Err(Refusal::Exists(holder.clone()));
                 }
                 if all.len() >= ENTRIES_MAX {
-                    return Err(too_many(ENTRIES_MAX, &format!("{}s", holder.kind.name())));
+                    return Err(too_many_error(ENTRIES_MAX, &format!("{}s", holder.kind.name())));
                 }
-                let holding = Holding { admin: admin.clone(), ..Holding::default() };
-                all.insert(holder.name.clone(), holding);
+                let grants = Grants { admin: admin.clone(), ..Grants::default() };
+                all.insert(holder.name.clone(), grants);
                 Ok(())
             }
             Change::Remove { holder } => self.remove(holder),
             Change::SetAdmin { holder, admin } => {
-                self.holding(holder)?.admin.clone_from(admin);
+                self.grants_mut(holder)?.admin.clone_from(admin);
                 Ok(())
             }
             Change::Join { user, group, is_member } => self.join(user, group, *is_member),
@@ -72,7 +72,7 @@ impl Identities {
         }
     }
 
-    fn set_identity_key(&mut self, from: Option<&Sealed>, to: &Sealed) -> Applied {
+    fn set_identity_key(&mut self, from: Option<&Sealed>, to: &Sealed) -> ApplyResult {
         if self.identity_key.as_ref() != from {
             return Err(Refusal::KeyChanged);
         }
@@ -80,13 +80,13 @@ impl Identities {
         Ok(())
     }
 
-    fn holding(&mut self, holder: &Holder) -> Result<&mut Holding, Refusal> {
+    fn grants_mut(&mut self, holder: &Holder) -> Result<&mut Grants, Refusal> {
         let found = self.of_mut(holder.kind).get_mut(&holder.name);
         found.ok_or_else(|| Refusal::NoHolder(holder.clone()))
     }
 
-    fn remove(&mut self, holder: &Holder) -> Applied {
-        self.holding(holder)?;
+    fn remove(&mut self, holder: &Holder) -> ApplyResult {
+        self.grants_mut(holder)?;
         if holder.kind == Kind::Group
             && let Some(user) = self.members(&holder.name).next()
         {
@@ -97,14 +97,14 @@ impl Identities {
         Ok(())
     }
 
-    fn join(&mut self, user: &str, group: &str, is_member: bool) -> Applied {
+    fn join(&mut self, user: &str, group: &str, is_member: bool) -> ApplyResult {
         let holder = |kind, name: &str| Holder { kind, name: name.to_owned() };
-        self.holding(&holder(Kind::Group, group))?;
-        let groups = &mut self.holding(&holder(Kind::User, user))?.groups;
+        self.grants_mut(&holder(Kind::Group, group))?;
+        let groups = &mut self.grants_mut(&holder(Kind::User, user))?.groups;
         if !is_member {
             groups.remove(group);
         } else if groups.len() >= GROUPS_MAX && !groups.contains(group) {
-            return Err(too_many(GROUPS_MAX, "groups of a user"));
+            return Err(too_many_error(GROUPS_MAX, "groups of a user"));
         } else {
             groups.insert(group.to_owned());
         }
@@ -112,23 +112,27 @@ impl Identities {
     }
 
     fn documents_bytes(&self) -> usize {
-        let inline = self.holders().flat_map(|(_, holding)| holding.inline.values());
+        let inline = self.holders().flat_map(|(_, grants)| grants.inline.values());
         self.policies.values().chain(inline).map(String::len).sum()
     }
 
-    fn put_policy(&mut self, name: &str, document: &str, holder: Option<&Holder>) -> Applied {
+    fn put_policy(&mut self, name: &str, document: &str, holder: Option<&Holder>) -> ApplyResult {
         if self.documents_bytes() + document.len() > DOCUMENTS_BYTES_MAX {
-            return Err(too_many(DOCUMENTS_BYTES_MAX, "bytes of policies"));
+            return Err(too_many_error(DOCUMENTS_BYTES_MAX, "bytes of policies"));
         }
         let (documents, is_full, full) = match holder {
             None => {
                 let is_full = self.policies.len() >= ENTRIES_MAX;
-                (&mut self.policies, is_full, too_many(ENTRIES_MAX, "shared policies"))
+                (&mut self.policies, is_full, too_many_error(ENTRIES_MAX, "shared policies"))
             }
             Some(holder) => {
-                let holding = self.holding(holder)?;
-                let is_full = holding.is_full();
-                (&mut holding.inline, is_full, too_many(POLICIES_MAX, "policies of one holder"))
+                let grants = self.grants_mut(holder)?;
+                let is_full = grants.is_full();
+                (
+                    &mut grants.inline,
+                    is_full,
+                    too_many_error(POLICIES_MAX, "policies of one holder"),
+                )
             }
         };
         if is_full && !documents.contains_key(name) {
@@ -138,44 +142,44 @@ impl Identities {
         Ok(())
     }
 
-    fn remove_policy(&mut self, name: &str, holder: Option<&Holder>) -> Applied {
+    fn remove_policy(&mut self, name: &str, holder: Option<&Holder>) -> ApplyResult {
         let documents = match holder {
-            Some(holder) => &mut self.holding(holder)?.inline,
+            Some(holder) => &mut self.grants_mut(holder)?.inline,
             None => {
-                // Without it they might be allowed more than before.
-                if let Some(holder) = self.with_policy(name).next() {
+                // Removing an attached policy also removes its denies, which could grant its holders more access.
+                if let Some(holder) = self.holders_with_policy(name).next() {
                     return Err(Refusal::PolicyInUse { name: name.to_owned(), holder });
                 }
                 &mut self.policies
             }
         };
-        documents.remove(name).map(drop).ok_or_else(|| no_policy(name))
+        documents.remove(name).map(drop).ok_or_else(|| no_policy_error(name))
     }
 
-    fn attach(&mut self, policy: &str, holder: &Holder, is_attached: bool) -> Applied {
+    fn attach(&mut self, policy: &str, holder: &Holder, is_attached: bool) -> ApplyResult {
         if !self.policies.contains_key(policy) {
-            return Err(no_policy(policy));
+            return Err(no_policy_error(policy));
         }
-        let holding = self.holding(holder)?;
+        let grants = self.grants_mut(holder)?;
         if !is_attached {
-            holding.attached.remove(policy);
-        } else if holding.is_full() && !holding.attached.contains(policy) {
-            return Err(too_many(POLICIES_MAX, "policies of one holder"));
+            grants.attached.remove(policy);
+        } else if grants.is_full() && !grants.attached.contains(policy) {
+            return Err(too_many_error(POLICIES_MAX, "policies of one holder"));
         } else {
-            holding.attached.insert(policy.to_owned());
+            grants.attached.insert(policy.to_owned());
         }
         Ok(())
     }
 
-    fn add_key(&mut self, id: &str, key: &AccessKey) -> Applied {
-        self.holding(&key.owner)?;
+    fn add_key(&mut self, id: &str, key: &AccessKey) -> ApplyResult {
+        self.grants_mut(&key.owner)?;
         if self.keys.contains_key(id) {
             return Err(Refusal::KeyExists { id: id.to_owned() });
         }
         let has_ended = |known: &AccessKey| known.until_ms.is_some_and(|end| end <= key.created_ms);
         let left = self.keys.values().filter(|known| !has_ended(known)).count();
         if left >= ENTRIES_MAX {
-            return Err(too_many(ENTRIES_MAX, "access keys"));
+            return Err(too_many_error(ENTRIES_MAX, "access keys"));
         }
         self.keys.retain(|_, known| !has_ended(known));
         self.keys.insert(id.to_owned(), key.clone());
@@ -183,7 +187,7 @@ impl Identities {
     }
 }
 
-impl Holding {
+impl Grants {
     fn is_full(&self) -> bool {
         self.attached.len() + self.inline.len() >= POLICIES_MAX
     }

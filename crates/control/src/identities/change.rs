@@ -4,14 +4,14 @@ use super::{AccessKey, AdminPermission, Holder, Sealed};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// A change of identities. Names and documents were checked by who proposes it.
+/// A change of identities. The proposer has validated the names and documents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Keeps the identity key, wrapped; before everything else, and once.
+    /// Stores the wrapped identity key. It must be the first change, and is accepted only once.
     Begin {
         identity_key: Sealed,
     },
-    /// Keeps the same identity key in another wrapping.
+    /// Stores the same identity key, wrapped by another master key.
     Rewrap {
         /// The wrapping that the proposer has seen.
         from: Sealed,
@@ -31,18 +31,18 @@ pub enum Change {
     Remove {
         holder: Holder,
     },
-    /// Sets what it may do at the admin listener.
+    /// Sets the holder's permissions for the admin API.
     SetAdmin {
         holder: Holder,
         admin: BTreeSet<AdminPermission>,
     },
-    /// Puts a user into a group, or takes it out.
+    /// Adds a user to a group, or removes the user from it.
     Join {
         user: String,
         group: String,
         is_member: bool,
     },
-    /// Adds or replaces a document: a shared one, or one of `holder` alone.
+    /// Adds or replaces a policy: an inline policy of `holder`, or a shared policy if `holder` is `None`.
     PutPolicy {
         name: String,
         document: String,
@@ -52,13 +52,13 @@ pub enum Change {
         name: String,
         holder: Option<Holder>,
     },
-    /// Gives a shared policy to somebody, or takes it back.
+    /// Attaches a shared policy to a holder, or detaches it.
     Attach {
         policy: String,
         holder: Holder,
         is_attached: bool,
     },
-    /// Adds an access key; removes those that had ended when it was made.
+    /// Adds an access key, and removes the keys that had expired at its creation time.
     AddKey {
         id: String,
         key: AccessKey,
@@ -72,10 +72,10 @@ pub enum Change {
     },
 }
 
-/// Why a change was not made.
+/// Why a change was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The identity key exists, or has another wrapping by now.
+    /// The identity key already exists, or was rewrapped or replaced after the proposer read it.
     #[error("the identity key was changed meanwhile")]
     KeyChanged,
     /// Any change before `Begin`.
@@ -95,7 +95,7 @@ pub enum Refusal {
     NoKey { id: String },
     #[error("access key {id} already exists")]
     KeyExists { id: String },
-    /// There is no room for one more of something.
+    /// The change would exceed a limit.
     #[error("there can be at most {most} {what}")]
     TooMany { most: u64, what: String },
 }

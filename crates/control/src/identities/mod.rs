@@ -20,16 +20,16 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Most users, groups, roles, shared policies and access keys, each.
+/// The limit for each of users, groups, roles, shared policies and access keys.
 pub const ENTRIES_MAX: usize = 5_000;
-/// Most policies of one user, group or role, attached and inline together.
+/// The most policies of one user, group or role, attached and inline together.
 pub const POLICIES_MAX: usize = 20;
-/// Most groups of one user.
+/// The most groups of one user.
 pub const GROUPS_MAX: usize = 10;
-/// Most bytes of all documents together: they are sent and stored as one state.
+/// The total size of all policy documents, which are sent and stored as part of one state.
 pub const DOCUMENTS_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Bytes that only the cluster can open.
+/// Bytes that only the cluster can decrypt.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sealed(#[serde(with = "stored::hex")] pub Vec<u8>);
 
@@ -39,13 +39,13 @@ impl fmt::Debug for Sealed {
     }
 }
 
-/// What can have policies.
+/// The kinds of identity that can have policies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kind {
     User,
-    /// Its users have what it has.
+    /// The members of a group inherit its policies and permissions.
     Group,
-    /// For temporary keys.
+    /// A role owns temporary access keys.
     Role,
 }
 
@@ -76,10 +76,10 @@ impl fmt::Display for Holder {
     }
 }
 
-/// What somebody may do at the admin listener.
+/// A permission for the admin API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AdminPermission {
-    /// See how the cluster is.
+    /// Read the status of the cluster.
     #[serde(rename = "Look")]
     Read,
     /// Change nodes, regions and tables, and read items.
@@ -109,17 +109,17 @@ impl AdminPermission {
     }
 
     /// Whether the holder of `permissions` has this permission. Every permission implies read.
-    pub fn is_among(self, permissions: &BTreeSet<AdminPermission>) -> bool {
+    pub fn is_granted_by(self, permissions: &BTreeSet<AdminPermission>) -> bool {
         permissions.contains(&self) || self == AdminPermission::Read && !permissions.is_empty()
     }
 }
 
-/// What a user, group or role has.
+/// The policies, memberships and admin permissions of a user, group or role.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Holding {
+pub struct Grants {
     /// Names of shared policies.
     pub attached: BTreeSet<String>,
-    /// Documents of its own, by name.
+    /// The documents of its inline policies, by name.
     pub inline: BTreeMap<String, String>,
     /// The groups of a user.
     pub groups: BTreeSet<String>,
@@ -129,41 +129,41 @@ pub struct Holding {
 /// An access key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessKey {
-    /// The user or role as which it signs.
+    /// The user or role that the key authenticates.
     pub owner: Holder,
     /// Names the session of a temporary key.
     pub session: Option<String>,
-    /// The secret; behind it, after a line end, the session token of a temporary key.
+    /// The secret access key. For a temporary key, a newline and the session token follow it.
     pub secret: Sealed,
     pub is_on: bool,
-    /// When it was made, ms since the Unix epoch.
+    /// When the key was created, ms since the Unix epoch.
     pub created_ms: u64,
-    /// When a temporary key ends, ms since the Unix epoch.
+    /// When a temporary key expires, ms since the Unix epoch.
     pub until_ms: Option<u64>,
 }
 
 /// All identities of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Identities {
-    /// The key that sealed the secrets, itself wrapped; none before the first change.
+    /// The wrapped key that encrypts the secrets; `None` before the first change.
     identity_key: Option<Sealed>,
     #[serde(default, skip_serializing_if = "stored::is_default")]
     generation: u32,
-    users: BTreeMap<String, Holding>,
-    groups: BTreeMap<String, Holding>,
-    roles: BTreeMap<String, Holding>,
+    users: BTreeMap<String, Grants>,
+    groups: BTreeMap<String, Grants>,
+    roles: BTreeMap<String, Grants>,
     /// Shared policies: documents by name.
     policies: BTreeMap<String, String>,
     keys: BTreeMap<String, AccessKey>,
 }
 
 impl Identities {
-    /// Whether nothing was ever kept.
+    /// Whether no change has ever been applied.
     pub fn is_unused(&self) -> bool {
         self.identity_key.is_none()
     }
 
-    /// The wrapped identity key; none before the first change.
+    /// The wrapped identity key; `None` before the first change.
     pub fn identity_key(&self) -> Option<&Sealed> {
         self.identity_key.as_ref()
     }
@@ -173,8 +173,8 @@ impl Identities {
         self.generation
     }
 
-    /// All of a kind, by name.
-    pub fn of(&self, kind: Kind) -> &BTreeMap<String, Holding> {
+    /// All users, groups or roles, by name.
+    pub fn of(&self, kind: Kind) -> &BTreeMap<String, Grants> {
         match kind {
             Kind::User => &self.users,
             Kind::Group => &self.groups,
@@ -182,7 +182,7 @@ impl Identities {
         }
     }
 
-    fn of_mut(&mut self, kind: Kind) -> &mut BTreeMap<String, Holding> {
+    fn of_mut(&mut self, kind: Kind) -> &mut BTreeMap<String, Grants> {
         match kind {
             Kind::User => &mut self.users,
             Kind::Group => &mut self.groups,
@@ -200,24 +200,24 @@ impl Identities {
         &self.keys
     }
 
-    /// What counts for a user or role: its own, and that of its groups.
-    pub fn holdings(&self, owner: &Holder) -> impl Iterator<Item = &Holding> {
+    /// The grants that apply to a user or role: its own, and those of its groups.
+    pub fn grants(&self, owner: &Holder) -> impl Iterator<Item = &Grants> {
         let own = self.of(owner.kind).get(&owner.name);
         let groups = own.into_iter().flat_map(|own| &own.groups);
         own.into_iter().chain(groups.filter_map(|name| self.groups.get(name)))
     }
 
     /// All users, groups and roles.
-    fn holders(&self) -> impl Iterator<Item = (Holder, &Holding)> {
+    fn holders(&self) -> impl Iterator<Item = (Holder, &Grants)> {
         [Kind::User, Kind::Group, Kind::Role].into_iter().flat_map(move |kind| {
             let holder = move |name: &String| Holder { kind, name: name.clone() };
-            self.of(kind).iter().map(move |(name, holding)| (holder(name), holding))
+            self.of(kind).iter().map(move |(name, grants)| (holder(name), grants))
         })
     }
 
-    /// Who has a shared policy.
-    pub fn with_policy(&self, policy: &str) -> impl Iterator<Item = Holder> {
-        let has = move |(_, holding): &(Holder, &Holding)| holding.attached.contains(policy);
+    /// The holders to which a shared policy is attached.
+    pub fn holders_with_policy(&self, policy: &str) -> impl Iterator<Item = Holder> {
+        let has = move |(_, grants): &(Holder, &Grants)| grants.attached.contains(policy);
         self.holders().filter(has).map(|(holder, _)| holder)
     }
 

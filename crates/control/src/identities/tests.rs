@@ -59,9 +59,11 @@ fn nothing_is_kept_before_there_is_an_identity_key_and_it_is_made_once() {
 
 #[test]
 fn a_user_has_what_its_groups_have() {
-    let (group, alice) = (holder(Kind::Group, "readers"), user("alice"));
+    let group = holder(Kind::Group, "readers");
+    let alice = user("alice");
     let join = |is_member| {
-        let (user, group) = ("alice".to_owned(), "readers".to_owned());
+        let user = "alice".to_owned();
+        let group = "readers".to_owned();
         Change::Join { user, group, is_member }
     };
     let attach = |is_attached| {
@@ -78,7 +80,7 @@ fn a_user_has_what_its_groups_have() {
         join(true),
         Change::SetAdmin { holder: group.clone(), admin: read_only.clone() },
     ]);
-    let held: Vec<&Holding> = state.holdings(&alice).collect();
+    let held: Vec<&Grants> = state.grants(&alice).collect();
     assert!(held[0].inline.contains_key("own") && held[1].attached.contains("reads"));
     assert_eq!(held[1].admin, read_only);
 
@@ -90,7 +92,7 @@ fn a_user_has_what_its_groups_have() {
     for change in [join(false), attach(false), remove, Change::Remove { holder: group }] {
         assert_eq!(state.apply(&change), Ok(()), "{change:?}");
     }
-    assert_eq!(state.holdings(&alice).count(), 1);
+    assert_eq!(state.grants(&alice).count(), 1);
 }
 
 #[test]
@@ -131,7 +133,8 @@ fn limits_hold() {
     assert!(refusal(&mut state, &large).contains("bytes of policies"));
     for n in 0..GROUPS_MAX + 1 {
         state.apply(&add(holder(Kind::Group, &n.to_string()))).unwrap();
-        let (user, group) = ("alice".to_owned(), n.to_string());
+        let user = "alice".to_owned();
+        let group = n.to_string();
         let join = Change::Join { user, group, is_member: true };
         assert_eq!(state.apply(&join).is_ok(), n < GROUPS_MAX);
     }
@@ -140,7 +143,7 @@ fn limits_hold() {
 #[test]
 fn every_permission_implies_read() {
     let may = |permission: AdminPermission, permissions: &[AdminPermission]| {
-        permission.is_among(&permissions.iter().copied().collect::<BTreeSet<_>>())
+        permission.is_granted_by(&permissions.iter().copied().collect::<BTreeSet<_>>())
     };
     assert!(may(AdminPermission::Read, &[AdminPermission::Identities]));
     assert!(!may(AdminPermission::Read, &[]));

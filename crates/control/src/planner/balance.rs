@@ -3,14 +3,15 @@
 //! # Invariants
 //!
 //! - No move reduces the number of zones of a partition.
+//! - A replica of a strong partition moves within its region, and only while all voters of all regions respond.
 //! - Every move raises that number, relieves a filling disk without filling another, or lowers the imbalance that
-//!   `planner::loads` defines. There is therefore a last one.
+//!   `planner::loads` defines. Balancing therefore terminates.
 //!
 //! Tested by `planner/tests.rs` and `planner/balance_tests.rs`.
 
 use super::loads::{Loads, Score};
-use super::place::zone_mates;
-use super::{Step, View};
+use super::place::nodes_in_zone;
+use super::{Observed, Step, View};
 use crate::region::{Command, Learner, PartitionRecord, Replicas};
 use meridian_base::{NodeId, PartitionId};
 use std::cmp::Reverse;
@@ -20,7 +21,7 @@ use std::collections::BTreeSet;
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Move {
     adds_zone: bool,
-    has_room: bool,
+    has_free_space: bool,
     relieves_disk: bool,
     gain: Score,
     keeps_leader: bool,
@@ -34,8 +35,9 @@ pub(super) fn plan(
     loads: &mut Loads<'_>,
     busy: &mut BTreeSet<PartitionId>,
 ) -> Vec<Step> {
-    let targets =
-        view.fit_nodes().filter(|node| view.takes_more(*node) && !view.has_stalled(*node));
+    let targets = view
+        .eligible_nodes()
+        .filter(|node| view.accepts_more_load(*node) && !view.has_stalled(*node));
     let targets: Vec<NodeId> = targets.collect();
     let idle = view.movable_partitions().filter(|record| !busy.contains(&record.id));
     let useful =
@@ -58,14 +60,25 @@ pub(super) fn plan(
     begun.collect()
 }
 
+/// Whether a group that spans regions has all its voters, and all of them respond. A joint change during an outage
+/// could cost the quorum.
+fn is_steady(view: &View<'_>, record: &PartitionRecord, group: &Observed) -> bool {
+    view.state.table_by_id(record.table).is_some_and(|table| table.has_zero_rpo())
+        && group.configs.len() == 1
+        && group.span.as_ref().is_some_and(|span| span.voters_wanted == group.voters().len())
+        && group.all_voters().into_iter().all(|voter| view.is_live(voter))
+}
+
 fn best_move(
     view: &View<'_>,
     loads: &Loads<'_>,
     targets: &[NodeId],
     record: &PartitionRecord,
 ) -> Option<Move> {
-    let leader = view.groups.get(&record.id).map(|group| group.leader)?;
-    if !loads.can_send(leader) {
+    let group = view.groups.get(&record.id)?;
+    let leader = group.leader;
+    let is_strong = view.state.is_strong(record.id);
+    if !loads.can_send(leader) || is_strong && !is_steady(view, record, group) {
         return None;
     }
     let voters = &record.replicas.voters;
@@ -73,23 +86,27 @@ fn best_move(
     let spare: Vec<NodeId> = spare.copied().collect();
     let best_from = |from: NodeId| {
         let others = || voters.iter().filter(move |node| **node != from);
-        let is_shared = |node| zone_mates(view, view.zone(node), others()) > 0;
-        let (leaves_shared, relieves_disk) = (is_shared(from), loads.should_shed(record.id, from));
+        let is_shared = |node| nodes_in_zone(view, view.zone(node), others()) > 0;
+        let leaves_shared = is_shared(from);
+        let relieves_disk = loads.should_shed(record.id, from);
         let gains = loads.replicas.gains(record.id, from);
         let consider = |to: NodeId| {
             let gain = gains(to);
             let is_wanted = relieves_disk || gain.is_positive();
-            // Most pairs of a large region end here.
+            // This cheap check rejects most pairs of nodes in a large region.
             if !leaves_shared && (!is_wanted || is_shared(to)) {
                 return None;
             }
             let adds_zone = leaves_shared && !is_shared(to);
-            let has_room = loads.has_room(Some(record.id), to);
-            let is_useful = adds_zone && !loads.would_fill(record.id, to) || has_room && is_wanted;
-            let (keeps_leader, from, to) = (from != leader, Reverse(from), Reverse(to));
+            let has_free_space = loads.has_free_space(Some(record.id), to);
+            let is_useful =
+                adds_zone && !loads.would_fill(record.id, to) || has_free_space && is_wanted;
+            let keeps_leader = from != leader;
+            let from = Reverse(from);
+            let to = Reverse(to);
             is_useful.then_some(Move {
                 adds_zone,
-                has_room,
+                has_free_space,
                 relieves_disk,
                 gain,
                 keeps_leader,
@@ -99,5 +116,7 @@ fn best_move(
         };
         spare.iter().copied().filter_map(consider).max()
     };
-    voters.iter().copied().filter_map(best_from).max()
+    // No planner transfers the leadership of a strong partition, so its leader's replica stays.
+    let movable = voters.iter().copied().filter(|voter| !is_strong || *voter != leader);
+    movable.filter_map(best_from).max()
 }

@@ -1,6 +1,6 @@
 //! Tests of balancing by bytes, request rates and free space.
 
-use super::model::{LIVE, Luck, Model};
+use super::model::{LIVE, Model, StepOutcome};
 use super::*;
 use crate::region::tests::{create, placed, restore_source};
 use crate::region::{Sealed, SplitCommand};
@@ -32,7 +32,7 @@ fn run(model: &mut Model, seconds: u64, mut before_round: impl FnMut(&mut Model)
     for _ in 0..seconds {
         model.now_ms += 1000;
         before_round(model);
-        model.round(|| Luck::Works);
+        model.round(|| StepOutcome::Works);
     }
 }
 
@@ -144,13 +144,14 @@ fn a_new_planner_keeps_what_was_balanced_by_load() {
     let rates = view.usage.partitions.values().map(|usage| usage.sustained_requests_per_s);
     assert!((rates.sum::<f64>() - 2000.0).abs() < 1.0);
     model.now_ms += 1000;
-    assert_eq!(model.round(|| Luck::Works), 0);
+    assert_eq!(model.round(|| StepOutcome::Works), 0);
 }
 
 #[test]
 fn a_new_zone_is_not_given_more_than_its_disk_holds() {
     let mut model = region(2, [100 * MIB; 20]);
-    let (addresses, zone) = (Default::default(), model.view().zone(NodeId(1)).to_owned());
+    let addresses = Default::default();
+    let zone = model.view().zone(NodeId(1)).to_owned();
     model.region.done(crate::region::Command::JoinNode { node: NodeId(4), zone, addresses });
     model.silent_ms.insert(NodeId(4), LIVE);
     model.converge();
@@ -206,7 +207,7 @@ fn each_node_has_its_own_budget_for_copies() {
     let copies = |bytes: u64| {
         let mut model = region(3, [bytes; 90]);
         join(&mut model, 4..=6);
-        model.round(|| Luck::Works);
+        model.round(|| StepOutcome::Works);
         let learners = model.region.state.partitions().values().flat_map(|p| &p.replicas.learners);
         let learners: Vec<_> = learners.collect();
         [4, 5, 6].map(|node| learners.iter().filter(|one| one.node == NodeId(node)).count())
@@ -230,7 +231,8 @@ fn a_split_fixes_its_replicas_and_a_retired_parent_is_neither_moved_nor_counted(
     let mut model = region(3, [0]);
     let parent = *model.groups.keys().next().unwrap();
     let epoch = |model: &Model| model.region.state.partitions()[&parent].epoch;
-    let (expected_epoch, leader) = (epoch(&model), model.groups[&parent].leader.unwrap());
+    let expected_epoch = epoch(&model);
+    let leader = model.groups[&parent].leader.unwrap();
     let begin = SplitCommand::Begin {
         parent,
         expected_epoch,
@@ -335,7 +337,9 @@ proptest! {
         let places = |model: &Model| -> Vec<_> {
             model.groups.values().map(|group| (group.voters().clone(), group.leader)).collect()
         };
-        let (mut last, mut left, before) = (places(&model), BTreeSet::new(), model.moved);
+        let mut last = places(&model);
+        let mut left = BTreeSet::new();
+        let before = model.moved;
         for _ in 0..720 {
             run(&mut model, 1, &mut report);
             let now = places(&model);

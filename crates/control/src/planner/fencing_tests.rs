@@ -1,7 +1,7 @@
 //! The rules of `Feature::Fencing` that the model check in `tests/model` does not cover.
 
 use super::model::{LIVE, Model};
-use super::{Limits, Ripe, global_members, region_members, replica_steps};
+use super::{Limits, ReadyReplicas, global_members, region_members, replica_steps};
 use crate::feature_level::FeatureLevel;
 use crate::global::operations::{Executor, OperationCommand, Outcome};
 use crate::global::tests::{Cluster, REGIONS};
@@ -17,7 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const NODE: NodeId = NodeId(1);
 
 fn record() -> Command {
-    let (name, region) = ("t".into(), REGIONS[0].into());
+    let name = "t".into();
+    let region = REGIONS[0].into();
     Command::CreateGlobalTable {
         name,
         table: TableId(1),
@@ -62,7 +63,7 @@ fn cluster(level: u32) -> Cluster {
 }
 
 fn change(cluster: &mut Cluster, command: Command) {
-    cluster.done(cluster.state.if_unchanged("t", command));
+    cluster.done(cluster.state.if_table_unchanged("t", command));
 }
 
 #[test]
@@ -75,7 +76,7 @@ fn the_global_group_refuses_unconditional_commands_from_level_3() {
         Command::ReplicaFailed { name: "t".into(), region: REGIONS[1].into(), at_ms: 3 },
         remove(1),
         drained(1),
-        cluster.state.removal_of("t", REGIONS[0]),
+        cluster.state.replica_removal_command("t", REGIONS[0]),
         release(),
         Command::DrainNode { node: NODE, drain: true },
         Command::RemoveNode { node: NODE, replaced_by: None },
@@ -88,7 +89,8 @@ fn the_global_group_refuses_unconditional_commands_from_level_3() {
 fn a_region_refuses_unconditional_commands_from_its_first_fence() {
     let mut region = Region::with_nodes(2);
     region.done(create("t", placed(1, &[1])));
-    let (table, unfenced) = (region.state.tables()["t"].id, region.state.clone());
+    let table = region.state.tables()["t"].id;
+    let unfenced = region.state.clone();
     region.done(region::Command::Fence.derived_from(&cluster(3).state));
     for command in [
         region::Command::SetGlobal { table, global: None },
@@ -123,7 +125,8 @@ fn a_conditional_command_applies_all_of_its_parts_or_none() {
 #[test]
 fn nothing_new_is_accepted_proposed_or_stored_below_level_3() {
     let mut cluster = cluster(2);
-    let (executor, outcome) = (Executor::default(), Outcome::Completed);
+    let executor = Executor::default();
+    let outcome = Outcome::Completed;
     for command in [
         Command::If { expected: Vec::new(), commands: vec![add(2)] },
         drained(1),
@@ -137,11 +140,11 @@ fn nothing_new_is_accepted_proposed_or_stored_below_level_3() {
     let mut region = Region::with_nodes(2);
     region.done(create("t", placed(1, &[1])));
     let failed = Command::ReplicaFailed { name: "t".into(), region: REGIONS[1].into(), at_ms: 5 };
-    let steps = replica_steps(&cluster.state, &region.state, &Ripe::default(), 5);
+    let steps = replica_steps(&cluster.state, &region.state, &ReadyReplicas::default(), 5);
     assert_eq!(steps, [super::ReplicaStep::Global(failed)]);
 
-    let (table, global) =
-        (region.state.tables()["t"].id, Some(cluster.state.tables()["t"].snapshot()));
+    let table = region.state.tables()["t"].id;
+    let global = Some(cluster.state.tables()["t"].snapshot());
     region.done(region::Command::SetGlobal { table, global }.derived_from(&cluster.state));
     region.done(region::Command::DrainNode { node: NODE });
     cluster.done(Command::DrainNode { node: NODE, drain: true });
@@ -185,7 +188,7 @@ fn without_the_last_active_replica_all_but_the_drained_ones_stay() {
         if is_drained {
             change(&mut cluster, drained(1));
         }
-        let missing = cluster.state.removal_of("t", REGIONS[0]);
+        let missing = cluster.state.replica_removal_command("t", REGIONS[0]);
         change(&mut cluster, missing);
         let statuses = REGIONS.map(|region| cluster.state.tables()["t"].status_in(region));
         assert_eq!(statuses, [None, Some(status), Some(Active)]);
@@ -195,8 +198,10 @@ fn without_the_last_active_replica_all_but_the_drained_ones_stay() {
 #[test]
 fn a_drain_survives_a_lost_log_in_both_groups() {
     for order in [[0, 1], [1, 0]] {
-        let (mut cluster, mut region) = (cluster(3), Region::with_nodes(2));
-        let (node, loss) = (NODE, 7);
+        let mut cluster = cluster(3);
+        let mut region = Region::with_nodes(2);
+        let node = NODE;
+        let loss = 7;
         let global = [copy(Intent::Draining, 1), Command::LoseNodeLog { node, loss }];
         let regional = [intend(Intent::Draining, 0), region::Command::LoseNodeLog { node, loss }];
         for index in order {
@@ -215,7 +220,8 @@ fn a_drain_survives_a_lost_log_in_both_groups() {
 
 #[test]
 fn a_lifecycle_and_its_copy_only_advance() {
-    let (mut cluster, mut region) = (cluster(3), Region::with_nodes(2));
+    let mut cluster = cluster(3);
+    let mut region = Region::with_nodes(2);
     region.done(intend(Intent::Draining, 0));
     let draining = region.state.nodes()[&NODE].lifecycle();
     region.done(intend(Intent::Active, 1));
@@ -236,18 +242,22 @@ fn a_lifecycle_and_its_copy_only_advance() {
 #[test]
 fn without_a_spare_node_a_drain_keeps_replicas_and_votes_but_a_removal_does_not() {
     for (intent, keeps) in [(Intent::Draining, true), (Intent::Removing, false)] {
-        let (mut cluster, mut model) = (cluster(3), Model::with_nodes(3));
+        let mut cluster = cluster(3);
+        let mut model = Model::with_nodes(3);
         model.create("t", 2).unwrap();
         model.converge();
         // A node that is still joining is no spare.
-        let (spare, zone, addresses) = (NodeId(4), "a".into(), addresses(4));
+        let spare = NodeId(4);
+        let zone = "a".into();
+        let addresses = addresses(4);
         model.region.done(region::Command::AddNode { node: spare, zone, addresses, at_ms: 1 });
         model.silent_ms.insert(spare, LIVE);
         model.region.done(intend(intent, 0));
         cluster.done(copy(intent, 1));
         model.converge();
 
-        let (voters, limits) = (BTreeSet::from([1, 2, 3].map(NodeId)), Limits::default());
+        let voters = BTreeSet::from([1, 2, 3].map(NodeId));
+        let limits = Limits::default();
         let held = |model: &Model| {
             let members = region_members(&model.region.state, &voters, &model.silent_ms, &limits);
             (model.region.state.replica_count(NODE), members.voters.contains(&NODE))
@@ -256,7 +266,8 @@ fn without_a_spare_node_a_drain_keeps_replicas_and_votes_but_a_removal_does_not(
         let members = global_members(&cluster.state, &voters, &model.silent_ms, &limits);
         assert_eq!(members.voters.contains(&NODE), keeps);
 
-        let (node, intent) = (spare, Intent::Active);
+        let node = spare;
+        let intent = Intent::Active;
         model.region.done(region::Command::SetIntent {
             node,
             expected_version: 1,

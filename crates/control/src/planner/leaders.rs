@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - Every transfer lowers the imbalance that `planner::loads` defines, so balancing terminates.
-//! - Partitions that are being repaired, moved or split, and retired ones, are left alone.
+//! - Partitions that are being repaired, moved or split, and retired ones, are left alone. The leader of a strong
+//!   partition chooses its successor itself.
 //!
 //! Tested by `planner/tests.rs` and `planner/balance_tests.rs`.
 
@@ -19,7 +20,8 @@ pub(super) fn plan(
     loads: &mut Loads<'_>,
     busy: &BTreeSet<PartitionId>,
 ) -> Vec<Step> {
-    let idle = view.movable_partitions().map(|one| one.id).filter(|id| !busy.contains(id));
+    let idle = view.movable_partitions().map(|one| one.id);
+    let idle = idle.filter(|id| !busy.contains(id) && !view.state.is_strong(*id));
     let useful = idle.filter_map(|id| Some((Reverse(best_transfer(view, loads, id)?.0), id)));
     let useful: BTreeSet<_> = useful.collect();
     let moved = useful.into_iter().filter_map(|(_, id)| {
@@ -38,7 +40,7 @@ fn best_transfer(
     partition: PartitionId,
 ) -> Option<(Score, NodeId, NodeId)> {
     let group = view.groups.get(&partition)?;
-    let is_ready = |node: &NodeId| group.caught_up.contains(node) && view.takes_more(*node);
+    let is_ready = |node: &NodeId| group.caught_up.contains(node) && view.accepts_more_load(*node);
     let ready = group.voters().into_iter().filter(is_ready);
     let gains = ready.map(|to| (loads.leaders.gain(partition, group.leader, to), Reverse(to)));
     let (gain, Reverse(to)) = gains.max().filter(|(gain, _)| gain.is_positive())?;

@@ -1,4 +1,4 @@
-//! What each node carries, and whether moving a replica or a leadership makes that more even.
+//! Computes the load of each node, and whether moving a replica or a leadership reduces the imbalance.
 //!
 //! Replicas are balanced by count, bytes and request rate, and leaderships by count and request rate. The imbalance of
 //! a region is the weighted sum, over these dimensions and all nodes, of the squared ratio of a node's load to the mean.
@@ -20,10 +20,10 @@ use std::collections::BTreeMap;
 
 /// This much of each partition's request rate is ignored, so that sporadic requests move nothing.
 const IDLE_REQUESTS_PER_S: f64 = 10.0;
-/// A disk is filling, and sheds replicas, below this fraction of room.
-const FILLING_ROOM: f64 = 0.10;
-/// Balancing leaves a disk at least this fraction of room.
-const AMPLE_ROOM: f64 = 0.25;
+/// A disk is filling, and sheds replicas, below this fraction of free space.
+const FILLING_FREE_FRACTION: f64 = 0.10;
+/// Balancing leaves a disk at least this fraction of free space.
+const AMPLE_FREE_FRACTION: f64 = 0.25;
 /// A node starts no further copy while it sends or receives this much.
 const COPYING_BYTES_MAX: u64 = 2 << 30;
 
@@ -32,7 +32,7 @@ struct Dimension {
     importance: f64,
     /// The relative error that is assumed for each node's total.
     tolerance: f64,
-    /// A difference between two nodes up to this is ignored in addition.
+    /// The absolute difference between two nodes that is ignored in addition to the tolerance.
     slack: f64,
     /// A smaller mean per node counts as this, so that a negligible quantity does not outweigh the others.
     mean_min: f64,
@@ -66,17 +66,18 @@ impl<const N: usize> Balance<N> {
     ) -> Self {
         let weights =
             view.usage.partitions.iter().map(|(id, usage)| (*id, weight(usage))).collect();
-        let (unit, nodes) = (weight(&PartitionUsage::default()), BTreeMap::new());
+        let unit = weight(&PartitionUsage::default());
+        let nodes = BTreeMap::new();
         let mut balance = Balance { dimensions, factors: [0.0; N], weights, unit, nodes };
         for partition in view.partitions() {
-            // A splitting parent stands for its children. A retired one is never balanced, and its nodes must not give
-            // away other partitions to make up for it.
+            // A pending child has no weight, because its splitting parent is counted instead. A retired parent has
+            // none, because it is never moved, and its nodes must not shed other partitions to compensate.
             if matches!(partition.stage, Stage::Pending | Stage::Retired) {
                 balance.weights.insert(partition.id, [0.0; N]);
             }
             holders(partition).for_each(|node| balance.add(Some(partition.id), node));
         }
-        let nodes = view.fit_nodes().count().max(1) as f64;
+        let nodes = view.eligible_nodes().count().max(1) as f64;
         balance.factors = std::array::from_fn(|d| {
             let mean = balance.nodes.values().map(|total| total[d]).sum::<f64>() / nodes;
             let mean = mean.max(balance.dimensions[d].mean_min);
@@ -95,19 +96,22 @@ impl<const N: usize> Balance<N> {
 
     /// Adds a partition to a node; `None` stands for a new one.
     pub(super) fn add(&mut self, partition: Option<PartitionId>, node: NodeId) {
-        let (weight, total) = (self.weight(partition), self.total(node));
+        let weight = self.weight(partition);
+        let total = self.total(node);
         self.nodes.insert(node, std::array::from_fn(|d| total[d] + weight[d]));
     }
 
     pub(super) fn shift(&mut self, partition: PartitionId, from: NodeId, to: NodeId) {
-        let (weight, total) = (self.weight(Some(partition)), self.total(from));
+        let weight = self.weight(Some(partition));
+        let total = self.total(from);
         self.nodes.insert(from, std::array::from_fn(|d| total[d] - weight[d]));
         self.add(Some(partition), to);
     }
 
     /// Orders nodes by how much the partition would add to the imbalance there.
     pub(super) fn cost(&self, partition: Option<PartitionId>, node: NodeId) -> Score {
-        let (weight, total) = (self.weight(partition), self.total(node));
+        let weight = self.weight(partition);
+        let total = self.total(node);
         Score((0..N).map(|d| self.factors[d] * weight[d] * total[d]).sum())
     }
 
@@ -118,7 +122,8 @@ impl<const N: usize> Balance<N> {
 
     /// [`Balance::gain`] as a function of the target.
     pub(super) fn gains(&self, partition: PartitionId, from: NodeId) -> impl Fn(NodeId) -> Score {
-        let (weight, from) = (self.weight(Some(partition)), self.total(from));
+        let weight = self.weight(Some(partition));
+        let from = self.total(from);
         move |to| {
             let to = self.total(to);
             let gains = self.dimensions.iter().enumerate().map(|(d, dimension)| {
@@ -174,7 +179,7 @@ pub(super) struct Loads<'v> {
     pub(super) replicas: Balance<3>,
     /// Count and request rate.
     pub(super) leaders: Balance<2>,
-    room_bytes: BTreeMap<NodeId, f64>,
+    free_bytes: BTreeMap<NodeId, f64>,
     sending: BTreeMap<NodeId, Copies>,
     receiving: BTreeMap<NodeId, Copies>,
 }
@@ -197,9 +202,17 @@ impl<'v> Loads<'v> {
                 observed.or(partition.first_leader).into_iter()
             },
         );
-        let room_bytes = view.usage.room_bytes.iter().map(|(node, room)| (*node, *room as f64));
-        let (room_bytes, sending, receiving) = (room_bytes.collect(), [].into(), [].into());
-        let mut loads = Loads { view, replicas, leaders, room_bytes, sending, receiving };
+        let free_bytes = view.usage.free_bytes.iter().map(|(node, free)| (*node, *free as f64));
+        let free_bytes = free_bytes.collect();
+
+        let mut loads = Loads {
+            view,
+            replicas,
+            leaders,
+            free_bytes,
+            sending: BTreeMap::new(),
+            receiving: BTreeMap::new(),
+        };
         for partition in view.partitions() {
             for learner in &partition.replicas.learners {
                 loads.add_move(partition.id, learner.node, learner.replaces);
@@ -215,11 +228,11 @@ impl<'v> Loads<'v> {
     /// Accounts for a new replica on `to`. A stalled move uses no budget.
     pub(super) fn add_move(&mut self, partition: PartitionId, to: NodeId, from: Option<NodeId>) {
         let bytes = self.bytes(partition);
-        self.room_bytes.entry(to).and_modify(|room| *room -= bytes as f64);
+        self.free_bytes.entry(to).and_modify(|free| *free -= bytes as f64);
         match from {
             Some(from) => {
                 self.replicas.shift(partition, from, to);
-                self.room_bytes.entry(from).and_modify(|room| *room += bytes as f64);
+                self.free_bytes.entry(from).and_modify(|free| *free += bytes as f64);
             }
             None => self.replicas.add(Some(partition), to),
         }
@@ -247,27 +260,32 @@ impl<'v> Loads<'v> {
         self.has_budget(self.receiving.get(&node))
     }
 
-    /// Whether, after `bytes` more, less than `fraction` is left of the space that a node has for replicas.
-    fn has_less_room(&self, node: NodeId, bytes: u64, fraction: f64) -> bool {
-        let [_, held, _] = self.replicas.total(node);
-        self.room_bytes
+    /// Whether a node that stores `bytes` more would have less than `fraction` of its space for replicas free.
+    fn has_less_free_space(&self, node: NodeId, bytes: u64, fraction: f64) -> bool {
+        let [_, stored_bytes, _] = self.replicas.total(node);
+        self.free_bytes
             .get(&node)
-            .is_some_and(|room| room - (bytes as f64) < fraction * (room + held))
+            .is_some_and(|free| free - (bytes as f64) < fraction * (free + stored_bytes))
     }
 
     /// Whether moving this replica away would relieve a filling disk.
     pub(super) fn should_shed(&self, partition: PartitionId, node: NodeId) -> bool {
-        self.bytes(partition) > 0 && self.has_less_room(node, 0, FILLING_ROOM)
+        self.bytes(partition) > 0 && self.has_less_free_space(node, 0, FILLING_FREE_FRACTION)
     }
 
-    /// Whether a replica and the spool file of its snapshot would leave a node's disk filling.
+    /// Whether a replica and the spool file of its snapshot would take a node's free space below
+    /// [`FILLING_FREE_FRACTION`].
     pub(super) fn would_fill(&self, partition: PartitionId, node: NodeId) -> bool {
-        self.has_less_room(node, self.bytes(partition).saturating_mul(2), FILLING_ROOM)
+        self.has_less_free_space(
+            node,
+            self.bytes(partition).saturating_mul(2),
+            FILLING_FREE_FRACTION,
+        )
     }
 
-    /// Whether a node has ample room for a replica, and for the spool file of its snapshot.
-    pub(super) fn has_room(&self, partition: Option<PartitionId>, node: NodeId) -> bool {
+    /// Whether a node has ample free space for a replica and for the spool file of its snapshot.
+    pub(super) fn has_free_space(&self, partition: Option<PartitionId>, node: NodeId) -> bool {
         let bytes = partition.map_or(0, |id| self.bytes(id));
-        !self.has_less_room(node, bytes.saturating_mul(2), AMPLE_ROOM)
+        !self.has_less_free_space(node, bytes.saturating_mul(2), AMPLE_FREE_FRACTION)
     }
 }

@@ -17,15 +17,15 @@ use crate::region::RegionState;
 use meridian_base::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most voters of a control group.
+/// The most voters of a control group.
 pub const CONTROL_VOTERS_MAX: usize = 5;
 const FAULT_TOLERANT_VOTERS_MIN: usize = 3;
 
-/// Who should be in a control group.
+/// The desired membership of a control group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Members {
     pub voters: BTreeSet<NodeId>,
-    /// Those that read from a replica of their own.
+    /// The other nodes, which keep a replica only for local reads.
     pub learners: BTreeSet<NodeId>,
 }
 
@@ -38,13 +38,13 @@ struct Candidate<'s> {
 }
 
 impl Candidate<'_> {
-    /// A dead node keeps its vote where nobody can take its place, but gets none.
+    /// A dead node keeps its vote if no node can replace it, but never becomes a new voter.
     fn may_vote(&self) -> bool {
         self.health != Health::Dead || self.votes_now
     }
 }
 
-/// Who should be in the region group; `current` are its voters.
+/// The desired membership of the region group. `current` contains its present voters.
 pub fn region_members(
     state: &RegionState,
     current: &BTreeSet<NodeId>,
@@ -66,8 +66,8 @@ pub fn region_members(
     with_learners(voters, present.map(|(node, _)| *node))
 }
 
-/// Who should be in the global group; `current` are its voters. A region keeps its voters while it
-/// is lost: they count again when it returns.
+/// The desired membership of the global group. `current` contains its present voters. A Lost region keeps its
+/// voters, which count again when it returns.
 pub fn global_members(
     state: &GlobalState,
     current: &BTreeSet<NodeId>,
@@ -116,15 +116,15 @@ fn with_learners(voters: BTreeSet<NodeId>, present: impl Iterator<Item = NodeId>
 /// How many of `nodes` nodes vote.
 fn voter_count(nodes: usize) -> usize {
     match nodes {
-        // Two voters survive no loss, but hold everything twice.
+        // Two voters tolerate no failure, but keep two copies of the state.
         0..=2 => nodes,
         3..=4 => 3,
         _ => CONTROL_VOTERS_MAX,
     }
 }
 
-/// How many voters each region has, given how many nodes it has, in the order of region numbers:
-/// one each in turn, up to a share that its loss may take away.
+/// The number of voters for each region, given the regions' node counts in the order of their numbers. Voters are
+/// assigned round-robin, and no region gets more than the group can afford to lose.
 fn region_shares(sizes: &[usize]) -> Vec<usize> {
     let nodes: usize = sizes.iter().sum();
     let share_max = |total: usize| match sizes.len() {
@@ -132,39 +132,40 @@ fn region_shares(sizes: &[usize]) -> Vec<usize> {
         2 => total - total / 2,
         _ => total.saturating_sub(1) / 2,
     };
-    let reach =
+    let capacity =
         |total: usize| sizes.iter().map(|size| (*size).min(share_max(total))).sum::<usize>();
-    let wanted = [CONTROL_VOTERS_MAX, 3].into_iter().find(|total| reach(*total) >= *total);
-    let (total, most) = wanted.map_or((nodes, nodes), |total| (total, share_max(total)));
+    let wanted = [CONTROL_VOTERS_MAX, 3].into_iter().find(|total| capacity(*total) >= *total);
+    let (total, share_limit) = wanted.map_or((nodes, nodes), |total| (total, share_max(total)));
     let mut shares = vec![0usize; sizes.len()];
-    let mut left = total;
-    while left > 0 {
+    let mut unassigned = total;
+    while unassigned > 0 {
         for (share, size) in shares.iter_mut().zip(sizes) {
-            if left > 0 && *share < (*size).min(most) {
+            if unassigned > 0 && *share < (*size).min(share_limit) {
                 *share += 1;
-                left -= 1;
+                unassigned -= 1;
             }
         }
     }
     shares
 }
 
-/// Chooses voters one by one: answering nodes first, then spread over zones, then those that vote
-/// already.
+/// Chooses voters one by one. It prefers nodes that are not dead, then zones with fewer voters, then current voters.
 fn elect(candidates: &[Candidate<'_>], count: usize) -> BTreeSet<NodeId> {
     let mut chosen: Vec<&Candidate<'_>> = Vec::new();
     while chosen.len() < count {
         let is_chosen = |c: &Candidate<'_>| chosen.iter().any(|other| other.node == c.node);
-        let mates = |c: &Candidate<'_>| chosen.iter().filter(|o| o.zone == c.zone).count();
+        let voters_in_zone = |c: &Candidate<'_>| chosen.iter().filter(|o| o.zone == c.zone).count();
         let free = candidates.iter().filter(|c| !is_chosen(c));
-        let rank = |c: &&Candidate<'_>| (c.health == Health::Dead, mates(c), !c.votes_now, c.node);
+        let rank = |c: &&Candidate<'_>| {
+            (c.health == Health::Dead, voters_in_zone(c), !c.votes_now, c.node)
+        };
         let Some(next) = free.min_by_key(rank) else { break };
         chosen.push(next);
     }
     chosen.iter().map(|c| c.node).collect()
 }
 
-/// The next step of a control group towards its members; none when it is there or must wait.
+/// The next step towards the desired membership of a control group; `None` if the group has reached it or must wait.
 pub fn member_step(
     group: GroupId,
     desired: &Members,
@@ -176,12 +177,11 @@ pub fn member_step(
         observed.configs.iter().chain([after]).all(|config| has_quorum(config, &is_live))
     };
     if observed.configs.len() > 1 {
-        let retain = true;
         return safe(&voters).then_some(Step::ChangeVoters {
             group,
             before: voters.clone(),
             voters,
-            retain,
+            retain: true,
         });
     }
     let is_member = |node: &NodeId| voters.contains(node) || observed.learners.contains(node);
@@ -192,9 +192,9 @@ pub fn member_step(
     let ready = desired.voters.difference(&voters).all(|n| observed.caught_up.contains(n));
     if voters != desired.voters && !desired.voters.is_empty() && ready && safe(&desired.voters) {
         let from = observed.leader;
-        let leads_on = |node: &&NodeId| observed.caught_up.contains(*node) && is_live(**node);
-        let heir = voters.intersection(&desired.voters).find(leads_on).copied();
-        return Some(match heir {
+        let can_lead = |node: &&NodeId| observed.caught_up.contains(*node) && is_live(**node);
+        let next_leader = voters.intersection(&desired.voters).find(can_lead).copied();
+        return Some(match next_leader {
             Some(to) if !desired.voters.contains(&from) => Step::TransferLeader { group, from, to },
             Some(_) | None => Step::ChangeVoters {
                 group,

@@ -35,6 +35,7 @@ mod repair;
 #[cfg(test)]
 mod replica_tests;
 mod replicas;
+mod stale_records;
 #[cfg(test)]
 mod stall_tests;
 mod stalls;
@@ -47,8 +48,8 @@ mod usage;
 
 pub use members::{Members, global_members, member_step, region_members};
 pub use place::{PlaceError, place_table};
-pub use repair::leaderless;
-pub use replicas::{Proofs, ReplicaStep, Ripe, replica_steps};
+pub use repair::leaderless_partitions_to_repair;
+pub use replicas::{Proofs, ReadyReplicas, ReplicaStep, replica_steps};
 pub use stalls::{Progress, Stalls};
 pub use usage::{PartitionUsage, Usage, UsageHistory};
 
@@ -59,18 +60,18 @@ use meridian_base::{GroupId, NodeId, PartitionId, TableId};
 use meridian_model::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How the planner decides; times in milliseconds.
+/// The thresholds and budgets of the planner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Replicas of a partition, if there are as many nodes.
+    /// The number of replicas of a partition, if the region has enough nodes.
     pub replicas: usize,
-    /// A node heard within this time is live.
+    /// A node that has responded within this time is live.
     pub live_ms_max: u64,
-    /// A node not heard for longer than this is dead: its replicas are made elsewhere.
+    /// A node that is silent for longer than this is dead, and its replicas are recreated on other nodes.
     pub dead_ms_min: u64,
-    /// Most copies of replicas that a node sends at a time, and most that it receives, not counting [stalled](Stalls) ones.
+    /// The most replicas that a node sends, and the most that it receives, at a time. [Stalled](Stalls) moves are exempt.
     pub moves_per_node_max: usize,
-    /// Most leaderships that one call moves for balance.
+    /// The most leaderships that one call transfers for balance.
     pub transfers_max: usize,
 }
 
@@ -86,22 +87,21 @@ impl Default for Limits {
     }
 }
 
-/// What a group's leader says of its group.
+/// A leader's report on its group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Observed {
-    /// The leader that says it.
     pub leader: NodeId,
-    /// The voters; twice, old then new, while a change of voters is under way.
+    /// The voters. During a joint membership change there are two sets, the old and then the new one.
     pub configs: Vec<BTreeSet<NodeId>>,
     /// The members that do not vote.
     pub learners: BTreeSet<NodeId>,
     /// The members whose log is close to the leader's, the leader included.
     pub caught_up: BTreeSet<NodeId>,
-    /// How far each learner is; empty if the leader's version does not report it.
+    /// The progress of each learner; empty if the leader's version does not report it.
     pub progress: BTreeMap<NodeId, Progress>,
-    /// The size of its items and local index entries; none if the leader's version does not report it.
+    /// The size of the partition's items and local index entries; `None` if the leader's version does not report it.
     pub bytes: Option<u64>,
-    /// The requests that the leader has served lately; none until it has led for a whole measuring interval.
+    /// The recent request rate; `None` until the leader has led for a whole measuring interval.
     pub requests_per_s: Option<u64>,
     /// Set for a partition of a strong table. The voters and learners above are then only this region's.
     pub span: Option<Span>,
@@ -116,31 +116,32 @@ pub struct Span {
 }
 
 impl Observed {
-    /// The voters as they are, or will be once the change under way is done.
+    /// The current voters, or the new voters during a membership change.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.configs.last().cloned().unwrap_or_default()
     }
 
-    /// The same, including those in other regions.
+    /// As [`Self::voters`], including the voters in other regions.
     pub fn all_voters(&self) -> BTreeSet<NodeId> {
         let foreign = self.span.iter().flat_map(|span| &span.foreign_voters);
         self.voters().into_iter().chain(foreign.copied()).collect()
     }
 }
 
-/// What the planner sees.
+/// The input of the planner.
 #[derive(Debug, Clone)]
 pub struct View<'a> {
     pub state: &'a RegionState,
     /// For how long each node was silent. A node that is missing is neither live nor dead.
     pub silent_ms: BTreeMap<NodeId, u64>,
-    /// Nodes that are short of disk, evicted, or whose clock is wrong: they get nothing new and no leaderships.
+    /// The nodes that are short of disk, are evicted, or have a wrong clock. They get no new replicas and no
+    /// leaderships.
     pub held_back: BTreeSet<NodeId>,
-    /// Those that are held back only because they are evicted. They are the last resort of a repair.
-    pub merely_slow: BTreeSet<NodeId>,
+    /// The nodes that are in `held_back` only because they are evicted. They are the last resort of a repair.
+    pub evicted_only: BTreeSet<NodeId>,
     /// Nodes that may not have joined the cluster yet. They get no vote in a new partition.
     pub unconfirmed: BTreeSet<NodeId>,
-    /// What the leader of each partition says. Partitions without a leader are missing.
+    /// The report of each partition's leader. Partitions without a leader are missing.
     pub groups: BTreeMap<PartitionId, Observed>,
     /// The moves that have stalled, by partition and target node: see [`Stalls`].
     pub stalled: BTreeSet<(PartitionId, NodeId)>,
@@ -149,29 +150,33 @@ pub struct View<'a> {
     pub limits: Limits,
 }
 
-/// One small thing to do. All are idempotent.
+/// An action that the planner requests. All steps are idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Propose a command to the region group.
     Propose(Command),
-    /// Add a member that does not vote; does not wait for it to catch up.
-    AddLearner { group: GroupId, node: NodeId },
-    /// Make these the voters, by a joint change.
+    /// Add a learner, without waiting for it to catch up.
+    AddLearner {
+        group: GroupId,
+        node: NodeId,
+    },
+    /// Replace the voters by a joint membership change.
     ChangeVoters {
         group: GroupId,
         /// The voters from which the step was derived. The leader refuses it if it has others.
         before: BTreeSet<NodeId>,
         /// All voters afterwards.
         voters: BTreeSet<NodeId>,
-        /// Whether voters that go stay as learners.
+        /// Whether removed voters stay as learners.
         retain: bool,
     },
-    /// Take away a member that does not vote.
-    RemoveLearner { group: GroupId, node: NodeId },
-    /// Have another voter lead.
+    RemoveLearner {
+        group: GroupId,
+        node: NodeId,
+    },
     TransferLeader {
         group: GroupId,
-        /// The leader that was seen; nothing to do when it leads no more.
+        /// The observed leader. The step has no effect if that node no longer leads.
         from: NodeId,
         /// The voter that should lead.
         to: NodeId,
@@ -179,7 +184,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// The partition whose replicas or leader it changes.
+    /// The partition whose replicas or leader the step changes.
     pub const fn partition(&self) -> Option<PartitionId> {
         match self {
             Step::Propose(Command::PartitionReplicas { partition: id, .. })
@@ -191,7 +196,7 @@ impl Step {
         }
     }
 
-    /// Whether it is a part of a move of replicas or of a leadership, which another step may follow.
+    /// Whether the step is part of moving a replica or a leadership, so that another step may follow.
     pub const fn is_move(&self) -> bool {
         match self {
             Step::Propose(command) => matches!(command, Command::PartitionReplicas { .. }),
@@ -203,7 +208,7 @@ impl Step {
     }
 }
 
-/// Whether a node answers.
+/// Whether a node responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Health {
     Live,
@@ -222,10 +227,10 @@ impl Limits {
 }
 
 impl View<'_> {
-    /// A node that lost its log answers, and is of no use to a quorum.
+    /// A node that has lost its log counts as silent, because it cannot contribute to a quorum although it responds.
     pub(crate) fn health(&self, node: NodeId) -> Health {
         let known = self.state.nodes().get(&node);
-        match known.and_then(|known| known.state.loss()) {
+        match known.and_then(|known| known.state.log_loss_id()) {
             Some(_) => Health::Silent,
             None => self.limits.health(&self.silent_ms, node),
         }
@@ -235,8 +240,8 @@ impl View<'_> {
         self.health(node) == Health::Live
     }
 
-    /// True for a node that may keep its replicas.
-    pub(crate) fn is_fit(&self, node: NodeId) -> bool {
+    /// Whether a node may keep its replicas, because it is Active and not dead.
+    pub(crate) fn may_keep_replicas(&self, node: NodeId) -> bool {
         self.takes_replicas(node) && self.health(node) != Health::Dead
     }
 
@@ -252,23 +257,23 @@ impl View<'_> {
         self.state.nodes().get(&node).is_some_and(|it| is_only_draining(it.state, it.lifecycle))
     }
 
-    /// True for a node that may get more than it has.
-    pub(crate) fn takes_more(&self, node: NodeId) -> bool {
+    /// Whether a node may get additional replicas and leaderships.
+    pub(crate) fn accepts_more_load(&self, node: NodeId) -> bool {
         self.takes_replicas(node) && self.is_live(node) && !self.held_back.contains(&node)
     }
 
-    /// True for a node that may get a replica of this partition. A slow one gets only a missing replica, and only
+    /// Whether a node may get a replica of this partition. A slow node gets only a missing replica, and only
     /// if two other voters can commit without it.
     pub(crate) fn takes_replica_of(&self, record: &PartitionRecord, node: NodeId) -> bool {
         let is_needed = || {
-            let stays = |id: &&NodeId| self.is_fit(**id) || self.is_only_draining(**id);
+            let stays = |id: &&NodeId| self.may_keep_replicas(**id) || self.is_only_draining(**id);
             (2..self.limits.replicas).contains(&record.replicas.voters.iter().filter(stays).count())
         };
-        self.takes_more(node) || self.is_last_resort(node) && is_needed()
+        self.accepts_more_load(node) || self.is_last_resort(node) && is_needed()
     }
 
     pub(crate) fn is_last_resort(&self, node: NodeId) -> bool {
-        self.merely_slow.contains(&node) && self.takes_replicas(node) && self.is_live(node)
+        self.evicted_only.contains(&node) && self.takes_replicas(node) && self.is_live(node)
     }
 
     /// True if a move of any partition to this node has stalled.
@@ -280,30 +285,28 @@ impl View<'_> {
         self.state.nodes().get(&node).map_or("", |known| known.zone.as_str())
     }
 
-    /// The partitions whose tables stay.
+    /// The partitions of the tables that are not being deleted.
     pub(crate) fn partitions(&self) -> impl Iterator<Item = &PartitionRecord> {
         let tables = self.state.tables().values();
-        let going = tables.filter(|table| table.status == TableStatus::Deleting);
-        let going: BTreeSet<TableId> = going.map(|table| table.id).collect();
+        let deleting = tables.filter(|table| table.status == TableStatus::Deleting);
+        let deleting: BTreeSet<TableId> = deleting.map(|table| table.id).collect();
         let partitions = self.state.partitions().values().map(|partition| &**partition);
-        partitions.filter(move |p| !going.contains(&p.table))
+        partitions.filter(move |p| !deleting.contains(&p.table))
     }
 
     /// The partitions that may move for balance. A change of leader would restart a restore or an import.
     pub(crate) fn movable_partitions(&self) -> impl Iterator<Item = &PartitionRecord> {
         let serves = |id| self.state.table_by_id(id).is_some_and(|table| table.serves());
-        self.partitions().filter(move |one| {
-            one.stage.is_active() && serves(one.table) && !self.state.is_strong(one.id)
-        })
+        self.partitions().filter(move |one| one.stage.is_active() && serves(one.table))
     }
 
     /// The nodes that may keep replicas, in order of id.
-    pub(crate) fn fit_nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.state.nodes().keys().copied().filter(|node| self.is_fit(*node))
+    pub(crate) fn eligible_nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.state.nodes().keys().copied().filter(|node| self.may_keep_replicas(*node))
     }
 }
 
-/// True when the live ones among `voters` are a majority of them.
+/// Whether a majority of `voters` is live.
 pub(crate) fn has_quorum(voters: &BTreeSet<NodeId>, is_live: impl Fn(NodeId) -> bool) -> bool {
     voters.iter().filter(|node| is_live(**node)).count() * 2 > voters.len()
 }
@@ -323,7 +326,7 @@ pub fn plan(view: &View<'_>) -> Vec<Step> {
     steps
 }
 
-/// The repairs that give a region its replicas of strong tables. They too need only the tables' own reports.
+/// The repairs that create a region's replicas of strong tables. They need only the reports of those tables' partitions.
 pub fn plan_joins(view: &View<'_>) -> Vec<Step> {
     if view.groups.values().all(|observed| observed.span.is_none()) {
         return Vec::new();
@@ -333,52 +336,55 @@ pub fn plan_joins(view: &View<'_>) -> Vec<Step> {
     repair::plan(&view, &mut loads::Loads::of(&view)).0
 }
 
-/// Those of the steps that bring tables and indexes to their end: they need no report but of the tables'
-/// own partitions, where the others compare all.
+/// The steps that complete the creation or update of tables and indexes. They need only the reports of those tables'
+/// partitions, whereas the other steps compare all partitions.
 pub fn plan_tables(view: &View<'_>) -> Vec<Step> {
     let mut steps = missing_indexes(view);
     steps.extend(finished_tables(view));
     steps
 }
 
-/// Global indexes that a table is to have and has not.
+/// Creates the global indexes that a table's definition lists and that do not exist yet.
 fn missing_indexes(view: &View<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
     for table in view.state.tables().values().filter(|t| t.status != TableStatus::Deleting) {
         let wanted = table.definition.global_indexes.iter().map(|one| &one.index.name);
         for index in wanted.filter(|name| table.index(name).is_none()) {
             let definition = table.definition.in_region(view.state.name());
-            let (partitions, nodes) = (table.partitions.len(), view.state.nodes().len());
+            let partitions = table.partitions.len();
+            let nodes = view.state.nodes().len();
             let parts = crate::partition_count::for_index(&definition, index, partitions, nodes);
             let ranges = KeyRange::full().split_evenly(parts);
             let Ok(partitions) = place_table(view, &ranges) else { continue };
-            let (table, index) = (table.id, index.clone());
+            let table = table.id;
+            let index = index.clone();
             steps.push(Step::Propose(Command::MakeIndex { table, index, partitions }));
         }
     }
     steps
 }
 
-/// True when the indexes of a table hold it back no more: a new table is usable with all of them, one
-/// that changes when they are made.
+/// Whether a table's indexes allow it to become ACTIVE. For a new table they must be ACTIVE, and for an updated table
+/// their partitions must have been created.
 fn indexes_ready(view: &View<'_>, table: &TableRecord) -> bool {
     table.definition.global_indexes.iter().all(|wanted| {
         let Some(index) = table.index(&wanted.index.name) else { return false };
-        let made = view.state.table_by_id(index.id);
-        let made = made.is_some_and(|keeper| keeper.status != TableStatus::Creating);
-        made && (table.status != TableStatus::Creating || index.status == IndexStatus::Active)
+        let index_table = view.state.table_by_id(index.id);
+        let is_created = index_table.is_some_and(|it| it.status != TableStatus::Creating);
+        is_created && (table.status != TableStatus::Creating || index.status == IndexStatus::Active)
     })
 }
 
-/// Tables that are being made or changed, of which every partition has a leader, the indexes and the
-/// stream are ready and nothing is still to be restored or imported.
+/// Activates each table that is being created or updated, once every partition has a leader, the indexes and the
+/// stream are ready, and any restore or import has finished.
 fn finished_tables(view: &View<'_>) -> Vec<Step> {
-    let tables = view.state.tables().values().filter(|table| table.is_settling());
+    let tables = view.state.tables().values().filter(|table| table.has_pending_change());
     // A region that joins a strong table has no replicas at first.
-    let is_held =
+    let has_replica =
         |id| view.state.partitions().get(id).is_some_and(|it| !it.replicas.voters.is_empty());
-    let led = tables
-        .filter(|table| table.partitions.iter().all(|p| view.groups.contains_key(p) && is_held(p)));
+    let led = tables.filter(|table| {
+        table.partitions.iter().all(|p| view.groups.contains_key(p) && has_replica(p))
+    });
     let filled = led.filter(|table| table.streamless.is_empty() && !table.is_being_filled());
     filled
         .filter(|table| indexes_ready(view, table))

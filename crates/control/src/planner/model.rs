@@ -7,7 +7,7 @@ use super::*;
 use crate::region::tests::{Region, check_invariants, create};
 use meridian_model::KeyRange;
 
-/// Counts for itself, so that a wrong count in the planner is seen.
+/// Counts independently of the planner, so that an error in the planner's count is detected.
 fn majority_lives(voters: &BTreeSet<NodeId>, is_live: impl Fn(NodeId) -> bool) -> bool {
     let (live, silent): (Vec<NodeId>, Vec<NodeId>) =
         voters.iter().partition(|node| is_live(**node));
@@ -130,7 +130,7 @@ pub(super) struct Model {
     pub(super) held_back: BTreeSet<NodeId>,
     pub(super) evicted: BTreeSet<NodeId>,
     pub(super) limits: Limits,
-    /// Stands still unless a test advances it.
+    /// The simulated time, which changes only if a test advances it.
     pub(super) now_ms: u64,
     /// The space that nodes have for replicas; unlimited where it is missing.
     pub(super) capacity_bytes: BTreeMap<NodeId, u64>,
@@ -148,7 +148,8 @@ impl Model {
     pub(super) fn with_nodes(nodes: u64) -> Self {
         let region = Region::with_nodes(nodes);
         let silent_ms = (1..=nodes).map(|node| (NodeId(node), LIVE)).collect();
-        let (groups, held_back) = (BTreeMap::new(), BTreeSet::new());
+        let groups = BTreeMap::new();
+        let held_back = BTreeSet::new();
         let (limits, capacity_bytes, moved, stalls, history) = Default::default();
         Model {
             region,
@@ -168,13 +169,13 @@ impl Model {
     pub(super) fn view(&self) -> View<'_> {
         let observed = |(id, group): (&PartitionId, &Group)| Some((*id, group.observed()?));
         let room = |(node, all): (&NodeId, &u64)| (*node, all.saturating_sub(self.bytes_on(*node)));
-        let room_bytes = self.capacity_bytes.iter().map(room).collect();
+        let free_bytes = self.capacity_bytes.iter().map(room).collect();
         View {
-            usage: Usage { room_bytes, ..Usage::default() },
+            usage: Usage { free_bytes, ..Usage::default() },
             state: &self.region.state,
             silent_ms: self.silent_ms.clone(),
             held_back: &self.held_back | &self.evicted,
-            merely_slow: &self.evicted - &self.held_back,
+            evicted_only: &self.evicted - &self.held_back,
             unconfirmed: BTreeSet::new(),
             groups: self.groups.iter().filter_map(observed).collect(),
             stalled: BTreeSet::new(),
@@ -196,7 +197,7 @@ impl Model {
         Ok(())
     }
 
-    /// Starts the groups that the catalog names, deletes those that it does not, elects.
+    /// Starts the groups that the catalog lists, deletes the others, and elects leaders.
     pub(super) fn settle(&mut self) {
         let partitions = self.region.state.partitions();
         self.groups.retain(|id, _| partitions.contains_key(id));
@@ -212,20 +213,24 @@ impl Model {
         self.groups.values_mut().for_each(|group| group.settle(is_live));
     }
 
-    /// Plans once and carries out what `luck` lets through. Returns how many steps were named.
-    pub(super) fn round(&mut self, mut luck: impl FnMut() -> Luck) -> usize {
+    /// Plans once, and executes each step with the outcome that `next_outcome` returns. Returns the number of planned
+    /// steps.
+    pub(super) fn round(&mut self, mut next_outcome: impl FnMut() -> StepOutcome) -> usize {
         let mut stalls = std::mem::take(&mut self.stalls);
         let mut history = std::mem::take(&mut self.history);
         let mut view = self.view();
         stalls.update(&mut view, self.now_ms);
         history.update(&mut view, self.now_ms);
         let steps = plan(&view);
-        (self.stalls, self.history) = (stalls, history);
+        self.stalls = stalls;
+        self.history = history;
         self.check_one_each(&steps);
         for step in &steps {
-            match luck() {
-                Luck::Fails => {}
-                luck @ (Luck::Works | Luck::Halfway) => self.carry_out(step, luck),
+            match next_outcome() {
+                StepOutcome::Fails => {}
+                outcome @ (StepOutcome::Works | StepOutcome::Halfway) => {
+                    self.carry_out(step, outcome)
+                }
             }
         }
         check_invariants(&self.region.state);
@@ -250,7 +255,7 @@ impl Model {
         }
     }
 
-    fn carry_out(&mut self, step: &Step, luck: Luck) {
+    fn carry_out(&mut self, step: &Step, outcome: StepOutcome) {
         let silent_ms = &self.silent_ms;
         let is_live = |node| silent_ms.get(&node) == Some(&LIVE);
         match step {
@@ -269,7 +274,7 @@ impl Model {
                 }
                 self.moved.1 += usize::from(matches!(step, Step::TransferLeader { .. }));
                 let group = self.groups.get_mut(&id).unwrap();
-                group.carry_out(step, is_live, matches!(luck, Luck::Halfway));
+                group.carry_out(step, is_live, matches!(outcome, StepOutcome::Halfway));
             }
         }
     }
@@ -278,7 +283,7 @@ impl Model {
     pub(super) fn converge(&mut self) {
         self.settle();
         for _ in 0..200 {
-            if self.round(|| Luck::Works) == 0 {
+            if self.round(|| StepOutcome::Works) == 0 {
                 return;
             }
         }
@@ -286,9 +291,9 @@ impl Model {
     }
 }
 
-/// What becomes of a step.
+/// The outcome of executing a step.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Luck {
+pub(super) enum StepOutcome {
     Works,
     Fails,
     Halfway,

@@ -19,13 +19,13 @@ use std::collections::BTreeSet;
 /// Why a table cannot be placed now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PlaceError {
-    /// A majority of the nodes that would hold it do not answer or have no room, or there are none.
+    /// There are no eligible nodes, or a majority of the chosen ones do not respond or lack disk space.
     #[error("too few nodes of the region respond and have free disk space")]
     TooFewNodes,
 }
 
 /// How many of `nodes` are in `zone`.
-pub(super) fn zone_mates<'n>(
+pub(super) fn nodes_in_zone<'n>(
     view: &View<'_>,
     zone: &str,
     nodes: impl IntoIterator<Item = &'n NodeId>,
@@ -33,9 +33,9 @@ pub(super) fn zone_mates<'n>(
     nodes.into_iter().filter(|node| view.zone(**node) == zone).count()
 }
 
-/// The best of `candidates` for one more replica beside `kept`: live, in a zone of its own, with room, and lightly
-/// loaded. `partition` is `None` for a new one, which needs no copy.
-pub(super) fn best(
+/// The best of `candidates` for a replica in addition to `kept`: live, in another zone, with free space, and lightly
+/// loaded. `partition` is `None` for a new partition, which has no data to copy.
+pub(super) fn best_node(
     view: &View<'_>,
     loads: &Loads<'_>,
     partition: Option<PartitionId>,
@@ -43,12 +43,20 @@ pub(super) fn best(
     kept: &BTreeSet<NodeId>,
 ) -> Option<NodeId> {
     let rank = |node: &NodeId| {
-        let mates = zone_mates(view, view.zone(*node), kept);
-        let short = view.held_back.contains(node);
-        let is_tight = !loads.has_room(partition, *node);
+        let same_zone_count = nodes_in_zone(view, view.zone(*node), kept);
+        let is_held_back = view.held_back.contains(node);
+        let lacks_free_space = !loads.has_free_space(partition, *node);
         let must_wait = partition.is_some() && !loads.can_receive(*node);
         let cost = loads.replicas.cost(partition, *node);
-        (short, view.health(*node), mates, is_tight, must_wait, cost, *node)
+        (
+            is_held_back,
+            view.health(*node),
+            same_zone_count,
+            lacks_free_space,
+            must_wait,
+            cost,
+            *node,
+        )
     };
     candidates.into_iter().filter(|node| !kept.contains(node)).min_by_key(rank)
 }
@@ -70,24 +78,24 @@ fn place_partition(
     let mut voters = BTreeSet::new();
     let is_confirmed = |node: &NodeId| !view.unconfirmed.contains(node);
     while voters.len() < view.limits.replicas {
-        let Some(node) = best(view, loads, None, view.fit_nodes().filter(is_confirmed), &voters)
+        let Some(node) =
+            best_node(view, loads, None, view.eligible_nodes().filter(is_confirmed), &voters)
         else {
             break;
         };
         voters.insert(node);
     }
-    if !has_quorum(&voters, |node| view.takes_more(node)) {
+    if !has_quorum(&voters, |node| view.accepts_more_load(node)) {
         return Err(PlaceError::TooFewNodes);
     }
     // A dead node as the third voter costs nothing, and lets the group form if it returns and another is lost.
     if voters.len() == 2 && view.limits.replicas > 2 {
         let dead = view.state.nodes().keys().copied().filter(|node| view.takes_replicas(*node));
-        voters.extend(best(view, loads, None, dead.filter(is_confirmed), &voters));
+        voters.extend(best_node(view, loads, None, dead.filter(is_confirmed), &voters));
     }
-    let able = voters.iter().copied().filter(|node| view.takes_more(*node));
-    // Among equals the last one leads, so that a region's first node, which often leads the control
-    // groups as well, comes last.
-    let first_leader = able
+    let eligible = voters.iter().copied().filter(|node| view.accepts_more_load(*node));
+    // Ties go to the highest node id, because a region's first node often leads the control groups as well.
+    let first_leader = eligible
         .min_by_key(|node| (loads.leaders.cost(None, *node), Reverse(*node)))
         .ok_or(PlaceError::TooFewNodes)?;
     voters.iter().for_each(|node| loads.replicas.add(None, *node));

@@ -1,6 +1,6 @@
 //! Tests of the planner in random situations.
 
-use super::model::{DEAD, LIVE, Luck, Model, SILENT};
+use super::model::{DEAD, LIVE, Model, SILENT, StepOutcome};
 use super::tests::region_with;
 use super::*;
 use crate::region::tests::addresses;
@@ -16,14 +16,14 @@ enum Event {
     Join(u64),
     Create(u32),
     Delete,
-    Rounds(Vec<Luck>),
+    Rounds(Vec<StepOutcome>),
 }
 
 fn any_event() -> impl Strategy<Value = Event> {
-    let luck = prop_oneof![
-        6 => Just(Luck::Works),
-        2 => Just(Luck::Fails),
-        1 => Just(Luck::Halfway),
+    let outcomes = prop_oneof![
+        6 => Just(StepOutcome::Works),
+        2 => Just(StepOutcome::Fails),
+        1 => Just(StepOutcome::Halfway),
     ];
     prop_oneof![
         2 => (1u64..9, prop::sample::select(vec![LIVE, LIVE, SILENT, DEAD]))
@@ -34,7 +34,7 @@ fn any_event() -> impl Strategy<Value = Event> {
         1 => (1u64..9).prop_map(Event::Join),
         1 => (1u32..5).prop_map(Event::Create),
         1 => Just(Event::Delete),
-        4 => prop::collection::vec(luck, 1..12).prop_map(Event::Rounds),
+        4 => prop::collection::vec(outcomes, 1..12).prop_map(Event::Rounds),
     ]
 }
 
@@ -63,10 +63,10 @@ fn happen(model: &mut Model, event: &Event, number: usize) {
             let name = model.region.state.tables().keys().next().cloned();
             name.map(|name| Command::DeleteTable { name, force: true, backup: None })
         }
-        Event::Rounds(luck) => {
-            let mut luck = luck.into_iter().cycle();
+        Event::Rounds(outcomes) => {
+            let mut outcomes = outcomes.into_iter().cycle();
             for _ in 0..4 {
-                model.round(|| luck.next().unwrap());
+                model.round(|| outcomes.next().unwrap());
             }
             None
         }
@@ -80,7 +80,7 @@ fn happen(model: &mut Model, event: &Event, number: usize) {
 /// What holds when the planner has run out of steps.
 fn check_end(model: &Model) {
     let view = model.view();
-    let fit: BTreeSet<NodeId> = view.fit_nodes().collect();
+    let fit: BTreeSet<NodeId> = view.eligible_nodes().collect();
     let all_live = fit.iter().all(|node| view.is_live(*node));
     for record in view.partitions() {
         let Some(observed) = view.groups.get(&record.id) else { continue };
@@ -148,12 +148,13 @@ fn place_table_total(state: &RegionState) -> usize {
     let silent_ms = state.nodes().keys().map(|node| (*node, LIVE)).collect();
     let limits = Limits::default();
     let held_back = BTreeSet::new();
-    let (groups, stalled) = (BTreeMap::new(), BTreeSet::new());
+    let groups = BTreeMap::new();
+    let stalled = BTreeSet::new();
     let view = View {
         state,
         silent_ms,
         held_back,
-        merely_slow: BTreeSet::new(),
+        evicted_only: BTreeSet::new(),
         unconfirmed: BTreeSet::new(),
         groups,
         stalled,

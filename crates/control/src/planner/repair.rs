@@ -11,7 +11,7 @@
 //! Tested by `planner/tests.rs` and `planner/stall_tests.rs`.
 
 use super::loads::Loads;
-use super::place::best;
+use super::place::best_node;
 use super::{Observed, Step, View, has_quorum};
 use crate::node::NodeState;
 use crate::region::{Command, Learner, PartitionRecord, Replicas};
@@ -19,7 +19,7 @@ use meridian_base::{GroupId, NodeId, PartitionId};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// Repairs under way in one call.
+/// The context for the repairs of one call to the planner.
 struct Repair<'r, 'v> {
     view: &'r View<'r>,
     loads: &'r mut Loads<'v>,
@@ -36,7 +36,8 @@ struct Partition<'v> {
 pub(super) fn plan(view: &View<'_>, loads: &mut Loads<'_>) -> (Vec<Step>, BTreeSet<PartitionId>) {
     let moving = view.partitions().filter(|p| !p.replicas.learners.is_empty());
     let mut busy: BTreeSet<PartitionId> = moving.map(|p| p.id).collect();
-    let (mut repair, mut steps) = (Repair { view, loads }, Vec::new());
+    let mut repair = Repair { view, loads };
+    let mut steps = Vec::new();
     for record in view.partitions() {
         if record.stage.is_in_split() {
             continue;
@@ -59,29 +60,33 @@ pub(super) fn is_repairing(view: &View<'_>, busy: &BTreeSet<PartitionId>) -> boo
             let Replicas { voters, learners } = &record.replicas;
             let is_stalled =
                 learners.iter().any(|one| view.stalled.contains(&(record.id, one.node)));
-            let healthy = voters.iter().filter(|node| view.is_fit(**node)).count();
+            let healthy = voters.iter().filter(|node| view.may_keep_replicas(**node)).count();
             healthy < view.limits.replicas && !is_stalled
         })
 }
 
-/// Partitions that need a step of repair and can elect a leader, but of which none reports: as many as may move at a
-/// time.
-pub fn leaderless<'v>(view: &'v View<'_>) -> impl Iterator<Item = &'v PartitionRecord> {
+/// The partitions that need a repair and can elect a leader, but have no leader's report. At most as many are returned
+/// as may move at a time.
+pub fn leaderless_partitions_to_repair<'v>(
+    view: &'v View<'_>,
+) -> impl Iterator<Item = &'v PartitionRecord> {
     let silent = view
         .partitions()
         .filter(|record| !view.groups.contains_key(&record.id) && !view.state.is_strong(record.id));
-    let needy = silent.filter(|record| {
+    let needing_repair = silent.filter(|record| {
         let Replicas { voters, learners } = &record.replicas;
         let can_grow = voters.len() < view.limits.replicas
             && view
-                .fit_nodes()
+                .eligible_nodes()
                 .any(|node| view.takes_replica_of(record, node) && !voters.contains(&node));
-        can_grow || !learners.is_empty() || voters.iter().any(|node| !view.is_fit(*node))
+        can_grow || !learners.is_empty() || voters.iter().any(|node| !view.may_keep_replicas(*node))
     });
     let can_elect = |record: &&PartitionRecord| {
         has_quorum(&record.replicas.voters.iter().copied().collect(), |node| view.is_live(node))
     };
-    needy.filter(can_elect).take(view.limits.moves_per_node_max * view.fit_nodes().count())
+    needing_repair
+        .filter(can_elect)
+        .take(view.limits.moves_per_node_max * view.eligible_nodes().count())
 }
 
 impl Partition<'_> {
@@ -105,26 +110,27 @@ impl Partition<'_> {
 impl Repair<'_, '_> {
     fn step(&mut self, partition: &Partition<'_>) -> Option<Step> {
         if partition.observed.span.is_some() && partition.observed.configs.len() > 1 {
-            // The leader of a strong partition completes a joint change, as it does all transfers.
+            // The leader of a strong partition completes joint changes and transfers leaderships itself.
             return None;
         }
         if partition.observed.configs.len() > 1 {
             return self.change_voters(partition, partition.voters.clone());
         }
-        let is_held = |node: &NodeId| partition.record.replicas.holds(*node);
-        if partition.observed.span.is_some() && !partition.voters.iter().all(is_held) {
-            // The region was restored to a time before it had them. Empty replicas must not take their votes.
+        let has_replica = |node: &NodeId| partition.record.replicas.holds(*node);
+        if partition.observed.span.is_some() && !partition.voters.iter().all(has_replica) {
+            // The region was restored to a state from before these voters existed. Empty replicas must not take over
+            // their votes.
             return self.change_voters(
                 partition,
-                partition.voters.iter().copied().filter(is_held).collect(),
+                partition.voters.iter().copied().filter(has_replica).collect(),
             );
         }
         if partition.observed.span.as_ref().is_some_and(|span| span.voters_wanted == 0) {
-            return self.release(partition);
+            return self.remove_departing_voter(partition);
         }
         let recorded: BTreeSet<NodeId> = partition.record.replicas.voters.iter().copied().collect();
         if recorded != partition.voters {
-            return Some(self.catch_record_up(partition));
+            return Some(self.update_record(partition));
         }
         if let Some(step) = self.remove_stray(partition) {
             return Some(step);
@@ -133,13 +139,13 @@ impl Repair<'_, '_> {
             return Some(step);
         }
         match partition.record.replicas.learners.first() {
-            Some(learner) => self.advance(partition, *learner),
-            None => self.begin(partition),
+            Some(learner) => self.advance_learner(partition, *learner),
+            None => self.begin_voter_change(partition),
         }
     }
 
-    /// The voters changed; the record follows.
-    fn catch_record_up(&self, partition: &Partition<'_>) -> Step {
+    /// Updates the catalog's record after the group has changed its voters.
+    fn update_record(&self, partition: &Partition<'_>) -> Step {
         let pending = partition.record.replicas.learners.iter();
         let pending = pending.filter(|learner| !partition.voters.contains(&learner.node));
         let learners = pending.map(|learner| Learner {
@@ -155,26 +161,31 @@ impl Repair<'_, '_> {
         Some(Step::RemoveLearner { group: partition.group(), node: *stray })
     }
 
-    /// A node that gives its replicas away gives its leaderships away first: that is quick.
+    /// Transfers the leadership away from a draining node before its replica moves, because a transfer is fast.
     fn leave_draining_leader(&mut self, partition: &Partition<'_>) -> Option<Step> {
         let leader = partition.observed.leader;
         if self.view.takes_replicas(leader) {
             return None;
         }
-        self.transfer(partition, &partition.voters)
+        self.transfer_leadership(partition, &partition.voters)
     }
 
-    /// Names the least burdened voter of `among` that can lead at once.
-    fn transfer(&mut self, partition: &Partition<'_>, among: &BTreeSet<NodeId>) -> Option<Step> {
+    /// Transfers the leadership to the least loaded voter in `among` that is caught up.
+    fn transfer_leadership(
+        &mut self,
+        partition: &Partition<'_>,
+        among: &BTreeSet<NodeId>,
+    ) -> Option<Step> {
         if partition.observed.span.is_some() {
             return None;
         }
-        let (view, from) = (self.view, partition.observed.leader);
+        let view = self.view;
+        let from = partition.observed.leader;
         let ready = |node: &NodeId| {
             *node != from
                 && partition.voters.contains(node)
                 && partition.observed.caught_up.contains(node)
-                && view.takes_more(*node)
+                && view.accepts_more_load(*node)
         };
         let ready = among.iter().copied().filter(ready);
         let id = partition.record.id;
@@ -183,9 +194,9 @@ impl Repair<'_, '_> {
         Some(Step::TransferLeader { group: partition.group(), from, to })
     }
 
-    /// Brings a learner that the record names one step further.
-    fn advance(&mut self, partition: &Partition<'_>, learner: Learner) -> Option<Step> {
-        if !self.view.is_fit(learner.node)
+    /// The next step for a learner that the catalog lists.
+    fn advance_learner(&mut self, partition: &Partition<'_>, learner: Learner) -> Option<Step> {
+        if !self.view.may_keep_replicas(learner.node)
             || self.is_stalled(partition, learner.node)
             || self.is_obsolete(partition, learner)
         {
@@ -204,9 +215,9 @@ impl Repair<'_, '_> {
         }
         let mut voters = partition.voters.clone();
         voters.insert(learner.node);
-        learner.replaces.iter().for_each(|leaving| {
-            voters.remove(leaving);
-        });
+        if let Some(leaving) = learner.replaces {
+            voters.remove(&leaving);
+        }
         self.change_voters(partition, voters)
     }
 
@@ -214,9 +225,10 @@ impl Repair<'_, '_> {
     fn is_obsolete(&self, partition: &Partition<'_>, learner: Learner) -> bool {
         let Some(span) = &partition.observed.span else { return false };
         match learner.replaces {
-            // The node has recovered and leads, and has no reason to transfer the leadership.
-            Some(node) => node == partition.observed.leader && self.view.is_fit(node),
-            // Other regions have shrunk, so another voter could give this one the majority.
+            // The voter to be replaced has recovered and is the leader, and it has no reason to transfer the
+            // leadership.
+            Some(node) => node == partition.observed.leader && self.view.may_keep_replicas(node),
+            // The other regions may have lost voters, so that one more voter could give this region the majority.
             None => partition.voters.len() >= span.voters_wanted,
         }
     }
@@ -225,7 +237,7 @@ impl Repair<'_, '_> {
         self.view.stalled.contains(&(partition.record.id, node))
     }
 
-    /// A change of voters, if it is safe; before it the leadership, if the leader goes.
+    /// Changes the voters if that is safe. If the leader would be removed, it transfers the leadership first.
     fn change_voters(
         &mut self,
         partition: &Partition<'_>,
@@ -244,7 +256,7 @@ impl Repair<'_, '_> {
         if leaves && partition.observed.span.is_some() {
             return None;
         }
-        if leaves && let Some(step) = self.transfer(partition, &voters) {
+        if leaves && let Some(step) = self.transfer_leadership(partition, &voters) {
             return Some(step);
         }
         Some(Step::ChangeVoters {
@@ -255,12 +267,15 @@ impl Repair<'_, '_> {
         })
     }
 
-    /// Begins to replace a voter, to add one, or to take one away.
-    fn begin(&mut self, partition: &Partition<'_>) -> Option<Step> {
+    /// Begins to replace, add or remove a voter.
+    fn begin_voter_change(&mut self, partition: &Partition<'_>) -> Option<Step> {
         let voters = &partition.voters;
         let kept: BTreeSet<NodeId> =
-            voters.iter().copied().filter(|node| self.view.is_fit(*node)).collect();
-        let leaving = voters.difference(&kept).copied().min_by_key(|n| Reverse(self.urgency(*n)));
+            voters.iter().copied().filter(|node| self.view.may_keep_replicas(*node)).collect();
+        let leaving = voters
+            .difference(&kept)
+            .copied()
+            .min_by_key(|n| Reverse(self.replacement_priority(*n)));
         let span = partition.observed.span.as_ref();
         let wanted = span.map_or(self.view.limits.replicas, |span| span.voters_wanted);
         if span.is_some() && voters.len() > wanted {
@@ -270,8 +285,8 @@ impl Repair<'_, '_> {
         if leaving.is_none() && !grows {
             return None;
         }
-        if let Some(node) = self.candidate(partition, leaving, &kept) {
-            // A group that is too small grows first: that never lowers what it can survive.
+        if let Some(node) = self.choose_target_node(partition, leaving, &kept) {
+            // A group that is too small grows first, because growing never reduces its fault tolerance.
             let replaces = leaving.filter(|_| !grows);
             return self.begin_move(partition, node, replaces);
         }
@@ -282,7 +297,7 @@ impl Repair<'_, '_> {
             return None;
         }
         // A draining node still serves: it keeps its replica until the stalled move is retried.
-        let will_retry = self.view.fit_nodes().any(|node| self.is_stalled(partition, node));
+        let will_retry = self.view.eligible_nodes().any(|node| self.is_stalled(partition, node));
         if will_retry && self.view.is_draining(leaving) {
             return None;
         }
@@ -291,12 +306,12 @@ impl Repair<'_, '_> {
         if fewer.is_empty() { None } else { self.change_voters(partition, fewer) }
     }
 
-    /// In a region that is leaving a strong partition, releases the nodes that must not wait for the reversal. The
-    /// leader removes the others.
-    fn release(&mut self, partition: &Partition<'_>) -> Option<Step> {
+    /// In a region that is leaving a strong partition, removes a voter whose node no longer takes replicas, without
+    /// waiting for the reversal. The partition's leader removes the other voters.
+    fn remove_departing_voter(&mut self, partition: &Partition<'_>) -> Option<Step> {
         let recorded = &partition.record.replicas;
         let leaving = recorded.nodes().filter(|node| !self.view.takes_replicas(*node));
-        let leaving = leaving.max_by_key(|node| self.urgency(*node))?;
+        let leaving = leaving.max_by_key(|node| self.replacement_priority(*node))?;
         if !recorded.learners.is_empty() || recorded.voters.iter().ne(&partition.voters) {
             return Some(partition.record_replicas(&partition.voters, Vec::new()));
         }
@@ -307,7 +322,7 @@ impl Repair<'_, '_> {
         if is_needed { None } else { self.change_voters(partition, fewer) }
     }
 
-    /// Removes a voter of a strong partition from a region that outweighs the others, once they have joined.
+    /// Removes a voter of a strong partition from a region that has too many, once the other regions have joined.
     fn shrink(&mut self, partition: &Partition<'_>, unfit: Option<NodeId>) -> Option<Step> {
         let mut voters = partition.voters.clone();
         let followers =
@@ -316,7 +331,7 @@ impl Repair<'_, '_> {
             (
                 self.view.is_live(*node),
                 partition.observed.caught_up.contains(node),
-                self.view.takes_more(*node),
+                self.view.accepts_more_load(*node),
             )
         });
         voters.remove(&unfit.or(follower)?);
@@ -325,8 +340,8 @@ impl Repair<'_, '_> {
         if is_enough || unfit.is_some() { self.change_voters(partition, voters) } else { None }
     }
 
-    /// Nodes that will not serve again come before dead ones, and those before draining ones.
-    fn urgency(&self, node: NodeId) -> u8 {
+    /// The priority of replacing a node: first those that will not serve again, then dead ones, then draining ones.
+    fn replacement_priority(&self, node: NodeId) -> u8 {
         match self.view.state.nodes().get(&node).map(|known| known.state) {
             None | Some(NodeState::Removed { .. } | NodeState::LostLog { .. }) => 3,
             Some(NodeState::Joining | NodeState::Active) => 2,
@@ -335,7 +350,7 @@ impl Repair<'_, '_> {
     }
 
     /// A live node for a new replica: the one that the operator named, or the best.
-    fn candidate(
+    fn choose_target_node(
         &self,
         partition: &Partition<'_>,
         leaving: Option<NodeId>,
@@ -346,19 +361,21 @@ impl Repair<'_, '_> {
                 && !partition.voters.contains(node)
                 && !self.is_stalled(partition, *node)
         };
-        let heir = leaving.and_then(|node| {
+        let replacement = leaving.and_then(|node| {
             match self.view.state.nodes().get(&node).map(|known| known.state) {
                 Some(NodeState::Removed { replaced_by }) => replaced_by,
                 Some(_) | None => None,
             }
         });
         let is_suspect =
-            |node: &NodeId| self.view.has_stalled(*node) || !self.view.takes_more(*node);
+            |node: &NodeId| self.view.has_stalled(*node) || !self.view.accepts_more_load(*node);
         let (suspect, others): (Vec<NodeId>, Vec<NodeId>) =
-            self.view.fit_nodes().filter(takes).partition(is_suspect);
-        let best_of = |nodes| best(self.view, self.loads, Some(partition.record.id), nodes, kept);
-        let heir = heir.filter(|node| takes(node) && self.view.takes_more(*node));
-        heir.or_else(|| best_of(others)).or_else(|| best_of(suspect))
+            self.view.eligible_nodes().filter(takes).partition(is_suspect);
+        let best_of =
+            |nodes| best_node(self.view, self.loads, Some(partition.record.id), nodes, kept);
+        let replacement =
+            replacement.filter(|node| takes(node) && self.view.accepts_more_load(*node));
+        replacement.or_else(|| best_of(others)).or_else(|| best_of(suspect))
     }
 
     fn begin_move(

@@ -7,11 +7,12 @@
 //! # Invariants
 //!
 //! - Like the planner, it is level-triggered: a completed step is not returned again.
-//! - Nothing is deleted unless the global group says Deleting for this table id in this region, and the
-//!   other regions have what was written here.
+//! - A replica is deleted only if the global group lists it as Deleting under this table id, and the
+//!   other regions have all writes of this region.
 //!
 //! Tested by `planner/replica_tests.rs` and `planner/fencing_tests.rs`.
 
+use super::stale_records::Record;
 use crate::feature_level::Feature;
 use crate::global::{self, GlobalState, GlobalTable, Replica, Shares};
 use crate::region::{self, RegionState, TableRecord, TableSettings};
@@ -19,16 +20,16 @@ use crate::table::{GlobalSnapshot, ReplicaStatus, TableDefinition, TableStatus};
 use meridian_base::TableId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One thing that a region does about a global table.
+/// An action that a region takes for a global table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReplicaStep {
     /// Place the table and propose `CreateTable` with this id to the region group.
     Create {
         name: String,
-        /// Its id in every region.
+        /// The table's id in every region.
         table: TableId,
         definition: TableDefinition,
-        /// What the catalog keeps of the global table.
+        /// The catalog's copy of the global record.
         global: GlobalSnapshot,
     },
     /// Propose to the region group, [as derived](region::Command::derived_from) from the global state.
@@ -41,47 +42,46 @@ pub enum ReplicaStep {
 /// replicas, which the proof does not cover.
 pub type Proofs = BTreeMap<TableId, u64>;
 
-/// The replicas here that meet the precondition of their next step.
+/// The region's table replicas that meet the precondition of their next step.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Ripe {
-    /// Those whose partitions hold a copy of all that the other regions held when they were added.
+pub struct ReadyReplicas {
+    /// The replicas that have received everything that the other regions held when these replicas were added.
     pub filled: Proofs,
-    /// Those that take no more writes, and of which the other regions have every write.
+    /// The replicas that accept no more writes, and whose writes have all reached the other regions.
     pub drained: Proofs,
     /// Strong tables that this region keeps, all of whose groups have confirmed that they have no other members.
     pub regional: BTreeSet<TableId>,
+    /// Strong tables whose time to live is disabled, and all of whose partitions have committed that.
+    pub unexpiring: Proofs,
 }
 
 /// The next steps of a region.
 pub fn replica_steps(
     global: &GlobalState,
     state: &RegionState,
-    ripe: &Ripe,
+    ready_replicas: &ReadyReplicas,
     now_ms: u64,
 ) -> Vec<ReplicaStep> {
-    let is_own = global.regions().get(state.name()).map(|it| it.id) == state.region();
+    let is_current_incarnation =
+        global.regions().get(state.name()).map(|it| it.id) == state.region();
     if global.revision() < state.followed
-        || global.is_fenced() && (!is_own || global.is_predecessor())
+        || global.has_conditional_commands() && (!is_current_incarnation || global.is_predecessor())
     {
         return Vec::new();
     }
-    if global.is_fenced() && !global.is_own_revision(state.followed) {
+    if global.has_conditional_commands() && !global.has_assigned_revision(state.followed) {
         return vec![FENCE];
     }
     let mut steps = share_steps(global, state);
-    steps.extend(super::strong::steps(global, state, ripe, now_ms));
+    steps.extend(super::strong::steps(global, state, ready_replicas, now_ms));
     for (name, table, replica) in global.tables_of(state.name()) {
         if state.table_by_id(table.table).is_some_and(|local| local.strong().is_some()) {
             continue;
         }
         let local = state.tables().get(name).map(|table| &**table);
-        let here = Here { global, state, name, region: state.name(), table, local, now_ms };
-        // The region was rebuilt, a new global group has forgotten the removal, or the table was deleted below
-        // `Feature::Fencing` while its first replica was being added.
-        let is_orphan = replica.status == ReplicaStatus::Active
-            && state.table_by_id(table.table).is_none()
-            && global.feature_level().allows(Feature::DeletedReplicaRemoval);
-        steps.extend(if is_orphan { Some(here.removed()) } else { here.step(replica, ripe) });
+        let local_view =
+            LocalView { global, state, name, region: state.name(), table, local, now_ms };
+        steps.extend(local_view.step(replica, ready_replicas));
     }
     let left = state.tables().values().filter(|local| {
         local.global.is_some()
@@ -103,10 +103,11 @@ const FENCE: ReplicaStep = ReplicaStep::Region(region::Command::Fence);
 
 /// Submits the region's pending requests to share tables, and records the outcomes of those that are decided.
 fn share_steps(global: &GlobalState, state: &RegionState) -> Vec<ReplicaStep> {
-    let (mut steps, mut requests) = (Vec::new(), Vec::new());
+    let mut steps = Vec::new();
+    let mut requests = Vec::new();
     for local in state.tables().values() {
         let Some(request) = &local.sharing.request else { continue };
-        if request.attempt > global.decided_share(state.name()) {
+        if request.attempt > global.last_decided_share(state.name()) {
             requests.push(request.clone());
             continue;
         }
@@ -119,6 +120,8 @@ fn share_steps(global: &GlobalState, state: &RegionState) -> Vec<ReplicaStep> {
         }));
     }
     requests.sort_by_key(|request| request.attempt);
+    // Tables that are shared together have the same request.
+    requests.dedup_by_key(|request| request.attempt);
     if let Some(region) = state.region().filter(|_| !requests.is_empty()) {
         let shares = Shares { region, followed: state.followed, requests };
         steps.push(ReplicaStep::Global(global::Command::Share(shares)));
@@ -135,20 +138,20 @@ fn set_global(table: TableId, global: Option<GlobalSnapshot>) -> ReplicaStep {
     ReplicaStep::Region(region::Command::SetGlobal { table, global })
 }
 
-fn show(table: &GlobalTable, local: &TableRecord) -> Option<ReplicaStep> {
+fn update_snapshot(table: &GlobalTable, local: &TableRecord) -> Option<ReplicaStep> {
     let snapshot = table.snapshot();
     let differs = local.global.as_ref() != Some(&snapshot);
     differs.then(|| set_global(local.id, Some(snapshot)))
 }
 
-/// Brings the local record up to the global one, and to the definition that it should have here.
+/// Updates the catalog's copy of the global record, and then the table's definition to `definition`.
 pub(super) fn follow(
     table: &GlobalTable,
     definition: &TableDefinition,
     local: &TableRecord,
     at_ms: u64,
 ) -> Option<ReplicaStep> {
-    if let Some(step) = show(table, local) {
+    if let Some(step) = update_snapshot(table, local) {
         return Some(step);
     }
     let settings = TableSettings::between(&local.definition, definition);
@@ -162,7 +165,7 @@ pub(super) fn follow(
 }
 
 /// A global table as seen from one region.
-struct Here<'s> {
+struct LocalView<'s> {
     global: &'s GlobalState,
     state: &'s RegionState,
     name: &'s str,
@@ -172,60 +175,85 @@ struct Here<'s> {
     now_ms: u64,
 }
 
-impl Here<'_> {
-    fn step(&self, replica: Replica, ripe: &Ripe) -> Option<ReplicaStep> {
-        let own = self.local.filter(|local| local.id == self.table.table);
+impl LocalView<'_> {
+    fn step(&self, replica: Replica, ready_replicas: &ReadyReplicas) -> Option<ReplicaStep> {
+        let local_replica = self.local.filter(|local| local.id == self.table.table);
         let is_proved =
             |proofs: &Proofs| proofs.get(&self.table.table) == Some(&self.table.version);
         let is_declined = self.state.has_declined(self.table.table, &self.table.generations);
-        match (replica.status, own, self.local) {
-            // Its partitions must not be taken for those of a later generation.
+        match (replica.status, local_replica, self.local) {
+            // Wait for the deletion, so that the old partitions are not mistaken for those of a later generation of the
+            // replica.
             (_, Some(local), _) if local.status == TableStatus::Deleting => None,
-            (ReplicaStatus::Creating, None, _) if is_declined => Some(self.failed()),
+            (ReplicaStatus::Creating, None, _) if self.record().is_placeholder(&replica) => None,
+            (ReplicaStatus::Creating, None, _) if is_declined => Some(self.report_failed()),
             (ReplicaStatus::Creating, None, None) => Some(self.create()),
             (ReplicaStatus::Creating, None, Some(_)) => Some(self.decline()),
             (ReplicaStatus::Creating, Some(local), _) => {
-                let is_filled = is_proved(&ripe.filled);
-                let is_held = self.table.write_region.is_moving && self.global.has_takeovers();
-                let ready = local.status == TableStatus::Active && is_filled && !is_held;
-                self.follow(local).or_else(|| ready.then(|| self.active()))
+                let is_filled = is_proved(&ready_replicas.filled);
+                let is_blocked_by_move =
+                    self.table.write_region.is_moving && self.global.supports_takeovers();
+                let ready = local.status == TableStatus::Active && is_filled && !is_blocked_by_move;
+                self.follow(local).or_else(|| ready.then(|| self.report_active()))
             }
-            (ReplicaStatus::Active, Some(local), _) => self.follow(local),
-            (ReplicaStatus::Active, None, _) | (ReplicaStatus::CreationFailed, _, _) => None,
-            (ReplicaStatus::Deleting, None, _) => Some(self.removed()),
-            (ReplicaStatus::Deleting, Some(local), _) => {
-                self.show(local).or_else(|| self.leave(is_proved(&ripe.drained)))
+            (ReplicaStatus::Active, Some(local), _) => {
+                let discard = self.record().discard_placeholder();
+                discard.map(|command| self.report(command)).or_else(|| self.follow(local))
             }
+            (ReplicaStatus::Active, None, _) => self.remove_orphan(),
+            (ReplicaStatus::CreationFailed, _, _) => {
+                self.record().release_if_failed().map(|command| self.report(command))
+            }
+            (ReplicaStatus::Deleting, None, _) => Some(self.report_removed()),
+            (ReplicaStatus::Deleting, Some(local), _) => self
+                .update_snapshot(local)
+                .or_else(|| self.leave(is_proved(&ready_replicas.drained))),
         }
     }
 
-    /// Shows the replicas as they are now.
-    fn show(&self, local: &TableRecord) -> Option<ReplicaStep> {
-        show(self.table, local)
+    fn record(&self) -> Record<'_> {
+        Record { global: self.global, name: self.name, table: self.table, region: self.region }
     }
 
-    /// Brings the local record up to the global one.
+    /// The next step for an Active replica, if the region does not have its table under any name.
+    fn remove_orphan(&self) -> Option<ReplicaStep> {
+        if self.state.table_by_id(self.table.table).is_some() {
+            return None;
+        }
+        let record = self.record();
+        match record.orphan_command() {
+            Some(command) => Some(self.report(command)),
+            None => record.accepts_orphan_report().then(|| self.report_removed()),
+        }
+    }
+
+    fn update_snapshot(&self, local: &TableRecord) -> Option<ReplicaStep> {
+        update_snapshot(self.table, local)
+    }
+
     fn follow(&self, local: &TableRecord) -> Option<ReplicaStep> {
         follow(self.table, &self.table.definition, local, self.now_ms)
     }
 
     fn leave(&self, is_drained: bool) -> Option<ReplicaStep> {
-        let (name, region) = (self.name.to_owned(), self.region.to_owned());
+        let name = self.name.to_owned();
+        let region = self.region.to_owned();
         // If no replica stays, there is no region to hand over to.
         let is_decided = self.table.drained.contains(self.region) || self.table.is_deleting();
-        if is_decided || is_drained && !self.global.is_fenced() {
+        if is_decided || is_drained && !self.global.has_conditional_commands() {
             return Some(ReplicaStep::Region(region::Command::DeleteTable {
                 name,
                 force: true,
                 backup: None,
             }));
         }
-        let may_leave = is_drained && self.global.has_heir(self.table, self.region);
+        let may_leave =
+            is_drained && self.global.has_other_complete_replica(self.table, self.region);
         may_leave.then(|| self.report(global::Command::ReplicaDrained { name, region }))
     }
 
     fn report(&self, command: global::Command) -> ReplicaStep {
-        ReplicaStep::Global(self.global.if_unchanged(self.name, command))
+        ReplicaStep::Global(self.global.if_table_unchanged(self.name, command))
     }
 
     fn create(&self) -> ReplicaStep {
@@ -237,32 +265,37 @@ impl Here<'_> {
         }
     }
 
-    fn active(&self) -> ReplicaStep {
-        let (name, region) = (self.name.to_owned(), self.region.to_owned());
+    fn report_active(&self) -> ReplicaStep {
+        let name = self.name.to_owned();
+        let region = self.region.to_owned();
         let command = global::Command::ReplicaActive { name, region, at_ms: self.now_ms };
         self.report(command)
     }
 
-    /// The region decides before it reports, because the name may become free while the report is delayed.
+    /// Declines a replica whose name another table has. The region records this decision before it reports the failure,
+    /// because the name may become free while the report is delayed.
     fn decline(&self) -> ReplicaStep {
         let Some(generation) = self.state.own_generation(&self.table.generations) else {
-            return self.failed();
+            return self.report_failed();
         };
-        let (name, table) = (self.name.to_owned(), self.table.table);
+        let name = self.name.to_owned();
+        let table = self.table.table;
         ReplicaStep::Region(region::Command::DeclineReplica { name, table, generation })
     }
 
-    fn failed(&self) -> ReplicaStep {
-        let (name, region) = (self.name.to_owned(), self.region.to_owned());
+    fn report_failed(&self) -> ReplicaStep {
+        let name = self.name.to_owned();
+        let region = self.region.to_owned();
         let command = global::Command::ReplicaFailed { name, region, at_ms: self.now_ms };
         self.report(command)
     }
 
-    /// The absence of a table proves its deletion only in a region state that is newer than the global record.
-    fn removed(&self) -> ReplicaStep {
-        if self.global.is_fenced() && self.state.followed < self.table.version {
+    /// Reports the replica as removed. The absence of a table proves its deletion only in a region state that is newer
+    /// than the global record, so an older state is fenced first.
+    fn report_removed(&self) -> ReplicaStep {
+        if self.global.has_conditional_commands() && self.state.followed < self.table.version {
             return FENCE;
         }
-        self.report(self.global.removal_of(self.name, self.region))
+        self.report(self.global.replica_removal_command(self.name, self.region))
     }
 }

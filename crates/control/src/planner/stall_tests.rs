@@ -119,7 +119,8 @@ fn partitions_without_a_majority_do_not_keep_others_from_being_woken() {
     model.silent_ms.extend([(NodeId(1), DEAD), (NodeId(3), DEAD)]);
     let view = View { groups: BTreeMap::new(), ..model.view() };
     let asleep = view.state.tables().get("asleep").unwrap().id;
-    let woken: Vec<TableId> = leaderless(&view).map(|partition| partition.table).collect();
+    let woken: Vec<TableId> =
+        leaderless_partitions_to_repair(&view).map(|partition| partition.table).collect();
     assert!(!woken.is_empty() && woken.iter().all(|table| *table == asleep), "{woken:?}");
 }
 
@@ -130,7 +131,7 @@ fn a_leaderless_partition_is_woken_to_gain_a_replica() {
     model.converge();
     let woken = |model: &Model| {
         let view = View { groups: BTreeMap::new(), ..model.view() };
-        leaderless(&view).count()
+        leaderless_partitions_to_repair(&view).count()
     };
     assert_eq!(woken(&model), 0, "no node is free");
 

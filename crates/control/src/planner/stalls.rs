@@ -5,8 +5,8 @@
 //! # Invariants
 //!
 //! - A move that advances never stalls, however long it takes, while its node may take the replica.
-//! - The stalls of a node expire together, after its last one, so that every partition has had its turn before
-//!   one is retried.
+//! - The stalls of a node expire together, timed from its last stall, so that every partition has been tried before any
+//!   is retried.
 //!
 //! Tested by `planner/stall_tests.rs`.
 
@@ -19,10 +19,10 @@ const STALL_TIMEOUT_MS: u64 = 30_000;
 /// A stalled move is retried after this many stall timeouts.
 const BACKOFF_TIMEOUTS: u64 = 4;
 
-/// How far a learner is, according to its leader.
+/// The progress of a learner, according to its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// The last log index that it has acknowledged.
+    /// The last log index that the learner has acknowledged.
     pub matched: Option<LogIndex>,
     pub is_receiving_snapshot: bool,
 }
@@ -39,7 +39,7 @@ struct Move {
 struct Target {
     partitions: BTreeSet<PartitionId>,
     last_stall_ms: u64,
-    /// It was unreachable or short of disk at the last update, which explains its stalls.
+    /// The node was unreachable or short of disk at the last update, which explains its stalls.
     was_unavailable: bool,
 }
 
@@ -61,12 +61,14 @@ impl Stalls {
     /// have newly stalled. `now_ms` is any monotonic time.
     pub fn update(&mut self, view: &mut View<'_>, now_ms: u64) -> Vec<(PartitionId, NodeId)> {
         let timeout_ms = view.limits.stall_timeout_ms();
-        let (mut before, mut newly) = (std::mem::take(&mut self.moves), Vec::new());
+        let mut before = std::mem::take(&mut self.moves);
+        let mut newly = Vec::new();
         let learners = view.partitions().flat_map(|partition| {
             partition.replicas.learners.iter().map(move |learner| (partition, learner.node))
         });
         for (record, node) in learners {
-            let key @ (partition, _) = (record.id, node);
+            let partition = record.id;
+            let key = (partition, node);
             let mut known =
                 before.remove(&key).unwrap_or(Move { matched: None, advanced_ms: now_ms });
             let observed =
@@ -94,12 +96,12 @@ impl Stalls {
     fn expire(&mut self, view: &View<'_>, now_ms: u64) {
         let backoff_ms = view.limits.stall_timeout_ms() * BACKOFF_TIMEOUTS;
         self.targets.retain(|node, target| {
-            let is_available = view.takes_more(*node);
+            let is_available = view.accepts_more_load(*node);
             let has_recovered = target.was_unavailable && is_available;
             target.was_unavailable = !is_available;
             let is_due = (is_available || view.is_last_resort(*node))
                 && now_ms.saturating_sub(target.last_stall_ms) >= backoff_ms;
-            if has_recovered || is_due || !view.is_fit(*node) {
+            if has_recovered || is_due || !view.may_keep_replicas(*node) {
                 target.partitions.retain(|id| self.moves.contains_key(&(*id, *node)));
             }
             !target.partitions.is_empty()

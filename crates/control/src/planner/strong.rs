@@ -5,37 +5,42 @@
 //!
 //! - A region deletes its copy only in the phase `Ended`, which the keeper reports once no group has a member
 //!   elsewhere.
+//! - A region reports that it has joined a table only once it has joined all that are converted together with it.
+//! - A catalog shows time to live as disabled only once no leader of a strong partition can expire an item.
 //! - Where a catalog is ahead of the global state, whose group was replaced, the catalog wins.
 //!
 //! Tested by `planner/strong_tests.rs`.
 
-use super::replicas::{ReplicaStep, Ripe, follow};
+use super::replicas::{ReadyReplicas, ReplicaStep, follow};
 use crate::feature_level::Feature;
 use crate::global::{self, GlobalState, GlobalTable, StrongChange};
 use crate::region::{self, RegionState, StrongCommand, TableRecord};
 use crate::strong::{Phase, Strong, StrongPartition};
 use crate::table::{GlobalSnapshot, ReplicaStatus, TableStatus};
+use meridian_base::PartitionId;
 
 pub(super) fn steps(
     global: &GlobalState,
     state: &RegionState,
-    ripe: &Ripe,
+    ready_replicas: &ReadyReplicas,
     now_ms: u64,
 ) -> Vec<ReplicaStep> {
     let recorded = global.strong_tables().filter_map(|(name, table, strong)| {
         let status = table.status_in(state.name())?;
-        let here = Here { global, state, name, table, strong, status, now_ms };
+        let local_view = LocalView { global, state, name, table, strong, status, now_ms };
         match state.table_by_id(table.table) {
-            None => here.without_copy(),
+            None => local_view.step_without_copy(),
             Some(local) if local.status == TableStatus::Deleting => None,
-            Some(local) => here.with_copy(local, ripe),
+            Some(local) => local_view.step_with_copy(local, ready_replicas),
         }
     });
-    recorded.chain(state.tables().values().filter_map(|local| forgotten(global, local))).collect()
+    recorded
+        .chain(state.tables().values().filter_map(|local| restore_missing_record(global, local)))
+        .collect()
 }
 
 /// Records a strong table again that the global state lacks.
-fn forgotten(global: &GlobalState, local: &TableRecord) -> Option<ReplicaStep> {
+fn restore_missing_record(global: &GlobalState, local: &TableRecord) -> Option<ReplicaStep> {
     let (strong, snapshot) = local.strong().zip(local.global.as_ref())?;
     if local.is_witness()
         || local.status == TableStatus::Deleting
@@ -48,12 +53,13 @@ fn forgotten(global: &GlobalState, local: &TableRecord) -> Option<ReplicaStep> {
         replicas: snapshot.replicas.clone(),
         strong: Box::new(strong.clone()),
     };
-    let (name, since_ms) = (local.name.clone(), strong.since_ms);
+    let name = local.name.clone();
+    let since_ms = strong.since_ms;
     Some(ReplicaStep::Global(global::Command::Strong { name, table: local.id, since_ms, change }))
 }
 
 /// A strong table as seen from one of its regions.
-struct Here<'s> {
+struct LocalView<'s> {
     global: &'s GlobalState,
     state: &'s RegionState,
     name: &'s str,
@@ -63,14 +69,15 @@ struct Here<'s> {
     now_ms: u64,
 }
 
-impl Here<'_> {
+impl LocalView<'_> {
     fn region(&self) -> String {
         self.state.name().to_owned()
     }
 
     fn report(&self, change: StrongChange) -> Option<ReplicaStep> {
-        let (name, table, since_ms) =
-            (self.name.to_owned(), self.table.table, self.strong.since_ms);
+        let name = self.name.to_owned();
+        let table = self.table.table;
+        let since_ms = self.strong.since_ms;
         Some(ReplicaStep::Global(global::Command::Strong { name, table, since_ms, change }))
     }
 
@@ -80,8 +87,8 @@ impl Here<'_> {
 
     fn report_ended(&self) -> Option<ReplicaStep> {
         let ended = Phase::Ended { keeper: self.region() };
-        let is_news = ended.follows(&self.strong.phase) && !self.strong.phase.is_ended();
-        self.report(StrongChange::Advance(ended)).filter(|_| is_news)
+        let is_new_phase = ended.follows(&self.strong.phase) && !self.strong.phase.is_ended();
+        self.report(StrongChange::Advance(ended)).filter(|_| is_new_phase)
     }
 
     fn report_failed(&self) -> Option<ReplicaStep> {
@@ -94,13 +101,14 @@ impl Here<'_> {
         self.strong.phase.is_ended() && !self.strong.admits(self.state.name())
     }
 
-    /// Whether this region has the table from before the conversion, and nobody can have joined yet.
+    /// Whether this region is the table's home and has not published the partitions, so that no region has joined yet.
     fn is_preparing(&self) -> bool {
         self.strong.partitions.is_empty() && self.strong.home == self.state.name()
     }
 
-    fn without_copy(&self) -> Option<ReplicaStep> {
-        let (strong, region) = (self.strong, self.state.name());
+    fn step_without_copy(&self) -> Option<ReplicaStep> {
+        let strong = self.strong;
+        let region = self.state.name();
         if self.is_left_behind() {
             return self.report(StrongChange::Left { region: self.region() });
         }
@@ -127,14 +135,19 @@ impl Here<'_> {
             definition: Box::new(strong.definition_in(region, &self.table.definition)),
             global: Box::new(self.table.snapshot()),
             created_ms: self.now_ms,
+            map: None,
         })))
     }
 
-    fn with_copy(&self, local: &TableRecord, ripe: &Ripe) -> Option<ReplicaStep> {
+    fn step_with_copy(
+        &self,
+        local: &TableRecord,
+        ready_replicas: &ReadyReplicas,
+    ) -> Option<ReplicaStep> {
         let strong = self.strong;
         let known = local.global.as_ref().and_then(|global| global.strong.as_ref());
         let Some(known) = known.filter(|known| known.since_ms == strong.since_ms) else {
-            return self.with_other_copy(local);
+            return self.step_with_other_copy(local, ready_replicas);
         };
         if known.round > strong.round {
             let resume = self.report(StrongChange::Resume { round: known.round });
@@ -155,15 +168,20 @@ impl Here<'_> {
                 records.map(|it| StrongPartition { id: it.id, range: it.range.clone() });
             return self.report(StrongChange::Partitions(partitions.collect()));
         }
-        if let Some(step) = self.follow(local) {
+        if let Some(step) = self.follow(local, ready_replicas) {
             return Some(step);
         }
-        if self.status == ReplicaStatus::Creating && has_ids && self.has_joined(local) {
+        if self.status == ReplicaStatus::Creating
+            && has_ids
+            && self.has_joined(local)
+            && self.has_joined_others()
+        {
             return self.report(StrongChange::Joined { region: self.region() });
         }
         let keeper = self.region();
         if strong.phase != (Phase::Ending { keeper: keeper.clone() })
-            || !ripe.regional.contains(&local.id)
+            || !ready_replicas.regional.contains(&local.id)
+            || local.definition.ttl != self.table.definition.ttl
         {
             return None;
         }
@@ -174,13 +192,17 @@ impl Here<'_> {
     }
 
     /// The region has the table, but not this conversion of it.
-    fn with_other_copy(&self, local: &TableRecord) -> Option<ReplicaStep> {
+    fn step_with_other_copy(
+        &self,
+        local: &TableRecord,
+        ready_replicas: &ReadyReplicas,
+    ) -> Option<ReplicaStep> {
         if self.is_left_behind() {
             self.report(StrongChange::Left { region: self.region() })
         } else if local.strong().is_some() {
             None
         } else if self.is_preparing() {
-            self.follow(local)
+            self.follow(local, ready_replicas)
         } else if !self.strong.partitions.is_empty() && has_cluster_wide_ids(local) {
             // Only the end of a conversion leaves a regional table with such partitions.
             self.report_ended()
@@ -189,20 +211,35 @@ impl Here<'_> {
         }
     }
 
-    fn follow(&self, local: &TableRecord) -> Option<ReplicaStep> {
-        let definition = self.strong.definition_in(self.state.name(), &self.table.definition);
+    fn follow(&self, local: &TableRecord, ready_replicas: &ReadyReplicas) -> Option<ReplicaStep> {
+        let mut definition = self.strong.definition_in(self.state.name(), &self.table.definition);
+        let has_stopped = ready_replicas.unexpiring.get(&local.id) == Some(&self.table.version);
+        if definition.ttl.is_none() && !has_stopped {
+            definition.ttl.clone_from(&local.definition.ttl);
+        }
         follow(self.table, &definition, local, self.now_ms)
+    }
+
+    /// Whether the region has joined the tables that are converted together with this one.
+    fn has_joined_others(&self) -> bool {
+        self.strong.together.iter().all(|id| {
+            self.global.strong_table(*id).is_none()
+                || self
+                    .state
+                    .table_by_id(*id)
+                    .is_some_and(|local| has_cluster_wide_ids(local) && self.has_joined(local))
+        })
     }
 
     fn has_joined(&self, local: &TableRecord) -> bool {
         let wanted = self.global.voters_wanted(&self.table.snapshot(), self.state.name());
         let usable = self.state.nodes().values().filter(|node| node.state.takes_replicas()).count();
-        let has_voters = |id| {
-            let record = self.state.partitions().get(id);
+        let has_voters = |id: PartitionId| {
+            let record = self.state.partitions().get(&id);
             record
                 .is_some_and(|it| (wanted.min(usable)..=wanted).contains(&it.replicas.voters.len()))
         };
-        local.status == TableStatus::Active && local.partitions.iter().all(has_voters)
+        local.status == TableStatus::Active && local.strong_partitions().all(has_voters)
     }
 }
 

@@ -46,6 +46,7 @@ fn record() -> StrongChange {
         phase: Phase::Shared,
         round: 0,
         is_converting: false,
+        together: Vec::new(),
     };
     let replicas = REGIONS.map(|region| (region.to_owned(), ReplicaStatus::Creating)).into();
     StrongChange::Record { definition: Box::new(definition()), replicas, strong: Box::new(strong) }
@@ -59,13 +60,13 @@ impl Joiner {
     fn at(level: FeatureLevel) -> Self {
         let mut joiner = Joiner { global: cluster(level), region: Region::with_nodes(1) };
         joiner.global.done(command(record()));
-        joiner.run(&Ripe::default());
+        joiner.run(&ReadyReplicas::default());
         joiner
     }
 
-    fn run(&mut self, ripe: &Ripe) {
+    fn run(&mut self, ready_replicas: &ReadyReplicas) {
         for _ in 0..20 {
-            match replica_steps(&self.global.state, &self.region.state, ripe, 5).pop() {
+            match replica_steps(&self.global.state, &self.region.state, ready_replicas, 5).pop() {
                 Some(ReplicaStep::Region(command)) => {
                     self.region.done(command.derived_from(&self.global.state));
                 }
@@ -103,7 +104,7 @@ fn a_region_joins_without_replicas_and_is_not_replicated_to() {
     let joiner = Joiner::new();
     let record = joiner.region.state.partitions().get(&joiner.local().partitions[0]).unwrap();
     assert!(joiner.region.state.is_strong(record.id) && record.replicas.voters.is_empty());
-    assert!(!joiner.region.state.is_to_come(record.id));
+    assert!(!joiner.region.state.is_not_yet_created(record.id));
     assert!(joiner.global.state.table_by_id(ORDERS).is_none());
     assert_eq!(joiner.global.state.tables_of(REGIONS[1]).count(), 0);
 }
@@ -115,14 +116,14 @@ fn a_catalog_restores_what_a_replaced_global_group_has_forgotten() {
         .derived_from(&joiner.global.state);
     assert_eq!(joiner.region.refused(regional), Refusal::Replicated);
     joiner.refound(10);
-    joiner.run(&Ripe::default());
+    joiner.run(&ReadyReplicas::default());
     assert_eq!(joiner.phase(), Some(&Phase::Shared));
 
     joiner.global.done(command(ending(0)));
-    joiner.run(&Ripe::default());
+    joiner.run(&ReadyReplicas::default());
     joiner.refound(20);
     joiner.global.done(command(record()));
-    joiner.run(&Ripe::default());
+    joiner.run(&ReadyReplicas::default());
     assert_eq!(joiner.phase().and_then(Phase::keeper), Some(REGIONS[0]));
 }
 
@@ -131,14 +132,14 @@ fn a_copy_is_deleted_only_after_the_keeper_has_its_proof() {
     let mut joiner = Joiner::new();
     joiner.global.done(command(ending(0)));
     assert_eq!(joiner.global.refused(command(ending(1))), global::Refusal::Strong);
-    joiner.run(&Ripe { regional: [ORDERS].into(), ..Ripe::default() });
+    joiner.run(&ReadyReplicas { regional: [ORDERS].into(), ..ReadyReplicas::default() });
     assert_ne!(joiner.local().status, TableStatus::Deleting);
     let ended = Phase::Ended { keeper: REGIONS[0].to_owned() };
     joiner.global.done(command(StrongChange::Advance(ended)));
-    joiner.run(&Ripe::default());
+    joiner.run(&ReadyReplicas::default());
     assert_eq!(joiner.local().status, TableStatus::Deleting);
     joiner.region.done(region::Command::TableGone { table: ORDERS });
-    joiner.run(&Ripe::default());
+    joiner.run(&ReadyReplicas::default());
     assert_eq!(joiner.global.state.tables().get("orders").unwrap().status_in(REGIONS[1]), None);
 }
 
@@ -146,14 +147,14 @@ fn a_copy_is_deleted_only_after_the_keeper_has_its_proof() {
 fn the_keeper_becomes_regional_and_the_record_goes_with_the_last_other_region() {
     let mut joiner = Joiner::new();
     joiner.global.done(command(ending(1)));
-    joiner.run(&Ripe::default());
+    joiner.run(&ReadyReplicas::default());
     assert!(joiner.local().strong().is_some());
-    joiner.run(&Ripe { regional: [ORDERS].into(), ..Ripe::default() });
+    joiner.run(&ReadyReplicas { regional: [ORDERS].into(), ..ReadyReplicas::default() });
     assert!(joiner.local().strong().is_none());
     joiner.global.done(command(StrongChange::Left { region: REGIONS[0].to_owned() }));
     assert!(joiner.phase().is_some());
     joiner.remove(2);
-    joiner.run(&Ripe::default());
+    joiner.run(&ReadyReplicas::default());
     assert_eq!((joiner.phase(), &joiner.local().global), (None, &None));
 }
 
@@ -161,13 +162,13 @@ fn the_keeper_becomes_regional_and_the_record_goes_with_the_last_other_region() 
 fn a_reversal_is_cancelled_if_its_keeper_is_removed_and_ends_without_other_regions() {
     let mut joiner = Joiner::new();
     joiner.global.done(command(ending(0)));
-    joiner.run(&Ripe::default());
+    joiner.run(&ReadyReplicas::default());
     joiner.remove(0);
-    joiner.run(&Ripe::default());
+    joiner.run(&ReadyReplicas::default());
     assert_eq!(joiner.local().strong().unwrap().phase, Phase::Shared);
     joiner.remove(2);
     joiner.global.done(command(ending(1)));
-    joiner.run(&Ripe { regional: [ORDERS].into(), ..Ripe::default() });
+    joiner.run(&ReadyReplicas { regional: [ORDERS].into(), ..ReadyReplicas::default() });
     assert_eq!((joiner.phase(), &joiner.local().global), (None, &None));
 }
 
@@ -177,9 +178,9 @@ fn an_abandoned_table_is_deleted_with_its_record() {
     joiner.remove(0);
     joiner.remove(2);
     joiner.global.done(command(StrongChange::Advance(Phase::Abandoned)));
-    joiner.run(&Ripe::default());
+    joiner.run(&ReadyReplicas::default());
     joiner.region.done(region::Command::TableGone { table: ORDERS });
-    joiner.run(&Ripe::default());
+    joiner.run(&ReadyReplicas::default());
     assert_eq!(joiner.phase(), None);
 }
 
@@ -201,9 +202,11 @@ fn the_commands_match_their_samples() {
     let mut global = Joiner::at(FeatureLevel(2)).local().global.clone().unwrap();
     global.strong.as_mut().unwrap().witness =
         Some(Witness { region: "w".to_owned(), status: ReplicaStatus::Active });
-    let (name, definition, global) =
-        ("orders".to_owned(), Box::new(definition()), Box::new(global));
-    let join = StrongCommand::Join { name, table: ORDERS, definition, global, created_ms: 5 };
+    let name = "orders".to_owned();
+    let definition = Box::new(definition());
+    let global = Box::new(global);
+    let join =
+        StrongCommand::Join { name, table: ORDERS, definition, global, created_ms: 5, map: None };
     let commands =
         [join, StrongCommand::Leave { table: ORDERS, since_ms: 1 }].map(region::Command::Strong);
 
@@ -230,7 +233,9 @@ fn a_region_with_too_many_voters_gives_up_a_silent_one_first() {
 
 #[test]
 fn a_learner_that_a_strong_partition_no_longer_needs_is_withdrawn() {
-    let (voter, node, foreign) = (NodeId(1), NodeId(2), NodeId(8));
+    let voter = NodeId(1);
+    let node = NodeId(2);
+    let foreign = NodeId(8);
     let cases = [
         (Some(voter), voter, 1, true),
         (Some(voter), foreign, 1, false),
@@ -274,7 +279,8 @@ fn a_region_that_is_leaving_releases_a_node_that_waits_to_rejoin() {
     let mut model = model::Model::with_nodes(3);
     model.create("t", 1).unwrap();
     model.converge();
-    let (all, fewer) = ([1, 2, 3].map(NodeId), [1, 2].map(NodeId));
+    let all = [1, 2, 3].map(NodeId);
+    let fewer = [1, 2].map(NodeId);
     let steps = |model: &model::Model, voters: &[NodeId]| {
         let mut view = model.view();
         let foreign_voters = BTreeSet::from([8, 9].map(NodeId));
@@ -307,7 +313,7 @@ fn the_timeouts_follow_the_longest_round_trip_of_any_region() {
         [(1, 300, 300), (2, 310, 300), (0, 5, 300), (2, 40, 300), (1, 9, 40)]
     {
         joiner.global.done(report(region, reported));
-        joiner.run(&Ripe::default());
+        joiner.run(&ReadyReplicas::default());
         assert_eq!(joiner.local().strong().unwrap().round_trip_ms, longest);
     }
     let mut older = Joiner::at(FeatureLevel(3));
@@ -335,7 +341,8 @@ fn the_commands_of_feature_level_4_match_their_samples() {
 #[test]
 fn a_conversion_can_be_cancelled_until_every_region_has_joined() {
     for joined in 0..=REGIONS.len() {
-        let (mut global, mut record) = (cluster(FeatureLevel::LATEST), record());
+        let mut global = cluster(FeatureLevel::LATEST);
+        let mut record = record();
         if let StrongChange::Record { strong, .. } = &mut record {
             strong.is_converting = true;
         }
@@ -362,10 +369,10 @@ fn a_conversion_can_be_cancelled_until_every_region_has_joined() {
 
 #[test]
 fn the_keeper_decides_between_the_end_and_the_cancellation_of_a_reversal() {
-    let (mut joiner, proof) =
-        (Joiner::new(), Ripe { regional: [ORDERS].into(), ..Ripe::default() });
+    let mut joiner = Joiner::new();
+    let proof = ReadyReplicas { regional: [ORDERS].into(), ..ReadyReplicas::default() };
     joiner.global.done(command(ending(1)));
-    joiner.run(&Ripe::default());
+    joiner.run(&ReadyReplicas::default());
     let planned = replica_steps(&joiner.global.state, &joiner.region.state, &proof, 5).pop();
     let Some(ReplicaStep::Region(end)) = planned else { panic!("{planned:?}") };
     joiner.region.done(resume(0).derived_from(&joiner.global.state));
@@ -377,4 +384,79 @@ fn the_keeper_decides_between_the_end_and_the_cancellation_of_a_reversal() {
     joiner.run(&proof);
     let late = resume(1).derived_from(&joiner.global.state);
     assert_eq!(joiner.region.refused(late), Refusal::Replicated);
+}
+
+#[test]
+fn a_strong_replica_moves_to_a_new_node_only_while_all_voters_respond() {
+    let mut joiner = Joiner::new();
+    for region in REGIONS {
+        joiner.global.done(command(StrongChange::Joined { region: region.to_owned() }));
+    }
+    joiner.run(&ReadyReplicas::default());
+    let partition = joiner.local().partitions[0];
+    let mut model = model::Model::with_nodes(4);
+    (2..=4).for_each(|node| joiner.region.join(node));
+    model.region = joiner.region;
+    // Nodes 1 and 4 are in the same zone, so the replica of either should move to node 3.
+    let voters = [1, 2, 4].map(NodeId);
+    let replicas = region::Replicas { voters: voters.into(), learners: Vec::new() };
+    model.region.done(Command::PartitionReplicas { partition, expected_epoch: 1, replicas });
+    model.region.done(Command::TableActive { table: ORDERS });
+    let foreign_voters = BTreeSet::from([6, 7, 8, 9].map(NodeId));
+    let mut view = model.view();
+    view.silent_ms.extend(foreign_voters.iter().map(|node| (*node, model::LIVE)));
+    let span = Some(Span { foreign_voters, voters_wanted: 3 });
+    for (leader, moved) in [(1, 4), (4, 1)] {
+        let observed = Observed {
+            leader: NodeId(leader),
+            configs: vec![voters.into()],
+            caught_up: voters.into(),
+            span: span.clone(),
+            ..Observed::default()
+        };
+        view.groups.insert(partition, observed);
+        let steps = plan(&view);
+        let learner = region::Learner { node: NodeId(3), replaces: Some(NodeId(moved)) };
+        assert!(
+            matches!(&steps[..], [Step::Propose(Command::PartitionReplicas { replicas, .. })] if replicas.learners == [learner]),
+            "{steps:?}"
+        );
+    }
+    view.silent_ms.insert(NodeId(9), model::SILENT);
+    assert_eq!(plan(&view), []);
+}
+
+#[test]
+fn tables_are_shared_and_resumed_all_together_or_not_at_all() {
+    let mut region = Region::with_nodes(3);
+    let tables = vec![region.active_table("a"), region.active_table("b")];
+    let share =
+        |tables| region::Command::ShareTogether { tables, decided: 0, commands: Vec::new() };
+    assert_eq!(region.refused(share(vec![tables[0], ORDERS])), Refusal::TableNotFound);
+    region.done(share(tables.clone()));
+    assert!(tables.iter().all(|id| region.state.table_by_id(*id).unwrap().is_shared()));
+
+    let StrongChange::Record { replicas, mut strong, .. } = record() else {
+        panic!("not a record")
+    };
+    strong.phase = Phase::Ending { keeper: REGIONS[1].to_owned() };
+    strong.together.clone_from(&tables);
+    let snapshot =
+        crate::table::GlobalSnapshot { replicas, strong: Some(strong), ..Default::default() };
+    for table in tables.iter().copied() {
+        region.done(region::Command::ShareDecided {
+            table,
+            attempt: 1,
+            global: Some(snapshot.clone()),
+        });
+    }
+    region.done(region::Command::Strong(StrongCommand::Resume {
+        table: tables[1],
+        since_ms: 1,
+        round: 0,
+    }));
+    for id in tables {
+        let strong = region.state.table_by_id(id).unwrap().strong().unwrap();
+        assert!(strong.phase == Phase::Shared && strong.round == 1 && strong.together.is_empty());
+    }
 }

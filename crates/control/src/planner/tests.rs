@@ -1,6 +1,6 @@
 //! Tests of the planner: one situation each.
 
-use super::model::{DEAD, Group, LIVE, Luck, Model, SILENT};
+use super::model::{DEAD, Group, LIVE, Model, SILENT, StepOutcome};
 use super::*;
 use crate::global::tests::{Cluster, REGIONS, upsert};
 use crate::region::tests::{Region, addresses, create, placed, restore_source};
@@ -232,7 +232,7 @@ fn a_move_takes_these_steps() {
             Step::RemoveLearner { node, .. } => format!("remove {node}"),
             Step::TransferLeader { from, .. } => format!("{from} stops leading"),
         });
-        model.round(|| Luck::Works);
+        model.round(|| StepOutcome::Works);
     }
     let first = format!("{leader} stops leading");
     let rest = ["record 3 voters, 1 learners", "add 4", "3 voters", "record 3 voters, 0 learners"];
@@ -285,7 +285,7 @@ fn a_joint_change_that_was_left_is_finished() {
     let other = *voters_of(&model)[0].iter().find(|node| **node != leader).unwrap();
     model.region.done(Command::DrainNode { node: other });
     for _ in 0..10 {
-        model.round(|| Luck::Halfway);
+        model.round(|| StepOutcome::Halfway);
     }
     assert!(!voters_of(&model)[0].contains(&other));
     assert_settled(&model);
@@ -300,7 +300,7 @@ fn only_so_many_moves_run_at_once() {
     model.silent_ms.insert(NodeId(4), LIVE);
     model.region.done(Command::DrainNode { node: NodeId(1) });
     for _ in 0..60 {
-        model.round(|| Luck::Works);
+        model.round(|| StepOutcome::Works);
         let partitions = model.region.state.partitions().values();
         let moving = partitions.filter(|p| !p.replicas.learners.is_empty()).count();
         assert!(moving <= 2, "{moving} moves");
@@ -334,7 +334,8 @@ fn replicas_even_out_and_spread_over_zones() {
     // All in one zone, then a node comes in another: every partition wants to be there too.
     let mut model = Model::with_nodes(3);
     for node in 1..=3 {
-        let (zone, addresses) = ("a".to_owned(), addresses(node));
+        let zone = "a".to_owned();
+        let addresses = addresses(node);
         model.region.done(Command::JoinNode { node: NodeId(node), zone, addresses });
     }
     model.create("t", 4).unwrap();
@@ -342,7 +343,8 @@ fn replicas_even_out_and_spread_over_zones() {
     model.silent_ms.insert(NodeId(4), LIVE);
     model.converge();
     assert_eq!(model.region.state.replica_count(NodeId(4)), 3, "its share of zone a");
-    let (zone, addresses) = ("b".to_owned(), addresses(4));
+    let zone = "b".to_owned();
+    let addresses = addresses(4);
     model.region.done(Command::JoinNode { node: NodeId(4), zone, addresses });
     model.converge();
     assert_eq!(model.region.state.replica_count(NodeId(4)), 4);
@@ -351,7 +353,8 @@ fn replicas_even_out_and_spread_over_zones() {
 pub(super) fn region_with(zones: &[&str]) -> Region {
     let mut region = Region::with_nodes(0);
     for (node, zone) in (1..).zip(zones) {
-        let (zone, addresses) = ((*zone).to_owned(), addresses(node));
+        let zone = (*zone).to_owned();
+        let addresses = addresses(node);
         region.done(Command::JoinNode { node: NodeId(node), zone, addresses });
     }
     region

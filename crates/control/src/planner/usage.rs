@@ -10,12 +10,13 @@ use crate::region::Stage;
 use meridian_base::{NodeId, PartitionId};
 use std::collections::BTreeMap;
 
-/// Time constant of the rate that moves leaderships.
+/// The time constant of the rate by which leaderships are balanced.
 const RECENT_MS: f64 = 60_000.0;
-/// Time constant of the rate that moves replicas. Copying one is expensive, so a burst must not cause it.
+/// The time constant of the rate by which replicas are balanced. Copying a replica is expensive, so a burst must not
+/// cause a move.
 const SUSTAINED_MS: f64 = 300_000.0;
 
-/// What one partition costs.
+/// The size and request rates of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct PartitionUsage {
     pub bytes: u64,
@@ -24,7 +25,7 @@ pub struct PartitionUsage {
 }
 
 impl PartitionUsage {
-    /// What a child is assumed to cost until it has been measured.
+    /// The usage that is assumed for the child of a split until it has been measured.
     fn half(&self) -> Self {
         PartitionUsage {
             bytes: self.bytes / 2,
@@ -40,7 +41,7 @@ pub struct Usage {
     /// A partition that is missing counts as empty and idle.
     pub partitions: BTreeMap<PartitionId, PartitionUsage>,
     /// Each node's free space above `disk_free_bytes_min`. A node that is missing has enough.
-    pub room_bytes: BTreeMap<NodeId, u64>,
+    pub free_bytes: BTreeMap<NodeId, u64>,
     /// A live node did not report. Its partitions would appear to have no leader, so nothing is balanced.
     pub is_partial: bool,
 }
@@ -57,14 +58,17 @@ impl UsageHistory {
     pub fn update(&mut self, view: &mut View<'_>, now_ms: u64) {
         let elapsed_ms = self.updated_ms.map(|at| now_ms.saturating_sub(at) as f64);
         let smooth = |average: &mut f64, rate: u64, constant_ms: f64| {
-            // A new planner starts from the current rates. From zero, it would undo its predecessor's moves.
+            // A new planner starts from the current rates. If it started from zero, it would undo its predecessor's
+            // moves.
             let weight = elapsed_ms.map_or(1.0, |elapsed| elapsed / (elapsed + constant_ms));
             *average += (rate as f64 - *average) * weight;
         };
-        let (before, mut unmeasured) = (std::mem::take(&mut self.partitions), Vec::new());
+        let before = std::mem::take(&mut self.partitions);
+        let mut unmeasured = Vec::new();
         for partition in view.partitions() {
             let inherited = || Some(before.get(&partition.parent?)?.half());
-            let (id, observed) = (partition.id, view.groups.get(&partition.id));
+            let id = partition.id;
+            let observed = view.groups.get(&partition.id);
             let known = before.get(&id).copied().or_else(inherited);
             // A sealed parent reports no items, but stands for its children until the split is finished.
             let observed = observed.filter(|_| partition.stage != Stage::Splitting);

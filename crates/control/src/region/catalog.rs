@@ -8,7 +8,7 @@
 //! Tested beside the code and by `region/tests.rs`.
 
 use super::{PartitionRecord, RegionNode, RegionState, TableRecord};
-use crate::shared::Shared;
+use crate::collections::shared::Shared;
 use meridian_base::{LogIndex, NodeId, PartitionId, RegionId, TableId};
 use meridian_derive::ThreadSafe;
 use meridian_model::KeyRange;
@@ -30,12 +30,12 @@ impl Catalog {
         Catalog { state: Arc::clone(state), has_policies, lacks_policies }
     }
 
-    /// The log index of the region group that it shows.
+    /// The region group's log index at which the catalog was built.
     pub fn applied(&self) -> LogIndex {
         self.state.applied()
     }
 
-    /// The region; none before it is initialised.
+    /// The region's id; `None` before the region is initialised.
     pub fn region(&self) -> Option<RegionId> {
         self.state.region()
     }
@@ -68,8 +68,7 @@ impl Catalog {
         self.state.tables.by_id(id).map(Shared::as_arc)
     }
 
-    /// All tables in the order of their names, without those that keep global indexes, from the
-    /// first name after `after`: a page of ListTables.
+    /// The tables that clients can see and whose names follow `after`, in name order, as ListTables needs them.
     pub fn tables_after<'a>(
         &'a self,
         after: Option<&str>,
@@ -89,7 +88,7 @@ impl Catalog {
         self.state.partitions().values().map(Shared::as_arc)
     }
 
-    /// The partitions of a table in the order of their ranges; none for an unknown table.
+    /// The partitions of a table in the order of their ranges; empty for an unknown table.
     pub fn partitions_of(&self, table: TableId) -> impl Iterator<Item = &Arc<PartitionRecord>> {
         self.route(table).iter().filter_map(|id| self.partition(*id))
     }
@@ -124,7 +123,7 @@ impl Catalog {
         self.state.nodes().get(&id)
     }
 
-    /// The nodes of the region, removed ones too.
+    /// All nodes of the region, including removed ones.
     pub fn nodes(&self) -> &BTreeMap<NodeId, RegionNode> {
         self.state.nodes()
     }

@@ -13,24 +13,24 @@ use super::local_settings::LocalChange;
 use super::settings::TableSettings;
 use super::{Replicas, RestoreSource, Restored};
 use crate::node::{Intent, NodeAddresses};
-use crate::regional_settings::RegionalSettings;
 use crate::stored;
 use crate::table::{DefinitionError, GlobalSnapshot, TableDefinition, TableStatus};
-use crate::table_route::RetainedRoute;
+use crate::table_settings::regional_settings::RegionalSettings;
+use crate::table_settings::table_route::RetainedRoute;
 use meridian_base::{BackupId, NodeId, PartitionId, RegionId, TableId};
 use meridian_model::KeyRange;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Where a partition of a new table goes; made by the planner.
+/// The planner's placement of one partition of a new table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionPlacement {
-    /// The encoded keys that it holds.
+    /// The encoded keys that the partition holds.
     #[serde(with = "stored::range")]
     pub range: KeyRange,
     #[serde(with = "stored::id_list")]
     pub voters: Vec<NodeId>,
-    /// The one of them that starts the group and should lead first.
+    /// The voter that bootstraps the group and should lead first.
     #[serde(with = "stored::id")]
     pub first_leader: NodeId,
 }
@@ -38,30 +38,30 @@ pub struct PartitionPlacement {
 /// A change of the region's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Names the region; the first command of its group. Again with a higher incarnation after the
-    /// region was rebuilt from nothing.
+    /// Names the region. It is the first command of the group, and is applied with a higher incarnation after the
+    /// region has been rebuilt from empty disks.
     InitRegion {
         /// Its id in the cluster.
         #[serde(with = "stored::id")]
         region: RegionId,
         name: String,
     },
-    /// Makes a table, CREATING.
+    /// Creates a table with the status CREATING.
     CreateTable {
         name: String,
         definition: Box<TableDefinition>,
         /// Its partitions, in the order of their ranges.
         partitions: Vec<PartitionPlacement>,
-        /// The id, for a replica of a global table; a new one otherwise.
+        /// The id to use, as for a replica of a global table; `None` allocates a new id.
         #[serde(with = "stored::id_option", default)]
         forced: Option<TableId>,
         /// The replicas, for a replica of a global table.
         #[serde(default)]
         global: Option<GlobalSnapshot>,
-        /// What belongs to this region's copy alone.
+        /// The settings that apply only in this region.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         own: Vec<LocalChange>,
-        /// What to fill it from before it is ACTIVE.
+        /// The source from which the table is restored before it becomes ACTIVE.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restore: Option<Box<RestoreSource>>,
         created_ms: u64,
@@ -69,7 +69,7 @@ pub enum Command {
     /// Applies a command that creates a restored table, whose replicas then load their items themselves. Requires
     /// `Feature::BulkLoads`.
     LoadInBulk(Box<Command>),
-    /// Every partition has a leader, or a change of settings is done: ACTIVE.
+    /// Marks a table ACTIVE, once every partition has a leader or a change of settings is complete.
     TableActive {
         #[serde(with = "stored::id")]
         table: TableId,
@@ -80,7 +80,7 @@ pub enum Command {
         settings: Box<TableSettings>,
         at_ms: u64,
     },
-    /// Makes a global index that the table is to have, CREATING.
+    /// Creates a global index that the table's definition lists, with the status CREATING.
     MakeIndex {
         #[serde(with = "stored::id")]
         table: TableId,
@@ -88,7 +88,7 @@ pub enum Command {
         /// Its partitions, in the order of their ranges.
         partitions: Vec<PartitionPlacement>,
     },
-    /// A partition keeps its changes for the table's stream.
+    /// A partition has begun to retain its changes for the table's stream.
     StreamStarted {
         #[serde(with = "stored::id")]
         table: TableId,
@@ -103,37 +103,34 @@ pub enum Command {
         partition: PartitionId,
         at_ms: u64,
     },
-    /// How far a partition of a table is restored.
+    /// Reports the progress of restoring a partition.
     RestoreProgress {
         #[serde(with = "stored::id")]
         table: TableId,
         #[serde(with = "stored::id")]
         partition: PartitionId,
-        /// How far it is.
         restored: Restored,
     },
-    /// A partition of a table cannot be restored from what the archive holds; it is tried again.
+    /// A partition cannot be restored from the archive. The restore is retried.
     RestoreFailed {
         #[serde(with = "stored::id")]
         table: TableId,
         #[serde(with = "stored::id")]
         partition: PartitionId,
-        /// What is missing or damaged.
+        /// The error, which names the missing or damaged object.
         why: String,
         /// The node that cannot load its replica. Requires `Feature::BulkLoads`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         voter: Option<u64>,
     },
-    /// Begins to delete a table that is still being restored: DELETING.
+    /// Begins to delete a table that is still being restored.
     DropRestoring {
         #[serde(with = "stored::id")]
         table: TableId,
     },
-    /// Two tables change their names with each other.
+    /// Exchanges the names of two tables.
     SwapTables {
-        /// The name of one.
         first: String,
-        /// The name of the other.
         second: String,
     },
     Backup(BackupCommand),
@@ -179,44 +176,43 @@ pub enum Command {
         index: TableId,
         at_ms: u64,
     },
-    /// All items of a table's partition are in an index.
+    /// A partition of the base table has finished backfilling an index.
     IndexFilled {
-        /// The table that keeps the index's entries.
+        /// The hidden table that stores the index's entries.
         #[serde(with = "stored::id")]
         index: TableId,
         #[serde(with = "stored::id")]
         partition: PartitionId,
     },
-    /// Changes what belongs to this region's copy alone. Changes no status.
+    /// Changes a setting that applies only in this region. The table's status does not change.
     ChangeOwn {
         name: String,
         change: LocalChange,
         at_ms: u64,
     },
-    /// Takes over what the global group says about the table's replicas. Changes no status.
+    /// Updates the catalog's copy of the table's global record. The table's status does not change.
     SetGlobal {
         #[serde(with = "stored::id")]
         table: TableId,
-        /// The replicas; none when the table is global no more.
+        /// `None` if the table is no longer global.
         global: Option<GlobalSnapshot>,
     },
-    /// Begins to delete a table: DELETING.
+    /// Begins to delete a table, which becomes DELETING.
     DeleteTable {
         name: String,
-        /// Deletes in spite of deletion protection and status: for replicas that the global group
-        /// takes away.
+        /// Ignores deletion protection and the table's status. It is set for replicas that the global group removes.
         #[serde(default)]
         force: bool,
-        /// The backup that it leaves, if it has recovery.
+        /// The system backup to create if the table has point-in-time recovery.
         #[serde(flatten)]
         backup: Option<LastBackup>,
     },
-    /// The nodes have deleted the replicas of a DELETING table: its name is free.
+    /// The nodes have deleted the replicas of a DELETING table, so its record is removed and its name becomes free.
     TableGone {
         #[serde(with = "stored::id")]
         table: TableId,
     },
-    /// Records who holds a partition, or should.
+    /// Records the voters and learners of a partition.
     PartitionReplicas {
         #[serde(with = "stored::id")]
         partition: PartitionId,
@@ -241,37 +237,36 @@ pub enum Command {
         region: String,
         epoch: u64,
     },
-    /// Adds a node, or takes over its new addresses.
+    /// Adds a node, or updates its zone and addresses.
     JoinNode {
         #[serde(with = "stored::id")]
         node: NodeId,
         zone: String,
-        /// Where it is reached.
         addresses: NodeAddresses,
     },
-    /// Has a node give away its replicas.
+    /// Begins to move a node's replicas to other nodes.
     DrainNode {
         #[serde(with = "stored::id")]
         node: NodeId,
     },
-    /// Takes back `DrainNode`.
+    /// Cancels `DrainNode`.
     ActivateNode {
         #[serde(with = "stored::id")]
         node: NodeId,
     },
-    /// A node lost its Raft log: it leaves every group of which it is a member.
+    /// Records that a node has lost its Raft log, so that it is removed from all its groups.
     LoseNodeLog {
         #[serde(with = "stored::id")]
         node: NodeId,
         loss: u64,
     },
-    /// A node that lost its log is a member of no group any more, and takes replicas again.
+    /// Records that a node without its log has left all its groups, and can accept replicas again.
     ReturnNode {
         #[serde(with = "stored::id")]
         node: NodeId,
         loss: u64,
     },
-    /// Takes a node away for good, whether it lives or not.
+    /// Removes a node permanently, whether or not it is running.
     RemoveNode {
         #[serde(with = "stored::id")]
         node: NodeId,
@@ -285,7 +280,7 @@ pub enum Command {
         revision: u64,
         command: Box<Command>,
     },
-    /// Changes nothing. Within `AtRevision`, it fences the commands of earlier revisions.
+    /// Changes nothing. Within `AtRevision`, it makes the region refuse later commands that carry an earlier revision.
     Fence,
     /// Decides that this generation of a replica is never created, provided that another table has its name.
     DeclineReplica {
@@ -307,6 +302,13 @@ pub enum Command {
         #[serde(with = "stored::id")]
         table: TableId,
         /// The last attempt that the global group has decided, in case the region was restored to an earlier state.
+        decided: u64,
+        commands: Vec<crate::global::Command>,
+    },
+    /// As `Share`, for all of these tables or none, in one attempt. Requires `Feature::OrdinaryStrongTables`.
+    ShareTogether {
+        #[serde(with = "stored::id_list")]
+        tables: Vec<TableId>,
         decided: u64,
         commands: Vec<crate::global::Command>,
     },
@@ -339,14 +341,14 @@ pub enum Command {
         #[serde(with = "stored::id")]
         table: TableId,
     },
-    /// Changes what a regional table retains.
+    /// Changes the route that a regional table retains.
     Retain {
         #[serde(with = "stored::id")]
         table: TableId,
         expected: RetainedRoute,
         route: RetainedRoute,
     },
-    /// Applies a command that creates a table, and makes that the successor of an earlier one. This and the following
+    /// Applies a command that creates a table, and makes the table the successor of an earlier one. This and the following
     /// commands require `Feature::Succession`.
     Succeed {
         command: Box<Command>,
@@ -354,7 +356,7 @@ pub enum Command {
     },
     /// As `SwapTables`, and the consumers follow the names.
     Swap(super::Swap),
-    /// Extends the backlog that ends at `end_ms` over the time that its swap took.
+    /// Extends the backlog that ends at `end_ms` by the time that its swap took to commit, and makes that end final.
     CloseBacklog {
         #[serde(with = "stored::id")]
         table: TableId,
@@ -372,18 +374,18 @@ pub enum Command {
 
 stored::stored!(Command);
 
-/// What a command that was carried out answers.
+/// The result of a successful command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
-    /// Nothing more to say.
+    /// The command returns no value.
     Changed,
-    /// The table that was made or meant.
+    /// The table that the command created or referred to.
     Table(#[serde(with = "stored::id")] TableId),
-    /// The partition's epoch from now on.
+    /// The partition's new epoch.
     Epoch(u64),
-    /// The backup that was made or meant.
+    /// The backup that the command created or referred to.
     Backup(#[serde(with = "stored::id")] BackupId),
-    /// The export or import that was begun or meant.
+    /// The job that the command started or referred to.
     Job(JobId),
 }
 
@@ -402,24 +404,23 @@ pub enum Refusal {
     /// A table of that name, or of the forced id, exists.
     #[error("table {table} exists")]
     TableExists {
-        /// The one that exists.
+        /// The existing table.
         #[serde(with = "stored::id")]
         table: TableId,
     },
     #[error("no such table")]
     TableNotFound,
-    /// The table's status does not allow it.
+    /// The table's status does not allow the command.
     #[error("the table is {status:?}")]
     InUse { status: TableStatus },
-    /// The region has as many tables, or the table as many partitions, as there may be.
+    /// A limit has been reached, such as the number of tables, partitions or jobs.
     #[error("a limit is reached")]
     LimitExceeded,
     #[error("no such backup")]
     BackupNotFound,
-    /// The backup is being taken, or restored from.
     #[error("the backup is being taken or restored from")]
     BackupInUse,
-    /// Another index of the table is being made or deleted, or this one is.
+    /// This or another index of the table is being created or deleted.
     #[error("an index of the table is being created or deleted")]
     IndexBusy,
     /// The index is UPDATING.
@@ -430,18 +431,18 @@ pub enum Refusal {
     /// More tags than a table may have.
     #[error("the table has too many tags")]
     TooManyTags,
-    /// The table has another policy than the change expects, or none.
+    /// The table's resource policy is missing, or differs from the one that the change expects.
     #[error("the table's policy is not the expected one")]
     OtherPolicy,
-    /// A job that the same token began was asked for otherwise.
+    /// The same token has already started a job with different parameters.
     #[error("the token was already used with different parameters")]
     OtherParameters,
-    /// No such export or import, or it is over.
+    /// The job does not exist, or has ended.
     #[error("no such export or import")]
     JobNotFound,
     #[error("a bulk operation on the table is in progress")]
     BulkPutRunning,
-    /// A table was to change names with itself.
+    /// A swap names the same table twice.
     #[error("the two tables are the same")]
     SameTable,
     /// A table has replicas in other regions, which know it by its name.
@@ -453,24 +454,21 @@ pub enum Refusal {
     /// The definition contradicts itself, perhaps only together with what is stored.
     #[error("the definition cannot be stored")]
     Definition(#[source] DefinitionError),
-    /// The ranges do not tile the key space, or a node is unknown, doubled or takes no replicas:
-    /// place again.
+    /// The ranges do not tile the key space, or a node is unknown, is listed twice or accepts no replicas. The proposer
+    /// must compute a new placement.
     #[error("the placement does not fit the region's nodes or the key space")]
     StalePlacement,
     #[error("no such partition")]
     PartitionNotFound,
-    /// The partition changed since.
+    /// The partition has changed since the proposer read it.
     #[error("the partition is at epoch {current}")]
-    StaleEpoch {
-        /// The epoch that it has.
-        current: u64,
-    },
+    StaleEpoch { current: u64 },
     #[error("no such node")]
     NodeNotFound,
     /// The node was removed; its id is not used again.
     #[error("the node was removed")]
     NodeRemoved,
-    /// The node lost its log: it is on its way out of its groups, and comes back by itself.
+    /// The node has lost its log. It is being removed from its groups, and then rejoins automatically.
     #[error("the node lost its log and is rejoining: it can only be removed")]
     NodeLostLog,
     /// No other node takes replicas.
@@ -483,7 +481,6 @@ pub enum Refusal {
     Stale,
 }
 
-/// The answer to a command.
 pub type CommandResult = Result<Done, Refusal>;
 
 stored::stored!(CommandResult);

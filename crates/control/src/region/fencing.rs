@@ -5,23 +5,24 @@
 //! # Invariants
 //!
 //! - The region's copies of global records only advance, and no delayed command creates a replica again.
-//! - From `Share` until the global group has refused or released it, only that group can have a table deleted.
+//! - From `Share` until the global group has refused or released a table, only that group can order its deletion.
 //!
 //! Tested by `planner/fencing_tests.rs`.
 
 use super::{Command, CommandResult, Done, Refusal, RegionState, TableRecord};
 use crate::global::{self, GlobalState, ShareRequest};
 use crate::table::{GlobalSnapshot, TableStatus};
-use crate::table_route::RetainedRoute;
+use crate::table_settings::table_route::RetainedRoute;
 use meridian_base::TableId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The state of the transfer of a table's ownership to the global group, which is called sharing the table.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Sharing {
     /// The revision from which [`TableRecord::global`] was last set or cleared.
     pub revision: u64,
-    /// A request whose outcome the region has not recorded yet.
+    /// A request to share the table whose outcome the region has not recorded yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<ShareRequest>,
 }
@@ -36,13 +37,14 @@ impl TableRecord {
 impl Command {
     /// The form in which a command that was derived from `global` is proposed.
     pub fn derived_from(self, global: &GlobalState) -> Command {
-        if !global.is_fenced() {
+        if !global.has_conditional_commands() {
             return self;
         }
         Command::AtRevision { revision: global.revision(), command: Box::new(self) }
     }
 
-    /// The form of a command that spares a later table of the same name. Requires `Feature::Fencing`.
+    /// Makes a command conditional on the table's id, so that it cannot affect a later table of the same name. Requires
+    /// `Feature::Fencing`.
     pub fn only_for(self, table: &TableRecord) -> Command {
         Command::IfTable { name: table.name.clone(), table: table.id, command: Box::new(self) }
     }
@@ -50,12 +52,12 @@ impl Command {
 
 impl RegionState {
     /// Whether the region has applied a command of `Feature::Fencing`, and therefore refuses the unconditional forms.
-    pub fn is_fenced(&self) -> bool {
+    pub fn has_conditional_commands(&self) -> bool {
         self.followed > 0
     }
 
     /// The revision of the global state below which the region refuses commands.
-    pub fn followed(&self) -> u64 {
+    pub fn followed_revision(&self) -> u64 {
         self.followed
     }
 
@@ -68,15 +70,24 @@ impl RegionState {
                 | Command::DeleteTable { .. }
                 | Command::Strong(_)
                 | Command::Share { .. }
+                | Command::ShareTogether { .. }
                 | Command::ShareDecided { .. }
                 | Command::DrainNode { .. }
                 | Command::ActivateNode { .. }
                 | Command::RemoveNode { .. }
         );
-        if needs_precondition && self.is_fenced() { Err(Refusal::Stale) } else { Ok(()) }
+        if needs_precondition && self.has_conditional_commands() {
+            Err(Refusal::Stale)
+        } else {
+            Ok(())
+        }
     }
 
-    pub(super) fn execute_at(&mut self, revision: u64, command: &Command) -> CommandResult {
+    pub(super) fn execute_at_revision(
+        &mut self,
+        revision: u64,
+        command: &Command,
+    ) -> CommandResult {
         let before = self.followed;
         if revision < before {
             return Err(Refusal::Stale);
@@ -101,27 +112,34 @@ impl RegionState {
         table: TableId,
         generation: u64,
     ) -> CommandResult {
-        self.tables.get(name).filter(|other| other.id != table).ok_or(Refusal::Stale)?;
+        if self.tables.get(name).is_none_or(|other| other.id == table) {
+            return Err(Refusal::Stale);
+        }
         self.declined.insert(table, generation);
         Ok(Done::Changed)
     }
 
     pub(super) fn share(
         &mut self,
-        id: TableId,
+        tables: &[TableId],
         decided: u64,
         commands: &[global::Command],
     ) -> CommandResult {
-        self.check_no_bulk_put(id)?;
+        for id in tables {
+            self.check_no_bulk_put(*id)?;
+            let table = self.table_by_id(*id).ok_or(Refusal::TableNotFound)?;
+            if !table.serves() {
+                return Err(Refusal::InUse { status: table.status });
+            }
+            if table.is_shared() {
+                return Err(Refusal::InUse { status: TableStatus::Updating });
+            }
+        }
         let attempt = self.last_share.max(decided).saturating_add(1);
-        let table = self.table_mut(id)?;
-        if !table.serves() {
-            return Err(Refusal::InUse { status: table.status });
+        for id in tables {
+            let request = ShareRequest { attempt, commands: commands.to_vec() };
+            self.table_mut(*id)?.sharing.request = Some(request);
         }
-        if table.is_shared() {
-            return Err(Refusal::InUse { status: TableStatus::Updating });
-        }
-        table.sharing.request = Some(ShareRequest { attempt, commands: commands.to_vec() });
         self.last_share = attempt;
         Ok(Done::Epoch(attempt))
     }
@@ -147,14 +165,16 @@ impl RegionState {
         Ok(Done::Table(id))
     }
 
-    pub(super) fn share_decided(
+    pub(super) fn record_share_decision(
         &mut self,
         id: TableId,
         attempt: u64,
         global: Option<&GlobalSnapshot>,
     ) -> CommandResult {
         let request = self.table_mut(id)?.sharing.request.as_ref();
-        request.filter(|request| request.attempt == attempt).ok_or(Refusal::Stale)?;
+        if request.is_none_or(|request| request.attempt != attempt) {
+            return Err(Refusal::Stale);
+        }
         let done = self.set_global(id, global)?;
         self.table_mut(id)?.sharing.request = None;
         Ok(done)

@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KinesisDestination {
-    /// The log index at which it was enabled.
+    /// The log index at which the destination was enabled.
     pub id: u64,
     pub stream_arn: String,
     pub precision: Option<Precision>,
-    /// The first commit time that it receives.
+    /// The first commit time that the destination receives.
     pub since_ms: u64,
     pub status: KinesisStatus,
 }
@@ -45,7 +45,7 @@ pub enum KinesisChange {
         precision: Option<Precision>,
         at_ms: u64,
     },
-    /// Gives a table that never had a destination a disabled one. Requires `Feature::VaultRecovery`.
+    /// Records a disabled destination for a table that never had a destination. Requires `Feature::VaultRecovery`.
     Record {
         stream_arn: String,
         precision: Option<Precision>,
@@ -62,7 +62,7 @@ pub enum KinesisChange {
 
 impl TableRecord {
     /// The destination, unless it is disabled or has failed.
-    pub fn live_kinesis(&self) -> Option<&KinesisDestination> {
+    pub fn enabled_kinesis_destination(&self) -> Option<&KinesisDestination> {
         let has_ended = |status: &KinesisStatus| {
             matches!(status, KinesisStatus::Disabled | KinesisStatus::EnableFailed(_))
         };
@@ -86,10 +86,10 @@ impl RegionState {
         if !table.serves() {
             return Err(Refusal::InUse { status: table.status });
         }
-        let (has_stream, is_retained) =
-            (table.definition.stream.is_some(), table.streamless.is_empty());
+        let has_stream = table.definition.stream.is_some();
+        let is_retained = table.streamless.is_empty();
         match change.clone() {
-            KinesisChange::Enable { .. } if table.live_kinesis().is_some() => {
+            KinesisChange::Enable { .. } if table.enabled_kinesis_destination().is_some() => {
                 return Err(Refusal::Stale);
             }
             KinesisChange::Enable { stream_arn, precision, at_ms: since_ms } => {
@@ -108,9 +108,13 @@ impl RegionState {
                 return Err(Refusal::Stale);
             }
             KinesisChange::Record { stream_arn, precision } => {
-                let (id, status) = (applied, Disabled);
-                table.own.kinesis =
-                    Some(KinesisDestination { id, stream_arn, precision, since_ms: 0, status });
+                table.own.kinesis = Some(KinesisDestination {
+                    id: applied,
+                    stream_arn,
+                    precision,
+                    since_ms: 0,
+                    status: Disabled,
+                });
             }
             KinesisChange::SetPrecision { id, precision } => {
                 table.kinesis_mut(id)?.precision = Some(precision)

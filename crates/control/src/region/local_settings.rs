@@ -1,5 +1,5 @@
 //! Settings that belong to one region's copy of a table and never apply in another: tags, the
-//! resource policy, the switch of Contributor Insights, point-in-time recovery.
+//! resource policy, Contributor Insights and point-in-time recovery.
 //!
 //! # Invariants
 //!
@@ -12,36 +12,36 @@
 
 use super::RegionState;
 use super::command::{CommandResult, Done, Refusal};
-use crate::regional_settings::MissingSetting;
 use crate::table::TableStatus;
+use crate::table_settings::regional_settings::MissingSetting;
 use meridian_access::{Policy, PolicyError};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
-/// Most tags of a table (AWS: service quotas).
+/// The most tags of a table (AWS: service quotas).
 pub const TAGS_MAX: usize = 50;
 
 /// A resource policy.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ResourcePolicy {
-    /// The document, as it was given.
+    /// The document as the client sent it.
     pub text: String,
-    /// Its revision; AWS makes them of 13 digits too.
+    /// The revision, which has 13 digits, as in AWS.
     pub revision: u64,
-    /// The document as it was read first, for the requests to come.
+    /// Caches the parsed document.
     #[serde(skip)]
-    read: OnceLock<Result<Policy, PolicyError>>,
+    parse_result: OnceLock<Result<Policy, PolicyError>>,
 }
 
 impl ResourcePolicy {
     fn new(text: String, revision: u64) -> Self {
-        ResourcePolicy { text, revision, read: OnceLock::new() }
+        ResourcePolicy { text, revision, parse_result: OnceLock::new() }
     }
 
-    /// What it says; an error for one that was stored before it was checked as it is now.
-    pub fn read(&self) -> Result<&Policy, &PolicyError> {
-        self.read.get_or_init(|| Policy::of_resource(&self.text)).as_ref()
+    /// The parsed policy. Parsing fails for a document that was stored before the current validation existed.
+    pub fn parse(&self) -> Result<&Policy, &PolicyError> {
+        self.parse_result.get_or_init(|| Policy::of_resource(&self.text)).as_ref()
     }
 }
 
@@ -53,43 +53,47 @@ impl PartialEq for ResourcePolicy {
 
 impl Eq for ResourcePolicy {}
 
-/// What Contributor Insights would count.
+/// `ContributorInsightsMode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InsightsMode {
     AccessedAndThrottledKeys,
     ThrottledKeys,
 }
 
-/// The switch of Contributor Insights.
+/// The Contributor Insights setting of a table or index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Insights {
-    /// The mode while it is on.
+    /// `None` while it is disabled.
     pub mode: Option<InsightsMode>,
-    /// When it was last switched, ms since the Unix epoch.
+    /// When the setting last changed, ms since the Unix epoch.
     pub changed_ms: u64,
-    /// The mode that it had, while it is off.
+    /// The previous mode, while it is disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_mode: Option<InsightsMode>,
 }
 
 impl Insights {
-    /// The switch after a change to this mode, or to none.
-    fn switched(before: Option<&Insights>, mode: Option<InsightsMode>, changed_ms: u64) -> Self {
+    /// The setting after a change to `mode`, where `None` disables it.
+    fn after_change(
+        before: Option<&Insights>,
+        mode: Option<InsightsMode>,
+        changed_ms: u64,
+    ) -> Self {
         let last_mode = before.and_then(|before| before.mode.or(before.last_mode));
         Insights { mode, changed_ms, last_mode: last_mode.filter(|_| mode.is_none()) }
     }
 }
 
-/// Point-in-time recovery as it is on.
+/// The settings of point-in-time recovery while it is enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {
     /// How many days are kept.
     pub days: u32,
-    /// When it was turned on, ms since the Unix epoch.
+    /// When recovery was enabled, ms since the Unix epoch.
     pub since_ms: u64,
 }
 
-/// All of them.
+/// The settings of a table that apply in only one region.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LocalSettings {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -99,16 +103,16 @@ pub struct LocalSettings {
     /// The policies of its streams, by label.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stream_policies: BTreeMap<String, ResourcePolicy>,
-    /// The revision of the last policy, also of one that is gone.
+    /// The revision of the last policy, even if that policy has been deleted.
     #[serde(default)]
     pub last_revision: u64,
-    /// The switch; none as long as nobody touched it.
+    /// `None` if Contributor Insights was never configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub insights: Option<Insights>,
-    /// The switches of global indexes, by name.
+    /// The Contributor Insights settings of the global indexes, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub index_insights: BTreeMap<String, Insights>,
-    /// Point-in-time recovery, while it is on.
+    /// Point-in-time recovery, while it is enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
     /// The latest Kinesis destination, also after it was disabled.
@@ -117,7 +121,8 @@ pub struct LocalSettings {
     /// The recovery that an inheriting replica turns on once it is complete. Requires `Feature::Succession`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deferred_recovery_days: Option<u32>,
-    /// What it has not inherited, until an operator supplies or waives it. Requires `Feature::Succession`.
+    /// The settings that the replica could not inherit, until an operator supplies or waives them. Requires
+    /// `Feature::Succession`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub missing: BTreeSet<MissingSetting>,
 }
@@ -125,15 +130,16 @@ pub struct LocalSettings {
 crate::stored::stored!(LocalSettings);
 
 impl LocalSettings {
-    /// The changes that give a new table the same settings; without those of streams, of which it has
-    /// others, and recovery, which begins when there is something to recover.
+    /// The changes that apply the same settings to a new table. They omit stream policies, because the new table has
+    /// different streams, and recovery, which is enabled once the table has its data.
     pub fn changes(&self) -> Vec<LocalChange> {
         let mut changes = Vec::new();
         if !self.tags.is_empty() {
             changes.push(LocalChange::Tag(self.tags.clone()));
         }
         if let Some(policy) = &self.policy {
-            let (text, expected) = (policy.text.clone(), ExpectedPolicy::Any);
+            let text = policy.text.clone();
+            let expected = ExpectedPolicy::Any;
             changes.push(LocalChange::SetPolicy { text, expected });
         }
         changes.extend(self.insights.map(|switch| LocalChange::Insights(switch.mode)));
@@ -151,7 +157,13 @@ impl LocalSettings {
         }
     }
 
-    /// Whether it has not inherited a policy, so that any request might be one that the policy denied.
+    /// The policy of the table, and those of its streams with their labels.
+    pub fn policies(&self) -> impl Iterator<Item = (Option<&str>, &ResourcePolicy)> {
+        let of_streams = self.stream_policies.iter().map(|(label, it)| (Some(label.as_str()), it));
+        self.policy.iter().map(|it| (None, it)).chain(of_streams)
+    }
+
+    /// Whether the replica could not inherit a policy, which might have denied any request.
     pub fn lacks_policy(&self) -> bool {
         self.missing.contains(&MissingSetting::Policy)
     }
@@ -161,7 +173,6 @@ impl LocalSettings {
         self.policy.is_some() || !self.stream_policies.is_empty()
     }
 
-    /// True when nothing was ever set.
     pub fn is_default(&self) -> bool {
         *self == LocalSettings::default()
     }
@@ -170,20 +181,20 @@ impl LocalSettings {
 /// Which policy a change expects to find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExpectedPolicy {
-    /// Any or none.
+    /// Any policy, or none.
     Any,
-    /// None.
+    /// No policy.
     Absent,
-    /// The one of this revision.
+    /// The policy with this revision.
     Revision(u64),
 }
 
-/// A change of one of them.
+/// A change of the [`LocalSettings`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LocalChange {
-    /// Adds tags, or gives them other values.
+    /// Adds tags, or replaces their values.
     Tag(BTreeMap<String, String>),
-    /// Takes tags away; unknown ones are no error.
+    /// Removes tags, and ignores unknown keys.
     Untag(Vec<String>),
     SetPolicy {
         text: String,
@@ -195,30 +206,28 @@ pub enum LocalChange {
         text: String,
         expected: ExpectedPolicy,
     },
-    /// Takes the policy of a stream away, as that of the table.
+    /// Like `DropPolicy`, for the policy of a stream.
     DropStreamPolicy {
         label: String,
-        /// What is taken away.
         expected: ExpectedPolicy,
     },
-    /// Takes the policy away; one that is not there is no error, unless a revision is expected.
+    /// Removes the table's policy. A missing policy is an error only if a revision is expected.
     DropPolicy(ExpectedPolicy),
-    /// Turns Contributor Insights on, or off.
+    /// Enables Contributor Insights in a mode, or disables it with `None`.
     Insights(Option<InsightsMode>),
-    /// Turns them on, or off, for a global index.
+    /// Like `Insights`, for a global index.
     IndexInsights {
         index: String,
-        /// The mode, to turn them on.
         mode: Option<InsightsMode>,
     },
-    /// Turns point-in-time recovery on, or changes the days that it keeps; none turns it off.
+    /// Enables point-in-time recovery with a window in days, or changes that window. `None` disables recovery.
     Recovery(Option<u32>),
     /// Accepts that the missing settings are gone. Requires `Feature::Succession`.
     Waive,
 }
 
 impl RegionState {
-    pub(super) fn change_own(
+    pub(super) fn change_local_settings(
         &mut self,
         name: &str,
         change: &LocalChange,
@@ -227,7 +236,7 @@ impl RegionState {
         let table = self.tables.get_mut(name).ok_or(Refusal::TableNotFound)?;
         match table.status {
             TableStatus::Active | TableStatus::Updating => {}
-            // Whoever turns recovery off meanwhile wants no backup of the table.
+            // Disabling recovery during the deletion cancels the table's system backup.
             TableStatus::Deleting if *change == LocalChange::Recovery(None) => {
                 table.own.change(change, at_ms)?;
                 let id = table.id;
@@ -259,28 +268,28 @@ impl LocalSettings {
             }
             LocalChange::Untag(keys) => self.tags.retain(|key, _| !keys.contains(key)),
             LocalChange::SetPolicy { text, expected } => {
-                self.expect(None, *expected)?;
-                self.policy = Some(self.revised(text, at_ms));
+                self.check_expected_policy(None, *expected)?;
+                self.policy = Some(self.next_policy(text, at_ms));
                 self.missing.remove(&MissingSetting::Policy);
             }
             LocalChange::DropPolicy(expected) => {
-                self.expect(None, *expected)?;
+                self.check_expected_policy(None, *expected)?;
                 self.policy = None;
             }
             LocalChange::SetStreamPolicy { label, text, expected } => {
-                self.expect(Some(label), *expected)?;
-                let policy = self.revised(text, at_ms);
+                self.check_expected_policy(Some(label), *expected)?;
+                let policy = self.next_policy(text, at_ms);
                 self.stream_policies.insert(label.clone(), policy);
             }
             LocalChange::DropStreamPolicy { label, expected } => {
-                self.expect(Some(label), *expected)?;
+                self.check_expected_policy(Some(label), *expected)?;
                 self.stream_policies.remove(label);
             }
             LocalChange::Insights(mode) => {
-                self.insights = Some(Insights::switched(self.insights.as_ref(), *mode, at_ms));
+                self.insights = Some(Insights::after_change(self.insights.as_ref(), *mode, at_ms));
             }
             LocalChange::IndexInsights { index, mode } => {
-                let insights = Insights::switched(self.index_insights.get(index), *mode, at_ms);
+                let insights = Insights::after_change(self.index_insights.get(index), *mode, at_ms);
                 self.index_insights.insert(index.clone(), insights);
             }
             LocalChange::Recovery(days) => {
@@ -294,20 +303,24 @@ impl LocalSettings {
         Ok(())
     }
 
-    /// A policy of the next revision.
-    fn revised(&mut self, text: &str, at_ms: u64) -> ResourcePolicy {
+    /// Creates a policy with the next revision.
+    fn next_policy(&mut self, text: &str, at_ms: u64) -> ResourcePolicy {
         let revision = at_ms.max(self.last_revision + 1);
         self.last_revision = revision;
         ResourcePolicy::new(text.to_owned(), revision)
     }
 
-    fn expect(&self, stream: Option<&str>, expected: ExpectedPolicy) -> Result<(), Refusal> {
+    fn check_expected_policy(
+        &self,
+        stream: Option<&str>,
+        expected: ExpectedPolicy,
+    ) -> Result<(), Refusal> {
         let found = self.policy_of(stream).map(|policy| policy.revision);
-        let fits = match expected {
+        let is_expected = match expected {
             ExpectedPolicy::Any => true,
             ExpectedPolicy::Absent => found.is_none(),
             ExpectedPolicy::Revision(revision) => found == Some(revision),
         };
-        if fits { Ok(()) } else { Err(Refusal::OtherPolicy) }
+        if is_expected { Ok(()) } else { Err(Refusal::OtherPolicy) }
     }
 }

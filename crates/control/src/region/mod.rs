@@ -1,7 +1,7 @@
 //! The region group's state: the catalog of one region.
 //!
 //! Tables, the partition map with epochs, and the nodes of the region. Every node reads it from its
-//! own replica, through a [`Catalog`] made after each command.
+//! own replica, through a [`Catalog`] that is built after each command.
 //!
 //! # Invariants
 //!
@@ -10,13 +10,14 @@
 //! - The replicas of a partition are on different nodes.
 //! - Table numbers and partition ids are never reused, and epochs only increase.
 //!
-//! Tested by `region/tests.rs`, over random command sequences too.
+//! Asserted by `region/invariants.rs`, and tested by `region/tests.rs`, over random command sequences too.
 
 mod apply;
 mod backup;
 mod catalog;
 mod command;
 mod fencing;
+mod invariants;
 mod kinesis;
 mod local_settings;
 mod operation_notes;
@@ -40,10 +41,10 @@ pub use backup::bulk_puts::{
     BulkRecord, BulkRequest, BulkUsage, ObjectEnd,
 };
 pub use backup::jobs::{
-    BucketPlace, EXPORT_FILTERS_BYTES_MAX, EXPORTS_MAX, ExportCommand, ExportFiles, ExportFormat,
-    ExportOutcome, ExportRecord, ExportRequest, ExportScope, Failure, IMPORTS_MAX, ImportCommand,
-    ImportCompression, ImportCounts, ImportFormat, ImportRecord, ImportRequest, JOBS_KEPT_MAX,
-    JOBS_KEPT_MS, JobId, Jobs, TOKEN_KEPT_MS,
+    BucketLocation, EXPORT_FILTERS_BYTES_MAX, EXPORTS_MAX, ExportCommand, ExportFiles,
+    ExportFormat, ExportOutcome, ExportRecord, ExportRequest, ExportScope, Failure, IMPORTS_MAX,
+    ImportCommand, ImportCompression, ImportCounts, ImportFormat, ImportRecord, ImportRequest,
+    JOBS_KEPT_MAX, JOBS_KEPT_MS, JobId, Jobs, TOKEN_KEPT_MS,
 };
 pub use backup::manifests::{
     ArchiveDamage, MANIFEST_ITSELF, ManifestRecord, ManifestStep, Scrub, ScrubFinding, ScrubPass,
@@ -54,7 +55,8 @@ pub use backup::restore_jobs::{
     Verification,
 };
 pub use backup::restores::{
-    AllSettings, ArchiveOwner, HistoryRead, LaterSettings, Restore, RestoreSource, Restored,
+    AllSettings, ArchiveOwner, BackupAddress, DeferredSettings, HistoryRead, Restore,
+    RestoreSource, Restored,
 };
 pub use backup::rewinds::{RewindCommand, RewindCounts, RewindPlan, RewindProgress, RewindRecord};
 pub use backup::runs::{NewRun, RunCommand, ScheduledRun, TableRuns, TestResult, VaultCopy};
@@ -67,24 +69,29 @@ pub use local_settings::{
     ExpectedPolicy, Insights, InsightsMode, LocalChange, LocalSettings, Recovery, ResourcePolicy,
     TAGS_MAX,
 };
-pub use operation_notes::{EarlyEnd, LATE_UPLOADS_MS, Mark, OperationNote, OperationNotes, Stall};
+pub use operation_notes::{
+    EarlyEnd, LATE_UPLOADS_MS, OperationNote, OperationNotes, ProgressMark, Stall,
+};
 pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
-pub use split::partitions::{Discards, FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
+pub use split::partitions::{
+    Discards, FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, SplitOutcome, Stage,
+};
+pub use split::strong::{PartitionMap, StrongBegin};
 pub use split::tables::{SplitParent, TableSplit, TableSplitChange};
 pub use streams::{Rollover, STREAM_KEPT_MS, StreamRecord};
 pub use strong::StrongCommand;
-pub use swap::{Backlog, Swap};
+pub use swap::{Backlog, Predecessor, Swap};
 
+use crate::collections::shared::Shared;
+use crate::collections::shared_map::SharedMap;
+use crate::collections::table_map::{HasTableId, TableMap};
 use crate::node::{Lifecycle, NodeAddresses, NodeState};
-use crate::rpo_limit::RpoLimit;
-use crate::shared::Shared;
-use crate::shared_map::SharedMap;
 use crate::stored;
 use crate::table::{
     GlobalIndexDefinition, GlobalSnapshot, IndexStatus, ReplicaStatus, TableDefinition, TableStatus,
 };
-use crate::table_map::{HasTableId, TableMap};
-use crate::table_route::{RetainedRoute, WriteRegion};
+use crate::table_settings::rpo_limit::RpoLimit;
+use crate::table_settings::table_route::{RetainedRoute, WriteRegion};
 use crate::time::iso_label;
 use meridian_base::{BackupId, GroupId, LogIndex, NodeId, PartitionId, RegionId, TableId};
 use meridian_derive::ThreadSafe;
@@ -102,36 +109,36 @@ pub struct TableRecord {
     pub name: String,
     /// `TableStatus`.
     pub status: TableStatus,
-    /// What changes while it is UPDATING; none where that is an index, or what replicas have.
+    /// The setting that is changing while the table is UPDATING; `None` for a change of indexes or replica overrides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changing: Option<Changing>,
     /// Keys, billing, stream, class and deletion protection.
     pub definition: TableDefinition,
-    /// When it was created here, ms since the Unix epoch.
+    /// When the table was created in this region, ms since the Unix epoch.
     pub created_ms: u64,
-    /// When the latest stream was turned on, also after it was turned off.
+    /// When the latest stream was enabled, even if it has been disabled since.
     pub stream_ms: Option<u64>,
     /// When the time to live was last changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// When billing last became per request.
+    /// When the billing mode last became PAY_PER_REQUEST.
     pub pay_per_request_ms: Option<u64>,
     /// When throughput was last raised.
     pub throughput_raised_ms: Option<u64>,
     /// When throughput was last lowered.
     pub throughput_lowered_ms: Option<u64>,
-    /// How often that was done on the UTC day of the last time.
+    /// The number of decreases on the UTC day of the last decrease.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub throughput_decreases: u32,
-    /// When the class was changed, as long as that counts.
+    /// The times of the table class changes that count towards the rate limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub class_changed_ms: Vec<u64>,
-    /// When the encryption was changed, as long as that counts.
+    /// The times of the encryption changes that count towards the rate limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub encryption_changed_ms: Vec<u64>,
     /// The replicas, for a global table.
     pub global: Option<GlobalSnapshot>,
-    /// What belongs to this region's copy alone.
+    /// The settings that apply only in this region.
     #[serde(default, skip_serializing_if = "LocalSettings::is_default")]
     pub own: LocalSettings,
     /// Its partitions in the order of their ranges.
@@ -140,13 +147,13 @@ pub struct TableRecord {
     /// Splits in progress and retired parents, by parent.
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub splits: BTreeMap<PartitionId, Split>,
-    /// Its global indexes, as they are: also those that are being deleted.
+    /// The global indexes that exist, including those that are being deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<IndexRecord>,
-    /// Its streams, the newest last: those that were turned off stay readable for a day.
+    /// Its streams, the newest last. A disabled stream stays readable for a day.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub streams: Vec<StreamRecord>,
-    /// The partitions that do not keep their changes for the newest stream or Kinesis destination yet.
+    /// The partitions that have not yet begun to retain their changes for the newest stream or Kinesis destination.
     #[serde(with = "stored::id_list", default, skip_serializing_if = "Vec::is_empty")]
     pub streamless: Vec<PartitionId>,
     /// The earliest commit time of each partition that a split has created for a stream with rollover, ms.
@@ -156,10 +163,10 @@ pub struct TableRecord {
     /// table that no user sees; its name is `table/index`, which no user's table can have.
     #[serde(with = "stored::id_option", default, skip_serializing_if = "Option::is_none")]
     pub index_of: Option<TableId>,
-    /// What it was restored from, or is being restored from.
+    /// The source and progress of the restore that created the table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
-    /// The import that still fills it.
+    /// The import that is filling the table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub import: Option<JobId>,
     #[serde(default, skip_serializing_if = "stored::is_default")]
@@ -170,21 +177,26 @@ pub struct TableRecord {
     /// The latest request to split all its partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested_split: Option<TableSplit>,
-    /// Empty while the table is replicated asynchronously. Requires `Feature::RetainedRoutes`.
+    /// The RPO limit and write region that the table keeps while it has one replica; empty while it is replicated
+    /// asynchronously. Requires `Feature::RetainedRoutes`.
     #[serde(default, skip_serializing_if = "RetainedRoute::is_empty")]
     pub retained: RetainedRoute,
-    /// The earliest time of its events, if triggers may have received those of another table of its name. Requires
-    /// `Feature::Succession`.
+    /// The table that had this name before the latest swap. Requires `Feature::SwapPredecessors`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub predecessor: Option<Predecessor>,
+    /// If triggers may have received the events of an earlier table of this name: the earliest commit time of the
+    /// events that they receive from this table. Requires `Feature::Succession`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succeeded_ms: Option<u64>,
-    /// By trigger, the time at which a swap gave it the name that the trigger reads. Requires `Feature::Succession`.
+    /// By trigger id, the time at which a swap gave this table the name that the trigger reads. Requires
+    /// `Feature::Succession`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub trigger_starts: BTreeMap<u64, u64>,
-    /// While the replica is incomplete, the regions that stopped responding to the requests that it forwards. They may
-    /// lack what others have served since. Requires `Feature::Takeovers`.
+    /// While the replica is incomplete, the regions that stopped responding to its forwarded requests. Those regions
+    /// may lack writes that other regions have served since. Requires `Feature::Takeovers`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub failed_sources: BTreeSet<String>,
-    /// Those of its removed parents. Requires `Feature::DiscardTotals`.
+    /// The discarded records of the split parents that have been removed. Requires `Feature::DiscardTotals`.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub discards: Discards,
     /// The partitions whose history in the archive is damaged. Requires `Feature::Manifests`.
@@ -202,14 +214,14 @@ impl HasTableId for Shared<TableRecord> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexRecord {
     pub definition: GlobalIndexDefinition,
-    /// The table that keeps its entries.
+    /// The id of the hidden table that stores the index's entries.
     #[serde(with = "stored::id")]
     pub id: TableId,
     /// `IndexStatus`.
     pub status: IndexStatus,
-    /// `Backfilling`: added to a table that serves, and not filled yet.
+    /// `Backfilling`: the index was added to a serving table, and its backfill has not finished.
     pub backfilling: bool,
-    /// The table's partitions whose items are not all in it yet.
+    /// The table's partitions that have not finished the backfill.
     #[serde(with = "stored::id_list")]
     pub unfilled: Vec<PartitionId>,
     /// When throughput was last raised.
@@ -218,7 +230,7 @@ pub struct IndexRecord {
     /// When throughput was last lowered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub throughput_lowered_ms: Option<u64>,
-    /// How often that was done on the UTC day of the last time.
+    /// The number of decreases on the UTC day of the last decrease.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub throughput_decreases: u32,
 }
@@ -246,17 +258,17 @@ impl TableRecord {
         self.indexes.iter().filter(|one| !one.definition.index.is_vector())
     }
 
-    /// Only a global table can have one.
+    /// `None` unless the table is global and has a limit.
     pub fn rpo_limit(&self) -> Option<RpoLimit> {
         self.global.as_ref()?.rpo_limit
     }
 
-    /// Only a global table has this record.
+    /// `None` unless the table is global.
     pub fn write_region(&self) -> Option<&WriteRegion> {
         Some(&self.global.as_ref()?.write_region)
     }
 
-    /// What the table retains, or would retain if it lost its other replicas.
+    /// The route that the table retains, or would retain if it lost its other replicas.
     pub fn retainable_route(&self) -> RetainedRoute {
         self.global.as_ref().filter(|it| it.strong.is_none()).map_or(self.retained, |global| {
             let has_write_region = global.write_region.region.is_some();
@@ -279,7 +291,7 @@ impl TableRecord {
         self.restore.as_ref().is_some_and(|restore| !restore.pending.is_empty())
     }
 
-    /// The table as it is in one region.
+    /// The table with the overrides of one region applied.
     pub fn in_region(&self, region: &str) -> Cow<'_, TableRecord> {
         if !self.definition.overrides.contains_key(region) {
             return Cow::Borrowed(self);
@@ -294,8 +306,8 @@ impl TableRecord {
         Cow::Owned(own)
     }
 
-    /// True while it is being made or changed, or an index of it is being changed.
-    pub fn is_settling(&self) -> bool {
+    /// Whether the table is being created or updated, or one of its indexes is being updated.
+    pub fn has_pending_change(&self) -> bool {
         match self.status {
             TableStatus::Creating | TableStatus::Updating => true,
             TableStatus::Active => {
@@ -305,12 +317,12 @@ impl TableRecord {
         }
     }
 
-    /// True while something is still to come into it before it serves: from an archive or an import.
+    /// Whether a restore or an import must still fill the table before it can serve.
     pub fn is_being_filled(&self) -> bool {
         self.is_being_restored() || self.import.is_some()
     }
 
-    /// True when item requests are answered: from ACTIVE until deletion begins.
+    /// Whether the table serves item requests, which it does from its activation until its deletion begins.
     pub fn serves(&self) -> bool {
         match self.status {
             TableStatus::Active | TableStatus::Updating => true,
@@ -319,40 +331,38 @@ impl TableRecord {
     }
 }
 
-/// A replica being made.
+/// A replica that is being added to a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Learner {
-    /// Where it is made.
     #[serde(with = "stored::id")]
     pub node: NodeId,
-    /// The voter that goes when this one is ready; none when the group grows.
+    /// The voter that is removed once the learner has caught up; `None` if the group grows.
     #[serde(with = "stored::id_option", default)]
     pub replaces: Option<NodeId>,
 }
 
-/// What makes a table UPDATING. Its indexes say for themselves.
+/// The setting for which a table is UPDATING. Indexes have their own status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Changing {
     Throughput,
     Billing,
-    /// The stream, on or off.
+    /// The stream is being enabled or disabled.
     Stream,
     Class,
 }
 
-/// Who holds a partition.
+/// The nodes that hold a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Replicas {
     /// The voters, in order of id.
     #[serde(with = "stored::id_list")]
     pub voters: Vec<NodeId>,
-    /// The replicas being made.
     #[serde(default)]
     pub learners: Vec<Learner>,
 }
 
 impl Replicas {
-    /// Voters only.
+    /// Creates a placement without learners.
     pub fn of(voters: impl IntoIterator<Item = NodeId>) -> Self {
         let mut voters: Vec<NodeId> = voters.into_iter().collect();
         voters.sort_unstable();
@@ -377,11 +387,11 @@ pub struct PartitionRecord {
     pub id: PartitionId,
     #[serde(with = "stored::id")]
     pub table: TableId,
-    /// The encoded keys that it holds.
+    /// The encoded keys that the partition holds.
     #[serde(with = "stored::range")]
     pub range: KeyRange,
     pub replicas: Replicas,
-    /// Grows with every change of this record, from 1.
+    /// Starts at 1, and increases with every change of the replicas or the stage.
     pub epoch: u64,
     /// The voter that starts the group of a new partition and should lead it first.
     #[serde(with = "stored::id_option")]
@@ -391,7 +401,7 @@ pub struct PartitionRecord {
     /// The partition that it was split from, which may have been removed since.
     #[serde(with = "stored::id_option", default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<PartitionId>,
-    /// The term and the log index of an entry that its group committed before the last learner was recorded.
+    /// The term and log index of an entry that the partition's group committed before its last learner was recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub floor: Option<(u64, u64)>,
 }
@@ -401,11 +411,9 @@ pub struct PartitionRecord {
 pub struct RegionNode {
     /// Its failure domain within the region.
     pub zone: String,
-    /// Where it is reached.
     pub addresses: NodeAddresses,
-    /// Whether it takes replicas.
     pub state: NodeState,
-    /// The last loss of its log from which it came back.
+    /// The id of the last log loss after which the node rejoined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returned: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -467,10 +475,10 @@ pub struct RegionState {
     /// For each global table whose name was taken here, the last generation that was declined.
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) declined: BTreeMap<TableId, u64>,
-    /// The interval at which the shards of new streams roll over; none before `Command::RollShards`.
+    /// The interval at which the shards of new streams roll over; `None` before `Command::RollShards`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) shard_interval_ms: Option<u64>,
-    /// By the table that has given up its name in a swap.
+    /// The changes that are still to be delivered after a swap, by the id of the table that lost its name in that swap.
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) backlogs: BTreeMap<TableId, Backlog>,
     #[serde(default, skip_serializing_if = "OperationNotes::is_empty")]
@@ -485,8 +493,8 @@ impl RegionState {
         RegionState { next_table: 1, next_partition: GroupId::FIRST_PARTITION, ..Self::default() }
     }
 
-    /// True for a partition that is made by an entry which this node has not applied yet.
-    pub const fn is_to_come(&self, id: PartitionId) -> bool {
+    /// Whether the partition is created by a log entry that this node has not applied yet.
+    pub const fn is_not_yet_created(&self, id: PartitionId) -> bool {
         id.counter() >= self.next_partition
     }
 
@@ -495,7 +503,7 @@ impl RegionState {
         self.applied
     }
 
-    /// The region's id; none before `InitRegion`.
+    /// The region's id; `None` before `InitRegion`.
     pub fn region(&self) -> Option<RegionId> {
         self.region
     }
@@ -536,18 +544,18 @@ impl RegionState {
         &self.partitions
     }
 
-    /// The nodes, removed ones too.
+    /// All nodes, including removed ones.
     pub fn nodes(&self) -> &BTreeMap<NodeId, RegionNode> {
         &self.nodes
     }
 
-    /// True when the id was given out here and its table, or index, exists no more.
+    /// Whether this region assigned the id, and the table or index no longer exists.
     pub fn is_table_gone(&self, id: TableId) -> bool {
-        let own = self.region.is_some_and(|region| apply::tables::made_by(id, region));
+        let own = self.region.is_some_and(|region| apply::tables::is_assigned_by(id, region));
         own && apply::tables::number_of(id) < self.next_table && self.table_by_id(id).is_none()
     }
 
-    /// How many replicas, ready or being made, are on `node`. A drained node has none.
+    /// The number of voters and learners on `node`. A drained node has none.
     pub fn replica_count(&self, node: NodeId) -> usize {
         self.partitions.values().filter(|p| p.replicas.holds(node)).count()
     }

@@ -1,6 +1,6 @@
 //! What a region records about long operations of every kind: which ones make no progress, and which were ended early.
 //!
-//! Each is identified by the id under which `admin operations` lists it. All of this requires `Feature::Cancellation`.
+//! An operation is identified by the id under which `admin operations` lists it. Requires `Feature::Cancellation`.
 //!
 //! Tested by `tests/cancellations.rs`.
 
@@ -13,18 +13,19 @@ use std::collections::BTreeMap;
 pub const LATE_UPLOADS_MS: u64 = 600_000;
 const EARLY_ENDS_MAX: usize = 1_000;
 
-/// A measure of progress, in completed parts and in work on the others. Only a higher value counts as progress.
-pub type Mark = (u64, u64);
+/// The progress of an operation: its completed parts, and its work on the other parts. Only an increase is progress.
+pub type ProgressMark = (u64, u64);
 
+/// An operation that has made no progress for `idle_ms`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stall {
-    /// Distinguishes the operation from earlier and later ones with its id.
+    /// Distinguishes the operation from earlier and later operations that have the same id.
     pub instance: u64,
-    pub mark: Mark,
+    pub mark: ProgressMark,
     pub idle_ms: u64,
     /// The part of `idle_ms` that counts towards the deadline.
     pub counted_ms: u64,
-    /// Why the time does not count at present.
+    /// The reason why the idle time currently does not count towards the deadline.
     pub excuse: Option<String>,
 }
 
@@ -35,7 +36,7 @@ pub struct EarlyEnd {
     pub started_ms: Option<u64>,
     pub at_ms: u64,
     pub outcome: Outcome,
-    /// Whether it was returning a strong table to one region, which has the same id as the conversion.
+    /// Whether the operation was returning a strong table to one region. A reversal has the same id as the conversion.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_reversal: bool,
 }

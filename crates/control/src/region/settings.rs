@@ -3,33 +3,31 @@
 //!
 //! # Invariants
 //!
-//! - `between(a, b)` applied to `a` gives `b`, in the settings that all replicas share.
+//! - Applying `between(a, b)` to `a` yields `b`, in the settings that all replicas share.
 //!
 //! Tested by `region/tests.rs`.
 
 use super::Changing;
-use crate::replica_settings::{self, Dimension, ReplicaOverrides, Scaling};
 use crate::stored;
 use crate::table::{
     BillingMode, Encryption, GlobalIndexDefinition, OnDemandMaximum, StreamView, TableClass,
     TableDefinition, Throughput,
 };
+use crate::table_settings::replica_settings::{self, Dimension, ReplicaOverrides, Scaling};
 use meridian_model::KeyAttribute;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A new value of a setting, or none.
+/// A change of an optional setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Setting<T> {
     #[default]
     Keep,
-    /// The setting is taken away.
     Unset,
-    /// The setting becomes this.
     Set(T),
 }
 
-/// What UpdateTable changes of `OnDemandThroughput`.
+/// The changes that UpdateTable makes to `OnDemandThroughput`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct OnDemandChange {
     /// Read request units.
@@ -41,7 +39,7 @@ pub struct OnDemandChange {
 }
 
 impl OnDemandChange {
-    /// What makes `from` equal to `to`.
+    /// The change that turns `from` into `to`.
     fn between(from: OnDemandMaximum, to: OnDemandMaximum) -> Self {
         OnDemandChange {
             read_units: Setting::between(from.read_units, to.read_units),
@@ -64,7 +62,7 @@ impl OnDemandChange {
 }
 
 impl<T> Setting<T> {
-    /// What makes `from` equal to `to`.
+    /// The change that turns `from` into `to`.
     fn between(from: Option<T>, to: Option<T>) -> Self
     where
         T: PartialEq,
@@ -88,7 +86,6 @@ impl<T> Setting<T> {
         }
     }
 
-    /// True when the setting stays.
     pub fn is_keep(&self) -> bool {
         match self {
             Setting::Keep => true,
@@ -97,7 +94,7 @@ impl<T> Setting<T> {
     }
 }
 
-/// What UpdateTable changes of the global indexes.
+/// A change that UpdateTable makes to a global index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IndexChange {
     Create(GlobalIndexDefinition),
@@ -130,7 +127,7 @@ impl IndexChange {
 pub struct TableSettings {
     /// `BillingMode`.
     pub billing: Option<BillingMode>,
-    /// `ProvisionedThroughput`; taken away by itself when billing becomes per request.
+    /// `ProvisionedThroughput`. It is cleared automatically when the billing mode becomes PAY_PER_REQUEST.
     pub throughput: Option<Throughput>,
     /// `StreamSpecification`: `Unset` turns the stream off.
     #[serde(default)]
@@ -139,17 +136,17 @@ pub struct TableSettings {
     pub class: Option<TableClass>,
     /// `DeletionProtectionEnabled`.
     pub deletion_protection: Option<bool>,
-    /// `OnDemandThroughput`, each of the two for itself; both taken away by themselves when billing
-    /// becomes provisioned.
+    /// `OnDemandThroughput`, whose two limits change independently. Both are cleared automatically when the billing mode
+    /// becomes PROVISIONED.
     #[serde(default, skip_serializing_if = "OnDemandChange::is_empty")]
     pub on_demand: OnDemandChange,
     /// `WarmThroughput`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warm: Option<Throughput>,
-    /// `SSESpecification`: `Unset` goes back to the key that the service owns.
+    /// `SSESpecification`: `Unset` reverts to the AWS owned key.
     #[serde(default, skip_serializing_if = "Setting::is_keep")]
     pub encryption: Setting<Encryption>,
-    /// `TimeToLiveSpecification`. On its own it changes no status.
+    /// `TimeToLiveSpecification`. This change alone leaves the table ACTIVE.
     #[serde(default, skip_serializing_if = "Setting::is_keep")]
     pub ttl: Setting<String>,
     /// `AttributeDefinitions` of new indexes' keys.
@@ -158,16 +155,16 @@ pub struct TableSettings {
     /// `GlobalSecondaryIndexUpdates`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<IndexChange>,
-    /// All that the replicas in these regions have of their own.
+    /// Replaces all overrides of the replicas in these regions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub overrides: BTreeMap<String, ReplicaOverrides>,
-    /// Auto scaling of these dimensions, or none any more. On its own it changes no status.
+    /// Sets or removes the auto scaling of these dimensions. This change alone leaves the table ACTIVE.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scaling: Vec<(Dimension, Option<Scaling>)>,
 }
 
 impl TableSettings {
-    /// What makes `from` equal to `to` in the settings that all replicas of a global table share.
+    /// The change that turns `from` into `to`, in the settings that all replicas of a global table share.
     ///
     /// If an index or an attribute was deleted and defined differently in between, only the deletions are returned. The
     /// rest follows once they have been applied.
@@ -207,13 +204,13 @@ impl TableSettings {
         }
     }
 
-    /// What this region alone changes, and what all replicas of a global table share, if anything.
-    pub fn divided(self) -> (Self, Option<Self>) {
+    /// Splits the change into its regional part, and the part that all replicas of a global table share, if any.
+    pub fn into_regional_and_shared(self) -> (Self, Option<Self>) {
         let deletion_protection = self.deletion_protection;
-        let own = TableSettings { deletion_protection, ..TableSettings::default() };
+        let regional = TableSettings { deletion_protection, ..TableSettings::default() };
         let shared = TableSettings { deletion_protection: None, ..self };
         let shared = (!shared.is_empty()).then_some(shared);
-        (own, shared)
+        (regional, shared)
     }
 
     /// The definition after the change.
@@ -221,7 +218,7 @@ impl TableSettings {
         let billing = self.billing.unwrap_or(before.billing);
         let throughput = match billing {
             BillingMode::Provisioned => self.throughput.or(before.throughput),
-            // Stated throughput stays in, so that the check refuses the contradiction.
+            // A requested throughput is kept, so that the definition's check refuses the contradiction.
             BillingMode::PayPerRequest => self.throughput,
         };
         let on_demand = match billing {
@@ -262,8 +259,8 @@ impl TableSettings {
         *self == TableSettings::default()
     }
 
-    /// True when the table stays ACTIVE: all takes effect at once, or makes only indexes UPDATING.
-    pub fn is_at_once(&self) -> bool {
+    /// Whether the table stays ACTIVE, because the change takes effect immediately or makes only indexes UPDATING.
+    pub fn keeps_table_active(&self) -> bool {
         let is_update = |change: &IndexChange| matches!(change, IndexChange::Update { .. });
         self.indexes.iter().all(is_update)
             && *self
@@ -281,9 +278,9 @@ impl TableSettings {
 }
 
 impl TableSettings {
-    /// True when it is made beside another change of the table.
-    pub fn is_beside(&self) -> bool {
-        self.is_at_once() && self.on_demand.is_empty()
+    /// Whether the change is accepted while another change of the table is in progress.
+    pub fn is_allowed_while_updating(&self) -> bool {
+        self.keeps_table_active() && self.on_demand.is_empty()
     }
 
     /// What changes while the table is UPDATING.
@@ -300,10 +297,11 @@ impl TableSettings {
     }
 }
 
-/// What makes the global indexes of `from` equal to those of `to`.
+/// The changes that turn the global indexes of `from` into those of `to`.
 fn changes_between(from: &TableDefinition, to: &TableDefinition) -> Vec<IndexChange> {
-    let gone = from.global_indexes.iter().filter(|old| to.global_index(&old.index.name).is_none());
-    let gone = gone.map(|old| IndexChange::Delete(old.index.name.clone()));
+    let removed =
+        from.global_indexes.iter().filter(|old| to.global_index(&old.index.name).is_none());
+    let removed = removed.map(|old| IndexChange::Delete(old.index.name.clone()));
     let other = to.global_indexes.iter().filter_map(|new| {
         let Some(old) = from.global_index(&new.index.name) else {
             return Some(IndexChange::Create(new.clone()));
@@ -316,7 +314,7 @@ fn changes_between(from: &TableDefinition, to: &TableDefinition) -> Vec<IndexCha
             warm: new.warm.filter(|_| old.warm != new.warm),
         })
     });
-    gone.chain(other).collect()
+    removed.chain(other).collect()
 }
 
 impl IndexChange {

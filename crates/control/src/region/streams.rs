@@ -10,7 +10,7 @@ use super::{CommandResult, Done, RegionState, TableRecord};
 use crate::stored;
 use crate::table::StreamView;
 use crate::time::iso_label;
-use meridian_base::CLOCK_APART_MS_MAX;
+use meridian_base::CLOCK_SKEW_MS_MAX;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -19,8 +19,9 @@ pub const STREAM_KEPT_MS: u64 = 24 * 3600 * 1000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamRecord {
-    /// When it was enabled, ms since the Unix epoch. This is also its label.
+    /// When the stream was enabled, ms since the Unix epoch. This is also its label.
     pub on_ms: u64,
+    /// When the stream was disabled; `None` while it is enabled.
     pub off_ms: Option<u64>,
     pub view: StreamView,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -45,7 +46,7 @@ impl StreamRecord {
     /// The first commit time that a disabled stream excludes. A write that was acknowledged before `off_ms` may have its
     /// time from a clock that was ahead.
     pub fn end_ms(&self) -> Option<u64> {
-        self.off_ms.map(|off| off.saturating_add(CLOCK_APART_MS_MAX))
+        self.off_ms.map(|off| off.saturating_add(CLOCK_SKEW_MS_MAX))
     }
 
     pub fn period_at(&self, ms: u64) -> u64 {
@@ -66,11 +67,12 @@ impl StreamRecord {
 impl TableRecord {
     /// Whether changes are retained for a Kinesis destination, or for a stream that may already be disabled.
     pub fn keeps_changes(&self, now_ms: u64) -> bool {
-        self.live_kinesis().is_some() || self.streams.iter().any(|it| it.is_readable(now_ms))
+        self.enabled_kinesis_destination().is_some()
+            || self.streams.iter().any(|it| it.is_readable(now_ms))
     }
 
     /// Enables or disables the stream as the definition requires, and forgets expired streams.
-    pub(super) fn follow_stream(&mut self, at_ms: u64, shard_interval_ms: Option<u64>) {
+    pub(super) fn reconcile_stream(&mut self, at_ms: u64, shard_interval_ms: Option<u64>) {
         self.streams.retain(|stream| stream.is_readable(at_ms));
         let labels: BTreeSet<String> = self.streams.iter().map(StreamRecord::label).collect();
         self.own.stream_policies.retain(|label, _| labels.contains(label));
@@ -81,7 +83,7 @@ impl TableRecord {
         }
         if let Some(on) = on {
             on.off_ms = Some(at_ms);
-            if self.live_kinesis().is_none() {
+            if self.enabled_kinesis_destination().is_none() {
                 self.streamless.clear();
             }
         }
@@ -102,7 +104,7 @@ impl TableRecord {
 }
 
 impl RegionState {
-    pub fn rolls_shards(&self) -> bool {
+    pub fn has_shard_rollover(&self) -> bool {
         self.shard_interval_ms.is_some()
     }
 

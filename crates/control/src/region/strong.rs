@@ -10,9 +10,9 @@
 
 use super::apply::tables::NewTable;
 use super::{
-    CommandResult, Done, PartitionRecord, Refusal, RegionState, Replicas, Stage, TableRecord,
+    CommandResult, Done, PartitionMap, PartitionRecord, Refusal, RegionState, Replicas, Stage,
+    TableRecord,
 };
-use crate::shared::Shared;
 use crate::stored;
 use crate::strong::{Phase, Strong, WITNESS_SUFFIX};
 use crate::table::{GlobalSnapshot, TableDefinition, TableStatus};
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StrongCommand {
-    /// Creates the table with the published partitions and no replicas. The planner adds them as learners.
+    /// Creates the table with partitions that have no replicas. The planner adds them as learners.
     Join {
         name: String,
         #[serde(with = "stored::id")]
@@ -29,6 +29,9 @@ pub enum StrongCommand {
         definition: Box<TableDefinition>,
         global: Box<GlobalSnapshot>,
         created_ms: u64,
+        /// Replaces the published partitions, which splits may have outdated. Requires `Feature::StrongSplits`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        map: Option<Box<PartitionMap>>,
     },
     /// Begins to delete a table whose groups have left the region.
     Leave {
@@ -36,8 +39,8 @@ pub enum StrongCommand {
         table: TableId,
         since_ms: u64,
     },
-    /// Cancels the reversal of this round in the region that was to keep the table. Requires
-    /// `Feature::ConversionChanges`.
+    /// Cancels the reversal of this round in the region that was to keep the table, and that of the tables
+    /// which return together with it. Requires `Feature::ConversionChanges`.
     Resume {
         #[serde(with = "stored::id")]
         table: TableId,
@@ -52,23 +55,35 @@ impl TableRecord {
         self.global.as_ref()?.strong.as_deref().filter(|strong| !strong.phase.is_ended())
     }
 
-    /// The same, if the group of this partition of the table is one of them. The parent of a split never is.
+    /// The conversion, if this partition's group may have members in other regions. The parent of a split has
+    /// them only if it was split during this conversion.
     pub fn strong_of(&self, partition: PartitionId) -> Option<&Strong> {
-        self.strong()
-            .filter(|_| partition.is_cluster_wide() && !self.splits.contains_key(&partition))
+        let strong = self.strong().filter(|_| partition.is_cluster_wide())?;
+        let split = self.splits.get(&partition);
+        split.is_none_or(|split| split.conversion_ms == Some(strong.since_ms)).then_some(strong)
+    }
+
+    /// Whether the table is strong, and no region is joining or leaving it.
+    pub fn has_zero_rpo(&self) -> bool {
+        self.global.as_ref().is_some_and(GlobalSnapshot::has_zero_rpo)
+    }
+
+    /// Whether the table is strong, but a region has not joined it yet or is leaving it.
+    pub fn is_changing_regions(&self) -> bool {
+        self.strong().is_some() && !self.has_zero_rpo()
     }
 
     pub fn is_witness(&self) -> bool {
         self.name.ends_with(WITNESS_SUFFIX)
     }
 
-    /// Whether clients know the table.
+    /// Whether the table is visible to clients.
     pub fn is_visible(&self) -> bool {
         self.index_of.is_none() && !self.is_witness() && self.restore_test().is_none()
     }
 
     /// Whether the region `own` may replace its copy of the global record by `next`.
-    pub(crate) fn check_mode(
+    pub(crate) fn check_consistency_change(
         &self,
         next: Option<&GlobalSnapshot>,
         own: &str,
@@ -77,18 +92,21 @@ impl TableRecord {
             return Ok(());
         };
         let next = next.and_then(|global| global.strong.as_ref());
-        let fits = match next.filter(|next| next.since_ms == now.since_ms) {
+        let is_allowed = match next.filter(|next| next.since_ms == now.since_ms) {
             Some(next) => next.follows(now) && (!next.phase.is_ended() || next.admits(own)),
             None => now.phase.is_ended(),
         };
-        if fits { Ok(()) } else { Err(Refusal::Replicated) }
+        if is_allowed { Ok(()) } else { Err(Refusal::Replicated) }
     }
 }
 
 impl RegionState {
     /// The conversion, if the partition's group may have members in other regions.
     pub fn strong_of(&self, partition: PartitionId) -> Option<&Strong> {
-        let record = partition.is_cluster_wide().then(|| self.partitions.get(&partition))??;
+        if !partition.is_cluster_wide() {
+            return None;
+        }
+        let record = self.partitions.get(&partition)?;
         self.table_by_id(record.table)?.strong_of(partition)
     }
 
@@ -98,7 +116,7 @@ impl RegionState {
 
     pub(super) fn change_strong(&mut self, command: &StrongCommand) -> CommandResult {
         match command {
-            StrongCommand::Join { name, table, definition, global, created_ms } => {
+            StrongCommand::Join { name, table, definition, global, created_ms, map } => {
                 if global.strong.as_ref().is_none_or(|strong| strong.partitions.is_empty()) {
                     return Err(Refusal::StalePlacement);
                 }
@@ -111,7 +129,8 @@ impl RegionState {
                     restore: None,
                     created_ms: *created_ms,
                 };
-                self.create_table(name, &new)
+                let created = self.create_table(name, &new)?;
+                map.as_ref().map_or(Ok(created), |map| self.adopt_partitions(*table, map))
             }
             StrongCommand::Leave { table: id, since_ms } => {
                 let table = self.table_mut(*id)?;
@@ -120,7 +139,7 @@ impl RegionState {
                 }
                 table.status = TableStatus::Deleting;
                 self.delete_indexes(*id);
-                // Without members in the groups, the region could never finish them.
+                // Without members in the groups, the region could never finish the table's backups.
                 self.abandon_backups(*id, |_| true);
                 Ok(Done::Table(*id))
             }
@@ -131,7 +150,17 @@ impl RegionState {
                 let strong = strong
                     .filter(|it| (it.since_ms, it.round, &it.phase) == (*since_ms, *round, &ending))
                     .ok_or(Refusal::Replicated)?;
-                (strong.phase, strong.round) = (Phase::Shared, round.saturating_add(1));
+                let together = strong.together.clone();
+                strong.resume();
+                for other in &together {
+                    let global = self.table_mut(*other).ok().and_then(|it| it.global.as_mut());
+                    if let Some(strong) = global.and_then(|global| global.strong.as_mut())
+                        && strong.phase == ending
+                        && strong.together == together
+                    {
+                        strong.resume();
+                    }
+                }
                 Ok(Done::Table(*id))
             }
         }
@@ -154,9 +183,7 @@ impl RegionState {
                 parent: None,
                 floor: None,
             };
-            self.partitions.insert(record.id, Shared::new(record));
-            // Otherwise `is_to_come` would be true for this partition.
-            self.next_partition = self.next_partition.max(partition.id.counter() + 1);
+            self.insert_partition(record);
         }
         strong.partitions.iter().map(|partition| partition.id).collect()
     }

@@ -11,22 +11,25 @@ use super::{
     Command, CommandResult, Done, ExpectedPolicy, KinesisDestination, KinesisStatus, LocalChange,
     Precision, Recovery, RegionState, TableRecord,
 };
-use crate::regional_settings::RegionalSettings;
 use crate::table::ReplicaStatus;
+use crate::table_settings::regional_settings::RegionalSettings;
 
 impl RegionState {
-    pub(super) fn succeed(
+    pub(super) fn create_successor(
         &mut self,
         command: &Command,
         settings: Option<&RegionalSettings>,
     ) -> CommandResult {
         let done = self.execute(command)?;
-        let (applied, region) = (self.applied.0, self.name.clone());
+        let applied = self.applied.0;
+        let region = self.name.clone();
         if let Done::Table(id) = done
             && let Ok(table) = self.table_mut(id)
         {
             table.succeeded_ms = Some(table.created_ms);
-            settings.into_iter().for_each(|settings| table.inherit(settings, applied));
+            if let Some(settings) = settings {
+                table.inherit(settings, applied);
+            }
             table.resume_recovery(&region);
         }
         Ok(done)
@@ -34,7 +37,8 @@ impl RegionState {
 }
 
 impl TableRecord {
-    /// The overrides and the scaling are in the shared definition already.
+    /// Applies a predecessor's settings, except for the overrides and auto scaling, which the shared definition already
+    /// has.
     fn inherit(&mut self, settings: &RegionalSettings, applied: u64) {
         let RegionalSettings {
             tags,
@@ -64,19 +68,23 @@ impl TableRecord {
             indexes.map(|(index, mode)| LocalChange::IndexInsights { index, mode: Some(mode) }),
         );
         for change in changes {
-            // The predecessor has accepted each of them.
+            // The predecessor has accepted each of these settings, so no change is refused.
             let _ = self.own.change(&change, self.created_ms);
         }
         self.definition.deletion_protection = deletion_protection;
-        (self.own.deferred_recovery_days, self.own.missing) = (recovery_days, missing);
+        self.own.deferred_recovery_days = recovery_days;
+        self.own.missing = missing;
         // The shared change log of a strong table still has what the predecessor has not delivered.
         let since_ms = if self.strong().is_some() { 0 } else { self.created_ms };
-        kinesis.into_iter().for_each(|kinesis| self.resume_kinesis(kinesis, applied, since_ms));
+        if let Some((stream_arn, precision)) = kinesis {
+            self.resume_kinesis(stream_arn, precision, applied, since_ms);
+        }
     }
 
     pub(super) fn resume_kinesis(
         &mut self,
-        (stream_arn, precision): (String, Option<Precision>),
+        stream_arn: String,
+        precision: Option<Precision>,
         id: u64,
         since_ms: u64,
     ) {

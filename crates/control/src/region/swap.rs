@@ -11,8 +11,9 @@
 
 use super::command::{CommandResult, Done, Refusal};
 use super::{KinesisDestination, KinesisStatus, RegionState, TableRecord};
+use crate::stored;
 use crate::table::{IndexStatus, TableStatus};
-use meridian_base::{CLOCK_APART_MS_MAX, TableId};
+use meridian_base::{CLOCK_SKEW_MS_MAX, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,9 +25,21 @@ pub struct Swap {
     /// Each name, with the ids of the triggers that read it in this region.
     pub names: [(String, BTreeSet<u64>); 2],
     pub at_ms: u64,
+    /// Whether each table records the other as its [`Predecessor`]. Requires `Feature::SwapPredecessors`.
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub records_predecessors: bool,
 }
 
-/// The changes that a table still owes the consumers of its former name.
+/// The table from which another took over its name in a swap.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    #[serde(with = "stored::id")]
+    pub table: TableId,
+    /// Every write that followed the swap has a later version.
+    pub until_ms: u64,
+}
+
+/// The changes that a table must still deliver to the consumers of its former name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
     pub name: String,
@@ -43,7 +56,7 @@ pub struct Backlog {
 
 impl Backlog {
     /// `None` stands for the Kinesis destination.
-    pub fn is_owed_to(&self, trigger: Option<u64>) -> bool {
+    pub fn is_pending_for(&self, trigger: Option<u64>) -> bool {
         trigger.map_or(self.kinesis.is_some(), |id| self.triggers.contains(&id))
     }
 
@@ -62,8 +75,8 @@ impl RegionState {
         table.keeps_changes(now_ms) || self.backlogs.contains_key(&table.id)
     }
 
-    /// The backlog that prevents a table from taking `name`: it can owe changes to only one former name, and the
-    /// backlogs of a name are closed in their order.
+    /// The backlog that prevents a table from taking `name`. A table can have a backlog for only one former name, and the
+    /// backlogs of a name are closed in order.
     pub fn blocking_backlog(&self, table: TableId, name: &str) -> Option<&Backlog> {
         let open =
             self.backlogs.values().find(|backlog| backlog.name == name && !backlog.is_closed);
@@ -71,13 +84,13 @@ impl RegionState {
     }
 
     pub fn check_swap(&self, first: &str, second: &str) -> Result<(), Refusal> {
-        let is_same = self.swappable(first)?.id == self.swappable(second)?.id;
+        let is_same = self.swappable_table(first)?.id == self.swappable_table(second)?.id;
         if is_same { Err(Refusal::SameTable) } else { Ok(()) }
     }
 
     pub(super) fn swap_with_consumers(&mut self, swap: &Swap) -> CommandResult {
         let [(first, _), (second, _)] = &swap.names;
-        let before = [self.swappable(first)?.clone(), self.swappable(second)?.clone()];
+        let before = [self.swappable_table(first)?.clone(), self.swappable_table(second)?.clone()];
         if self
             .blocking_backlog(before[0].id, second)
             .or(self.blocking_backlog(before[1].id, first))
@@ -87,11 +100,12 @@ impl RegionState {
         }
         let done = self.swap_tables(first, second)?;
         let earlier = before.iter().filter_map(|table| table.succeeded_ms).max().unwrap_or(0);
-        let end_ms = (swap.at_ms + SWAP_MS + CLOCK_APART_MS_MAX).max(earlier);
-        let destinations = before.each_ref().map(|table| table.live_kinesis().cloned());
-        let start_ms = swap.at_ms.saturating_sub(CLOCK_APART_MS_MAX);
-        for (at, table) in before.iter().enumerate() {
-            // A table that gets its name back continues where it was.
+        let end_ms = (swap.at_ms + SWAP_MS + CLOCK_SKEW_MS_MAX).max(earlier);
+        let destinations =
+            before.each_ref().map(|table| table.enabled_kinesis_destination().cloned());
+        let start_ms = swap.at_ms.saturating_sub(CLOCK_SKEW_MS_MAX);
+        for (index, table) in before.iter().enumerate() {
+            // A table that regains its former name resumes the deliveries of its backlog.
             let resumed = self.backlogs.remove(&table.id);
             let since_ms = resumed
                 .as_ref()
@@ -100,30 +114,36 @@ impl RegionState {
             let mut trigger_starts = table.trigger_starts.clone();
             trigger_starts
                 .retain(|id, _| swap.names.iter().any(|(_, triggers)| triggers.contains(id)));
-            let arriving = swap.names[1 - at].1.iter().copied();
-            let arriving =
-                arriving.filter(|id| resumed.as_ref().is_none_or(|it| !it.is_owed_to(Some(*id))));
+            let arriving = swap.names[1 - index].1.iter().copied();
+            let arriving = arriving
+                .filter(|id| resumed.as_ref().is_none_or(|it| !it.is_pending_for(Some(*id))));
             trigger_starts.extend(arriving.map(|id| (id, start_ms)));
             let backlog = Backlog {
                 name: table.name.clone(),
                 end_ms,
                 is_closed: false,
                 succeeded_ms: table.succeeded_ms,
-                triggers: swap.names[at].1.clone(),
-                kinesis: destinations[at].clone().filter(|it| it.status != KinesisStatus::Enabling),
+                triggers: swap.names[index].1.clone(),
+                kinesis: destinations[index]
+                    .clone()
+                    .filter(|it| it.status != KinesisStatus::Enabling),
             };
             if !backlog.is_empty() {
                 self.backlogs.insert(table.id, backlog);
             }
             let record = self.table_mut(table.id)?;
-            (record.succeeded_ms, record.trigger_starts) = (Some(end_ms + 1), trigger_starts);
+            record.succeeded_ms = Some(end_ms + 1);
+            record.trigger_starts = trigger_starts;
+            let predecessor =
+                Predecessor { table: before[1 - index].id, until_ms: start_ms.saturating_sub(1) };
+            record.predecessor = swap.records_predecessors.then_some(predecessor);
             record.own.kinesis =
-                destinations[1 - at].clone().map(|it| KinesisDestination { since_ms, ..it });
+                destinations[1 - index].clone().map(|it| KinesisDestination { since_ms, ..it });
         }
         Ok(done)
     }
 
-    /// `at_ms` was read after the swap had been committed.
+    /// Makes the end of a backlog final. The proposer read `at_ms` from its clock after the swap had been committed.
     pub(super) fn close_backlog(
         &mut self,
         table: TableId,
@@ -135,15 +155,16 @@ impl RegionState {
             .get_mut(&table)
             .filter(|it| it.end_ms == end_ms && !it.is_closed)
             .ok_or(Refusal::Stale)?;
-        let end_ms = end_ms.max(at_ms + SWAP_MS + CLOCK_APART_MS_MAX);
-        (backlog.end_ms, backlog.is_closed) = (end_ms, true);
+        let end_ms = end_ms.max(at_ms + SWAP_MS + CLOCK_SKEW_MS_MAX);
+        backlog.end_ms = end_ms;
+        backlog.is_closed = true;
         if let Some(successor) = self.tables.get_mut(&backlog.name) {
             successor.succeeded_ms = successor.succeeded_ms.max(Some(end_ms + 1));
         }
         Ok(Done::Changed)
     }
 
-    /// The backlog of a Kinesis destination ends with it.
+    /// Removes a disabled Kinesis destination from all backlogs.
     pub(super) fn drop_kinesis_backlogs(&mut self, id: u64) {
         self.backlogs.retain(|_, backlog| {
             backlog.kinesis.take_if(|it| it.id == id);
@@ -174,12 +195,13 @@ impl RegionState {
 
     pub(super) fn swap_tables(&mut self, first: &str, second: &str) -> CommandResult {
         self.check_swap(first, second)?;
-        let (one, other) = (self.swappable(first)?.id, self.swappable(second)?.id);
+        let one = self.swappable_table(first)?.id;
+        let other = self.swappable_table(second)?.id;
         let moved = |table: &TableRecord| {
-            let of = table.index_of.unwrap_or(table.id);
-            let (old, new) = match of {
-                of if of == one => (first, second),
-                of if of == other => (second, first),
+            let base = table.index_of.unwrap_or(table.id);
+            let (old, new) = match base {
+                base if base == one => (first, second),
+                base if base == other => (second, first),
                 _ => return None,
             };
             // The entries of an index are kept under `table/index`.
@@ -201,9 +223,8 @@ impl RegionState {
         Ok(Done::Table(one))
     }
 
-    /// A table whose name may go to another: nothing is under way that knows it by its name, here or
-    /// in another region.
-    fn swappable(&self, name: &str) -> Result<&TableRecord, Refusal> {
+    /// Returns a table that may be renamed, because no operation in progress and no other region refers to it by name.
+    fn swappable_table(&self, name: &str) -> Result<&TableRecord, Refusal> {
         let table = self.tables.get(name).filter(|table| table.is_visible());
         let table = table.ok_or(Refusal::TableNotFound)?;
         match table.status {

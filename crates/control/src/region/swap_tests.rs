@@ -11,7 +11,8 @@ fn swap(first: &str, second: &str) -> Command {
 #[test]
 fn all_but_the_names_stays_with_the_tables() {
     let mut region = Region::with_nodes(3);
-    let (one, other) = (indexed(&mut region), region.active_table("restored"));
+    let one = indexed(&mut region);
+    let other = region.active_table("restored");
     let before = region.state.clone();
     let index = before.tables()["t"].indexes[0].id;
     region.done(swap("t", "restored"));

@@ -48,8 +48,8 @@ pub(crate) fn placed(parts: u32, voters: &[u64]) -> Vec<PartitionPlacement> {
     KeyRange::full().split_evenly(parts).into_iter().map(place).collect()
 }
 
-pub(crate) fn bucket_place() -> BucketPlace {
-    BucketPlace { bucket: "bucket".to_owned(), owner: None, prefix: Some("p".to_owned()) }
+pub(crate) fn bucket_place() -> BucketLocation {
+    BucketLocation { bucket: "bucket".to_owned(), owner: None, prefix: Some("p".to_owned()) }
 }
 
 pub(crate) fn export_request(token: Option<&str>) -> ExportRequest {
@@ -73,10 +73,11 @@ pub(crate) fn restore_source() -> RestoreSource {
         backup_arn: None,
         backup: None,
         at_ms: 1_700_000_000_000,
-        later: LaterSettings::default(),
+        later: DeferredSettings::default(),
         is_scratch: false,
         job: None,
         test: None,
+        complete_ms: None,
     }
 }
 
@@ -350,7 +351,8 @@ fn replicas_change_by_epoch() {
 #[test]
 fn nodes_come_drain_and_go() {
     let mut region = Region::with_nodes(2);
-    let (one, two) = (NodeId(1), NodeId(2));
+    let one = NodeId(1);
+    let two = NodeId(2);
     assert_eq!(region.refused(Command::DrainNode { node: NodeId(9) }), Refusal::NodeNotFound);
     region.done(Command::DrainNode { node: two });
     assert_eq!(region.refused(Command::DrainNode { node: one }), Refusal::LastNode);
@@ -364,7 +366,8 @@ fn nodes_come_drain_and_go() {
     region.done(Command::RemoveNode { node: one, replaced_by: None });
     let heir = NodeState::Removed { replaced_by: Some(two) };
     assert_eq!(region.state.nodes()[&one].state, heir);
-    let (zone, addresses) = ("a".to_owned(), addresses(1));
+    let zone = "a".to_owned();
+    let addresses = addresses(1);
     let back = Command::JoinNode { node: one, zone, addresses };
     assert_eq!(region.refused(back), Refusal::NodeRemoved);
     assert_eq!(region.refused(Command::ActivateNode { node: one }), Refusal::NodeRemoved);
@@ -482,7 +485,7 @@ pub(crate) fn check_invariants(state: &RegionState) {
         assert!(ranges[0].start.is_empty() && ranges[ranges.len() - 1].end.is_none());
         assert!(ranges.windows(2).all(|w| w[0].end.as_ref() == Some(&w[1].start)), "a gap");
         assert!(table.partitions.iter().all(|id| state.partitions[id].table == table.id));
-        assert!(table.family().all(|id| owned.insert(id)), "shared by two tables");
+        assert!(table.all_partitions().all(|id| owned.insert(id)), "shared by two tables");
         if let Some(restore) = &table.restore {
             assert!(restore.pending.iter().all(|id| table.partitions.contains(id)));
             assert_eq!(restore.pending.is_empty(), restore.done_ms.is_some());

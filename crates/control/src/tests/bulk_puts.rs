@@ -3,7 +3,7 @@
 use super::check;
 use crate::region::tests::{Region, create, placed};
 use crate::region::{
-    BULK_PUTS_MAX, BucketPlace, BulkCaller, BulkCommand, BulkInput, BulkOutput, BulkProgress,
+    BULK_PUTS_MAX, BucketLocation, BulkCaller, BulkCommand, BulkInput, BulkOutput, BulkProgress,
     BulkRequest, Command, Done, Failure, ImportCompression, ImportFormat, JobId, ObjectEnd,
     Refusal, TOKEN_KEPT_MS,
 };
@@ -14,7 +14,7 @@ fn id(at_ms: u64) -> JobId {
 }
 
 fn start(at_ms: u64, table: &str, token: Option<&str>) -> Command {
-    let place = BucketPlace { bucket: "lake".into(), owner: None, prefix: Some("in/".into()) };
+    let place = BucketLocation { bucket: "lake".into(), owner: None, prefix: Some("in/".into()) };
     let request = BulkRequest {
         token: token.map(str::to_owned),
         table_name: table.into(),

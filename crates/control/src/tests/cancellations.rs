@@ -12,13 +12,15 @@ const JOB: JobId = JobId { at_ms: 5, random: 7 };
 const BACKUP: BackupId = BackupId(1);
 const COUNTS: ImportCounts = ImportCounts { processed: 3, imported: 2, errors: 1, bytes: 9 };
 
-fn place() -> BucketPlace {
-    BucketPlace { bucket: "bucket".to_owned(), owner: None, prefix: None }
+fn place() -> BucketLocation {
+    BucketLocation { bucket: "bucket".to_owned(), owner: None, prefix: None }
 }
 
 fn backup() -> [Command; 2] {
-    let (table, backup) = ("t".to_owned(), "b".to_owned());
+    let table = "t".to_owned();
+    let backup = "b".to_owned();
     let create = BackupCommand::Create {
+        awaited_region: None,
         table,
         backup,
         items: 0,
@@ -68,7 +70,8 @@ fn filled() -> Command {
 }
 
 fn early_end(at_ms: u64) -> EarlyEnd {
-    let (region, outcome) = ("r".to_owned(), Outcome::Cancelled);
+    let region = "r".to_owned();
+    let outcome = Outcome::Cancelled;
     EarlyEnd { region, started_ms: None, at_ms, outcome, is_reversal: false }
 }
 
@@ -99,7 +102,7 @@ fn an_aborted_backup_releases_its_table_and_never_becomes_available() {
             covered_ms: 9,
         }));
     }
-    assert!(!region.state.is_held(table) && region.state.backups().next().is_none());
+    assert!(!region.state.has_backup_in_progress(table) && region.state.backups().next().is_none());
     let record = region.state.all_backups().get(&BACKUP).unwrap();
     assert!(record.awaits_late_uploads(7) && !record.awaits_late_uploads(6 + LATE_UPLOADS_MS));
     assert_eq!(region.refused(backup()[1].clone()), Refusal::Stale);
@@ -110,7 +113,8 @@ fn an_aborted_export_is_not_completed_by_its_executor() {
     let mut region = Region::with_nodes(3);
     let commands = export(region.active_table("t"));
     commands.iter().for_each(|command| _ = region.done(command.clone()));
-    let outcome = ExportOutcome::Completed { items: 1, billed_bytes: 2, last_ms: None };
+    let outcome =
+        ExportOutcome::Completed { items: 1, billed_bytes: 2, last_ms: None, complete_ms: None };
     region.done(Command::Export(ExportCommand::End { id: JOB, at_ms: 7, outcome }));
     assert_eq!(region.refused(commands[1].clone()), Refusal::Stale);
     let record = &region.state.jobs().exports[&JOB];
@@ -143,7 +147,8 @@ fn an_import_is_aborted_in_every_phase_until_its_table_is_filled() {
 
 #[test]
 fn the_progress_of_an_import_never_decreases_and_wakes_no_table() {
-    let (mut region, [begin, make, progress, _]) = (Region::with_nodes(3), import());
+    let mut region = Region::with_nodes(3);
+    let [begin, make, progress, _] = import();
     region.done(begin);
     region.done(make);
     let before = region.state.clone();
@@ -195,7 +200,8 @@ fn cancellations_match_their_samples() {
 
 #[test]
 fn aborted_copies_and_retries_match_their_samples() {
-    let (mut region, [create, abort]) = (Region::with_nodes(3), backup());
+    let mut region = Region::with_nodes(3);
+    let [create, abort] = backup();
     let vault = || "v".to_owned();
     let end = EarlyEnd { is_reversal: true, ..early_end(1) };
     let commands = [

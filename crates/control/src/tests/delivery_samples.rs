@@ -38,7 +38,8 @@ fn a_trigger_matches_its_sample_and_repeated_commands_are_refused() {
 #[test]
 fn streams_match_their_sample_and_keep_their_first_rollover() {
     let mut region = Region::with_nodes(3);
-    let (table, id) = (region.active_table("t"), region.state.applied().0 + 1);
+    let table = region.active_table("t");
+    let id = region.state.applied().0 + 1;
     let kinesis = |change| Command::Kinesis { table, change };
     let settings =
         TableSettings { stream: Setting::Set(StreamView::KeysOnly), ..Default::default() };

@@ -18,7 +18,8 @@ fn add_replica() -> global::Command {
 }
 
 fn operations() -> Vec<global::Command> {
-    let (executor, at_ms) = (Executor { node: 1, tag: 7 }, 5);
+    let executor = Executor { node: 1, tag: 7 };
+    let at_ms = 5;
     let add = |tables| {
         let nodes = [(3, ("z".to_owned(), addresses(3)))].into();
         let founder = Some(Founder { node: 3, directory: Some(9) });
@@ -28,8 +29,10 @@ fn operations() -> Vec<global::Command> {
     let update =
         |tables| OperationCommand::Update { from: executor, to: executor, work: Some(add(tables)) };
     let end = |outcome| OperationCommand::End { executor, outcome, at_ms };
-    let (target, warning) = ("b".into(), Some("behind".into()));
-    let (tables, gone) = (["t".to_owned()].into(), ["u".to_owned()].into());
+    let target = "b".into();
+    let warning = Some("behind".into());
+    let tables = ["t".to_owned()].into();
+    let gone = ["u".to_owned()].into();
     let commands = [
         begin(Work::Evacuate(Evacuate { target, keep_regional: true, warning, is_aborted: false })),
         end(Outcome::Cancelled),
@@ -54,7 +57,8 @@ fn the_formats_of_the_global_group_match_their_samples() {
     use global::{Command, Refusal};
     let mut cluster = Cluster::of(&["a", "b"], 1);
     cluster.finalize(FeatureLevel(3));
-    let (name, definition) = (|| "t".to_owned(), definition());
+    let name = || "t".to_owned();
+    let definition = definition();
     let record = Command::CreateGlobalTable {
         name: name(),
         table: TABLE,

@@ -26,14 +26,16 @@ fn start(number: u64, plan: &RestorePlan, now_ms: u64) -> Command {
 fn restore(number: u64, name: &str) -> Command {
     let mut command = create(name, placed(1, &[1, 2, 3]));
     let Command::CreateTable { restore, .. } = &mut command else { unreachable!() };
-    let (job, is_scratch) = (Some(number), name == "scratch");
+    let job = Some(number);
+    let is_scratch = name == "scratch";
     *restore = Some(Box::new(RestoreSource { job, is_scratch, ..restore_source() }));
     command
 }
 
 fn fill(region: &mut Region, name: &str) {
     let record = &region.state.tables()[name];
-    let (table, partition) = (record.id, record.partitions[0]);
+    let table = record.id;
+    let partition = record.partitions[0];
     region.done(Command::PartitionRestored { table, partition, at_ms: 8 });
     region.done(Command::TableActive { table });
 }
@@ -55,7 +57,8 @@ fn compared(compared: usize) -> RestoreJobChange {
 
 #[test]
 fn a_cancelled_rebuild_keeps_only_complete_tables_and_creates_no_more() {
-    let (mut region, plan) = (Region::with_nodes(3), plan(Rebuild, &["a", "b", "c"]));
+    let mut region = Region::with_nodes(3);
+    let plan = plan(Rebuild, &["a", "b", "c"]);
     for command in [start(1, &plan, 5), restore(1, "a"), restore(1, "b")] {
         region.done(command);
     }
@@ -84,13 +87,15 @@ fn a_restore_fails_if_its_table_is_dropped() {
 #[test]
 fn a_repeated_rebuild_keeps_its_time_and_takes_over_unreported_and_incomplete_tables() {
     for (is_reported, inherited) in [(false, vec!["a", "b"]), (true, vec!["b"])] {
-        let (mut region, plan) = (Region::with_nodes(3), plan(Rebuild, &["a", "b", "c"]));
+        let mut region = Region::with_nodes(3);
+        let plan = plan(Rebuild, &["a", "b", "c"]);
         for command in [start(1, &plan, 5), restore(1, "a"), restore(1, "b"), job(1, refuse("c"))] {
             region.done(command);
         }
         fill(&mut region, "a");
         let stuck = &region.state.tables()["b"];
-        let (table, partition) = (stuck.id, stuck.partitions[0]);
+        let table = stuck.id;
+        let partition = stuck.partitions[0];
         region.done(Command::RestoreFailed {
             table,
             partition,
@@ -136,7 +141,8 @@ fn a_rebuild_from_earlier_backups_is_no_repetition() {
 
 #[test]
 fn a_verification_counts_each_partition_once_and_deletes_its_table() {
-    let (mut region, plan) = (Region::with_nodes(3), plan(Verify, &["scratch"]));
+    let mut region = Region::with_nodes(3);
+    let plan = plan(Verify, &["scratch"]);
     region.done(start(1, &plan, 5));
     region.done(restore(1, "scratch"));
     fill(&mut region, "scratch");
@@ -156,7 +162,8 @@ fn a_verification_counts_each_partition_once_and_deletes_its_table() {
 #[test]
 fn a_verification_supersedes_one_with_the_same_table_unless_that_was_swapped_in() {
     for (is_swapped, status) in [(false, Deleting), (true, Active)] {
-        let (mut region, plan) = (Region::with_nodes(3), plan(Verify, &["scratch"]));
+        let mut region = Region::with_nodes(3);
+        let plan = plan(Verify, &["scratch"]);
         region.active_table("t");
         region.done(start(1, &plan, 5));
         region.done(restore(1, "scratch"));

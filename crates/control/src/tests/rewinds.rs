@@ -42,7 +42,8 @@ fn a_rewind_only_advances_holds_its_table_and_matches_its_samples() {
     for command in &commands {
         assert_eq!(region.done(command.clone()), region.done(command.clone()));
     }
-    let (running, table) = (region.state.clone(), region.state.tables()["t"].id);
+    let running = region.state.clone();
+    let table = region.state.tables()["t"].id;
     assert_eq!(running.rewind(ID).unwrap().progress, progress(1, 2));
     assert_eq!(Vec::from_iter(running.history_reads(table).map(|it| it.from_ms)), [100]);
     let second = start(&region, JobId { at_ms: 600, ..ID });

@@ -1,12 +1,14 @@
-//! The stored forms of feature level 4.
+//! The stored forms of succession, from feature levels 4 and 5.
 
 use super::check;
 use crate::feature_level::FeatureLevel;
 use crate::global::tests::{Cluster, REGIONS};
-use crate::global::{self, Delivered, DeliveryReport, SettingsCommand};
+use crate::global::{self, Delivered, DeliveryReport, ProgressInheritance, SettingsCommand};
 use crate::region::tests::{Region, create, placed};
-use crate::region::{Command, InsightsMode, KinesisChange, KinesisStatus, LocalChange, Swap};
-use crate::regional_settings::{MissingSetting, RegionalSettings};
+use crate::region::{
+    Command, InsightsMode, KinesisChange, KinesisStatus, LocalChange, Predecessor, Swap,
+};
+use crate::table_settings::regional_settings::{MissingSetting, RegionalSettings};
 use meridian_base::TableId;
 
 fn settings() -> RegionalSettings {
@@ -27,7 +29,8 @@ fn settings() -> RegionalSettings {
 #[test]
 fn copies_and_deliveries_match_their_samples_and_need_their_level() {
     let mut cluster = Cluster::of(&REGIONS[..2], 1);
-    let (region, table) = (cluster.state.regions[REGIONS[0]].id, TableId(1));
+    let region = cluster.state.regions[REGIONS[0]].id;
+    let table = TableId(1);
     let tables = [(table, Some(settings())), (TableId(2), None)].into();
     let delivered = Delivered {
         region: REGIONS[0].into(),
@@ -87,6 +90,7 @@ fn successors_and_backlogs_match_their_samples() {
         Command::Swap(Swap {
             names: [("t".into(), [7, 8].into()), ("u".into(), [].into())],
             at_ms: 1_000,
+            records_predecessors: false,
         }),
     ];
     commands.iter().for_each(|command| _ = region.done(command.clone()));
@@ -132,8 +136,11 @@ fn a_destination_follows_its_name_and_takes_its_backlog_along_when_it_is_disable
     region.done(Command::Swap(Swap {
         names: ["t", "u"].map(|name| (name.into(), [].into())),
         at_ms: 1_000,
+        records_predecessors: false,
     }));
-    assert!(region.state.tables().values().all(|table| table.live_kinesis().is_some()));
+    assert!(
+        region.state.tables().values().all(|table| table.enabled_kinesis_destination().is_some())
+    );
     for status in [KinesisStatus::Disabling, KinesisStatus::Disabled] {
         assert!(region.state.backlogs().contains_key(&first));
         region.done(Command::Kinesis {
@@ -142,4 +149,76 @@ fn a_destination_follows_its_name_and_takes_its_backlog_along_when_it_is_disable
         });
     }
     assert_eq!(Vec::from_iter(region.state.backlogs().keys()), [&second]);
+}
+
+#[test]
+fn the_predecessors_of_a_swap_match_their_samples() {
+    let mut region = Region::with_nodes(3);
+    let table = region.active_table("t");
+    region.active_table("u");
+    region.done(Command::Succeed {
+        command: Box::new(create("v", placed(1, &[1]))),
+        settings: Some(Box::new(settings())),
+    });
+    let swap = Command::Swap(Swap {
+        names: [("t".into(), [7, 8].into()), ("u".into(), [].into())],
+        at_ms: 1_000,
+        records_predecessors: true,
+    });
+    region.done(swap.clone());
+    let tables = region.state.tables();
+    assert_eq!(tables["t"].predecessor, Some(Predecessor { table, until_ms: 749 }));
+    assert_eq!(ProgressInheritance::of(&tables["v"]), None);
+    check(
+        "predecessor-region-commands-1",
+        include_bytes!("../../samples/predecessor-region-commands-1.bin"),
+        &[swap],
+    );
+    check(
+        "predecessor-region-state-1",
+        include_bytes!("../../samples/predecessor-region-state-1.bin"),
+        &[region.state],
+    );
+}
+
+#[test]
+fn a_table_inherits_the_progress_of_its_name_up_to_the_swap() {
+    let mut cluster = Cluster::of(&REGIONS[..2], 1);
+    cluster.finalize(FeatureLevel(4));
+    let region = cluster.state.regions[REGIONS[0]].id;
+    // Each is the record of a Kinesis destination.
+    let record = |name: &str, version_ms| Delivered {
+        region: REGIONS[0].into(),
+        table_name: name.into(),
+        version_ms: Some(version_ms),
+        backlog: 2,
+        reported_ms: 5,
+        ..Delivered::default()
+    };
+    let changes = vec![(1, None, Some(record("t", 40))), (5, None, Some(record("t", 7)))];
+    cluster.done(global::Command::Deliveries(DeliveryReport { region, changes, at_ms: 5 }));
+    let inherit = |table, name: &str, until_ms| {
+        global::Command::InheritProgress(ProgressInheritance {
+            table: TableId(table),
+            name: name.into(),
+            predecessor: Predecessor { table: TableId(1), until_ms },
+        })
+    };
+    assert_eq!(cluster.refused(inherit(2, "t", 50)), global::Refusal::NotFinalized);
+    cluster.finalize(FeatureLevel(5));
+    let commands =
+        [inherit(2, "t", 50), inherit(3, "t", 30), inherit(4, "u", 50), inherit(5, "t", 50)];
+    for command in &commands {
+        cluster.done(command.clone());
+    }
+    let progress = |table| cluster.state.delivery_progress((TableId(table), None), REGIONS[0]);
+    assert_eq!(progress(2), Some(&Delivered { backlog: 0, ..record("t", 40) }));
+    assert_eq!(progress(3).unwrap().version_ms, Some(30), "it passes the swap");
+    assert_eq!(progress(4), None, "it belongs to another name");
+    assert_eq!(progress(5), Some(&record("t", 7)), "it replaces the table's own");
+    check(
+        "predecessor-global-commands-1",
+        include_bytes!("../../samples/predecessor-global-commands-1.bin"),
+        &commands[..1],
+    );
 }

@@ -17,10 +17,10 @@ fn the_origin_of_a_copy_matches_its_sample_and_leaves_the_settings_readable() {
     assert_eq!(CopyOrigin::in_settings(sample), Some(origin));
     assert_eq!(LocalSettings::decode(sample).as_ref(), Ok(&settings));
 
-    let written = origin.added_to(settings.encode(), FeatureLevel::LATEST);
+    let written = origin.add_to_settings(settings.encode(), FeatureLevel::LATEST);
     assert_eq!(CopyOrigin::in_settings(&written), Some(origin));
     assert_eq!(LocalSettings::decode(&written).as_ref(), Ok(&settings));
-    assert_eq!(origin.added_to(settings.encode(), FeatureLevel(3)), settings.encode());
+    assert_eq!(origin.add_to_settings(settings.encode(), FeatureLevel(3)), settings.encode());
     assert_eq!(CopyOrigin::in_settings(&settings.encode()), None);
 }
 
@@ -34,7 +34,7 @@ fn a_recorded_kinesis_destination_is_disabled_and_replaces_no_other() {
     region.done(command.clone());
     let record = region.state.table_by_id(table).unwrap();
     assert_eq!(record.own.kinesis.as_ref().unwrap().status, KinesisStatus::Disabled);
-    assert!(record.live_kinesis().is_none() && record.streamless.is_empty());
+    assert!(record.enabled_kinesis_destination().is_none() && record.streamless.is_empty());
     assert_eq!(region.refused(command.clone()), Refusal::Stale);
     let sample = include_bytes!("../../samples/recorded-kinesis-command-1.bin");
     check("recorded-kinesis-command-1", sample, &[command]);

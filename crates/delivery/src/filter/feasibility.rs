@@ -2,12 +2,12 @@
 //!
 //! # Invariants
 //!
-//! - What is unknown about the stream is assumed to suit the filter, so a filter that can match is never reported.
+//! - An unknown property of the stream is assumed to satisfy the filter, so a filter that can match is never reported.
 //!
 //! Tested below. `cluster_tests/delivery/filters.rs` of `meridian-node` compares the fields with a real record.
 
 use super::Pattern;
-use super::operators::Test;
+use super::operators::Matcher;
 use meridian_control::table::{StreamView, TableDefinition};
 use meridian_model::{KeySchema, Number};
 use meridian_wire::arn::stream_arn;
@@ -30,7 +30,7 @@ const EVENTS: [(&str, &[&str]); 4] = [
 
 /// What is known about the records of a trigger.
 #[derive(Clone, Copy)]
-pub(crate) struct Records<'a> {
+pub(crate) struct RecordShape<'a> {
     table: &'a str,
     /// None in origin mode.
     region: Option<&'a str>,
@@ -51,14 +51,15 @@ enum Domain {
     Integer,
 }
 
-impl<'a> Records<'a> {
+impl<'a> RecordShape<'a> {
     pub fn of(
         table: &'a str,
         region: Option<&'a str>,
         definition: Option<&'a TableDefinition>,
     ) -> Self {
-        let (key, view) = (definition.map(|it| &it.key), definition.and_then(|it| it.stream));
-        Records { table, region, key, view, event: None }
+        let key = definition.map(|it| &it.key);
+        let view = definition.and_then(|it| it.stream);
+        RecordShape { table, region, key, view, event: None }
     }
 
     /// The error names the first filter that can match no record, and the reason.
@@ -72,9 +73,9 @@ impl<'a> Records<'a> {
 
     fn check_filter(self, pattern: &Pattern) -> Result<(), String> {
         self.check_pattern(pattern, "")?;
-        let suits =
-            |event| Records { event: Some(event), ..self }.check_pattern(pattern, "").is_ok();
-        if EVENTS.into_iter().any(suits) {
+        let can_match_event =
+            |event| RecordShape { event: Some(event), ..self }.check_pattern(pattern, "").is_ok();
+        if EVENTS.into_iter().any(can_match_event) {
             return Ok(());
         }
         Err("its conditions exclude each other, because an INSERT has no `OldImage`, a REMOVE has no \
@@ -87,7 +88,7 @@ impl<'a> Records<'a> {
         let mut types = Vec::new();
         for (name, tests) in &pattern.leaves {
             let path = format!("{prefix}{name}");
-            let allows_absence = tests.iter().any(|it| matches!(it, Test::Exists(false)));
+            let allows_absence = tests.iter().any(|it| matches!(it, Matcher::Exists(false)));
             if allows_absence && !self.always_has(&path) {
                 continue;
             }
@@ -183,28 +184,28 @@ impl<'a> Records<'a> {
 }
 
 impl Domain {
-    fn can_pass(&self, test: &Test) -> bool {
+    fn can_pass(&self, test: &Matcher) -> bool {
         match (self, test) {
-            (Domain::OneOf(values), _) => values.iter().any(|it| test.holds(it)),
-            (_, Test::Exists(exists)) => *exists,
-            (_, Test::AnythingBut(_)) => true,
-            (Domain::Integer, Test::Equals(value)) => value.is_number(),
-            (Domain::Integer, Test::Numeric(bounds)) => {
+            (Domain::OneOf(values), _) => values.iter().any(|it| test.matches_value(it)),
+            (_, Matcher::Exists(exists)) => *exists,
+            (_, Matcher::AnythingBut(_)) => true,
+            (Domain::Integer, Matcher::Equals(value)) => value.is_number(),
+            (Domain::Integer, Matcher::Numeric(bounds)) => {
                 // The lowest integer of a range is 0, or is next to a bound.
                 let near = bounds.iter().flat_map(|(_, it)| [it.floor(), it.floor() + 1.0]);
-                near.chain([0.0]).any(|it| it >= 0.0 && test.holds(&it.into()))
+                near.chain([0.0]).any(|it| it >= 0.0 && test.matches_value(&it.into()))
             }
-            (Domain::Integer, _) | (_, Test::Numeric(_)) => false,
-            (Domain::Decimal, Test::Equals(value)) => value
+            (Domain::Integer, _) | (_, Matcher::Numeric(_)) => false,
+            (Domain::Decimal, Matcher::Equals(value)) => value
                 .as_str()
                 .is_some_and(|text| Number::parse(text).is_ok_and(|it| it.to_string() == text)),
-            (Domain::Text(start), Test::Equals(value)) => {
+            (Domain::Text(start), Matcher::Equals(value)) => {
                 value.as_str().is_some_and(|it| it.starts_with(start))
             }
-            (Domain::Text(start), Test::Prefix(prefix)) => {
+            (Domain::Text(start), Matcher::Prefix(prefix)) => {
                 start.starts_with(prefix) || prefix.starts_with(start)
             }
-            (_, Test::Prefix(_) | Test::Suffix(_) | Test::IgnoringCase(_)) => true,
+            (_, Matcher::Prefix(_) | Matcher::Suffix(_) | Matcher::IgnoringCase(_)) => true,
         }
     }
 
@@ -229,8 +230,8 @@ mod tests {
 
     fn check(view: StreamView, filter: &str) -> Result<(), String> {
         let key = KeySchema::simple("pk", KeyKind::S);
-        let unknown = Records::of("t", Some("east"), None);
-        Records { key: Some(&key), view: Some(view), ..unknown }.check(&[filter.to_owned()])
+        let unknown = RecordShape::of("t", Some("east"), None);
+        RecordShape { key: Some(&key), view: Some(view), ..unknown }.check(&[filter.to_owned()])
     }
 
     #[test]
@@ -251,7 +252,7 @@ mod tests {
         }
         let filter =
             r#"{"awsRegion":["west"],"dynamodb.Keys.id.N":["1"],"dynamodb.OldImage.a.S":["x"]}"#;
-        assert_eq!(Records::of("t", None, None).check(&[filter.to_owned()]), Ok(()));
+        assert_eq!(RecordShape::of("t", None, None).check(&[filter.to_owned()]), Ok(()));
     }
 
     #[test]

@@ -9,13 +9,13 @@
 use serde_json::{Map, Value};
 use std::cmp::Ordering;
 
-pub(super) enum Test {
+pub(super) enum Matcher {
     Equals(Value),
     Prefix(String),
     Suffix(String),
     /// Applies a test to the text in lower case.
-    IgnoringCase(Box<Test>),
-    AnythingBut(Vec<Test>),
+    IgnoringCase(Box<Matcher>),
+    AnythingBut(Vec<Matcher>),
     Numeric(Vec<(Comparison, f64)>),
     Exists(bool),
 }
@@ -31,72 +31,72 @@ fn only_member(object: &Map<String, Value>) -> Option<(&str, &Value)> {
     object.iter().next().filter(|_| object.len() == 1).map(|(name, value)| (name.as_str(), value))
 }
 
-impl Test {
-    pub fn all_of(list: &[Value]) -> Result<Vec<Test>, String> {
-        list.iter().map(Test::of).collect()
+impl Matcher {
+    pub fn all_of(list: &[Value]) -> Result<Vec<Matcher>, String> {
+        list.iter().map(Matcher::of).collect()
     }
 
-    fn of(value: &Value) -> Result<Test, String> {
+    fn of(value: &Value) -> Result<Matcher, String> {
         let test = match value {
             Value::Object(object) => {
-                only_member(object).and_then(|(name, it)| Test::operator(name, it))
+                only_member(object).and_then(|(name, it)| Matcher::operator(name, it))
             }
             Value::Array(_) => None,
-            literal => Some(Test::Equals(literal.clone())),
+            literal => Some(Matcher::Equals(literal.clone())),
         };
         test.ok_or_else(|| {
             format!("{value} is not a literal or a valid prefix, suffix, equals-ignore-case, anything-but, numeric or exists")
         })
     }
 
-    fn operator(name: &str, operand: &Value) -> Option<Test> {
+    fn operator(name: &str, operand: &Value) -> Option<Matcher> {
         Some(match (name, operand) {
-            ("prefix", Value::String(text)) => Test::Prefix(text.clone()),
-            ("suffix", Value::String(text)) => Test::Suffix(text.clone()),
+            ("prefix", Value::String(text)) => Matcher::Prefix(text.clone()),
+            ("suffix", Value::String(text)) => Matcher::Suffix(text.clone()),
             ("prefix" | "suffix", Value::Object(inner)) => {
                 let (_, text) =
                     only_member(inner).filter(|(name, _)| *name == "equals-ignore-case")?;
-                Test::IgnoringCase(Box::new(Test::operator(
+                Matcher::IgnoringCase(Box::new(Matcher::operator(
                     name,
                     &text.as_str()?.to_lowercase().into(),
                 )?))
             }
             ("equals-ignore-case", Value::String(text)) => {
-                Test::IgnoringCase(Box::new(Test::Equals(text.to_lowercase().into())))
+                Matcher::IgnoringCase(Box::new(Matcher::Equals(text.to_lowercase().into())))
             }
-            ("exists", Value::Bool(exists)) => Test::Exists(*exists),
+            ("exists", Value::Bool(exists)) => Matcher::Exists(*exists),
             ("anything-but", Value::Object(inner)) => {
                 let (name, operands) = only_member(inner).filter(|(name, _)| *name != "exists")?;
-                Test::AnythingBut(
+                Matcher::AnythingBut(
                     elements(operands)
                         .iter()
-                        .map(|it| Test::operator(name, it))
+                        .map(|it| Matcher::operator(name, it))
                         .collect::<Option<_>>()?,
                 )
             }
-            ("anything-but", _) => Test::AnythingBut(Test::all_of(elements(operand)).ok()?),
+            ("anything-but", _) => Matcher::AnythingBut(Matcher::all_of(elements(operand)).ok()?),
             ("numeric", Value::Array(list)) if matches!(list.len(), 2 | 4) => {
-                Test::Numeric(list.chunks(2).map(bound).collect::<Option<_>>()?)
+                Matcher::Numeric(list.chunks(2).map(bound).collect::<Option<_>>()?)
             }
             _ => return None,
         })
     }
 
-    pub fn holds(&self, leaf: &Value) -> bool {
+    pub fn matches_value(&self, leaf: &Value) -> bool {
         match self {
-            Test::Equals(value) => {
+            Matcher::Equals(value) => {
                 value == leaf || value.is_number() && value.as_f64() == leaf.as_f64()
             }
-            Test::Prefix(start) => leaf.as_str().is_some_and(|it| it.starts_with(start)),
-            Test::Suffix(end) => leaf.as_str().is_some_and(|it| it.ends_with(end)),
-            Test::IgnoringCase(test) => {
-                leaf.as_str().is_some_and(|it| test.holds(&it.to_lowercase().into()))
+            Matcher::Prefix(start) => leaf.as_str().is_some_and(|it| it.starts_with(start)),
+            Matcher::Suffix(end) => leaf.as_str().is_some_and(|it| it.ends_with(end)),
+            Matcher::IgnoringCase(test) => {
+                leaf.as_str().is_some_and(|it| test.matches_value(&it.to_lowercase().into()))
             }
-            Test::AnythingBut(tests) => !tests.iter().any(|test| test.holds(leaf)),
-            Test::Numeric(bounds) => leaf
+            Matcher::AnythingBut(tests) => !tests.iter().any(|test| test.matches_value(leaf)),
+            Matcher::Numeric(bounds) => leaf
                 .as_f64()
                 .is_some_and(|it| bounds.iter().all(|(holds, bound)| holds(it.total_cmp(bound)))),
-            Test::Exists(exists) => *exists,
+            Matcher::Exists(exists) => *exists,
         }
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! Tested by `cluster_tests/delivery` of `meridian-node`.
 
-use super::{Resume, Worker};
+use super::{NextStep, Worker};
 use crate::batch::Entry;
 use crate::lambda::Condition;
 use meridian_base::Position;
@@ -16,10 +16,11 @@ use meridian_partition::ReadLimits;
 use std::sync::Arc;
 
 /// Records go to the failure destination at this age, before the stream trims them.
-const RESCUE_AGE_MS: u64 = STREAM_KEPT_MS - 30 * 60 * 1000;
-/// A call that is still in progress when its records reach this age is cancelled, so that they can be rescued.
+const FAILURE_DESTINATION_AGE_MS: u64 = STREAM_KEPT_MS - 30 * 60 * 1000;
+/// A call is cancelled when its records reach this age, so that they can still go to the failure destination.
 const CANCEL_AGE_MS: u64 = STREAM_KEPT_MS - 10 * 60 * 1000;
-/// With its escapes, a failure record then stays below the 1 MiB that HTTP proxies commonly allow.
+/// The limit on the entries of a failure record. Even after escaping, the record then stays below the 1 MiB that HTTP
+/// proxies commonly allow.
 const FAILURE_BYTES_MAX: usize = 500_000;
 const WARNING_INTERVAL_MS: u64 = 60_000;
 
@@ -28,7 +29,7 @@ impl Worker {
         self.delivery.node.options.clock.now_ms().saturating_sub(commit_ms)
     }
 
-    fn is_older(&self, commit_ms: u64, age_ms: u64) -> bool {
+    fn is_older_than(&self, commit_ms: u64, age_ms: u64) -> bool {
         self.age_ms(commit_ms) > age_ms && !self.delivery.node.clock.is_wrong()
     }
 
@@ -37,21 +38,22 @@ impl Worker {
     }
 
     fn is_expired(&self, commit_ms: u64) -> bool {
-        let rescue_ms = self.has_failure_destination().then_some(RESCUE_AGE_MS);
-        let mut limits = self.subscription.settings.record_age_ms_max.into_iter().chain(rescue_ms);
-        limits.any(|age_ms| self.is_older(commit_ms, age_ms))
+        let failure_age_ms = self.has_failure_destination().then_some(FAILURE_DESTINATION_AGE_MS);
+        let mut limits =
+            self.subscription.settings.record_age_ms_max.into_iter().chain(failure_age_ms);
+        limits.any(|age_ms| self.is_older_than(commit_ms, age_ms))
     }
 
-    pub(super) fn expired<'a>(&self, entries: &'a [Entry]) -> &'a [Entry] {
+    pub(super) fn expired_entries<'a>(&self, entries: &'a [Entry]) -> &'a [Entry] {
         &entries[..entries.partition_point(|it| self.is_expired(it.commit_ms))]
     }
 
-    pub(super) fn must_rescue(&self, commit_ms: u64) -> bool {
-        self.has_failure_destination() && self.is_older(commit_ms, CANCEL_AGE_MS)
+    pub(super) fn must_cancel_call(&self, commit_ms: u64) -> bool {
+        self.has_failure_destination() && self.is_older_than(commit_ms, CANCEL_AGE_MS)
     }
 
     /// Why the next change goes to the failure destination, if it does.
-    pub(super) fn diversion(&self) -> Result<Option<Condition>, String> {
+    pub(super) fn failure_condition(&self) -> Result<Option<Condition>, String> {
         if !self.has_failure_destination() {
             return Ok(None);
         }
@@ -59,39 +61,47 @@ impl Worker {
             return Ok(Some(Condition::RetriesExhausted));
         }
         let limits = ReadLimits { records: 1, bytes: 0 };
-        let next = self.hosted.local_changes(self.checkpoint.position, limits)?.records.pop();
+        let next = self
+            .hosted
+            .local_changes(self.checkpoint.position, limits)
+            .map_err(|error| error.to_string())?
+            .records
+            .pop();
         Ok(next.filter(|it| self.is_expired(it.commit_ms)).map(|_| Condition::AgeExceeded))
     }
 
-    /// Discards the first entries of the next batch, or leaves them to the next step's [`Worker::divert`].
-    pub(super) fn give_up(&mut self, entries: &[Entry], condition: Condition) -> Resume {
+    /// Discards the first entries of the next batch, or leaves them to the next step's [`Worker::divert_to_failure_destination`].
+    pub(super) fn give_up(&mut self, entries: &[Entry], condition: Condition) -> NextStep {
         if !self.has_failure_destination() {
             self.discard_entries(entries, condition);
         } else if condition == Condition::RetriesExhausted {
             self.retries.is_exhausted = true;
         }
-        Resume::Now
+        NextStep::Now
     }
 
     /// Returns `None` if the next change does not go to the failure destination.
-    pub(super) async fn divert(&mut self) -> Result<Option<Resume>, String> {
-        let Some(condition) = self.diversion()? else { return Ok(None) };
-        self.send_failure_record(condition).await.map(|()| Some(Resume::Now))
+    pub(super) async fn divert_to_failure_destination(
+        &mut self,
+    ) -> Result<Option<NextStep>, String> {
+        let Some(condition) = self.failure_condition()? else { return Ok(None) };
+        self.send_failure_record(condition).await.map(|()| Some(NextStep::Now))
     }
 
     /// Sends and discards as many records as fit into one failure record.
     async fn send_failure_record(&mut self, condition: Condition) -> Result<(), String> {
-        let (delivery, subscription) = (Arc::clone(&self.delivery), Arc::clone(&self.subscription));
+        let delivery = Arc::clone(&self.delivery);
+        let subscription = Arc::clone(&self.subscription);
         let Some(name) = &subscription.settings.failure_destination else { return Ok(()) };
         // Retries continue until the failure destination has accepted the records.
         let destination = delivery.handler(name).inspect_err(|_| self.resume_retries())?;
-        let Some(permit) = self.permit((name, destination), || false).await else { return Ok(()) };
+        let Some(permit) = self.permit(name, destination, || false).await else { return Ok(()) };
         let Some(batch) = self.read_batch(&permit).await? else { return Ok(()) };
         let entries = match condition {
             Condition::RetriesExhausted => &batch.entries[..],
-            Condition::AgeExceeded => self.expired(&batch.entries),
+            Condition::AgeExceeded => self.expired_entries(&batch.entries),
         };
-        let (entries, rest) = entries.split_at(fitting(entries));
+        let (entries, rest) = entries.split_at(fitting_count(entries));
         let attempts = self.retries.attempts;
         if let Some(record) =
             self.event(entries).failure_record(&delivery.node, condition, attempts)
@@ -99,7 +109,9 @@ impl Worker {
             let call = destination.endpoint.call(None, record.into());
             let is_replaced =
                 || self.updates.borrow().settings.failure_destination.as_ref() != Some(name);
-            let Some(sent) = self.attend(call, is_replaced).await else { return Ok(()) };
+            let Some(sent) = self.await_with_checkpoints(call, is_replaced).await else {
+                return Ok(());
+            };
             sent.inspect_err(|_| self.resume_retries())
                 .map_err(|error| format!("failure destination {name}: {error}"))?;
         }
@@ -111,7 +123,8 @@ impl Worker {
     }
 
     fn resume_retries(&mut self) {
-        (self.retries.is_exhausted, self.has_call_failed) = (false, true);
+        self.retries.is_exhausted = false;
+        self.has_call_failed = true;
     }
 
     fn discard_entries(&mut self, entries: &[Entry], condition: Condition) {
@@ -127,7 +140,8 @@ impl Worker {
         let before_ms = std::mem::replace(&mut self.checkpoint.discarded_ms, now_ms);
         self.checkpoint.discarded += records;
         if before_ms / WARNING_INTERVAL_MS != now_ms / WARNING_INTERVAL_MS {
-            let (trigger, table) = (&self.subscription.name, &self.subscription.table);
+            let trigger = &self.subscription.name;
+            let table = &self.subscription.table;
             tracing::warn!(
                 trigger,
                 table,
@@ -142,7 +156,7 @@ impl Worker {
 }
 
 /// How many entries fit into one failure record. The first always does.
-fn fitting(entries: &[Entry]) -> usize {
+fn fitting_count(entries: &[Entry]) -> usize {
     let mut bytes = 0;
     let fitting = entries.iter().take_while(|entry| {
         bytes += entry.json.as_ref().map_or(0, Vec::len);

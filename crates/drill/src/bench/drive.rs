@@ -6,9 +6,9 @@
 //!
 //! # Invariants
 //!
-//! - At most one request is under way on a connection; a connection with an error is replaced.
+//! - A connection has at most one request in flight, and is replaced after an I/O error.
 //!
-//! Tested by `bench/tests.rs`.
+//! Tested below, and by `bench/tests.rs`.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -24,30 +24,30 @@ use tokio::net::TcpStream;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use meridian_client::dynamo::Signer;
+use meridian_client::dynamo::{Signer, error_code};
 
 use super::request::{Parsed, Sender, Template, parse};
-use super::{BenchArgs, Measured, Operation, intended_rate, table_name};
+use super::{BenchArgs, Measurements, Operation, intended_rate, table_name};
 
-/// Longest latency that is told apart, in microseconds.
+/// The highest latency that the histogram distinguishes, in microseconds.
 const LATENCY_US_MAX: u64 = 60_000_000;
 /// Significant digits of a latency.
 const LATENCY_DIGITS: u8 = 3;
-/// How long answers are waited for after the end.
-const LAST_ANSWERS: Duration = Duration::from_secs(5);
+/// How long the benchmark waits for outstanding responses after its end.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Backoff between connection attempts.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
-/// First size of a receive buffer, in bytes; it grows with the answers.
+/// The initial size of a receive buffer, which grows with the responses.
 const BUFFER_BYTES: usize = 16 * 1024;
 /// The error codes of a request that was refused because of load.
-const THROTTLING: [&str; 2] = ["#ThrottlingException", "#ProvisionedThroughputExceededException"];
+const THROTTLING: [&str; 2] = ["ThrottlingException", "ProvisionedThroughputExceededException"];
 
-type Shared = Rc<RefCell<Measured>>;
+type Shared = Rc<RefCell<Measurements>>;
 
-/// Runs all clients to the end on the calling thread.
-pub(super) fn run(args: &BenchArgs) -> anyhow::Result<Measured> {
+/// Runs all clients on the calling thread until the benchmark ends.
+pub(super) fn run(args: &BenchArgs) -> anyhow::Result<Measurements> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let measured = Measured {
+    let measured = Measurements {
         latencies: Histogram::new_with_bounds(1, LATENCY_US_MAX, LATENCY_DIGITS)?,
         errors: 0,
         throttled: 0,
@@ -63,10 +63,10 @@ pub(super) fn run(args: &BenchArgs) -> anyhow::Result<Measured> {
         local.spawn_local(client.run(Schedule::new(args, began, number)));
     }
     runtime.block_on(async {
-        // Clients end by themselves; only those that wait for an answer are cut off.
-        let _ = tokio::time::timeout(args.duration + LAST_ANSWERS, local).await;
+        // The clients stop by themselves. The timeout cancels those that still wait for a response.
+        let _ = tokio::time::timeout(args.duration + DRAIN_TIMEOUT, local).await;
     });
-    let mut measured = shared.replace(Measured {
+    let mut measured = shared.replace(Measurements {
         latencies: Histogram::new(LATENCY_DIGITS)?,
         errors: 0,
         throttled: 0,
@@ -75,6 +75,19 @@ pub(super) fn run(args: &BenchArgs) -> anyhow::Result<Measured> {
     });
     measured.span = measured.span.max(Duration::from_millis(1));
     Ok(measured)
+}
+
+/// A failed request.
+struct RequestError {
+    /// The whole response, or the reason why there was none.
+    message: String,
+    is_throttled: bool,
+}
+
+impl RequestError {
+    fn transport(error: impl ToString) -> RequestError {
+        RequestError { message: error.to_string(), is_throttled: false }
+    }
 }
 
 /// When a client begins its requests.
@@ -118,7 +131,7 @@ impl BenchClient {
     fn new(args: &BenchArgs, authority: &str, shared: Shared) -> BenchClient {
         let table = table_name(args);
         let host = http::address(authority).to_owned();
-        let sender = Sender { host, signer: Signer::of_environment() };
+        let sender = Sender { host, signer: Signer::from_environment() };
         let put = || Template::put(&sender, &table, args.item_bytes);
         let get = || Template::get(&sender, &table, !args.eventual);
         let templates = match args.op {
@@ -147,7 +160,7 @@ impl BenchClient {
                 sleep_until(intended).await;
             }
             let outcome = self.call(&mut connection, &mut buffer, call).await;
-            self.note(intended, outcome);
+            self.record(intended, outcome);
             if connection.is_none() {
                 sleep(RECONNECT_BACKOFF).await;
             }
@@ -155,7 +168,7 @@ impl BenchClient {
         }
     }
 
-    fn note(&self, intended: Instant, outcome: Result<(), String>) {
+    fn record(&self, intended: Instant, outcome: Result<(), RequestError>) {
         let now = Instant::now();
         let mut shared = self.shared.borrow_mut();
         shared.span = shared.span.max(now - self.began);
@@ -166,45 +179,77 @@ impl BenchClient {
             }
             Err(error) => {
                 shared.errors += 1;
-                shared.throttled += u64::from(THROTTLING.iter().any(|code| error.contains(code)));
-                shared.first_error.get_or_insert(error);
+                shared.throttled += u64::from(error.is_throttled);
+                shared.first_error.get_or_insert(error.message);
             }
         }
     }
 
-    /// One request and its answer. After an error the connection is gone unless it is still good.
+    /// Sends one request and reads its response. After an I/O or parse error, the connection is dropped.
     async fn call(
         &mut self,
-        kept: &mut Option<MaybeTls<TcpStream>>,
+        idle_connection: &mut Option<MaybeTls<TcpStream>>,
         buffer: &mut Vec<u8>,
         call: u32,
-    ) -> Result<(), String> {
-        let mut connection = match kept.take() {
+    ) -> Result<(), RequestError> {
+        let mut connection = match idle_connection.take() {
             Some(connection) => connection,
-            None => {
-                http::connect(&self.authority, None).await.map_err(|error| error.to_string())?
-            }
+            None => http::connect(&self.authority, None).await.map_err(RequestError::transport)?,
         };
         let key = self.random.random_range(0..self.keys);
-        let turn = usize::try_from(call).unwrap_or(0) % self.templates.len();
-        let request = self.templates[turn].with_key(key, self.random.random());
-        connection.write_all(request).await.map_err(|error| error.to_string())?;
-        connection.flush().await.map_err(|error| error.to_string())?;
+        let index = usize::try_from(call).unwrap_or(0) % self.templates.len();
+        let request = self.templates[index].with_key(key, self.random.random());
+        connection.write_all(request).await.map_err(RequestError::transport)?;
+        connection.flush().await.map_err(RequestError::transport)?;
         buffer.clear();
         let status = loop {
-            let count = connection.read_buf(buffer).await.map_err(|error| error.to_string())?;
+            let count = connection.read_buf(buffer).await.map_err(RequestError::transport)?;
             if count == 0 {
-                return Err("the connection was closed".to_owned());
+                return Err(RequestError::transport("the connection was closed"));
             }
             match parse(buffer) {
                 Parsed::Head { status, bytes } if buffer.len() >= bytes => break status,
-                Parsed::Head { .. } | Parsed::More => {}
-                Parsed::Bad => {
-                    return Err("the response is not HTTP with a Content-Length".to_owned());
+                Parsed::Head { .. } | Parsed::Incomplete => {}
+                Parsed::Invalid => {
+                    return Err(RequestError::transport(
+                        "the response is not HTTP with a Content-Length",
+                    ));
                 }
             }
         };
-        *kept = Some(connection);
-        if status == 200 { Ok(()) } else { Err(String::from_utf8_lossy(buffer).into_owned()) }
+        *idle_connection = Some(connection);
+        if status == 200 {
+            return Ok(());
+        }
+        let message = String::from_utf8_lossy(buffer).into_owned();
+        Err(RequestError { is_throttled: is_throttled(&message), message })
+    }
+}
+
+/// Whether the error code in the body of a whole HTTP response is one of [`THROTTLING`].
+fn is_throttled(response: &str) -> bool {
+    let Some((_, body)) = response.split_once("\r\n\r\n") else { return false };
+    let Ok(body) = serde_json::from_str::<serde_json::Value>(body) else { return false };
+    error_code(&body).is_some_and(|code| THROTTLING.contains(&code))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_throttled;
+
+    #[test]
+    fn only_the_error_code_marks_a_response_as_throttled() {
+        for (body, expected) in [
+            (r#"{"__type":"com.x#ThrottlingException"}"#, true),
+            (r#"{"__type":"com.x#ProvisionedThroughputExceededException"}"#, true),
+            (r#"{"__type":"ThrottlingException"}"#, true),
+            (r#"{"__type":"x#ValidationException","message":"x#ThrottlingException"}"#, false),
+            ("x#ThrottlingException", false),
+            ("", false),
+        ] {
+            let length = body.len();
+            let response = format!("HTTP/1.1 400 Bad\r\ncontent-length: {length}\r\n\r\n{body}");
+            assert_eq!(is_throttled(&response), expected, "{body}");
+        }
     }
 }

@@ -1,12 +1,12 @@
 //! `meridian bench`: load on one endpoint, and the percentiles of its latency.
 //!
-//! The client shares its machine with the server, so it is made to cost little: one thread, one kept
-//! connection a client, requests built once and patched in place.
+//! The load generator shares its machine with the server, so it uses little CPU time: it has one thread and one
+//! persistent connection per client, and builds each request once and then patches it in place.
 //!
 //! # Invariants
 //!
 //! - The open loop counts latency from the intended start, so a stall is not hidden.
-//! - An error is counted, never repeated.
+//! - A failed request is counted and never retried.
 //!
 //! Tested by `bench/tests.rs` against a scripted endpoint.
 
@@ -24,18 +24,19 @@ use clap::{Args, ValueEnum};
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-use crate::cli::args::{Output, Shell, rate};
-use crate::cli::durations::span;
+use crate::cli::args::{GlobalOptions, Output, rate};
+use crate::cli::durations::parse_duration;
+use crate::outln;
 use crate::workload::table::create_table;
 use meridian_client::dynamo::{self, Client, Outcome};
 
 /// Items of one BatchWriteItem; DynamoDB's limit.
 const BATCH_ITEMS_MAX: u32 = 25;
-/// Batches under way at once while the table is filled.
+/// Concurrent batches while the table is filled.
 const BATCHES_PARALLEL: usize = 8;
 /// Items under one partition key of the table for queries.
 const QUERY_ITEMS: u32 = 10;
-/// Requests a second of the open loop when none is given.
+/// The default rate of the open loop, in requests per second.
 const RATE_DEFAULT: f64 = 1000.0;
 
 /// The operation to benchmark.
@@ -73,7 +74,7 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 100)]
     pub item_bytes: usize,
     /// Duration of the benchmark.
-    #[arg(long, default_value = "10s", value_parser = span)]
+    #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub duration: Duration,
     /// Number of distinct partition keys.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=99_999_999))]
@@ -86,34 +87,34 @@ pub struct BenchArgs {
     pub table: String,
 }
 
-/// What was measured.
-pub(crate) struct Measured {
-    /// Latencies of answered requests, in microseconds.
+/// The results of a benchmark.
+pub(crate) struct Measurements {
+    /// The latencies of successful requests, in microseconds.
     pub(crate) latencies: Histogram<u64>,
-    /// Requests that were not answered with success.
+    /// The number of failed requests.
     pub(crate) errors: u64,
-    /// Those of the errors that are throttling.
+    /// The number of failed requests that were throttled.
     pub(crate) throttled: u64,
-    /// The first error, for people.
+    /// The text of the first error.
     pub(crate) first_error: Option<String>,
-    /// From the first request to the last answer.
+    /// The time from the first request to the last response.
     pub(crate) span: Duration,
 }
 
-/// Runs the load and prints what it measured; success if anything was answered.
-pub async fn run(args: BenchArgs, shell: Shell) -> anyhow::Result<ExitCode> {
+/// Runs the benchmark and prints its results. The exit status is 0 if any request succeeded.
+pub async fn run(args: BenchArgs, globals: GlobalOptions) -> anyhow::Result<ExitCode> {
     prepare(&args).await?;
     let (send, receive) = tokio::sync::oneshot::channel();
     let plan = args.clone();
-    // A thread of its own: nothing else of this process runs on it.
+    // The clients get a dedicated thread, so that no other task of this process delays them.
     std::thread::Builder::new().name("bench".to_owned()).spawn(move || {
         // The receiver is gone only if the process is exiting.
         let _ = send.send(drive::run(&plan));
     })?;
     let measured = receive.await.context("the load ended without a result")??;
     let served = measured.latencies.len();
-    match shell.output {
-        Output::Json => println!("{}", json_of(&args, &measured)),
+    match globals.output {
+        Output::Json => outln!("{}", json_of(&args, &measured)),
         Output::Text => print(&args, &measured),
     }
     Ok(if served > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -139,15 +140,15 @@ fn op_name(args: &BenchArgs) -> &'static str {
 const PERCENTILES: [(&str, f64); 5] =
     [("p50", 50.0), ("p90", 90.0), ("p99", 99.0), ("p99.9", 99.9), ("max", 100.0)];
 
-fn latency_ms(measured: &Measured, percent: f64) -> f64 {
+fn latency_ms(measured: &Measurements, percent: f64) -> f64 {
     measured.latencies.value_at_percentile(percent) as f64 / 1000.0
 }
 
-fn throughput(measured: &Measured) -> f64 {
+fn throughput(measured: &Measurements) -> f64 {
     measured.latencies.len() as f64 / measured.span.as_secs_f64().max(1e-9)
 }
 
-fn json_of(args: &BenchArgs, measured: &Measured) -> Value {
+fn json_of(args: &BenchArgs, measured: &Measurements) -> Value {
     let latency: serde_json::Map<String, Value> = PERCENTILES
         .into_iter()
         .map(|(name, percent)| (name.to_owned(), json!(latency_ms(measured, percent))))
@@ -168,8 +169,8 @@ fn json_of(args: &BenchArgs, measured: &Measured) -> Value {
     })
 }
 
-fn print(args: &BenchArgs, measured: &Measured) {
-    println!(
+fn print(args: &BenchArgs, measured: &Measurements) {
+    outln!(
         "{}, {} loop, {} clients, {}-byte values: {} answered in {:.1} s, {} errors, {} of them throttling",
         op_name(args),
         mode(args),
@@ -180,13 +181,13 @@ fn print(args: &BenchArgs, measured: &Measured) {
         measured.errors,
         measured.throttled
     );
-    println!("{:.0} a second", throughput(measured));
+    outln!("{:.0} a second", throughput(measured));
     let latency = PERCENTILES
         .map(|(name, percent)| format!("{name} {:.2} ms", latency_ms(measured, percent)))
         .join("  ");
-    println!("{latency}");
+    outln!("{latency}");
     if let Some(error) = &measured.first_error {
-        println!("first error: {error}");
+        outln!("first error: {error}");
     }
 }
 
@@ -198,7 +199,7 @@ pub(crate) fn table_name(args: &BenchArgs) -> String {
     }
 }
 
-/// Makes the table, and fills it where the operation reads.
+/// Creates the table, and fills it if the benchmark reads.
 async fn prepare(args: &BenchArgs) -> anyhow::Result<()> {
     let client = Arc::new(Client::with_timeout(&args.endpoint, Duration::from_secs(10))?);
     let sorted = args.op == Operation::Query;
@@ -222,16 +223,17 @@ async fn prepare(args: &BenchArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Writes every key that the load may read, unless the last one is there with the same size.
+/// Writes every key that the benchmark may read, unless the last item already exists with the requested size.
 async fn fill(args: &BenchArgs, client: &Arc<Client>, per_key: u32) -> anyhow::Result<()> {
     let item = |number: u32| {
-        let (key, place) = (number / per_key, number % per_key);
+        let key = number / per_key;
+        let sort_key = number % per_key;
         let mut item = json!({
             "pk": { "S": request::key(key) },
             "v": { "S": "x".repeat(args.item_bytes) },
         });
         if per_key > 1 {
-            item["sk"] = json!({ "N": place.to_string() });
+            item["sk"] = json!({ "N": sort_key.to_string() });
         }
         item
     };
@@ -243,8 +245,8 @@ async fn fill(args: &BenchArgs, client: &Arc<Client>, per_key: u32) -> anyhow::R
         fields.remove("v");
     }
     get["Key"] = last;
-    if let Outcome::Ok(answer) = client.call(dynamo::Operation::GetItem, &get).await
-        && answer["Item"]["v"] == item(total - 1)["v"]
+    if let Outcome::Ok(response) = client.call(dynamo::Operation::GetItem, &get).await
+        && response["Item"]["v"] == item(total - 1)["v"]
     {
         return Ok(());
     }
@@ -269,10 +271,10 @@ async fn fill(args: &BenchArgs, client: &Arc<Client>, per_key: u32) -> anyhow::R
 
 async fn write_batch(client: Arc<Client>, mut items: Value) -> anyhow::Result<()> {
     for _ in 0..50 {
-        let answer = client
-            .must(dynamo::Operation::BatchWriteItem, &json!({ "RequestItems": items }))
+        let response = client
+            .call_checked(dynamo::Operation::BatchWriteItem, &json!({ "RequestItems": items }))
             .await?;
-        match answer.get("UnprocessedItems") {
+        match response.get("UnprocessedItems") {
             Some(Value::Object(rest)) if !rest.is_empty() => items = Value::Object(rest.clone()),
             Some(_) | None => return Ok(()),
         }

@@ -15,20 +15,20 @@ use meridian_client::dynamo::{Operation, Signer, operation_headers, signature_he
 
 /// Digits of a key's number.
 const DIGITS: usize = 8;
-/// Between the lines of a request's head and its body.
+/// Separates a request's headers from its body.
 const HEAD_END: &str = "\r\n";
-/// Longest head of an answer.
+/// The maximum size of a response's status line and headers.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
-/// The partition key of that number.
+/// Returns the partition key with the given number.
 pub(crate) fn key(number: u32) -> String {
     format!("k{number:0DIGITS$}")
 }
 
-/// A stamp before it is set: another one in each item, as putting what is there already writes nothing.
-const STAMP: &str = "0123456789012345";
+/// The placeholder for a random value in each item. Without that value, a put of an unchanged item would write nothing.
+const NONCE: &str = "0123456789012345";
 
-/// Whom requests are for, and who signs them.
+/// The destination of the requests, and their signer.
 #[derive(Debug, Clone)]
 pub(crate) struct Sender {
     /// `host:port`.
@@ -37,8 +37,8 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    /// The lines of the head that say who sent a request; always of the same length.
-    fn proof(&self, operation: Operation, body: &[u8]) -> String {
+    /// Returns the signature headers of a request, whose length is constant.
+    fn signature(&self, operation: Operation, body: &[u8]) -> String {
         let headers = signature_headers(self.signer.as_ref(), &self.host, operation, body);
         headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect()
     }
@@ -50,18 +50,18 @@ pub(crate) struct Template {
     bytes: Vec<u8>,
     sender: Sender,
     operation: Operation,
-    /// Where the lines of [`Sender::proof`] are.
-    proof: Range<usize>,
-    digits_at: usize,
-    /// Where the stamp of an item is; none where nothing is put.
-    stamp_at: Option<usize>,
+    /// The position of the signature headers in `bytes`.
+    signature: Range<usize>,
+    key_offset: usize,
+    /// The position of the item's random value in `bytes`. Only a put has one.
+    nonce_offset: Option<usize>,
 }
 
 impl Template {
-    /// PutItem of one item with a value of so many bytes.
+    /// A PutItem request whose item has a value of `item_bytes` bytes.
     pub(crate) fn put(sender: &Sender, table: &str, item_bytes: usize) -> Template {
         let value = "x".repeat(item_bytes);
-        let item = json!({ "pk": { "S": key(0) }, "s": { "S": STAMP }, "v": { "S": value } });
+        let item = json!({ "pk": { "S": key(0) }, "s": { "S": NONCE }, "v": { "S": value } });
         Template::new(sender, Operation::PutItem, &json!({ "TableName": table, "Item": item }))
     }
 
@@ -87,35 +87,36 @@ impl Template {
 
     fn new(sender: &Sender, operation: Operation, body: &Value) -> Template {
         let body = body.to_string();
-        let proof = sender.proof(operation, body.as_bytes());
+        let signature = sender.signature(operation, body.as_bytes());
         let headers = operation_headers(&sender.host, operation)
             .map(|(name, value)| format!("{name}: {value}\r\n"));
         let begin =
             format!("POST / HTTP/1.1\r\n{}content-length: {}\r\n", headers.concat(), body.len());
-        let text = format!("{begin}{proof}{HEAD_END}{body}");
-        let digits_at = text.rfind(&key(0)).map_or(0, |at| at + 1);
-        let stamp_at = text.rfind(STAMP);
-        let proof = begin.len()..begin.len() + proof.len();
+        let text = format!("{begin}{signature}{HEAD_END}{body}");
+        let key_offset = text.rfind(&key(0)).map_or(0, |offset| offset + 1);
+        let nonce_offset = text.rfind(NONCE);
+        let signature = begin.len()..begin.len() + signature.len();
         Template {
             bytes: text.into_bytes(),
             sender: sender.clone(),
             operation,
-            proof,
-            digits_at,
-            stamp_at,
+            signature,
+            key_offset,
+            nonce_offset,
         }
     }
 
-    /// The request for the key of that number, with the last digits of a stamp where it puts an item.
-    pub(crate) fn with_key(&mut self, number: u32, stamp: u64) -> &[u8] {
-        write_digits(&mut self.bytes[self.digits_at..self.digits_at + DIGITS], number.into());
-        if let Some(at) = self.stamp_at {
-            write_digits(&mut self.bytes[at..at + STAMP.len()], stamp);
+    /// Returns the request for the key `number`. A put also stores the last digits of `nonce` in its item.
+    pub(crate) fn with_key(&mut self, number: u32, nonce: u64) -> &[u8] {
+        write_digits(&mut self.bytes[self.key_offset..self.key_offset + DIGITS], number.into());
+        if let Some(offset) = self.nonce_offset {
+            write_digits(&mut self.bytes[offset..offset + NONCE.len()], nonce);
         }
         if self.sender.signer.is_some() {
-            let proof =
-                self.sender.proof(self.operation, &self.bytes[self.proof.end + HEAD_END.len()..]);
-            self.bytes[self.proof.clone()].copy_from_slice(proof.as_bytes());
+            let signature = self
+                .sender
+                .signature(self.operation, &self.bytes[self.signature.end + HEAD_END.len()..]);
+            self.bytes[self.signature.clone()].copy_from_slice(signature.as_bytes());
         }
         &self.bytes
     }
@@ -128,25 +129,25 @@ fn write_digits(digits: &mut [u8], mut number: u64) {
     }
 }
 
-/// What is known of an answer whose beginning has arrived.
+/// The result of parsing the beginning of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Parsed {
-    /// The head is not complete.
-    More,
-    /// The status, and the length of head and body together.
+    /// The headers are incomplete.
+    Incomplete,
+    /// The headers are complete.
     Head {
         status: u16,
-        /// Bytes of the whole answer.
+        /// The length of the whole response, including its body.
         bytes: usize,
     },
-    /// No answer that this client understands.
-    Bad,
+    /// The response is malformed, or has no Content-Length.
+    Invalid,
 }
 
 /// Parses the first bytes of a response.
 pub(crate) fn parse(bytes: &[u8]) -> Parsed {
     let Some(end) = bytes.windows(4).position(|four| four == b"\r\n\r\n") else {
-        return if bytes.len() > HEAD_BYTES_MAX { Parsed::Bad } else { Parsed::More };
+        return if bytes.len() > HEAD_BYTES_MAX { Parsed::Invalid } else { Parsed::Incomplete };
     };
     let head = &bytes[..end];
     let status = head.get(9..12).and_then(number);
@@ -156,7 +157,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Parsed {
     });
     match (status.and_then(|status| u16::try_from(status).ok()), length) {
         (Some(status), Some(length)) => Parsed::Head { status, bytes: end + 4 + length },
-        (_, _) => Parsed::Bad,
+        (_, _) => Parsed::Invalid,
     }
 }
 
@@ -176,10 +177,11 @@ mod tests {
             Template::get(&sender, "t", true),
             Template::query(&sender, "t", false),
         ] {
-            let mut text = |number, stamp| {
-                String::from_utf8(template.with_key(number, stamp).to_vec()).unwrap()
+            let mut text = |number, nonce| {
+                String::from_utf8(template.with_key(number, nonce).to_vec()).unwrap()
             };
-            let (before, after) = (text(0, 7), text(12_345_678, 9));
+            let before = text(0, 7);
+            let after = text(12_345_678, 9);
             let expected = before.replace(&key(0), &key(12_345_678));
             assert_eq!(expected.replace("0000000000000007", "0000000000000009"), after);
             let puts = after.contains("PutItem");
@@ -212,10 +214,10 @@ mod tests {
 
     #[test]
     fn heads_are_parsed_when_complete() {
-        let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nx: y\r\n\r\n{}";
-        assert_eq!(parse(answer), Parsed::Head { status: 200, bytes: answer.len() });
-        assert_eq!(parse(&answer[..30]), Parsed::More);
-        assert_eq!(parse(b"HTTP/1.1 200 OK\r\n\r\n"), Parsed::Bad);
-        assert_eq!(parse(&vec![b'x'; HEAD_BYTES_MAX + 1]), Parsed::Bad);
+        let response = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nx: y\r\n\r\n{}";
+        assert_eq!(parse(response), Parsed::Head { status: 200, bytes: response.len() });
+        assert_eq!(parse(&response[..30]), Parsed::Incomplete);
+        assert_eq!(parse(b"HTTP/1.1 200 OK\r\n\r\n"), Parsed::Invalid);
+        assert_eq!(parse(&vec![b'x'; HEAD_BYTES_MAX + 1]), Parsed::Invalid);
     }
 }

@@ -18,13 +18,13 @@ fn args(endpoint: String, op: Operation, closed: bool) -> BenchArgs {
     }
 }
 
-async fn driven(args: BenchArgs) -> Measured {
+async fn driven(args: BenchArgs) -> Measurements {
     tokio::task::spawn_blocking(move || drive::run(&args)).await.unwrap().unwrap()
 }
 
 #[tokio::test]
 async fn the_closed_loop_keeps_every_client_busy() {
-    let url = serve(Script::Remembers).await;
+    let url = serve(Script::InMemoryStore).await;
     let args = args(url, Operation::Mixed, true);
     let whole = args.duration.mul_f64(f64::from(args.clients));
     let measured = driven(args).await;
@@ -36,7 +36,7 @@ async fn the_closed_loop_keeps_every_client_busy() {
 
 #[tokio::test]
 async fn the_open_loop_sends_what_was_intended() {
-    let url = serve(Script::Remembers).await;
+    let url = serve(Script::InMemoryStore).await;
     let measured = driven(args(url, Operation::Put, false)).await;
     assert_eq!(measured.first_error, None);
     assert_eq!(measured.latencies.len(), 200);

@@ -9,23 +9,15 @@ use clap::{Args, ValueEnum};
 use serde::Deserialize;
 
 use crate::cli::consistency::ConsistencyArgs;
-use crate::cli::durations::span;
+use crate::cli::durations::parse_duration;
+pub use crate::cli::output::Output;
 use crate::cli::schedule::ScheduleArgs;
 use crate::report::Objectives;
 
-/// How results are printed on stdout.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Output {
-    /// Human-readable tables.
-    Text,
-    /// One line of JSON for each result.
-    Json,
-}
-
-/// What every command of this crate is told from outside its own arguments.
+/// The global flags of `meridian`, which apply to every subcommand.
 #[derive(Debug, Clone)]
-pub struct Shell {
-    /// `--cluster FILE`: a cluster that is already there.
+pub struct GlobalOptions {
+    /// `--cluster FILE`: the file of an existing cluster.
     pub cluster: Option<PathBuf>,
     /// `--output`.
     pub output: Output,
@@ -34,26 +26,31 @@ pub struct Shell {
 /// Arguments of `meridian drill run`.
 #[derive(Debug, Clone, Args)]
 pub struct RunArgs {
-    /// The scenario, in TOML; examples are in deploy/drills.
+    /// A name that `drill list` shows, or a scenario file in TOML.
+    #[arg(value_name = "SCENARIO")]
     pub file: PathBuf,
     /// The region for steps that name none; by default the one that the router uses.
     #[arg(long)]
     pub region: Option<String>,
     #[command(flatten)]
-    pub common: Common,
+    pub common: ScenarioArgs,
 }
 
 /// Arguments of `meridian drill chaos`.
 #[derive(Debug, Clone, Args)]
+#[command(mut_arg("trials", |flag| flag.help("Number of trials [default: 1]")))]
+#[command(mut_arg("rate", |flag| flag.help(
+    "Writes per second, and as many reads [default: 100, or less if a playground does not sustain that]"
+)))]
 pub struct ChaosArgs {
-    /// How long faults are injected.
+    /// How long faults are injected: a number of minutes, or a duration such as 90s.
     #[arg(long, default_value = "5", value_parser = minutes)]
     pub minutes: Duration,
     #[command(flatten)]
-    pub common: Common,
+    pub common: ScenarioArgs,
 }
 
-/// How a node is lost while transactions are under way.
+/// How a node fails while transactions are in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum TransactionFault {
     /// SIGKILL; the node is restarted afterwards.
@@ -72,7 +69,7 @@ pub struct TransactionsArgs {
     pub fault: Option<TransactionFault>,
     /// Everything else.
     #[command(flatten)]
-    pub common: Common,
+    pub common: ScenarioArgs,
 }
 
 /// How a region is lost.
@@ -124,7 +121,7 @@ pub struct RegionLossArgs {
     pub lose: Option<String>,
     /// Everything else.
     #[command(flatten)]
-    pub common: Common,
+    pub common: ScenarioArgs,
 }
 
 /// Arguments of `meridian drill evacuate`.
@@ -135,7 +132,7 @@ pub struct EvacuateArgs {
     pub lose: Option<String>,
     /// Everything else.
     #[command(flatten)]
-    pub common: Common,
+    pub common: ScenarioArgs,
 }
 
 /// Arguments of `meridian drill node-loss`.
@@ -146,17 +143,17 @@ pub struct NodeLossArgs {
     pub fault: NodeFault,
     /// Everything else.
     #[command(flatten)]
-    pub common: Common,
+    pub common: ScenarioArgs,
 }
 
 /// The load: flags of the command line, and the `[load]` table of a scenario file.
 #[derive(Debug, Clone, Copy, Default, Args, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoadArgs {
-    /// Number of trials [default: 3; chaos: 1].
+    /// Number of trials [default: 3].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub trials: Option<u32>,
-    /// Writes per second, and as many reads [default: 300; chaos: 100; less if a playground does not sustain that].
+    /// Writes per second, and as many reads [default: 300, or less if a playground does not sustain that].
     #[arg(long, value_parser = rate)]
     pub rate: Option<f64>,
     /// Clients that share the rate [default: 32].
@@ -177,7 +174,7 @@ pub struct LoadArgs {
     pub update_rate: Option<f64>,
 }
 
-/// [`LoadArgs`] with every value decided.
+/// [`LoadArgs`] after the defaults have been applied.
 #[derive(Debug, Clone, Copy)]
 pub struct LoadSettings {
     pub trials: u32,
@@ -190,8 +187,8 @@ pub struct LoadSettings {
 }
 
 impl LoadArgs {
-    /// These values, else those of the scenario, else the defaults.
-    pub fn over(self, scenario: LoadArgs) -> LoadSettings {
+    /// Takes each value from the flags, then from the scenario, and then from the defaults.
+    pub fn with_defaults(self, scenario: LoadArgs) -> LoadSettings {
         let rate = self.rate.or(scenario.rate).unwrap_or(300.0);
         LoadSettings {
             trials: self.trials.or(scenario.trials).unwrap_or(3),
@@ -206,11 +203,11 @@ impl LoadArgs {
 
     /// Validates the values from a file against the limits of the flags.
     pub fn check(self) -> anyhow::Result<()> {
-        let load = self.over(LoadArgs::default());
-        rate(&load.rate.to_string()).map_err(|why| anyhow::anyhow!("`rate`: {why}"))?;
+        let load = self.with_defaults(LoadArgs::default());
+        rate(&load.rate.to_string()).map_err(|reason| anyhow::anyhow!("`rate`: {reason}"))?;
         if let Some(given) = self.update_rate {
             update_rate(&given.to_string())
-                .map_err(|why| anyhow::anyhow!("`update_rate`: {why}"))?;
+                .map_err(|reason| anyhow::anyhow!("`update_rate`: {reason}"))?;
         }
         anyhow::ensure!(
             (1..=10_000).contains(&load.trials),
@@ -221,6 +218,20 @@ impl LoadArgs {
         anyhow::ensure!(load.hot_percent <= 100, "`hot_percent` must be at most 100");
         Ok(())
     }
+}
+
+/// Whether a drill runs or only shows its plan, and how much it prints.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub struct ModeArgs {
+    /// Check the cluster and show the plan, but change nothing and write no report.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    pub yes: bool,
+    /// Also print the figures that otherwise only the report has.
+    #[arg(long)]
+    pub details: bool,
 }
 
 /// How a drill reaches a cluster and restores it.
@@ -245,10 +256,10 @@ pub struct AccessArgs {
 #[derive(Debug, Clone, Args)]
 pub struct LimitArgs {
     /// Exit with status 3 if the RTO of a trial, or of a table that should fail over, is longer.
-    #[arg(long, value_name = "DURATION", value_parser = span)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub rto_max: Option<Duration>,
     /// Exit with status 3 if the RPO of a trial, or of a table that should fail over, is longer.
-    #[arg(long, value_name = "DURATION", value_parser = span)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub rpo_max: Option<Duration>,
     /// Shell command that runs every second; when it fails, the drill stops and undoes its changes.
     #[arg(long, value_name = "COMMAND")]
@@ -256,8 +267,8 @@ pub struct LimitArgs {
 }
 
 impl LimitArgs {
-    /// These objectives, else those of the scenario.
-    pub fn over(&self, scenario: Objectives) -> Objectives {
+    /// Takes each objective from the flags, and otherwise from the scenario.
+    pub fn with_defaults(&self, scenario: Objectives) -> Objectives {
         Objectives {
             rto_max: self.rto_max.or(scenario.rto_max),
             rpo_max: self.rpo_max.or(scenario.rpo_max),
@@ -266,25 +277,27 @@ impl LimitArgs {
     }
 }
 
-/// What all drills have in common.
+/// The options of every drill that plays a scenario.
 #[derive(Debug, Clone, Args)]
-pub struct Common {
+pub struct ScenarioArgs {
     #[command(flatten)]
     pub load: LoadArgs,
     #[command(flatten)]
     pub limits: LimitArgs,
     #[command(flatten)]
     pub consistency: ConsistencyArgs,
-    /// Do not ask for confirmation.
+    #[command(flatten)]
+    pub mode: ModeArgs,
+    /// In an evacuation, leave the tables without a replica in service in their region, instead of refusing.
     #[arg(long)]
-    pub yes: bool,
+    pub keep_regional: bool,
     #[command(flatten)]
     pub schedule: ScheduleArgs,
     /// Print each phase and event on stderr when it begins.
     #[arg(long)]
     pub verbose: bool,
     /// Round trip between the regions of the playground.
-    #[arg(long, default_value = "60ms", value_parser = span)]
+    #[arg(long, default_value = "60ms", value_parser = parse_duration)]
     pub latency: Duration,
     /// Names of the regions of the playground; by default three, or one for most node drills.
     #[arg(long, value_delimiter = ',', value_name = "REGION,…")]
@@ -303,29 +316,29 @@ pub struct Common {
     #[arg(long, value_name = "COMMAND", value_parser = command)]
     pub workload: Option<String>,
     /// How long the workload may continue after a trial before it gets SIGTERM.
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = span, requires = "workload")]
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration, requires = "workload")]
     pub workload_wait: Duration,
     /// Where `report.html`, `report.json` and `junit.xml` are written; `history` in it keeps a copy of every report.
     #[arg(long, value_name = "DIR", default_value = "drill-report")]
     pub report: PathBuf,
     /// The 99th percentile latency up to which the load counts as recovered [default: 500ms, unless the scenario
     /// sets another].
-    #[arg(long, value_parser = span)]
+    #[arg(long, value_parser = parse_duration)]
     pub p99_limit: Option<Duration>,
     /// Load before the fault.
-    #[arg(long, default_value = "5s", value_parser = span)]
+    #[arg(long, default_value = "5s", value_parser = parse_duration)]
     pub warmup: Duration,
     /// Maximum random addition to the warm-up, so that faults hit timers at every phase.
-    #[arg(long, alias = "phase", default_value = "2s", value_parser = span)]
+    #[arg(long, alias = "phase", default_value = "2s", value_parser = parse_duration)]
     pub warmup_jitter: Duration,
     /// Duration of the load after the failback.
-    #[arg(long, alias = "aftermath", default_value = "3s", value_parser = span)]
+    #[arg(long, alias = "aftermath", default_value = "3s", value_parser = parse_duration)]
     pub cooldown: Duration,
     /// Timeout for recovery, after which a trial is abandoned.
-    #[arg(long, alias = "patience", default_value = "60s", value_parser = span)]
+    #[arg(long, alias = "patience", default_value = "60s", value_parser = parse_duration)]
     pub recovery_timeout: Duration,
     /// How long latency must stay within --p99-limit for the load to count as recovered.
-    #[arg(long, default_value = "10s", value_parser = span)]
+    #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub window: Duration,
     #[command(flatten)]
     pub access: AccessArgs,
@@ -349,7 +362,7 @@ pub struct CompareArgs {
     pub report: PathBuf,
 }
 
-/// An empty command would succeed, as when a variable is not set.
+/// Rejects an empty command, which an unset variable can produce and which would always succeed.
 fn command(text: &str) -> Result<String, String> {
     if text.trim().is_empty() {
         Err("give a shell command".to_owned())
@@ -365,17 +378,18 @@ fn update_rate(text: &str) -> Result<f64, String> {
     }
 }
 
-/// The length of a chaos run.
+/// Parses the length of a chaos run.
 fn minutes(text: &str) -> Result<Duration, String> {
-    match text.parse::<f64>() {
+    let as_duration = |_| parse_duration(text).map(|duration| duration.as_secs_f64() / 60.0);
+    match text.parse::<f64>().or_else(as_duration) {
         Ok(minutes) if (0.25..=720.0).contains(&minutes) => {
             Ok(Duration::from_secs_f64(minutes * 60.0))
         }
-        Ok(_) | Err(_) => Err("give a number of minutes between 0.25 and 720".to_owned()),
+        Ok(_) | Err(_) => Err("give a duration between 15s and 12h".to_owned()),
     }
 }
 
-/// A rate above zero.
+/// Parses a positive rate.
 pub(crate) fn rate(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(rate) if rate > 0.0 && rate <= 1e7 => Ok(rate),
@@ -404,6 +418,9 @@ mod tests {
             "drill chaos --minutes 3 --seed 1",
             "drill cleanup --state-dir d",
             "drill evacuate --unattended --allow-unavailable scratch-*,logs --lease 2m",
+            "drill list",
+            "drill evacuate --keep-regional --dry-run",
+            "drill vault-recovery --yes --details",
             "drill compare",
             "drill compare old new",
             "drill evacuate --workload ./test.sh --workload-wait 1m --update-rate 0",
@@ -425,10 +442,12 @@ mod tests {
             "drill region-loss --latency 60",
             "drill restore --items 0",
             "drill compare a b c",
+            "drill cleanup --dry-run",
             "drill evacuate --workload=",
             "drill evacuate --workload-wait 1m",
             "drill region-loss --unattended --stop-node x",
             "drill evacuate --allow-unavailable logs",
+            "drill region-loss --allow-lost-updates logs",
             "drill evacuate --lease 1s",
         ] {
             assert!(Program::try_parse_from(line.split(' ')).is_err(), "{line}");
@@ -440,7 +459,7 @@ mod tests {
         let program = Program::try_parse_from(["drill", "region-loss"]).unwrap();
         let DrillCommand::RegionLoss(args) = program.drill.command else { panic!("another") };
         assert_eq!(args.fault, RegionFault::Kill);
-        let load = args.common.load.over(LoadArgs::default());
+        let load = args.common.load.with_defaults(LoadArgs::default());
         assert_eq!((load.trials, load.rate), (3, 300.0));
         assert_eq!(args.common.latency, Duration::from_millis(60));
     }

@@ -19,10 +19,32 @@ pub struct DrillArgs {
     pub command: DrillCommand,
 }
 
+impl DrillArgs {
+    /// The credentials of a subcommand that can act on an existing cluster.
+    pub fn access_mut(&mut self) -> Option<&mut AccessArgs> {
+        match &mut self.command {
+            DrillCommand::Run(RunArgs { common, .. })
+            | DrillCommand::Chaos(ChaosArgs { common, .. })
+            | DrillCommand::RegionLoss(RegionLossArgs { common, .. })
+            | DrillCommand::Evacuate(EvacuateArgs { common, .. })
+            | DrillCommand::NodeLoss(NodeLossArgs { common, .. })
+            | DrillCommand::Transactions(TransactionsArgs { common, .. }) => {
+                Some(&mut common.access)
+            }
+            DrillCommand::Restore(args) => Some(&mut args.access),
+            DrillCommand::Growth(args) => Some(&mut args.access),
+            DrillCommand::Cleanup(access) => Some(access),
+            _ => None,
+        }
+    }
+}
+
 /// What happens to the cluster.
 #[derive(Debug, Clone, Subcommand)]
 pub enum DrillCommand {
-    /// Run a scenario file: timed faults and operator actions under load, with objectives.
+    /// List the built-in scenarios.
+    List,
+    /// Run a built-in scenario or a scenario file: timed faults and operator actions under load, with objectives.
     Run(RunArgs),
     /// Run random overlapping faults and operator actions, then check every acknowledged write.
     Chaos(ChaosArgs),

@@ -23,7 +23,7 @@ enum Consistency {
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct ConsistencyArgs {
-    /// The mode of the table; `bounded` gives it an RPO limit [default: eventual; the monitor keeps its table's mode].
+    /// The mode of the table; `bounded` gives it an RPO limit [default: eventual].
     #[arg(long, value_name = "MODE", value_enum)]
     consistency: Option<Consistency>,
     /// The limit of `--consistency bounded`. One second more is the default of --rpo-max [default: 5s].
@@ -45,7 +45,7 @@ impl ConsistencyArgs {
         }
     }
 
-    /// Refuses flags that do not fit each other, or the regions that get a replica.
+    /// Checks that the flags are compatible with each other and with the regions that get a replica.
     pub fn check(&self, regions: &[&str]) -> anyhow::Result<()> {
         let is_bounded = self.limit().is_some();
         ensure!(self.rpo_limit.is_none() || is_bounded, "--rpo-limit needs --consistency bounded");
@@ -78,7 +78,7 @@ impl ConsistencyArgs {
         is_bounded.then(|| self.rpo_limit.unwrap_or(RpoLimit::MIN))
     }
 
-    /// The RPO that clients may measure; none for an eventually consistent table.
+    /// The highest RPO that the mode permits clients to measure. An eventually consistent table has no limit.
     pub fn rpo_max(&self) -> Option<Duration> {
         let bounded = self.limit().map(|limit| Duration::from_millis(limit.ms()) + LAG_TOLERANCE);
         bounded.or(self.is_strong().then_some(Duration::ZERO))
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn flags_must_fit_the_mode_and_the_regions() {
-        for (line, regions, why) in [
+        for (line, regions, reason) in [
             ("--consistency bounded --rpo-limit 4s", 2, "at least 5s"),
             ("--consistency strong --rpo-limit 10s", 3, "needs --consistency bounded"),
             ("--consistency bounded", 1, "needs a second region"),
@@ -154,7 +154,7 @@ mod tests {
             ("--consistency strong --witness d", 3, "needs three regions"),
             ("--consistency strong --witness b", 2, "must not list it"),
         ] {
-            assert!(rpo_max_s(line, regions).unwrap_err().contains(why), "{line}");
+            assert!(rpo_max_s(line, regions).unwrap_err().contains(reason), "{line}");
         }
     }
 }

@@ -3,8 +3,8 @@
 use futures_util::future::select_all;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// SIGINT, SIGTERM, and SIGHUP, as when an ssh session drops. One value lives as long as the command, so that no
-/// signal is missed between its phases.
+/// The handlers for SIGINT, SIGTERM and SIGHUP, which arrives when an ssh session drops. A command keeps one instance
+/// throughout, so that no signal is missed between its phases.
 pub struct Interrupts(Vec<Signal>);
 
 impl Interrupts {
@@ -19,7 +19,8 @@ impl Interrupts {
     }
 }
 
-/// False under `nohup`, whose effect a handler would undo, and where the system does not report it.
+/// Whether to handle SIGHUP. A handler would defeat `nohup`, so the result is false if the signal is ignored, or if
+/// the system does not report whether it is.
 fn is_ended_by_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -1,6 +1,6 @@
 //! The notice of a binary that is not optimized.
 
-/// What a binary with debug assertions says when it starts a server or a drill.
+/// The notice that a binary with debug assertions prints when it starts a server or a drill.
 pub const QUICK_BUILD_NOTICE: Option<&str> = if cfg!(debug_assertions) {
     Some("this is a quick build; build with --release for production and for measurements")
 } else {

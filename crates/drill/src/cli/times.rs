@@ -1,39 +1,87 @@
-//! Parses the times of flags.
+//! The one parser of the times that people type: in flags and in the console.
+//!
+//! # Invariants
+//!
+//! - On the command line, a time of day needs its zone, because a wrong guess would restore or rewind to another time.
+//!
+//! Tested below.
 
 use std::time::UNIX_EPOCH;
 
-/// The first second that has a year of five digits: whoever writes more means milliseconds.
-const SECONDS_END: u64 = 253_402_300_800;
+use meridian_client::now_ms;
 
-/// A time as RFC 3339 writes it, or in seconds since the Unix epoch; ms since then.
-pub fn moment(text: &str) -> Result<u64, String> {
-    let ms = match text.parse::<u64>() {
-        Ok(seconds) if seconds < SECONDS_END => Some(seconds * 1000),
-        _ => written_ms(text),
-    };
-    ms.ok_or_else(|| {
-        "write 2026-11-28T07:30:59Z (Z is UTC), 2026-11-28T08:30:59+01:00, or whole seconds since \
-         1970"
-            .to_owned()
-    })
+use crate::cli::durations::parse_duration;
+
+/// A number of 12 digits or more is refused, because it is a date without dashes, or is in milliseconds.
+const SECONDS_END: u64 = 100_000_000_000;
+const DAY_MS: u64 = 86_400_000;
+const FORMS: &str = "write an age such as 10m or \"2h ago\", a time such as 2026-11-28T07:30:59Z (Z is UTC), \
+                     \"2026-11-28 07:30 UTC\" or 2026-11-28T08:30:59+01:00, a date, or whole seconds since 1970";
+
+/// Parses an age, `now`, a time with its zone, a date in UTC, or seconds since the Unix epoch. Returns milliseconds
+/// since the Unix epoch.
+pub fn parse_time_ms(text: &str) -> Result<u64, String> {
+    time_ms(text.trim(), now_ms()).ok_or_else(|| FORMS.to_owned())
 }
 
-/// What `humantime` reads, which knows UTC only, and the same with an offset.
-fn written_ms(text: &str) -> Option<u64> {
-    let utc_ms = |text: &str| {
-        let since = humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
-        u64::try_from(since.as_millis()).ok()
-    };
-    let (local, zone) = text.split_at_checked(text.len().checked_sub("+01:00".len())?)?;
-    let local_ms = || utc_ms(&format!("{local}+00:00"));
-    let span_ms = |span: &str| utc_ms(&format!("1970-01-01T{span}:00Z"));
-    if let Some(ahead) = zone.strip_prefix('+') {
-        local_ms()?.checked_sub(span_ms(ahead)?)
-    } else if let Some(behind) = zone.strip_prefix('-') {
-        local_ms()?.checked_add(span_ms(behind)?)
-    } else {
-        utc_ms(text)
+/// Like [`parse_time_ms`], for the end of a period, where a date includes its whole day.
+pub fn parse_end_time_ms(text: &str) -> Result<u64, String> {
+    date_ms(text.trim()).map_or_else(|| parse_time_ms(text), |ms| Ok(ms + DAY_MS - 1))
+}
+
+/// Like [`parse_time_ms`], for a form that is labelled as UTC. Browsers send no zone.
+pub fn parse_form_time_ms(text: &str) -> Result<u64, String> {
+    clock_time_ms(&format!("{}Z", text.trim())).map_or_else(|| parse_time_ms(text), Ok)
+}
+
+fn time_ms(text: &str, now_ms: u64) -> Option<u64> {
+    if let Ok(seconds) = text.parse::<u64>() {
+        return if seconds < SECONDS_END { Some(seconds * 1000) } else { None };
     }
+    if text == "now" {
+        return Some(now_ms);
+    }
+    if let Ok(age) = parse_duration(text.strip_suffix("ago").unwrap_or(text)) {
+        return Some(now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
+    }
+    date_ms(text).or_else(|| clock_time_ms(text))
+}
+
+fn date_ms(text: &str) -> Option<u64> {
+    utc_ms(text, "00:00:00")
+}
+
+/// A date, a time of day with or without seconds, and a zone.
+fn clock_time_ms(text: &str) -> Option<u64> {
+    let text = text.to_ascii_uppercase();
+    let (date, rest) = text.split_once(['T', ' '])?;
+    let zone = rest.trim_start_matches(|it: char| it.is_ascii_digit() || it == ':' || it == '.');
+    let clock = &rest[..rest.len() - zone.len()];
+    let seconds = if clock.len() == "07:30".len() { ":00" } else { "" };
+    let local_ms = utc_ms(date, &format!("{clock}{seconds}"))?;
+    match zone.trim_start() {
+        "Z" | "UTC" | "GMT" => Some(local_ms),
+        zone => match zone.split_at_checked(1)? {
+            ("+", offset) => local_ms.checked_sub(offset_ms(offset)?),
+            ("-", offset) => local_ms.checked_add(offset_ms(offset)?),
+            _ => None,
+        },
+    }
+}
+
+/// `01:00`, `0100` or `01`.
+fn offset_ms(text: &str) -> Option<u64> {
+    let (hours, rest) = text.split_at_checked(2)?;
+    let minutes = if rest.is_empty() { "00" } else { rest.strip_prefix(':').unwrap_or(rest) };
+    utc_ms("1970-01-01", &format!("{hours}:{minutes}:00"))
+}
+
+fn utc_ms(date: &str, clock: &str) -> Option<u64> {
+    if date.len() != "1970-01-01".len() {
+        return None;
+    }
+    let time = humantime::parse_rfc3339(&format!("{date}T{clock}Z")).ok()?;
+    u64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()
 }
 
 #[cfg(test)]
@@ -49,20 +97,45 @@ mod tests {
             "2026-11-28T08:30:59+01:00",
             "2026-11-28T13:00:59+05:30",
             "2026-11-27T23:30:59-08:00",
+            "2026-11-28t07:30:59z",
+            "2026-11-28 07:30:59 UTC",
+            "2026-11-28 07:30:59+00:00",
+            "2026-11-28 09:30:59 +0200",
+            "2026-11-28T09:30:59+02",
             "1795851059",
         ] {
-            assert_eq!(moment(text), Ok(ms), "{text}");
+            assert_eq!(parse_time_ms(text), Ok(ms), "{text}");
         }
-        assert_eq!(moment("2026-11-28T07:30:59.250Z"), Ok(ms + 250));
-        assert_eq!(moment("2026-11-28T08:30:59.250+01:00"), Ok(ms + 250));
+        assert_eq!(parse_time_ms("2026-11-28T07:30:59.250Z"), Ok(ms + 250));
+        assert_eq!(parse_time_ms("2026-11-28T08:30:59.250+01:00"), Ok(ms + 250));
+    }
+
+    #[test]
+    fn an_age_counts_back_from_now() {
+        for text in ["10m", "10m ago", "10 minutes ago", "9m60s"] {
+            assert_eq!(time_ms(text, 1_000_000), Some(400_000), "{text}");
+        }
+        assert_eq!(time_ms("now", 7), Some(7));
+    }
+
+    #[test]
+    fn a_date_is_its_first_or_last_moment_and_only_a_form_may_omit_the_zone() {
+        let day_ms = 1_795_824_000_000;
+        assert_eq!(parse_time_ms("2026-11-28"), Ok(day_ms));
+        assert_eq!(parse_end_time_ms("2026-11-28"), Ok(day_ms + DAY_MS - 1));
+        for text in ["2026-11-28T00:01", "2026-11-28 00:01:00", "2026-11-28 00:01 UTC"] {
+            assert_eq!(parse_form_time_ms(text), Ok(day_ms + 60_000), "{text}");
+        }
     }
 
     #[test]
     fn an_invalid_time_is_refused_with_the_valid_forms() {
         for text in [
             "",
-            "now",
-            "2026-11-28",
+            "yesterday",
+            "-5m",
+            "202701311200",
+            "2026-11-28 07:30:59 CET",
             "2026-11-28T07:30:59",
             "2026-11-28T07:30:59Z+01:00",
             "2026-11-28T07:30:59+25:00",
@@ -70,7 +143,7 @@ mod tests {
             "1795851059000",
             "18446744073709551615",
         ] {
-            assert!(moment(text).is_err_and(|why| why.contains("Z is UTC")), "{text}");
+            assert!(parse_time_ms(text).is_err_and(|reason| reason.contains("Z is UTC")), "{text}");
         }
     }
 }

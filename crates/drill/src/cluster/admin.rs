@@ -18,7 +18,7 @@ use meridian_admin::Body;
 use meridian_admin::calls::{self, Call, RawCall};
 use meridian_admin::client::{AdminClient, CallError, FaultClient, Responses};
 use meridian_admin::fault::{FaultKind, Location};
-use meridian_admin::health::routers::status_of_metrics;
+use meridian_admin::health::routers::status_from_metrics;
 use meridian_admin::types::{
     self, BlackholeRequest, ClusterStatus, FailurePolicy, NodeHealth, NodeState, NodeStatus,
     Partition, PartitionStatus, Region, RegionSummary, ReplicaState, ReturnRequest,
@@ -31,8 +31,8 @@ use serde_json::Value;
 
 use meridian_client::operator_key;
 
-/// Longest wait for an answer that a node has at hand.
-const QUICK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a call that a node serves from memory.
+pub(crate) const QUICK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for an operation that moves data.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -47,7 +47,7 @@ pub struct PartitionView {
     pub leader: Option<u64>,
     /// The nodes that hold it.
     pub replicas: Vec<u64>,
-    /// It has a leader, or sleeps and can elect one.
+    /// Whether the partition has a leader, or is sleeping and can elect one.
     pub is_available: bool,
     pub bytes: Option<u64>,
 }
@@ -56,9 +56,9 @@ pub struct PartitionView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegionsView {
     pub regions: Vec<RegionSummary>,
-    /// The cluster may mark a silent region Lost by itself.
+    /// Whether the cluster may automatically mark an unreachable region Lost.
     pub auto_fail: bool,
-    /// From the node that has applied the most.
+    /// The routes according to the node with the highest applied index.
     pub table_routes: Vec<TableRoute>,
 }
 
@@ -68,7 +68,7 @@ pub struct MemberView {
     pub location: Location,
     pub is_alive: bool,
     pub wrong_clock: bool,
-    /// What is wrong with it, as the rest of a sentence.
+    /// The node's problem, as a predicate such as "does not respond".
     pub problem: Option<String>,
 }
 
@@ -83,7 +83,7 @@ pub struct RouterView {
     pub ejected: Vec<String>,
 }
 
-/// What a node says of the cluster.
+/// The cluster's status as one node reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StatusView {
     pub cluster_id: Option<String>,
@@ -91,13 +91,13 @@ pub struct StatusView {
     pub node: Option<u64>,
     pub nodes: Vec<MemberView>,
     pub regions: Vec<RegionSummary>,
-    /// The partitions that it knows of.
+    /// The partitions that the responding node knows.
     pub partitions: Vec<PartitionView>,
     /// The nodes with a recent health report. Releases before 0.4.0 have none.
     pub health: Vec<NodeHealth>,
 }
 
-/// A stranded write and what became of it, as `region failback` lists it.
+/// A stranded write and its outcome, as `region failback` lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StrandedWrite {
     /// Name of the table.
@@ -115,11 +115,11 @@ pub struct StrandedWrite {
 pub struct Admin(AdminClient);
 
 impl Admin {
-    /// Names the endpoint; connects to nothing yet.
+    /// Creates a client without connecting.
     pub fn new(url: &str, secret: Option<&Secret>) -> anyhow::Result<Admin> {
         let client = AdminClient::new(&authority(url)?, secret.cloned(), QUICK_TIMEOUT);
         Ok(Admin(match operator_key::get() {
-            Some(key) => client.signing(key.clone()),
+            Some(key) => client.with_access_key(key.clone()),
             None => client,
         }))
     }
@@ -129,7 +129,7 @@ impl Admin {
         Admin::new(&cluster.node(node)?.admin, cluster.secret.as_ref())
     }
 
-    /// Sends a call. One that changes something may take minutes.
+    /// Sends a call. A call that changes the cluster gets a timeout of minutes.
     pub async fn send<R: Body>(&self, call: &Call<R>) -> anyhow::Result<R> {
         let is_read = call.request.method == Method::GET;
         self.send_within(call, if is_read { QUICK_TIMEOUT } else { SLOW_TIMEOUT }).await
@@ -146,42 +146,56 @@ impl Admin {
     }
 
     async fn send_within<R: Body>(&self, call: &Call<R>, timeout: Duration) -> anyhow::Result<R> {
-        self.0.send_within(call, timeout).await.map_err(|error| self.failure(&call.request, error))
+        self.0
+            .send_within(call, timeout)
+            .await
+            .map_err(|error| self.call_error(&call.request, error))
     }
 
     /// Returns `None` if the node's release lacks the route.
-    pub(super) async fn send_if_known<R: Body>(
+    pub(crate) async fn send_if_known<R: Body>(
         &self,
         call: &Call<R>,
         timeout: Duration,
     ) -> anyhow::Result<Option<R>> {
         match self.0.send_within(call, timeout).await {
             Err(CallError::Refused { status: 404, .. }) => Ok(None),
-            sent => sent.map(Some).map_err(|error| self.failure(&call.request, error)),
+            sent => sent.map(Some).map_err(|error| self.call_error(&call.request, error)),
         }
     }
 
-    fn failure(&self, call: &RawCall, error: CallError) -> anyhow::Error {
-        let asked = format!("{} {}{}", call.method, self.0.url(), call.path);
+    fn call_error(&self, call: &RawCall, error: CallError) -> anyhow::Error {
+        let description = format!("{} {}{}", call.method, self.0.url(), call.path);
         match error {
-            CallError::Refused { status, text, .. } => anyhow::anyhow!("{asked}: {status}: {text}"),
-            error => anyhow::Error::new(error).context(asked),
+            CallError::Refused { status, text, .. } => {
+                anyhow::anyhow!("{description}: {status}: {text}")
+            }
+            error => anyhow::Error::new(error).context(description),
         }
     }
 
     /// Gets a page of text.
     pub async fn text(&self, path: &str) -> anyhow::Result<String> {
-        let asked = format!("GET {}{path}", self.0.url());
+        let description = format!("GET {}{path}", self.0.url());
         let response = self.0.call(Method::GET, path, Bytes::new(), QUICK_TIMEOUT).await;
-        let response = response.with_context(|| asked.clone())?;
-        let (status, text) = (response.status(), String::from_utf8_lossy(response.body()));
-        anyhow::ensure!(status.is_success(), "{asked}: {status}: {}", text.trim());
+        let response = response.with_context(|| description.clone())?;
+        let status = response.status();
+        let text = String::from_utf8_lossy(response.body());
+        anyhow::ensure!(status.is_success(), "{description}: {status}: {}", text.trim());
         Ok(text.into_owned())
     }
 
-    /// True if the path answers with success.
-    pub async fn answers(&self, path: &str) -> bool {
-        self.0.answers(path).await
+    /// Whether a GET request for the path succeeds.
+    pub async fn get_succeeds(&self, path: &str) -> bool {
+        self.0.get_succeeds(path).await
+    }
+
+    /// The node's message if it refuses this client's credentials.
+    pub async fn refusal_of_credentials(&self) -> Option<String> {
+        match self.0.send_within(&calls::regions(), QUICK_TIMEOUT).await {
+            Err(CallError::Refused { status: 401 | 403, text, .. }) => Some(text),
+            _ => None,
+        }
     }
 
     /// The cluster as the node sees it.
@@ -189,8 +203,16 @@ impl Admin {
         self.send(&calls::status()).await.map(status_view)
     }
 
-    /// Starts or ends a fault through the routes that need no `allow_faults` and have no deadline.
-    pub async fn untimed_fault(&self, kind: &FaultKind, on: bool) -> anyhow::Result<()> {
+    /// Starts a fault through the routes that need no `allow_faults` and have no deadline.
+    pub async fn start_untimed_fault(&self, kind: &FaultKind) -> anyhow::Result<()> {
+        self.set_untimed_fault(kind, true).await
+    }
+
+    pub async fn stop_untimed_fault(&self, kind: &FaultKind) -> anyhow::Result<()> {
+        self.set_untimed_fault(kind, false).await
+    }
+
+    async fn set_untimed_fault(&self, kind: &FaultKind, on: bool) -> anyhow::Result<()> {
         let set = |clock_ahead_ms, disk_full| {
             calls::set_untimed_faults(&UntimedFaults { clock_ahead_ms, disk_full }).verbatim()
         };
@@ -203,10 +225,10 @@ impl Admin {
         self.send_within(&call, QUICK_TIMEOUT).await.map(drop)
     }
 
-    /// Of a router: where it sends the traffic.
+    /// Returns the routing state. The endpoint must be that of a router.
     pub async fn router_status(&self) -> anyhow::Result<RouterView> {
         let status = match operator_key::get() {
-            Some(_) => status_of_metrics(&self.text("/metrics").await?)
+            Some(_) => status_from_metrics(&self.text("/metrics").await?)
                 .context("its release does not report its state without the cluster secret")?,
             None => self.send(&calls::router_status()).await?,
         };
@@ -219,7 +241,7 @@ impl Admin {
         })
     }
 
-    /// Of a router: lets it return to a region that it had left.
+    /// Lets a router return to a region that it has abandoned. The endpoint must be that of a router.
     pub async fn return_to(&self, region: &str) -> anyhow::Result<()> {
         // Routers accept no access keys. They return by themselves when they see the failback.
         if operator_key::get().is_some() {
@@ -234,18 +256,18 @@ impl Admin {
 }
 
 /// The admin endpoints of a region's nodes.
-pub fn of_region(cluster: &Cluster, region: &str) -> anyhow::Result<Vec<Admin>> {
+pub fn region_admins(cluster: &Cluster, region: &str) -> anyhow::Result<Vec<Admin>> {
     let secret = cluster.secret.as_ref();
     cluster.region(region)?.nodes.iter().map(|node| Admin::new(&node.admin, secret)).collect()
 }
 
 /// The admin endpoint of the router, if the cluster file names it.
-pub fn router(cluster: &Cluster) -> anyhow::Result<Option<Admin>> {
+pub fn router_admin(cluster: &Cluster) -> anyhow::Result<Option<Admin>> {
     cluster.router_admin.as_ref().map(|url| Admin::new(url, cluster.secret.as_ref())).transpose()
 }
 
 /// The fault routes of all nodes.
-pub fn faults(cluster: &Cluster) -> anyhow::Result<FaultClient> {
+pub fn fault_client(cluster: &Cluster) -> anyhow::Result<FaultClient> {
     let nodes = cluster
         .nodes()
         .map(|(_, node)| Ok((node.id, Arc::new(Admin::of_node(cluster, node.id)?.0))));
@@ -253,32 +275,33 @@ pub fn faults(cluster: &Cluster) -> anyhow::Result<FaultClient> {
 }
 
 /// The first error among the responses of several nodes.
-pub fn all_accepted(responses: Responses) -> anyhow::Result<()> {
+pub fn ensure_all_accepted(responses: Responses) -> anyhow::Result<()> {
     responses
         .into_iter()
         .try_for_each(|(node, response)| response.map(drop).with_context(|| format!("node {node}")))
 }
 
-/// The id from whichever member responds first.
+/// Returns the cluster id from the first member that responds.
 pub async fn cluster_id(cluster: &Cluster) -> Option<String> {
-    let ask = |node| {
+    let query = |node| {
         Box::pin(async move {
             Admin::of_node(cluster, node)?.status().await?.cluster_id.context("it is no member")
         })
     };
-    select_ok(cluster.nodes().map(|(_, node)| ask(node.id))).await.ok().map(|(id, _)| id)
+    select_ok(cluster.nodes().map(|(_, node)| query(node.id))).await.ok().map(|(id, _)| id)
 }
 
 /// The witness regions, according to whichever node responds first. Empty if none responds.
 pub async fn witnesses(cluster: &Cluster) -> Vec<String> {
-    let ask = |node| {
+    let query = |node| {
         Box::pin(async move { Admin::of_node(cluster, node)?.send(&calls::regions()).await })
     };
-    let asked = Vec::from_iter(cluster.nodes().map(|(_, node)| ask(node.id)));
-    if asked.is_empty() {
+    let requests = Vec::from_iter(cluster.nodes().map(|(_, node)| query(node.id)));
+    if requests.is_empty() {
         return Vec::new();
     }
-    let regions = select_ok(asked).await.map(|(response, _)| response.regions).unwrap_or_default();
+    let regions =
+        select_ok(requests).await.map(|(response, _)| response.regions).unwrap_or_default();
     regions.into_iter().filter(|region| region.is_witness).map(|region| region.name).collect()
 }
 
@@ -288,26 +311,29 @@ pub async fn ready_node(cluster: &Cluster, region: &str) -> anyhow::Result<Admin
     nodes.sort_by_key(|(name, _)| *name == region);
     for (_, node) in nodes {
         let admin = Admin::of_node(cluster, node.id)?;
-        if admin.answers("/health/ready").await {
+        if admin.get_succeeds("/health/ready").await {
             return Ok(admin);
         }
     }
     anyhow::bail!("no node is ready")
 }
 
-/// Asks every node, because one that was cut off knows only old states.
+/// Queries every node, because a node that was cut off knows only outdated states.
 pub async fn regions(cluster: &Cluster) -> anyhow::Result<RegionsView> {
-    let ask = async |node| Admin::of_node(cluster, node)?.send(&calls::regions()).await;
-    let responses = join_all(cluster.nodes().map(|(_, node)| ask(node.id))).await;
-    let (mut newest, mut auto_fail, mut failure) =
-        (BTreeMap::<String, RegionSummary>::new(), false, None);
-    let (mut applied, mut table_routes) = (None, Vec::new());
+    let query = async |node| Admin::of_node(cluster, node)?.send(&calls::regions()).await;
+    let responses = join_all(cluster.nodes().map(|(_, node)| query(node.id))).await;
+    let mut newest = BTreeMap::<String, RegionSummary>::new();
+    let mut auto_fail = false;
+    let mut failure = None;
+    let mut applied = None;
+    let mut table_routes = Vec::new();
     for response in responses {
         let Ok(response) = response.map_err(|error| failure = Some(error)) else { continue };
         // Earlier versions do not report their policy.
         auto_fail |= response.region_failure_policy != Some(FailurePolicy::Manual);
         if response.applied >= applied {
-            (applied, table_routes) = (response.applied, response.table_routes);
+            applied = response.applied;
+            table_routes = response.table_routes;
         }
         for Region { name, state, epoch, .. } in response.regions {
             let region = RegionSummary { name, state, epoch };
@@ -330,28 +356,28 @@ pub async fn tables(cluster: &Cluster, region: &str) -> anyhow::Result<Vec<(Stri
         let active = table
             .replicas
             .into_iter()
-            .filter(|one| one.status == ReplicaState::Active && one.region != region);
-        (table.name, active.map(|one| one.region).collect())
+            .filter(|replica| replica.status == ReplicaState::Active && replica.region != region);
+        (table.name, active.map(|replica| replica.region).collect())
     };
     // A global index is stored as a table named TABLE/INDEX.
     let served = response.tables.into_iter().filter(|table| !table.is_witness);
     Ok(served.map(table).filter(|(name, _)| !name.contains('/')).collect())
 }
 
-/// Partitions of a table in one region with a leader each, asked of the region's nodes in turn.
+/// Returns the partitions of a table in one region, from the first node of that region that knows them.
 pub async fn partitions(
     cluster: &Cluster,
     region: &str,
     table: &str,
 ) -> anyhow::Result<Vec<PartitionView>> {
     let mut last = anyhow::anyhow!("region {region} has no node");
-    for admin in of_region(cluster, region)? {
+    for admin in region_admins(cluster, region)? {
         match admin.status().await {
             Ok(status) => {
                 let found: Vec<PartitionView> = status
                     .partitions
                     .into_iter()
-                    .filter(|one| one.table == table && one.region == region)
+                    .filter(|partition| partition.table == table && partition.region == region)
                     .collect();
                 if !found.is_empty() {
                     return Ok(found);
@@ -364,8 +390,8 @@ pub async fn partitions(
     Err(last)
 }
 
-/// The stranded writes in an answer of `region failback`.
-pub fn stranded(listed: &[types::StrandedWrite]) -> Vec<StrandedWrite> {
+/// Converts the stranded writes in a response of `region failback`.
+pub fn stranded_writes(listed: &[types::StrandedWrite]) -> Vec<StrandedWrite> {
     let writes = listed.iter().map(|write| StrandedWrite {
         table: write.table.clone(),
         key: key_text(&write.key).unwrap_or_default(),

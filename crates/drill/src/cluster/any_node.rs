@@ -1,4 +1,5 @@
-//! Sends a call that can be repeated to whichever node completes it first, so that no fault on some nodes stops it.
+//! Sends an idempotent call to the nodes with staggered starts and returns the first success, so that the call
+//! completes although some nodes have a fault.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,14 +12,14 @@ use meridian_client::cluster_file::Cluster;
 use super::admin::Admin;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The head start of each node over the next.
+/// The delay between the attempts on two successive nodes.
 const STAGGER: Duration = Duration::from_millis(400);
 /// Added for each byte of the body, so that a large command is rarely proposed twice.
 const STAGGER_PER_BYTE: Duration = Duration::from_micros(5);
 
 pub struct AnyNode {
     nodes: Vec<Admin>,
-    /// The position of the node that responded last.
+    /// The index of the node that responded last, which is tried first.
     first: AtomicUsize,
 }
 
@@ -39,7 +40,8 @@ impl AnyNode {
         let bytes = call.request.body.as_ref().map_or(0, |body| body.to_string().len());
         let stagger = STAGGER + STAGGER_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
         let first = self.first.load(Ordering::Relaxed);
-        let (mut attempts, mut delay) = (Vec::new(), Duration::ZERO);
+        let mut attempts = Vec::new();
+        let mut delay = Duration::ZERO;
         for turn in 0..self.nodes.len() {
             attempts.push(Box::pin(self.attempt((first + turn) % self.nodes.len(), delay, call)));
             delay += stagger;
@@ -49,13 +51,13 @@ impl AnyNode {
 
     async fn attempt<R: Body>(
         &self,
-        at: usize,
+        index: usize,
         delay: Duration,
         call: &Call<R>,
     ) -> anyhow::Result<Option<R>> {
         tokio::time::sleep(delay).await;
-        let response = self.nodes[at].send_if_known(call, TIMEOUT).await?;
-        self.first.store(at, Ordering::Relaxed);
+        let response = self.nodes[index].send_if_known(call, TIMEOUT).await?;
+        self.first.store(index, Ordering::Relaxed);
         Ok(response)
     }
 }

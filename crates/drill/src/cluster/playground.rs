@@ -2,10 +2,10 @@
 //!
 //! # Invariants
 //!
-//! - Whatever ends the drill in an orderly way ends the playground: `stop`, or dropping it.
-//! - The data folder of a playground that was started here is removed with it unless it was named.
+//! - A playground ends when its [`TargetCluster`] is stopped or dropped.
+//! - A playground's data directory is deleted with it, unless the user chose the directory.
 //!
-//! Tested by the drills themselves; the choice of ports below.
+//! Tested by running the drills. The choice of ports is tested below.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -22,14 +22,14 @@ use crate::cluster::process;
 
 /// Longest wait for a playground to be ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
-/// Longest wait for a playground to stop, a little over its own wait for its nodes.
+/// Longest wait for a playground to stop. It slightly exceeds the playground's own wait for its nodes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The range searched for free ports, below the usual ephemeral range.
 const BASE_PORTS: std::ops::Range<u16> = 10_000..31_000;
 /// Offsets of the ports that a playground uses from its base.
 const PORT_BLOCKS: [u16; 3] = [0, 100, 200];
 const ROUTER_OFFSET: u16 = 90;
-/// What the playground and its nodes log, in its data folder.
+/// The log of the playground and its nodes, in the data directory.
 const LOG_FILE: &str = "playground.log";
 /// Ports between the first nodes of two regions.
 const REGION_STRIDE: u16 = 10;
@@ -37,99 +37,102 @@ const REGION_STRIDE: u16 = 10;
 /// The name of a playground's vault.
 pub const VAULT: &str = "offsite";
 
-/// What to start.
+/// The topology and settings of a playground.
 #[derive(Debug, Clone, Default)]
-pub struct Shape {
+pub struct PlaygroundConfig {
     /// Names of the regions, the router's preferred one first.
     pub regions: Vec<String>,
-    /// Nodes in each region.
-    /// The name of a further region, which is a witness.
+    /// The name of an additional witness region.
     pub witness: Option<String>,
     pub nodes_per_region: u16,
     /// Round trip between regions, in milliseconds.
     pub latency_ms: u64,
     /// Storage engine, the server's default when absent.
     pub engine: Option<String>,
-    /// Where the data goes; a temporary folder when absent.
+    /// The data directory; a temporary one when absent.
     pub data_dir: Option<PathBuf>,
-    /// Where the vault is; in the data folder when absent.
+    /// The vault's directory; inside the data directory when absent.
     pub vault_dir: Option<PathBuf>,
     /// Partitions of a new table, the server's default when absent.
     pub partitions: Option<u32>,
-    /// Bytes a second that restores write at most on each node; 0 for no limit.
+    /// The limit on the bytes per second that restores write on each node; 0 for no limit.
     pub restore_bytes_per_s_max: u64,
     /// Size at which partitions split, the server's default when absent.
     pub split_bytes: Option<u64>,
-    /// Nodes that will be added to a region, and need free ports too.
+    /// The number of nodes that the drill will add to a region. They also need free ports.
     pub added_nodes: u16,
 }
 
-/// A cluster under drill: one that was started here, or one that was there.
-pub struct Ground {
-    /// Its file, read again when processes change.
+/// The cluster that a drill runs on: an existing cluster, or a playground that the drill has started.
+pub struct TargetCluster {
+    /// The cluster file. A playground rewrites it when its processes change.
     pub file: PathBuf,
     child: Option<Child>,
     folder: Option<tempfile::TempDir>,
 }
 
-impl Ground {
-    /// Uses the cluster of a file that is already there, or starts a playground of a shape.
-    pub async fn open(existing: Option<&Path>, shape: &Shape) -> anyhow::Result<Ground> {
+impl TargetCluster {
+    /// Uses the existing cluster if its file is given, and otherwise starts a playground.
+    pub async fn open(
+        existing: Option<&Path>,
+        config: &PlaygroundConfig,
+    ) -> anyhow::Result<TargetCluster> {
         match existing {
-            Some(file) => Ok(Ground { file: file.to_owned(), child: None, folder: None }),
-            None => Ground::start(shape).await,
+            Some(file) => Ok(TargetCluster { file: file.to_owned(), child: None, folder: None }),
+            None => TargetCluster::start(config).await,
         }
     }
 
     /// Starts a playground and waits until it is ready.
-    async fn start(shape: &Shape) -> anyhow::Result<Ground> {
-        let folder = match shape.data_dir {
+    async fn start(config: &PlaygroundConfig) -> anyhow::Result<TargetCluster> {
+        let folder = match config.data_dir {
             Some(_) => None,
             None => Some(tempfile::Builder::new().prefix("meridian-drill-").tempdir()?),
         };
-        let data_dir = match (&shape.data_dir, &folder) {
+        let data_dir = match (&config.data_dir, &folder) {
             (Some(named), _) => named.clone(),
             (None, Some(folder)) => folder.path().join("data"),
             (None, None) => anyhow::bail!("cannot resolve the data directory"),
         };
         std::fs::create_dir_all(&data_dir)?;
         let log = data_dir.join(LOG_FILE);
-        let regions = shape.regions.len() + shape.witness.iter().len();
-        let port = free_base_port(regions, shape.nodes_per_region + shape.added_nodes)?;
-        let mut child = command(shape, port, &data_dir, &log)?
+        let regions = config.regions.len() + config.witness.iter().len();
+        let port = free_base_port(regions, config.nodes_per_region + config.added_nodes)?;
+        let mut child = command(config, port, &data_dir, &log)?
             .spawn()
             .context("cannot start the playground")?;
         let ready = wait_ready(&mut child).await;
-        let ground = Ground { file: data_dir.join("cluster.json"), child: Some(child), folder };
+        let target =
+            TargetCluster { file: data_dir.join("cluster.json"), child: Some(child), folder };
         if let Err(error) = ready {
             let tail = tail(&log);
-            ground.stop().await;
+            target.stop().await;
             return Err(error.context(tail));
         }
-        Ok(ground)
+        Ok(target)
     }
 
-    /// The end of the log of a playground that was started here.
-    pub fn last_words(&self) -> Option<String> {
+    /// The last lines of the playground's log, or `None` for an existing cluster.
+    pub fn log_tail(&self) -> Option<String> {
         self.child.as_ref()?;
         Some(tail(&self.file.with_file_name(LOG_FILE)))
     }
 
-    /// True if the playground was started here.
-    pub fn owned(&self) -> bool {
+    /// Whether the cluster is a playground that this drill started.
+    pub fn is_playground(&self) -> bool {
         self.child.is_some()
     }
 
-    /// True if the cluster's data is deleted with the drill, so that nothing needs undoing.
+    /// Whether the cluster's data is deleted when the drill ends, so that nothing needs undoing.
     pub fn is_temporary(&self) -> bool {
         self.folder.is_some()
     }
 
-    /// Stops the playground if it was started here.
+    /// Stops the playground. An existing cluster keeps running.
     pub async fn stop(mut self) {
         let Some(mut child) = self.child.take() else { return };
         if let Some(pid) = child.id() {
-            // An error means that it has ended already.
+            // An error means that the process has already exited.
             let _ = process::signal(pid, process::Signal::TERM);
         }
         if tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
@@ -138,15 +141,20 @@ impl Ground {
     }
 }
 
-fn command(shape: &Shape, port: u16, data_dir: &Path, log: &Path) -> anyhow::Result<Command> {
+fn command(
+    config: &PlaygroundConfig,
+    port: u16,
+    data_dir: &Path,
+    log: &Path,
+) -> anyhow::Result<Command> {
     let mut command = process::command_without_cluster(std::env::current_exe()?);
     command
         .args(["playground", "--no-console", "--output", "json"])
-        .args(["--regions", &shape.regions.join(",")])
-        .args(shape.witness.iter().flat_map(|witness| ["--witness", witness]))
-        .args(["--nodes-per-region", &shape.nodes_per_region.to_string()])
+        .args(["--regions", &config.regions.join(",")])
+        .args(config.witness.iter().flat_map(|witness| ["--witness", witness]))
+        .args(["--nodes-per-region", &config.nodes_per_region.to_string()])
         .args(["--base-port", &port.to_string()])
-        .args(["--latency", &format!("{}ms", shape.latency_ms)])
+        .args(["--latency", &format!("{}ms", config.latency_ms)])
         .arg("--data-dir")
         .arg(data_dir)
         .env(process::PARENT_VARIABLE, std::process::id().to_string())
@@ -154,20 +162,20 @@ fn command(shape: &Shape, port: u16, data_dir: &Path, log: &Path) -> anyhow::Res
         .stdout(Stdio::piped())
         .stderr(std::fs::File::create(log)?)
         .kill_on_drop(true);
-    if let Some(engine) = &shape.engine {
+    if let Some(engine) = &config.engine {
         command.args(["--engine", engine]);
     }
-    if let Some(folder) = &shape.vault_dir {
+    if let Some(folder) = &config.vault_dir {
         command.arg("--vault-dir").arg(folder);
     }
-    if let Some(partitions) = shape.partitions {
+    if let Some(partitions) = config.partitions {
         command.args(["--partitions", &partitions.to_string()]);
     }
-    if let Some(bytes) = shape.split_bytes {
+    if let Some(bytes) = config.split_bytes {
         command.args(["--split-bytes", &bytes.to_string()]);
     }
-    if shape.restore_bytes_per_s_max > 0 {
-        let limit = shape.restore_bytes_per_s_max.to_string();
+    if config.restore_bytes_per_s_max > 0 {
+        let limit = config.restore_bytes_per_s_max.to_string();
         command.args(["--restore-bytes-per-s-max", &limit]);
     }
     Ok(command)
@@ -181,7 +189,8 @@ async fn wait_ready(child: &mut Child) -> anyhow::Result<()> {
         .await
         .with_context(|| format!("the playground was not ready in {READY_TIMEOUT:?}"))??
         .context("the playground exited before it was ready")?;
-    Cluster::parse_whole(&line).context("the playground's output is not a cluster description")?;
+    Cluster::parse_validated(&line)
+        .context("the playground's output is not a cluster description")?;
     // Nothing more is expected, but a closed pipe must never stop the playground.
     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
     Ok(())
@@ -195,7 +204,7 @@ fn tail(log: &Path) -> String {
     format!("the playground's log ends with:\n{}", lines[from..].join("\n"))
 }
 
-/// Finds a base port with every port of a playground of that shape free.
+/// Finds a base port for which all ports of a playground of this size are free.
 fn free_base_port(regions: usize, nodes: u16) -> anyhow::Result<u16> {
     let regions = u16::try_from(regions).context("too many regions")?;
     anyhow::ensure!(regions <= 9 && nodes <= 10, "at most 9 regions of 10 nodes");

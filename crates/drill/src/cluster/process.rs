@@ -25,10 +25,12 @@ use tokio::net::TcpStream;
 
 use crate::workload::load::eventually;
 
-/// The default of `--cluster` for `admin`, `console`, `verify`, `monitor` and `report`. Drills and their child processes ignore it.
+/// The default of `--cluster` for every command that needs a cluster. Drills and their child processes ignore it.
 pub const CLUSTER_VARIABLE: &str = "MERIDIAN_CLUSTER";
 /// The default of `--cluster-secret-file` for that cluster. `MERIDIAN_CLUSTER_SECRET_FILE` is a setting of servers.
 pub const SECRET_FILE_VARIABLE: &str = "MERIDIAN_ADMIN_SECRET_FILE";
+/// If it is set, a command ignores `meridian use` and running servers, and `dev` and `playground` cannot be found.
+pub const EXPLICIT_VARIABLE: &str = "MERIDIAN_EXPLICIT_CLUSTER";
 /// Names the parent process. The child exits when the parent does, for whatever reason.
 pub const PARENT_VARIABLE: &str = "MERIDIAN_PARENT_PID";
 
@@ -46,20 +48,20 @@ pub struct Process {
 impl Process {
     /// The process that the cluster file names for a node, if it is that node and may be signalled.
     pub async fn verify(node: &Node) -> Option<Process> {
-        Process::accepting(node, vec![node.pid?]).await
+        Process::find_by_connection(node, vec![node.pid?]).await
     }
 
     /// The process of a node on this host, even if it was restarted since the cluster file was written.
     pub async fn find(node: &Node) -> Option<Process> {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let all = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        Process::accepting(node, node.pid.into_iter().chain(all).collect()).await
+        Process::find_by_connection(node, node.pid.into_iter().chain(all).collect()).await
     }
 
-    async fn accepting(node: &Node, mut pids: Vec<u32>) -> Option<Process> {
+    async fn find_by_connection(node: &Node, mut pids: Vec<u32>) -> Option<Process> {
         let admin = authority(&node.admin).ok()?;
         if !Path::new("/proc/self/net/tcp").exists() {
-            return Process::listening(address(&admin), pids.first().copied()?).await;
+            return Process::verify_by_listener(address(&admin), pids.first().copied()?).await;
         }
         pids.retain(|pid| is_node(*pid));
         pids.first()?;
@@ -67,22 +69,23 @@ impl Process {
             .await
             .ok()?
             .ok()?;
-        let ends = (connection.peer_addr().ok()?, connection.local_addr().ok()?);
+        let node_address = connection.peer_addr().ok()?;
+        let own_address = connection.local_addr().ok()?;
         let mut found = None;
         eventually(ACCEPT_TIMEOUT, async || {
-            found = pids.iter().copied().find(|pid| has_socket(*pid, ends));
+            found = pids.iter().copied().find(|pid| has_socket(*pid, node_address, own_address));
             found.is_some()
         })
         .await;
         found.map(|pid| Process { pid, start_time: start_time(pid) })
     }
 
-    /// Without `/proc`: the process listens on the node's admin address, and that is a loopback address.
-    async fn listening(address: &str, pid: u32) -> Option<Process> {
+    /// Verifies a process without `/proc`, by checking that it listens on the node's loopback admin address.
+    async fn verify_by_listener(address: &str, pid: u32) -> Option<Process> {
         let address: SocketAddr =
-            address.parse().ok().filter(|at: &SocketAddr| at.ip().is_loopback())?;
-        let words = ["-a", "-p", &pid.to_string(), &format!("-iTCP@{address}"), "-sTCP:LISTEN"];
-        let listed = tokio::process::Command::new("lsof").args(words).output().await.ok()?;
+            address.parse().ok().filter(|address: &SocketAddr| address.ip().is_loopback())?;
+        let arguments = ["-a", "-p", &pid.to_string(), &format!("-iTCP@{address}"), "-sTCP:LISTEN"];
+        let listed = tokio::process::Command::new("lsof").args(arguments).output().await.ok()?;
         listed.status.success().then_some(Process { pid, start_time: None })
     }
 
@@ -102,31 +105,32 @@ fn start_time(pid: u32) -> Option<u64> {
     stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()
 }
 
-/// Excludes proxies, such as `ssh -L`, which also accept connections to a node's address.
+/// Whether the process runs a node, and not a proxy such as `ssh -L` that accepts connections to a node's address.
 fn is_node(pid: u32) -> bool {
-    let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    words.split(|byte| *byte == 0).skip(1).any(|word| word == b"serve" || word == b"dev")
+    let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    arguments.split(|byte| *byte == 0).skip(1).any(|word| word == b"serve" || word == b"dev")
 }
 
 /// Whether the process has a TCP socket with this local and remote address.
-fn has_socket(pid: u32, (local, remote): (SocketAddr, SocketAddr)) -> bool {
+fn has_socket(pid: u32, local: SocketAddr, remote: SocketAddr) -> bool {
     // The kernel prints an address as native 32-bit words; an IPv4 address is also the end of its IPv6 form.
-    let printed = |at: SocketAddr| {
-        let bytes = match at.ip() {
+    let printed = |address: SocketAddr| {
+        let bytes = match address.ip() {
             IpAddr::V4(ip) => ip.octets().to_vec(),
             IpAddr::V6(ip) => ip.octets().to_vec(),
         };
         let words =
             bytes.as_chunks().0.iter().map(|word| format!("{:08X}", u32::from_ne_bytes(*word)));
-        format!("{}:{:04X}", words.collect::<String>(), at.port())
+        format!("{}:{:04X}", words.collect::<String>(), address.port())
     };
-    let (local, remote) = (printed(local), printed(remote));
+    let local = printed(local);
+    let remote = printed(remote);
     let tables = ["tcp", "tcp6"]
         .map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default());
     let socket = tables.iter().flat_map(|table| table.lines()).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let is_it = fields.get(1)?.ends_with(&local) && fields.get(2)?.ends_with(&remote);
-        fields.get(9).filter(|_| is_it).map(|inode| format!("socket:[{inode}]"))
+        let is_match = fields.get(1)?.ends_with(&local) && fields.get(2)?.ends_with(&remote);
+        fields.get(9).filter(|_| is_match).map(|inode| format!("socket:[{inode}]"))
     });
     let Some(socket) = socket else { return false };
     let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
@@ -143,22 +147,32 @@ pub fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
         .with_context(|| format!("cannot send {signal:?} to process {pid:?}"))
 }
 
-/// A child process that does not inherit the variables that name a cluster, so it reaches only the one that it is given.
+/// A child process without a default cluster or secret, so it reaches only the cluster that it is given.
 pub fn command_without_cluster(program: impl AsRef<OsStr>) -> tokio::process::Command {
     let mut command = tokio::process::Command::new(program);
     command
         .env_remove(CLUSTER_VARIABLE)
         .env_remove(SECRET_FILE_VARIABLE)
-        .env_remove(PARENT_VARIABLE);
+        .env_remove(PARENT_VARIABLE)
+        .env(EXPLICIT_VARIABLE, "1");
     command
 }
 
-/// Runs a command of the operator's with the node's id as `NODE_ID`. One that `ignores_ctrl_c` gets its own process group.
+/// The process group of a shell command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProcessGroup {
+    /// The command shares the drill's group, so Ctrl-C also ends it.
+    Inherited,
+    /// The command has its own group, which Ctrl-C does not reach.
+    Separate,
+}
+
+/// Runs an operator's shell command with the node's id in `NODE_ID`.
 pub async fn shell(
     command: &str,
     node: Option<u64>,
     timeout: Duration,
-    ignores_ctrl_c: bool,
+    group: ProcessGroup,
 ) -> anyhow::Result<()> {
     let mut shell = command_without_cluster("sh");
     shell
@@ -166,7 +180,7 @@ pub async fn shell(
         .envs(node.map(|node| ("NODE_ID", node.to_string())))
         .stdin(Stdio::null())
         .kill_on_drop(true);
-    if ignores_ctrl_c {
+    if group == ProcessGroup::Separate {
         shell.process_group(0);
     }
     let output = tokio::time::timeout(timeout, shell.output()).await;
@@ -179,7 +193,7 @@ pub async fn shell(
 }
 
 /// Runs this binary with `--cluster FILE --output json` and returns its one line of JSON.
-pub async fn own_command(cluster: &Path, words: &[&str]) -> anyhow::Result<serde_json::Value> {
+pub async fn run_meridian(cluster: &Path, words: &[&str]) -> anyhow::Result<serde_json::Value> {
     let output = command_without_cluster(std::env::current_exe()?)
         .args(words)
         .arg("--cluster")
@@ -205,13 +219,14 @@ mod tests {
     async fn only_the_process_that_accepted_the_connection_has_its_socket() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let ends = (client.peer_addr().unwrap(), client.local_addr().unwrap());
-        assert!(!has_socket(std::process::id(), ends), "not accepted yet");
+        let local = client.peer_addr().unwrap();
+        let remote = client.local_addr().unwrap();
+        assert!(!has_socket(std::process::id(), local, remote), "not accepted yet");
         let bystander =
             tokio::process::Command::new("sleep").arg("60").kill_on_drop(true).spawn().unwrap();
         let _accepted = listener.accept().await.unwrap();
-        assert!(has_socket(std::process::id(), ends));
-        assert!(!has_socket(bystander.id().unwrap(), ends));
+        assert!(has_socket(std::process::id(), local, remote));
+        assert!(!has_socket(bystander.id().unwrap(), local, remote));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! An endpoint for tests: answers as told, over real sockets.
+//! A mock DynamoDB endpoint for tests, which listens on a real socket.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -16,10 +16,10 @@ use tokio::net::TcpListener;
 /// How the endpoint behaves.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Script {
-    /// A one-register-a-key store for PutItem, GetItem, DeleteItem and their batches; it leaves the
-    /// last write of a batch of more than twenty unprocessed.
-    Remembers,
-    /// Accepts and never answers.
+    /// An in-memory store for PutItem, GetItem, DeleteItem and their batches. It leaves the last write of a
+    /// batch of more than twenty unprocessed.
+    InMemoryStore,
+    /// Accepts connections and never responds.
     Silent,
 }
 
@@ -34,7 +34,7 @@ pub(crate) async fn serve(script: Script) -> String {
         loop {
             let (socket, _) = listener.accept().await.unwrap();
             let store = store.clone();
-            let service = service_fn(move |request| answer(script, store.clone(), request));
+            let service = service_fn(move |request| respond(script, store.clone(), request));
             let connection = hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(socket), service);
             tokio::spawn(connection);
@@ -43,7 +43,7 @@ pub(crate) async fn serve(script: Script) -> String {
     url
 }
 
-async fn answer(
+async fn respond(
     script: Script,
     store: Store,
     request: Request<Incoming>,
@@ -54,8 +54,8 @@ async fn answer(
     let target = request.headers()["x-amz-target"].to_str().unwrap().to_owned();
     let body = request.into_body().collect().await.unwrap().to_bytes();
     let body: Value = serde_json::from_slice(&body).unwrap();
-    let (status, answer) = operate(&mut store.lock().unwrap(), &target, &body);
-    Ok(Response::builder().status(status).body(Full::new(answer.to_string().into())).unwrap())
+    let (status, response) = operate(&mut store.lock().unwrap(), &target, &body);
+    Ok(Response::builder().status(status).body(Full::new(response.to_string().into())).unwrap())
 }
 
 fn operate(store: &mut BTreeMap<String, Value>, target: &str, body: &Value) -> (u16, Value) {
@@ -99,11 +99,11 @@ fn operate(store: &mut BTreeMap<String, Value>, target: &str, body: &Value) -> (
         return (400, refused);
     }
     store.insert(key(item), item.clone());
-    let mut answer = json!({});
+    let mut response = json!({});
     if let (Some(old), Some("ALL_OLD")) = (old, body["ReturnValues"].as_str()) {
-        answer["Attributes"] = old;
+        response["Attributes"] = old;
     }
-    (200, answer)
+    (200, response)
 }
 
 fn write_batch(store: &mut BTreeMap<String, Value>, body: &Value) -> (u16, Value) {

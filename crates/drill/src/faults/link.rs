@@ -3,23 +3,25 @@
 use anyhow::{Context as _, ensure};
 
 use crate::scenario::{Action, OTHER_REGION, Step};
-use crate::trials::stage::Stage;
+use crate::trials::context::TrialContext;
 
 /// The region that a step targets, and the peer region if the step is the fault of a link.
-pub fn regions_of(stage: &Stage, step: &Step) -> anyhow::Result<(String, Option<String>)> {
-    let region = stage.region_of(step)?;
+pub fn regions_of(context: &TrialContext, step: &Step) -> anyhow::Result<(String, Option<String>)> {
+    let region = context.region_of(step)?;
     let Action::Fault { disruption, .. } = &step.action else { return Ok((region, None)) };
     let Some(peer) = disruption.peer_region() else { return Ok((region, None)) };
-    let cluster = stage.cluster()?;
-    let regions: Vec<&str> = cluster.regions.iter().map(|one| one.name.as_str()).collect();
-    let (target, peer) = ends((region.as_str(), peer), &regions, stage.survey.routed.as_deref())?;
+    let cluster = context.cluster()?;
+    let regions: Vec<&str> = cluster.regions.iter().map(|region| region.name.as_str()).collect();
+    let (target, peer) =
+        resolve_endpoints(&region, peer, &regions, context.survey.routed.as_deref())?;
     Ok((target, Some(peer)))
 }
 
 /// The target and the peer region of a step in `region`. If the router uses one of them, that is the target, because
 /// the RPO is measured on the writes of a fault's target.
-fn ends(
-    (region, peer): (&str, &str),
+fn resolve_endpoints(
+    region: &str,
+    peer: &str,
     regions: &[&str],
     routed: Option<&str>,
 ) -> anyhow::Result<(String, String)> {
@@ -44,15 +46,20 @@ mod tests {
 
     #[test]
     fn the_routed_end_of_a_link_is_its_target() {
-        let resolved = |step: (&str, &str)| match ends(step, &["a", "b", "c"], Some("a")) {
+        let resolved = |region: &str, peer: &str| match resolve_endpoints(
+            region,
+            peer,
+            &["a", "b", "c"],
+            Some("a"),
+        ) {
             Ok((target, peer)) => format!("{target} to {peer}"),
             Err(error) => error.to_string(),
         };
-        assert_eq!(resolved(("a", OTHER_REGION)), "a to b");
-        assert_eq!(resolved(("c", "a")), "a to c");
-        assert_eq!(resolved(("c", "b")), "c to b");
-        assert!(resolved(("a", "a")).contains("other than a"));
-        assert!(resolved(("a", "mars")).contains("the cluster has a, b, c"));
-        assert!(ends(("a", OTHER_REGION), &["a"], None).is_err());
+        assert_eq!(resolved("a", OTHER_REGION), "a to b");
+        assert_eq!(resolved("c", "a"), "a to c");
+        assert_eq!(resolved("c", "b"), "c to b");
+        assert!(resolved("a", "a").contains("other than a"));
+        assert!(resolved("a", "mars").contains("the cluster has a, b, c"));
+        assert!(resolve_endpoints("a", OTHER_REGION, &["a"], None).is_err());
     }
 }

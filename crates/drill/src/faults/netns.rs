@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - The namespace that the drill itself runs in is never touched.
-//! - Loopback inside the namespace stays open: processes of one node may talk to themselves.
+//! - Loopback traffic inside the namespace is not dropped, so a node's processes can still reach each other.
 //!
 //! Tested by running the drill on a cluster in network namespaces.
 
@@ -27,18 +27,20 @@ pub async fn check(pid: u32) -> anyhow::Result<()> {
         "process {pid} shares the network of this drill: blackhole-net needs a cluster in \
          network namespaces; --fault blackhole works without"
     );
-    if within(pid, &["nft", "list", "tables"]).await.is_ok() {
+    if run_in_namespace(pid, &["nft", "list", "tables"]).await.is_ok() {
         return Ok(());
     }
-    within(pid, &["iptables", "-w", "-S"]).await.context("blackhole-net needs nft or iptables")
+    run_in_namespace(pid, &["iptables", "-w", "-S"])
+        .await
+        .context("blackhole-net needs nft or iptables")
 }
 
 /// Drops every packet from and to the process's namespace. With nftables the kernel ends that after `timeout`.
 pub async fn drop_packets(pid: u32, timeout: Duration) -> anyhow::Result<()> {
     let seconds = timeout.as_secs() + 1;
-    let chain = |hook, way| {
+    let chain = |hook, interface_match| {
         format!(
-            "chain {hook} {{ type filter hook {hook} priority -10; {way} != lo meta nfproto @dropped drop; }}"
+            "chain {hook} {{ type filter hook {hook} priority -10; {interface_match} != lo meta nfproto @dropped drop; }}"
         )
     };
     let set = format!(
@@ -49,7 +51,7 @@ pub async fn drop_packets(pid: u32, timeout: Duration) -> anyhow::Result<()> {
         chain("input", "iif"),
         chain("output", "oif")
     );
-    match within(pid, &["nft", &rules]).await {
+    match run_in_namespace(pid, &["nft", &rules]).await {
         Ok(()) => Ok(()),
         Err(error) => iptables(pid, "-I").await.context(error),
     }
@@ -57,31 +59,36 @@ pub async fn drop_packets(pid: u32, timeout: Duration) -> anyhow::Result<()> {
 
 /// Undoes [`drop_packets`], if it was done.
 pub async fn pass_packets(pid: u32) -> anyhow::Result<()> {
-    let deleted = within(pid, &["nft", &format!("add table {TABLE}; delete table {TABLE}")]).await;
+    let deleted =
+        run_in_namespace(pid, &["nft", &format!("add table {TABLE}; delete table {TABLE}")]).await;
     if iptables(pid, "-C").await.is_ok() {
         return iptables(pid, "-D").await;
     }
     // Without nft there can be no table.
-    if within(pid, &["nft", "--version"]).await.is_ok() { deleted } else { Ok(()) }
+    if run_in_namespace(pid, &["nft", "--version"]).await.is_ok() { deleted } else { Ok(()) }
 }
 
 async fn iptables(pid: u32, verb: &str) -> anyhow::Result<()> {
-    for (chain, way) in [("INPUT", "-i"), ("OUTPUT", "-o")] {
-        within(pid, &["iptables", "-w", verb, chain, "!", way, "lo", "-j", "DROP"]).await?;
+    for (chain, interface_match) in [("INPUT", "-i"), ("OUTPUT", "-o")] {
+        run_in_namespace(
+            pid,
+            &["iptables", "-w", verb, chain, "!", interface_match, "lo", "-j", "DROP"],
+        )
+        .await?;
     }
     Ok(())
 }
 
-async fn within(pid: u32, words: &[&str]) -> anyhow::Result<()> {
+async fn run_in_namespace(pid: u32, command: &[&str]) -> anyhow::Result<()> {
     let output = tokio::process::Command::new("nsenter")
         .args(["-t", &pid.to_string(), "-n"])
-        .args(words)
+        .args(command)
         .stdin(Stdio::null())
         .output()
         .await
         .context("cannot run nsenter")?;
     let stderr = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "`{}`: {}", words.join(" "), stderr.trim());
+    anyhow::ensure!(output.status.success(), "`{}`: {}", command.join(" "), stderr.trim());
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - T0 of a step is read before its first action, and after everything that prepares it.
+//! - The start time of a step, *T0*, is read before its first action and after all its preparations.
 //! - Operator actions run one at a time, because the journal tracks one action for each region.
 //!
 //! Tested by `rehearsal.rs`, and on real processes by `tests/operations/drills`.
@@ -13,15 +13,16 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
-use meridian_admin::types::RegionState;
+use meridian_admin::types::{EvacuateRequest, RegionState};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::admin::{self, StrandedWrite};
 use crate::faults::inject::Injection;
 use crate::faults::link;
-use crate::measure::rpo_rto::{MS, Rule, SECOND, first_disturbance, worst_recovery};
+use crate::measure::rpo_rto::{MS, RecoveryRule, SECOND, first_disturbance, worst_recovery};
+use crate::safety::departures::Departure;
 use crate::scenario::{Action, Operation, Routing, Step};
-use crate::trials::stage::Stage;
+use crate::trials::context::TrialContext;
 use crate::workload::counters::Periods;
 use crate::workload::load::retry;
 use crate::workload::record::{Nanos, Record, nanos};
@@ -33,20 +34,20 @@ const EFFECT_TIMEOUT: Duration = Duration::from_secs(5);
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Routers have followed a planned move this long after its command has returned.
-const MOVE_AFTERMATH: Nanos = 2 * SECOND;
+const MOVE_SETTLE_TIME: Nanos = 2 * SECOND;
 
 /// A step that has begun.
 #[derive(Debug, Clone)]
 pub struct Event {
     pub region: String,
-    /// T0.
+    /// The start time of the step (T0).
     pub began: Nanos,
     /// When its last action had taken effect.
     pub done: Option<Nanos>,
     /// When the fault ended, or the failback of the region began.
     pub ended: Option<Nanos>,
     pub kind: EventKind,
-    /// Clients must leave the region.
+    /// Whether clients must fail over from the region.
     pub is_outage: bool,
     pub cuts_replication: bool,
 }
@@ -79,10 +80,12 @@ pub struct Failback {
 
 /// What has happened in a trial so far.
 #[derive(Debug, Default)]
-pub struct Course {
+pub struct TrialLog {
     /// In order of time.
     pub events: Vec<Event>,
+    /// The labelled times that the report's timeline shows.
     pub marks: Vec<(Nanos, String)>,
+    /// Descriptions of what went wrong. Any finding fails the trial.
     pub findings: Vec<String>,
     /// In order of time.
     pub moves: Vec<PlannedMove>,
@@ -91,15 +94,15 @@ pub struct Course {
     pub failback: Option<Nanos>,
     /// The longest time for which a table move held writes, as the cluster reports it.
     pub table_move_ms: Option<u64>,
-    /// When healing began, and when it was complete.
-    pub returning: Nanos,
+    /// When healing began. `returned` is the time at which it was complete.
+    pub healing_began: Nanos,
     pub returned: Nanos,
 }
 
-impl Course {
+impl TrialLog {
     /// T0 of the first step.
     pub fn began(&self) -> Nanos {
-        self.events.first().map_or(self.returning, |event| event.began)
+        self.events.first().map_or(self.healing_began, |event| event.began)
     }
 
     /// The writes that the failbacks listed.
@@ -108,12 +111,12 @@ impl Course {
     }
 
     /// The worst RTO of the steps, from the calls that were due before `until`.
-    pub fn rto(&self, records: &[Record], until: Nanos, rule: &Rule) -> Option<Nanos> {
+    pub fn rto(&self, records: &[Record], until: Nanos, rule: &RecoveryRule) -> Option<Nanos> {
         // Clients are served elsewhere while a region catches up, however long that takes.
         let t0 = |event: &Event| {
             let done =
                 event.done.filter(|_| event.kind == EventKind::Operation(Operation::Failback));
-            done.and_then(|done| first_disturbance(records, (event.began, done), rule))
+            done.and_then(|done| first_disturbance(records, event.began..=done, rule))
                 .unwrap_or(event.began)
         };
         let mut events: Vec<Nanos> = self.events.iter().map(t0).collect();
@@ -124,43 +127,47 @@ impl Course {
     /// The marks for the report, in seconds after T0.
     pub fn marks(&self) -> Vec<(f64, String)> {
         let mut marks = self.marks.clone();
-        marks.sort_by_key(|(at, _)| *at);
+        marks.sort_by_key(|(time, _)| *time);
         marks
             .into_iter()
-            .map(|(at, label)| ((at as f64 - self.began() as f64) / SECOND as f64, label))
+            .map(|(time, label)| ((time as f64 - self.began() as f64) / SECOND as f64, label))
             .collect()
     }
 }
 
 pub struct Timeline<'a> {
-    stage: &'a Stage,
-    course: RefCell<Course>,
-    /// The faults that last until recovery, each with the position of its event.
-    held: RefCell<Vec<(Injection<'a>, usize)>>,
-    operating: tokio::sync::Mutex<()>,
-    /// A period begins with each planned move, and another once the routers have followed it.
+    context: &'a TrialContext,
+    log: RefCell<TrialLog>,
+    /// The faults that last until recovery, each with the index of its event.
+    open_faults: RefCell<Vec<(Injection<'a>, usize)>>,
+    operation_lock: tokio::sync::Mutex<()>,
+    /// The periods of the counter load. One begins with each planned move, and another once the routers have followed
+    /// it.
     pub periods: Periods,
     /// When the last failback of each region began.
-    failed_back: RefCell<BTreeMap<String, Nanos>>,
+    last_failback_at: RefCell<BTreeMap<String, Nanos>>,
     /// The other end of each link with a fault, by the fault's T0.
     peer_regions: RefCell<BTreeMap<Nanos, String>>,
+    /// The indexes of the events that isolate a whole region.
+    isolations: RefCell<Vec<usize>>,
 }
 
 impl<'a> Timeline<'a> {
-    pub fn new(stage: &'a Stage) -> Timeline<'a> {
+    pub fn new(context: &'a TrialContext) -> Timeline<'a> {
         Timeline {
-            stage,
-            course: RefCell::default(),
-            held: RefCell::default(),
-            operating: tokio::sync::Mutex::default(),
-            periods: Periods::new(stage.clock.now()),
-            failed_back: RefCell::default(),
+            context,
+            log: RefCell::default(),
+            open_faults: RefCell::default(),
+            operation_lock: tokio::sync::Mutex::default(),
+            periods: Periods::new(context.clock.now()),
+            last_failback_at: RefCell::default(),
             peer_regions: RefCell::default(),
+            isolations: RefCell::default(),
         }
     }
 
-    pub fn course(&self) -> Ref<'_, Course> {
-        self.course.borrow()
+    pub fn log(&self) -> Ref<'_, TrialLog> {
+        self.log.borrow()
     }
 
     /// The only region that an event separates from its own, if it is the fault of a link.
@@ -168,52 +175,55 @@ impl<'a> Timeline<'a> {
         self.peer_regions.borrow().get(&event.began).cloned()
     }
 
-    pub fn mark(&self, at: Nanos, label: String) {
-        self.stage.progress.event(&label);
-        self.course.borrow_mut().marks.push((at, label));
+    pub fn mark(&self, time: Nanos, label: String) {
+        self.context.progress.event(&label);
+        self.log.borrow_mut().marks.push((time, label));
     }
 
-    /// Performs the steps of a trial. `turn` is that of [`crate::scenario::Scope::targets`].
+    /// Performs the steps of a trial. See [`crate::scenario::Scope::targets`] for `turn`.
     pub async fn play(&self, trial: u32, turn: usize) -> anyhow::Result<()> {
-        let variants = &self.stage.scenario.variants;
+        let variants = &self.context.scenario.variants;
         let steps = &variants[usize::try_from(trial)? % variants.len()];
         let faults = steps.iter().filter(|step| matches!(step.action, Action::Fault { .. }));
         let mut planned = BTreeSet::new();
         for step in faults {
-            let (region, peer) = link::regions_of(self.stage, step)?;
+            let (region, peer) = link::regions_of(self.context, step)?;
             planned.extend(peer.into_iter().chain([region]));
         }
-        self.stage.operator.begin_trial(planned).await?;
+        self.context.operator.begin_trial(planned).await?;
         let start = Instant::now();
         let perform = async |step: &Step| {
             sleep_until(start + step.at).await;
             match &step.action {
                 Action::Fault { duration, .. } => {
-                    self.fault(Injection::plan(self.stage, step, turn)?, *duration).await
+                    self.run_fault(Injection::plan(self.context, step, turn)?, *duration).await
                 }
                 Action::Operate(operation) => {
-                    self.operate(&self.stage.region_of(step)?, *operation).await
+                    self.operate(&self.context.region_of(step)?, *operation).await
                 }
-                Action::Route(routing) => self.route(&self.stage.region_of(step)?, *routing).await,
+                Action::Route(routing) => {
+                    self.route(&self.context.region_of(step)?, *routing).await
+                }
             }
         };
         tokio::select! {
             biased;
             played = try_join_all(steps.iter().map(perform)) => played.map(drop),
-            failed = self.stage.operator.watch_moves() => failed,
+            failed = self.context.operator.watch_moves() => failed,
         }
     }
 
     fn begin(&self, label: String, event: Event) -> usize {
-        self.stage.progress.status(&label);
+        self.context.progress.status(&label);
         self.mark(event.began, label);
-        let events = &mut self.course.borrow_mut().events;
+        let events = &mut self.log.borrow_mut().events;
         events.push(event);
         events.len() - 1
     }
 
     fn event(&self, region: &str) -> Event {
-        let (region, began) = (region.to_owned(), self.stage.clock.now());
+        let region = region.to_owned();
+        let began = self.context.clock.now();
         Event {
             region,
             began,
@@ -225,7 +235,7 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    async fn fault(
+    async fn run_fault(
         &self,
         mut injection: Injection<'a>,
         duration: Option<Duration>,
@@ -239,35 +249,38 @@ impl<'a> Timeline<'a> {
             Event { is_outage, cuts_replication, ..self.event(&injection.region) },
         );
         if let Some(peer) = injection.peer_region() {
-            let t0 = self.course().events[event].began;
+            let t0 = self.log().events[event].began;
             self.peer_regions.borrow_mut().insert(t0, peer.to_owned());
         }
-        match injection.hit().await {
+        match injection.inject().await {
             Ok(()) => {}
-            // Nodes refuse a clock fault while another fault keeps them from proving that it is safe.
-            Err(error) if self.stage.scenario.chaos.is_some() && injection.is_clock() => {
-                self.refused(&label, event, &error);
+            // Nodes reject a clock fault while another fault prevents them from checking that it is safe.
+            Err(error) if self.context.scenario.chaos.is_some() && injection.is_clock() => {
+                self.record_refusal(&label, event, &error);
                 return injection.end().await;
             }
             Err(error) => return Err(error.context(format!("cannot inject the {label}"))),
         }
-        self.course.borrow_mut().events[event].done = Some(self.stage.clock.now());
-        // A command can take longer than the fault is to last.
+        self.log.borrow_mut().events[event].done = Some(self.context.clock.now());
+        if injection.isolates_region {
+            self.isolations.borrow_mut().push(event);
+        }
+        // An injection command can take longer than the fault's duration, so that duration starts when it returns.
         let end = if injection.has_deadline() { began } else { Instant::now() }
             + duration.unwrap_or_default();
         let timeout =
             duration.map_or(EFFECT_TIMEOUT, |_| end.saturating_duration_since(Instant::now()));
         let unaffected: Vec<String> =
-            injection.unaffected(timeout).await?.iter().map(u64::to_string).collect();
+            injection.unaffected_nodes(timeout).await?.iter().map(u64::to_string).collect();
         if !unaffected.is_empty() {
             let finding =
                 format!("the {label} did not take effect on node {}", unaffected.join(", "));
-            self.course.borrow_mut().findings.push(finding);
+            self.log.borrow_mut().findings.push(finding);
         } else if is_outage {
-            self.stage.operator.record_outage(&injection.region)?;
+            self.context.operator.record_outage(&injection.region)?;
         }
         if duration.is_none() {
-            self.held.borrow_mut().push((injection, event));
+            self.open_faults.borrow_mut().push((injection, event));
             return Ok(());
         }
         sleep_until(end).await;
@@ -275,113 +288,130 @@ impl<'a> Timeline<'a> {
     }
 
     async fn end(&self, injection: &Injection<'_>, event: usize) -> anyhow::Result<()> {
-        let now = self.stage.clock.now();
-        self.course.borrow_mut().events[event].ended = Some(now);
+        let now = self.context.clock.now();
+        self.log.borrow_mut().events[event].ended = Some(now);
         self.mark(now, format!("end of the {}", injection.label));
         injection.end().await.with_context(|| format!("cannot end the {}", injection.label))
     }
 
     async fn operate(&self, region: &str, operation: Operation) -> anyhow::Result<()> {
-        let is_chaos = self.stage.scenario.chaos.is_some();
-        let _one_at_a_time = self.operating.lock().await;
-        if is_chaos && !self.is_sensible(region, operation).await {
+        let is_chaos = self.context.scenario.chaos.is_some();
+        let _one_at_a_time = self.operation_lock.lock().await;
+        if is_chaos && !self.is_plausible(region, operation).await {
             return Ok(());
         }
         let is_outage = operation != Operation::Failback;
         let event =
             Event { kind: EventKind::Operation(operation), is_outage, ..self.event(region) };
-        let (began, label) = (event.began, format!("{operation} of {region}"));
+        let began = event.began;
+        let label = format!("{operation} of {region}");
         let event = self.begin(label.clone(), event);
-        let attempt = async || self.stage.operator.operate(region, operation).await;
+        let keep_regional = self.context.args.keep_regional;
+        let evacuation = EvacuateRequest { keep_regional, ..EvacuateRequest::default() };
+        let attempt = async || self.context.operator.operate(region, operation, &evacuation).await;
         let attempts = retry(if is_chaos { Duration::ZERO } else { OPERATION_TIMEOUT }, attempt);
         let ended = match operation {
             Operation::Fail => attempts.await,
-            _ => self.planned(operation, region, began, attempts).await,
+            _ => self.run_planned_move(operation, region, began, attempts).await,
         };
         match ended {
             Ok(stranded) => {
-                self.course.borrow_mut().events[event].done = Some(self.stage.clock.now());
+                self.log.borrow_mut().events[event].done = Some(self.context.clock.now());
                 if operation == Operation::Failback {
-                    self.failed_back(region, began, stranded);
+                    self.record_failback(region, began, stranded);
+                } else if operation == Operation::Fail {
+                    self.record_failover(region)?;
                 }
             }
             // The cluster refuses many actions while faults are active, as it should.
-            Err(error) if is_chaos => self.refused(&label, event, &error),
+            Err(error) if is_chaos => self.record_refusal(&label, event, &error),
             Err(error) => return Err(error.context(format!("the {label} failed"))),
         }
         Ok(())
     }
 
+    fn record_failover(&self, region: &str) -> anyhow::Result<()> {
+        let log = self.log();
+        let is_isolated = self.isolations.borrow().iter().any(|index| {
+            let event = &log.events[*index];
+            event.region == region && event.ended.is_none()
+        });
+        let departure = if is_isolated { Departure::Loss } else { Departure::Failover };
+        self.context.operator.record_departure(region, departure)
+    }
+
     async fn route(&self, region: &str, routing: Routing) -> anyhow::Result<()> {
-        let Stage { operator, table, clock, .. } = self.stage;
-        let _one_at_a_time = self.operating.lock().await;
+        let TrialContext { operator, table, clock, .. } = self.context;
+        let _one_at_a_time = self.operation_lock.lock().await;
         let event = Event { kind: EventKind::Routing, ..self.event(region) };
-        let (began, label) = (event.began, routing.label(region));
+        let began = event.began;
+        let label = routing.label(region);
         let event = self.begin(label.clone(), event);
         let change = operator.route(vec![table.clone()], region, routing);
         let held_ms = match routing {
             Routing::ShareReads { .. } => change.await,
-            _ => self.planned(Operation::Evacuate, region, began, change).await,
+            _ => self.run_planned_move(Operation::Evacuate, region, began, change).await,
         };
         let held_ms = held_ms.with_context(|| format!("the {label} failed"))?;
-        let course = &mut *self.course.borrow_mut();
-        course.table_move_ms = course.table_move_ms.max(held_ms);
-        course.events[event].done = Some(clock.now());
+        let log = &mut *self.log.borrow_mut();
+        log.table_move_ms = log.table_move_ms.max(held_ms);
+        log.events[event].done = Some(clock.now());
         Ok(())
     }
 
     /// Performs a planned move in a period of its own.
-    async fn planned<T>(
+    async fn run_planned_move<T>(
         &self,
         operation: Operation,
         region: &str,
         began: Nanos,
         perform: impl Future<Output = T>,
     ) -> T {
-        self.course.borrow_mut().moves.push(PlannedMove {
+        self.log.borrow_mut().moves.push(PlannedMove {
             operation,
             region: region.to_owned(),
             began,
         });
         self.periods.begin(began);
         let ended = perform.await;
-        self.periods.begin(self.stage.clock.now() + MOVE_AFTERMATH);
+        self.periods.begin(self.context.clock.now() + MOVE_SETTLE_TIME);
         ended
     }
 
-    fn refused(&self, label: &str, event: usize, error: &anyhow::Error) {
-        let now = self.stage.clock.now();
-        self.stage.progress.say(&format!("the {label} was refused: {error:#}"));
-        self.course.borrow_mut().events[event].ended = Some(now);
+    fn record_refusal(&self, label: &str, event: usize, error: &anyhow::Error) {
+        let now = self.context.clock.now();
+        self.context.progress.println(&format!("the {label} was refused: {error:#}"));
+        self.log.borrow_mut().events[event].ended = Some(now);
         self.mark(now, format!("{label} refused"));
     }
 
-    /// Whether an operator would do this now: fail back only what is out of service, and leave only one region.
-    async fn is_sensible(&self, region: &str, operation: Operation) -> bool {
+    /// Whether an operator would perform the operation now. An operator fails back only a region that is out of
+    /// service, and takes at most one region out of service.
+    async fn is_plausible(&self, region: &str, operation: Operation) -> bool {
         if operation == Operation::Failback {
-            return self.stage.operator.needs_failback(region).await.unwrap_or(false);
+            return self.context.operator.needs_failback(region).await.unwrap_or(false);
         }
-        let Ok(cluster) = self.stage.cluster() else { return false };
+        let Ok(cluster) = self.context.cluster() else { return false };
         admin::regions(&cluster)
             .await
-            .is_ok_and(|all| all.regions.iter().all(|one| one.state == RegionState::Active))
+            .is_ok_and(|all| all.regions.iter().all(|region| region.state == RegionState::Active))
     }
 
-    fn failed_back(&self, region: &str, began: Nanos, stranded: Vec<StrandedWrite>) {
-        let now = self.stage.clock.now();
+    fn record_failback(&self, region: &str, began: Nanos, stranded: Vec<StrandedWrite>) {
+        let now = self.context.clock.now();
         self.mark(now, format!("{region} is back in service"));
-        let course = &mut *self.course.borrow_mut();
-        let previous = self.failed_back.borrow_mut().insert(region.to_owned(), began);
+        let log = &mut *self.log.borrow_mut();
+        let previous = self.last_failback_at.borrow_mut().insert(region.to_owned(), began);
         let is_cause = |event: &&Event| {
             event.kind != EventKind::Routing
                 && event.region == region
                 && Some(event.began) > previous
         };
-        let left = course.events.iter().find(is_cause).map_or(began, |event| event.began);
-        let left_ms = self.stage.clock.unix_ms(left);
-        course.failbacks.push(Failback { region: region.to_owned(), left_ms, stranded });
-        course.failback = course.failback.max(Some(now - began));
-        for event in course
+        let left = log.events.iter().find(is_cause).map_or(began, |event| event.began);
+        let left_ms = self.context.clock.unix_ms(left);
+        log.failbacks.push(Failback { region: region.to_owned(), left_ms, stranded });
+        log.failback = log.failback.max(Some(now - began));
+        for event in log
             .events
             .iter_mut()
             .filter(|event| event.region == region && matches!(event.kind, EventKind::Operation(_)))
@@ -391,13 +421,13 @@ impl<'a> Timeline<'a> {
     }
 
     /// Waits until the calls that `records` returns show a recovery, or `--recovery-timeout` has passed.
-    pub async fn await_recovery(&self, records: impl Fn() -> Vec<Record>, rule: &Rule) {
-        self.stage.progress.step("waiting for recovery");
-        let deadline = Instant::now() + self.stage.common.recovery_timeout;
+    pub async fn await_recovery(&self, records: impl Fn() -> Vec<Record>, rule: &RecoveryRule) {
+        self.context.progress.step("waiting for recovery");
+        let deadline = Instant::now() + self.context.args.recovery_timeout;
         loop {
             // Calls that were due before this time have all ended.
-            let until = self.stage.clock.now().saturating_sub(nanos(CALL_TIMEOUT) + 100 * MS);
-            if self.course().rto(&records(), until, rule).is_some() || Instant::now() >= deadline {
+            let until = self.context.clock.now().saturating_sub(nanos(CALL_TIMEOUT) + 100 * MS);
+            if self.log().rto(&records(), until, rule).is_some() || Instant::now() >= deadline {
                 return;
             }
             sleep(RECOVERY_POLL_INTERVAL).await;
@@ -406,11 +436,12 @@ impl<'a> Timeline<'a> {
 
     /// Ends the remaining faults, waits for every node, fails back the regions that clients have left, and lets every
     /// region serve the drill's table again.
-    pub async fn heal(self) -> anyhow::Result<Course> {
-        let Stage { operator, clock, progress, survey, scenario, table, home, .. } = self.stage;
+    pub async fn heal(self) -> anyhow::Result<TrialLog> {
+        let TrialContext { operator, clock, progress, survey, scenario, table, home, .. } =
+            self.context;
         progress.step("healing the cluster");
-        self.course.borrow_mut().returning = clock.now();
-        for (injection, event) in &self.held.take() {
+        self.log.borrow_mut().healing_began = clock.now();
+        for (injection, event) in &self.open_faults.take() {
             self.end(injection, *event).await?;
         }
         for (region, _) in
@@ -420,22 +451,26 @@ impl<'a> Timeline<'a> {
             if !operator.needs_failback(region).await.unwrap_or(true) {
                 continue;
             }
-            let (began, restore) = (clock.now(), operator.restore_region(region));
+            let began = clock.now();
+            let restore = operator.restore_region(region);
             if let Some(stranded) =
-                self.planned(Operation::Failback, region, began, restore).await?
+                self.run_planned_move(Operation::Failback, region, began, restore).await?
             {
                 self.mark(began, format!("failback of {region}"));
-                self.failed_back(region, began, stranded);
+                self.record_failback(region, began, stranded);
             }
         }
-        operator.await_ready(&survey.nodes.iter().map(|at| at.node).collect::<Vec<_>>()).await?;
+        operator
+            .await_ready(&survey.nodes.iter().map(|location| location.node).collect::<Vec<_>>())
+            .await?;
         // With a write region, the comparison would read that region's items through every other one.
         if scenario.routes_table() {
-            let (began, clear) = (clock.now(), operator.clear_route(table));
-            if self.planned(Operation::Evacuate, home, began, clear).await? {
+            let began = clock.now();
+            let clear = operator.clear_route(table);
+            if self.run_planned_move(Operation::Evacuate, home, began, clear).await? {
                 self.mark(began, "every region serves the table again".to_owned());
             }
         }
-        Ok(Course { returned: clock.now(), ..self.course.into_inner() })
+        Ok(TrialLog { returned: clock.now(), ..self.log.into_inner() })
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 
-use crate::cli::args::{AccessArgs, rate};
-use crate::cli::durations::span;
+use crate::cli::args::{AccessArgs, ModeArgs, rate};
+use crate::cli::durations::parse_duration;
 
 /// Arguments of `meridian drill growth`.
 #[derive(Debug, Clone, Args)]
@@ -35,13 +35,13 @@ pub struct GrowthArgs {
     #[arg(long, default_value_t = 32, value_parser = value_parser!(u16).range(1..=1000))]
     pub clients: u16,
     /// Exit with status 3 if writes to a splitting partition pause for longer (99th percentile).
-    #[arg(long, value_name = "DURATION", default_value = "500ms", value_parser = span)]
+    #[arg(long, value_name = "DURATION", default_value = "500ms", value_parser = parse_duration)]
     pub pause_max: Duration,
     /// Exit with status 3 if a node ends further from its region's mean in bytes.
     #[arg(long, value_name = "PERCENT", default_value_t = 15)]
     pub deviation_max: u32,
     /// Timeout for the next split, for balance, for a consumer to catch up, and for a restore.
-    #[arg(long, default_value = "5m", value_parser = span)]
+    #[arg(long, default_value = "5m", value_parser = parse_duration)]
     pub recovery_timeout: Duration,
     /// Shell command that runs every second; when it fails, the drill stops and undoes its changes.
     #[arg(long, value_name = "COMMAND")]
@@ -55,6 +55,8 @@ pub struct GrowthArgs {
     /// Where `report.html`, `report.json` and `junit.xml` are written.
     #[arg(long, value_name = "DIR", default_value = "drill-report")]
     pub report: PathBuf,
+    #[command(flatten)]
+    pub mode: ModeArgs,
     #[command(flatten)]
     pub access: AccessArgs,
     /// Seed of the load; by default random, and printed.

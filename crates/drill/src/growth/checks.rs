@@ -12,24 +12,24 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::stream::Reader;
-use super::{INDEX, Site};
-use crate::restore::backups::To;
+use super::{GrowthContext, INDEX};
+use crate::restore::backups::RestoreTime;
+use crate::restore::cutoff::{Cutoff, RestorePoint};
 use crate::restore::judge;
 use crate::restore::ledger::Ledger;
-use crate::restore::moment::{Chosen, Moment};
 use crate::restore::scan;
 use crate::verify;
 use crate::workload::record::{Key, Nanos};
 
-/// Differences that each check names.
-const NAMED_MAX: usize = 5;
+/// The maximum number of differences that each check lists.
+const LISTED_MAX: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// After every acknowledged write.
-const END: Moment = Moment { earliest: Nanos::MAX, latest: Nanos::MAX };
+/// A cutoff that follows every acknowledged write.
+const END: Cutoff = Cutoff { earliest: Nanos::MAX, latest: Nanos::MAX };
 
 /// The results of the checks.
 #[derive(Default)]
-pub struct Checked {
+pub struct CheckResults {
     pub findings: Vec<String>,
     /// Items of a table that lack an acknowledged write.
     pub lost: u64,
@@ -38,11 +38,11 @@ pub struct Checked {
     pub restore_points: usize,
 }
 
-impl Checked {
+impl CheckResults {
     pub fn add(&mut self, subject: &str, differences: &[String]) {
-        let named = differences.iter().take(NAMED_MAX);
+        let named = differences.iter().take(LISTED_MAX);
         self.findings.extend(named.map(|difference| format!("{subject}: {difference}")));
-        if differences.len() > NAMED_MAX {
+        if differences.len() > LISTED_MAX {
             self.findings.push(format!("{subject}: and more"));
         }
     }
@@ -55,96 +55,107 @@ struct Subject<'a> {
     index: Option<&'a str>,
 }
 
-/// Scans until the result matches the history as of `moment`, or for at most `timeout`.
+/// Scans until the result matches the history as of `cutoff`, or for at most `timeout`.
 async fn compare(
-    site: &Site<'_>,
+    context: &GrowthContext<'_>,
     subject: &Subject<'_>,
-    (ledger, moment): (&Ledger, Moment),
+    ledger: &Ledger,
+    cutoff: Cutoff,
     timeout: Duration,
-) -> anyhow::Result<judge::Verdict> {
-    let (deadline, endpoints) =
-        (Instant::now() + timeout, site.cluster()?.region(subject.region)?.endpoints.clone());
+) -> anyhow::Result<judge::ComparisonResult> {
+    let deadline = Instant::now() + timeout;
+    let endpoints = context.cluster()?.region(subject.region)?.endpoints.clone();
     loop {
         let scanned = match subject.index {
             Some(index) => scan::read_index(&endpoints, subject.table, index).await?,
-            None => scan::read(&endpoints, subject.table, site.args.item_bytes.into()).await?,
+            None => scan::read(&endpoints, subject.table, context.args.item_bytes.into()).await?,
         };
-        let mut verdict = judge::compare(ledger, moment, &scanned.items);
-        verdict.findings.extend(scanned.odd);
-        if verdict.findings.is_empty() || Instant::now() >= deadline {
-            return Ok(verdict);
+        let mut comparison = judge::compare(ledger, cutoff, &scanned.items);
+        comparison.findings.extend(scanned.anomalies);
+        if comparison.findings.is_empty() || Instant::now() >= deadline {
+            return Ok(comparison);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Every item and every index entry in each region, and then the replicas of each partition.
+/// Checks every item and index entry in each region, and then the replicas of each partition.
 pub async fn contents(
-    site: &Site<'_>,
+    context: &GrowthContext<'_>,
     ledger: &Ledger,
-    checked: &mut Checked,
+    results: &mut CheckResults,
 ) -> anyhow::Result<()> {
-    let (table, catch_up) = (site.table.as_str(), site.args.recovery_timeout);
-    for region in &site.regions {
-        let timeout = if region == site.home() { Duration::ZERO } else { catch_up };
+    let table = context.table.as_str();
+    let catch_up = context.args.recovery_timeout;
+    for region in &context.regions {
+        let timeout = if region == context.home() { Duration::ZERO } else { catch_up };
         let items =
-            compare(site, &Subject { region, table, index: None }, (ledger, END), timeout).await?;
-        checked.add(&format!("table in {region}"), &items.findings);
-        checked.lost = checked.lost.max(items.lost);
-        checked.items += items.shown;
+            compare(context, &Subject { region, table, index: None }, ledger, END, timeout).await?;
+        results.add(&format!("table in {region}"), &items.findings);
+        results.lost = results.lost.max(items.lost);
+        results.items += items.scanned;
         let entries =
-            compare(site, &Subject { region, table, index: Some(INDEX) }, (ledger, END), catch_up)
+            compare(context, &Subject { region, table, index: Some(INDEX) }, ledger, END, catch_up)
                 .await?;
-        checked.add(&format!("index in {region}"), &entries.findings);
-        checked.index_entries += entries.shown;
+        results.add(&format!("index in {region}"), &entries.findings);
+        results.index_entries += entries.scanned;
     }
-    let cluster = meridian_admin::members::refreshed(site.cluster()?).await;
-    checked.add("replicas", &verify::compare(&cluster, table).await?.differences);
+    let cluster = meridian_admin::members::refresh_members(context.cluster()?).await;
+    results.add("replicas", &verify::compare(&cluster, table).await?.differences);
     Ok(())
 }
 
-/// Reads the stream until it has nothing new, so that a repeated record is seen too.
+/// Checks the stream. It is read until no new record arrives, so that a duplicate record is also detected.
 pub async fn stream(
-    site: &Site<'_>,
+    context: &GrowthContext<'_>,
     reader: &mut Reader,
     ledger: &Ledger,
-    checked: &mut Checked,
+    results: &mut CheckResults,
 ) -> anyhow::Result<()> {
-    let deadline = Instant::now() + site.args.recovery_timeout;
+    let deadline = Instant::now() + context.args.recovery_timeout;
     loop {
-        let has_news = reader.poll().await?;
+        let has_new_records = reader.poll().await?;
         let differences = reader.differences(ledger);
-        if !has_news && differences.is_empty() || Instant::now() >= deadline {
-            checked.add("stream", &differences);
+        if !has_new_records && differences.is_empty() || Instant::now() >= deadline {
+            results.add("stream", &differences);
             return Ok(());
         }
-        if !has_news {
+        if !has_new_records {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Restores the table to evenly spaced ones of `seconds`, from the first to the last.
+/// Restores the table to evenly spaced elements of `seconds`, and checks each restored table.
 pub async fn restore_points(
-    site: &Site<'_>,
+    context: &GrowthContext<'_>,
     ledger: &Ledger,
-    seconds: &[Chosen],
-    checked: &mut Checked,
+    seconds: &[RestorePoint],
+    results: &mut CheckResults,
 ) -> anyhow::Result<()> {
-    let (backups, count) =
-        (site.backups()?, usize::from(site.args.restore_points).min(seconds.len()));
+    let backups = context.backups()?;
+    let count = usize::from(context.args.restore_points).min(seconds.len());
     for number in 0..count {
-        let chosen = seconds[number * (seconds.len() - 1) / (count - 1).max(1)];
-        site.progress.status(&format!("restore point {} of {count}", number + 1));
-        let table = &format!("{}-{}", site.table, number + 1);
+        let restore_point = seconds[number * (seconds.len() - 1) / (count - 1).max(1)];
+        context.progress.status(&format!("restore point {} of {count}", number + 1));
+        let table = &format!("{}-{}", context.table, number + 1);
         backups
-            .restore((site.operator, site.clock), table, To::Second(chosen.epoch_s), Key::Pool(0))
+            .restore(
+                context.operator,
+                context.clock,
+                table,
+                RestoreTime::Second(restore_point.epoch_s),
+                Key::Pool(0),
+            )
             .await?;
-        let subject = Subject { region: site.home(), table, index: None };
-        let moment = chosen.moment.with_clock_skew();
-        let verdict = compare(site, &subject, (ledger, moment), Duration::ZERO).await?;
-        checked.add(&format!("table restored to second {}", chosen.epoch_s), &verdict.findings);
-        checked.restore_points += 1;
+        let subject = Subject { region: context.home(), table, index: None };
+        let cutoff = restore_point.cutoff.with_clock_skew();
+        let comparison = compare(context, &subject, ledger, cutoff, Duration::ZERO).await?;
+        results.add(
+            &format!("table restored to second {}", restore_point.epoch_s),
+            &comparison.findings,
+        );
+        results.restore_points += 1;
         backups.delete_table(table).await?;
     }
     Ok(())

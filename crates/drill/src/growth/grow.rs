@@ -1,4 +1,4 @@
-//! The course of the growth drill under load: the table splits, nodes join, and the region is balanced.
+//! The loaded phase of the growth drill, in which the table splits, nodes join, and the region is balanced.
 //!
 //! Tested by running the drill.
 
@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use super::layout::Layout;
 use super::load::Load;
-use super::{INDEX, Site};
+use super::{GrowthContext, INDEX};
 use crate::cluster::admin::{self, Admin};
-use crate::restore::moment::{self, Chosen};
+use crate::restore::cutoff::{self, RestorePoint};
 use crate::workload::load::retry;
 use crate::workload::record::Nanos;
 
@@ -26,131 +26,140 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 const SPLITS_PARALLEL: usize = 8;
 
 /// What happened while the table grew.
-pub struct Course {
+pub struct GrowthLog {
     pub partitions_at_start: usize,
     /// The seconds that passed, as candidates for restore points.
-    pub seconds: Vec<Chosen>,
+    pub seconds: Vec<RestorePoint>,
     pub marks: Vec<(Nanos, String)>,
-    /// From the end of the growth until the nodes were balanced; none if they never were.
+    /// The time from the end of the growth until the nodes were balanced, if they were.
     pub balanced_after: Option<Duration>,
     pub last: Layout,
 }
 
-/// Follows the table about once a second, until it has enough partitions and the nodes are balanced.
-pub async fn run(site: &Site<'_>, load: &Load) -> anyhow::Result<Course> {
-    let last = layout(site, site.home()).await?;
-    let partitions_at_start = last.partitions(&site.table).len();
-    let (seconds, marks) = (Vec::new(), Vec::new());
-    let mut course = Course { partitions_at_start, seconds, marks, balanced_after: None, last };
-    grow(site, &mut course).await?;
+/// Polls the table's layout about once a second, until it has enough partitions and the nodes are balanced.
+pub async fn run(context: &GrowthContext<'_>, load: &Load) -> anyhow::Result<GrowthLog> {
+    let last = layout(context, context.home()).await?;
+    let partitions_at_start = last.partitions(&context.table).len();
+
+    let mut log = GrowthLog {
+        partitions_at_start,
+        seconds: Vec::new(),
+        marks: Vec::new(),
+        balanced_after: None,
+        last,
+    };
+    grow(context, &mut log).await?;
     load.stop_growing();
-    site.progress.step("waiting for the nodes to be balanced");
+    context.progress.step("waiting for the nodes to be balanced");
     let began = Instant::now();
-    while began.elapsed() < site.args.recovery_timeout {
-        course.observe(site).await?;
-        let deviation = course.last.deviation_max();
-        site.progress.status(&format!("nodes are within {deviation:.0} % of the mean"));
-        if course.last.is_settled() && deviation <= f64::from(site.args.deviation_max) {
-            course.balanced_after = Some(began.elapsed());
-            course.mark(site, "nodes balanced".to_owned());
+    while began.elapsed() < context.args.recovery_timeout {
+        log.observe(context).await?;
+        let deviation = log.last.deviation_max();
+        context.progress.status(&format!("nodes are within {deviation:.0} % of the mean"));
+        if log.last.is_settled() && deviation <= f64::from(context.args.deviation_max) {
+            log.balanced_after = Some(began.elapsed());
+            log.mark(context, "nodes balanced".to_owned());
             break;
         }
     }
-    Ok(course)
+    Ok(log)
 }
 
-async fn grow(site: &Site<'_>, course: &mut Course) -> anyhow::Result<()> {
-    let wanted = usize::from(site.args.until_partitions);
-    let (mut count, mut split_at, mut has_added) =
-        (course.partitions_at_start, Instant::now(), false);
+async fn grow(context: &GrowthContext<'_>, log: &mut GrowthLog) -> anyhow::Result<()> {
+    let wanted = usize::from(context.args.until_partitions);
+    let mut count = log.partitions_at_start;
+    let mut split_at = Instant::now();
+    let mut has_added = false;
     loop {
-        course.observe(site).await?;
-        let now = course.last.partitions(&site.table).len();
-        site.progress.status(&format!("{now} of {wanted} partitions"));
+        log.observe(context).await?;
+        let now = log.last.partitions(&context.table).len();
+        context.progress.status(&format!("{now} of {wanted} partitions"));
         if now > count {
             if now.ilog2() > count.max(1).ilog2() || now >= wanted {
-                course.mark(site, format!("{now} partitions"));
+                log.mark(context, format!("{now} partitions"));
             }
-            (count, split_at) = (now, Instant::now());
+            count = now;
+            split_at = Instant::now();
         }
         if !has_added && count * 4 >= wanted {
-            add_nodes(site, course).await?;
+            add_nodes(context, log).await?;
             has_added = true;
         }
         if count >= wanted {
             return Ok(());
         }
         // Partitions of equal size split in waves, between which the table must double.
-        let doubling = site.args.split_bytes as f64 * count as f64 / site.bytes_per_s();
-        let timeout = site.args.recovery_timeout + Duration::from_secs_f64(doubling);
+        let doubling = context.args.split_bytes as f64 * count as f64 / context.bytes_per_s();
+        let timeout = context.args.recovery_timeout + Duration::from_secs_f64(doubling);
         ensure!(
             split_at.elapsed() < timeout,
             "the table has stayed at {count} partitions for {timeout:.0?}"
         );
-        if !site.is_playground {
-            request_splits(site).await?;
+        if !context.is_playground {
+            request_splits(context).await?;
         }
     }
 }
 
-impl Course {
-    async fn observe(&mut self, site: &Site<'_>) -> anyhow::Result<()> {
-        self.seconds.push(moment::next_second(site.clock).await?);
-        self.last = layout(site, site.home()).await?;
+impl GrowthLog {
+    async fn observe(&mut self, context: &GrowthContext<'_>) -> anyhow::Result<()> {
+        self.seconds.push(cutoff::next_second(context.clock).await?);
+        self.last = layout(context, context.home()).await?;
         Ok(())
     }
 
-    fn mark(&mut self, site: &Site<'_>, what: String) {
-        site.progress.event(&what);
-        self.marks.push((site.clock.now(), what));
+    fn mark(&mut self, context: &GrowthContext<'_>, label: String) {
+        context.progress.event(&label);
+        self.marks.push((context.clock.now(), label));
     }
 }
 
-pub async fn layout(site: &Site<'_>, region: &str) -> anyhow::Result<Layout> {
-    retry(STATUS_TIMEOUT, async || Layout::of(&site.cluster()?, region).await).await
+pub async fn layout(context: &GrowthContext<'_>, region: &str) -> anyhow::Result<Layout> {
+    retry(STATUS_TIMEOUT, async || Layout::of(&context.cluster()?, region).await).await
 }
 
-async fn add_nodes(site: &Site<'_>, course: &mut Course) -> anyhow::Result<()> {
-    if !site.is_playground {
-        site.progress.say(&format!("nodes may be added to {} now", site.home()));
+async fn add_nodes(context: &GrowthContext<'_>, log: &mut GrowthLog) -> anyhow::Result<()> {
+    if !context.is_playground {
+        context.progress.println(&format!("nodes may be added to {} now", context.home()));
         return Ok(());
     }
-    let cluster = site.cluster()?;
+    let cluster = context.cluster()?;
     let control = Admin::new(cluster.control.as_deref().context("no playground")?, None)?;
-    let members = &cluster.region(site.home())?.nodes;
+    let members = &cluster.region(context.home())?.nodes;
     let last = members.iter().map(|node| node.id).max().context("the region has no nodes")?;
     let member = Admin::of_node(&cluster, last)?;
-    for node in (last + 1..).take(site.args.add_nodes.into()) {
+    for node in (last + 1..).take(context.args.add_nodes.into()) {
         let body = NodeRequest { node };
         control.send(&calls::start_node(&body)).await?;
         retry(JOIN_TIMEOUT, async || member.send(&calls::add_node(&body)).await).await?;
-        course.mark(site, format!("node {node} added"));
+        log.mark(context, format!("node {node} added"));
     }
     Ok(())
 }
 
-/// A deployed cluster has its own `split_bytes`, so the drill applies the smaller one itself.
-async fn request_splits(site: &Site<'_>) -> anyhow::Result<()> {
-    for region in &site.regions {
-        let (layout, admins) =
-            (layout(site, region).await?, admin::of_region(&site.cluster()?, region)?);
-        let tables = [site.table.clone(), format!("{}/{INDEX}", site.table)];
+/// Splits the large partitions of a deployed cluster, whose own `split_bytes` is larger than the drill's.
+async fn request_splits(context: &GrowthContext<'_>) -> anyhow::Result<()> {
+    for region in &context.regions {
+        let layout = layout(context, region).await?;
+        let admins = admin::region_admins(&context.cluster()?, region)?;
+        let tables = [context.table.clone(), format!("{}/{INDEX}", context.table)];
         let all = tables.iter().flat_map(|table| layout.partitions(table));
-        let large = all.filter(|one| {
-            one.info.state == PartitionState::Active
-                && one.info.bytes >= Some(site.args.split_bytes)
+        let large = all.filter(|partition| {
+            partition.info.state == PartitionState::Active
+                && partition.info.bytes >= Some(context.args.split_bytes)
         });
-        let requests =
-            large.take(SPLITS_PARALLEL).zip(admins.iter().cycle()).map(async |(one, admin)| {
+        let requests = large.take(SPLITS_PARALLEL).zip(admins.iter().cycle()).map(
+            async |(partition, admin)| {
                 let request = SplitRequest {
-                    table: one.table_name().to_owned(),
-                    partition: one.info.partition,
+                    table: partition.table_name().to_owned(),
+                    partition: partition.info.partition,
                 };
                 admin.send(&calls::split_partition(&request)).await
-            });
+            },
+        );
         // A split is refused while its partition moves, and is requested again in the next round.
         for error in join_all(requests).await.into_iter().filter_map(Result::err) {
-            site.progress.event(&format!("{error:#}"));
+            context.progress.event(&format!("{error:#}"));
         }
     }
     Ok(())

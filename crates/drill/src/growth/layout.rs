@@ -17,10 +17,10 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Asks the region's nodes in turn.
+    /// Reads the status from the first of the region's nodes that responds.
     pub async fn of(cluster: &Cluster, region: &str) -> anyhow::Result<Layout> {
         let mut last = anyhow::anyhow!("region {region} has no node");
-        for admin in admin::of_region(cluster, region)? {
+        for admin in admin::region_admins(cluster, region)? {
             match admin.send(&calls::status()).await {
                 Ok(status) => return Ok(Layout { status, region: region.to_owned() }),
                 Err(error) => last = error,
@@ -35,16 +35,17 @@ impl Layout {
 
     /// The partitions that serve a table, or an index named `TABLE/INDEX`.
     pub fn partitions(&self, table: &str) -> Vec<&PartitionStatus> {
-        self.all().filter(|one| one.table_name() == table).collect()
+        self.all().filter(|partition| partition.table_name() == table).collect()
     }
 
-    /// No replica is being copied, and every partition has reported its size.
+    /// Whether no replica is being copied, no partition is splitting, and every partition has reported its size.
     pub fn is_settled(&self) -> bool {
-        let is_known = |one: &PartitionStatus| one.info.bytes.is_some() || one.asleep;
-        self.all().all(|one| {
-            one.info.learners.is_empty()
-                && one.info.state != PartitionState::Splitting
-                && is_known(one)
+        let is_known =
+            |partition: &PartitionStatus| partition.info.bytes.is_some() || partition.asleep;
+        self.all().all(|partition| {
+            partition.info.learners.is_empty()
+                && partition.info.state != PartitionState::Splitting
+                && is_known(partition)
         })
     }
 
@@ -56,8 +57,8 @@ impl Layout {
             .into_iter()
             .filter(|node| node.state == NodeState::Active);
         let bytes = active.map(|node| {
-            let held = self.all().filter(|one| one.info.replicas.contains(&node.id));
-            (node.id, total(held.map(|one| one.info.bytes)).unwrap_or(0))
+            let held = self.all().filter(|partition| partition.info.replicas.contains(&node.id));
+            (node.id, total(held.map(|partition| partition.info.bytes)).unwrap_or(0))
         });
         bytes.collect()
     }

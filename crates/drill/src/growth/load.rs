@@ -19,7 +19,10 @@ use tokio::task::JoinSet;
 
 use super::args::GrowthArgs;
 use crate::workload::items;
-use crate::workload::record::{Asked, Clock, Fate, Key, Nanos, Record, Seen, Write};
+use crate::workload::pacer::Pacer;
+use crate::workload::record::{
+    CallStatus, Clock, ItemRequest, Key, Nanos, PendingCall, Record, Write,
+};
 use meridian_client::dynamo::{Client, Operation, Outcome};
 
 /// The attempts and the first backoff of boto3's default retry policy for DynamoDB.
@@ -27,7 +30,7 @@ const ATTEMPTS: u32 = 10;
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 /// Timeout for one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Shares of the writes while the table grows, in hundredths; the rest are overwrites.
+/// Percentages of the writes while the table grows. The remaining writes are overwrites.
 const INSERT_PERCENT: u32 = 75;
 const DELETE_PERCENT: u32 = 5;
 const CONDITION_FAILED: &str = "ConditionalCheckFailedException";
@@ -40,10 +43,10 @@ enum Phase {
     Stopped,
 }
 
-/// What the clients did and noticed.
+/// The requests of the clients, and the problems that they observed.
 #[derive(Debug, Default)]
 pub struct History {
-    /// One for each request, spanning all its attempts. Those of one item are in order.
+    /// One record for each request, spanning all its attempts. The records of one item are in order.
     pub records: Vec<Record>,
     pub retries: u64,
     /// Responses that contradict an acknowledged write.
@@ -65,8 +68,11 @@ impl Load {
         clock: Clock,
         seed: u64,
     ) -> anyhow::Result<Load> {
-        let (phase, mut clients) = (watch::Sender::new(Phase::Growing), JoinSet::new());
-        let (args, began) = (Arc::new(args.clone()), clock.now());
+        let phase = watch::Sender::new(Phase::Growing);
+        let mut clients = JoinSet::new();
+        let args = Arc::new(args.clone());
+        // The rate applies to writes and to reads.
+        let pacer = Pacer::new(clock, 2.0 * args.rate());
         for number in 0..args.clients {
             let writer = Writer {
                 number,
@@ -80,7 +86,7 @@ impl Load {
                 inserts: 0,
                 history: History::default(),
             };
-            clients.spawn(writer.run(began, phase.subscribe()));
+            clients.spawn(writer.run(pacer.share(number, args.clients), phase.subscribe()));
         }
         Ok(Load { phase, clients })
     }
@@ -111,7 +117,7 @@ struct Writer {
     client: Client,
     clock: Clock,
     random: StdRng,
-    /// Its existing items, with their contents.
+    /// The client's existing items, with their contents.
     items: Vec<(Key, Write)>,
     writes: u32,
     inserts: u32,
@@ -119,17 +125,13 @@ struct Writer {
 }
 
 impl Writer {
-    async fn run(mut self, began: Nanos, phase: watch::Receiver<Phase>) -> History {
-        let clients = f64::from(self.args.clients);
-        let period = clients / (2.0 * self.args.rate()) * 1e9;
-        for call in 0u32.. {
-            let due =
-                began + (period * (f64::from(call) + f64::from(self.number) / clients)) as Nanos;
-            tokio::time::sleep_until(self.clock.instant(due).into()).await;
+    async fn run(mut self, mut pacer: Pacer, phase: watch::Receiver<Phase>) -> History {
+        for is_write in [true, false].into_iter().cycle() {
+            let due = pacer.tick().await;
             let phase = *phase.borrow();
             match phase {
                 Phase::Stopped => break,
-                _ if call % 2 == 0 => self.write(due, phase).await,
+                _ if is_write => self.write(due, phase).await,
                 _ => self.read(due).await,
             }
         }
@@ -139,8 +141,8 @@ impl Writer {
     async fn write(&mut self, due: Nanos, phase: Phase) {
         self.writes += 1;
         let new = Write { client: self.number, sequence: self.writes };
-        let dice = if phase == Phase::Growing { self.random.random_range(0..100) } else { 99 };
-        let (key, old) = if dice < INSERT_PERCENT || self.items.is_empty() {
+        let roll = if phase == Phase::Growing { self.random.random_range(0..100) } else { 99 };
+        let (key, old) = if roll < INSERT_PERCENT || self.items.is_empty() {
             let key = self.inserts * u32::from(self.args.clients) + u32::from(self.number);
             self.inserts += 1;
             (Key::Pool(key), None)
@@ -149,50 +151,57 @@ impl Writer {
             (key, Some(old))
         };
         let deletes =
-            old.is_some() && (INSERT_PERCENT..INSERT_PERCENT + DELETE_PERCENT).contains(&dice);
+            old.is_some() && (INSERT_PERCENT..INSERT_PERCENT + DELETE_PERCENT).contains(&roll);
         let content = (!deletes).then_some(new);
         let call = items::Call { table: &self.table, key, item_bytes: self.args.item_bytes.into() };
-        let (operation, body, asked) = match content {
-            Some(new) => {
-                (Operation::PutItem, items::put(&call, new), Asked::PutIf { expected: old, new })
-            }
-            None => (Operation::DeleteItem, items::delete(&call), Asked::Delete),
+        let (operation, body, request) = match content {
+            Some(new) => (
+                Operation::PutItem,
+                items::put(&call, new),
+                ItemRequest::PutIf { expected: old, new },
+            ),
+            None => (Operation::DeleteItem, items::delete(&call), ItemRequest::Delete),
         };
-        let started = self.clock.now();
-        let (outcome, in_doubt) = self.send(operation, &items::expecting(body, old)).await;
-        let fate = fate_of_write(&outcome, in_doubt, content);
-        match fate {
-            Fate::Ok => self.items.extend(content.map(|content| (key, content))),
-            Fate::Failed => self.items.extend(old.map(|old| (key, old))),
-            Fate::Refused => self.anomaly(key, "a conditional write", old),
-            Fate::Unknown => {}
+        let pending = self.begin(key, request, due);
+        let (outcome, in_doubt) =
+            self.send(operation, &items::with_expected_content(body, old)).await;
+        let status = status_of_write(&outcome, in_doubt, content);
+        match status {
+            CallStatus::Ok => self.items.extend(content.map(|content| (key, content))),
+            CallStatus::Failed => self.items.extend(old.map(|old| (key, old))),
+            CallStatus::Refused => self.record_anomaly(key, "a conditional write", old),
+            CallStatus::Unknown => {}
         }
-        self.record(key, asked, fate, (due, started), &outcome);
+        self.record(pending, status, &outcome);
     }
 
     async fn read(&mut self, due: Nanos) {
         // The last item is the one that was just written.
         let newest = self.items.len().saturating_sub(1);
-        let at = if self.random.random() { newest } else { self.random.random_range(0..=newest) };
-        let Some((key, content)) = self.items.get(at).copied() else { return };
+        let index =
+            if self.random.random() { newest } else { self.random.random_range(0..=newest) };
+        let Some((key, content)) = self.items.get(index).copied() else { return };
         let body = items::get(&items::Call { table: &self.table, key, item_bytes: 0 });
-        let started = self.clock.now();
+        let pending = self.begin(key, ItemRequest::Get, due);
         let (outcome, _) = self.send(Operation::GetItem, &body).await;
-        let fate = match &outcome {
-            Outcome::Ok(answer) => {
-                if items::write_of(&answer["Item"]) != Some(content) {
-                    self.anomaly(key, "a strongly consistent read", Some(content));
+        let status = match &outcome {
+            Outcome::Ok(response) => {
+                if items::write_of(&response["Item"]) != Some(content) {
+                    self.record_anomaly(key, "a strongly consistent read", Some(content));
                 }
-                Fate::Ok
+                CallStatus::Ok
             }
-            Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => Fate::Failed,
+            Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => {
+                CallStatus::Failed
+            }
         };
-        self.record(key, Asked::Get, fate, (due, started), &outcome);
+        self.record(pending, status, &outcome);
     }
 
     /// Returns the last outcome, and whether an earlier attempt may have taken effect.
     async fn send(&mut self, operation: Operation, body: &Value) -> (Outcome, bool) {
-        let (mut attempt, mut in_doubt) = (1, false);
+        let mut attempt = 1;
+        let mut in_doubt = false;
         loop {
             let outcome = self.client.call(operation, body).await;
             if attempt == ATTEMPTS || !is_retryable(&outcome) {
@@ -205,34 +214,20 @@ impl Writer {
         }
     }
 
-    fn anomaly(&mut self, key: Key, what: &str, expected: Option<Write>) {
+    fn record_anomaly(&mut self, key: Key, what: &str, expected: Option<Write>) {
         let expected = expected.map_or("its absence".to_owned(), |write| format!("write {write}"));
         self.history.anomalies.push(format!("item {key}: {what} did not see {expected}"));
     }
 
-    fn record(
-        &mut self,
-        key: Key,
-        asked: Asked,
-        fate: Fate,
-        (intended, started): (Nanos, Nanos),
-        last: &Outcome,
-    ) {
-        if matches!(fate, Fate::Failed | Fate::Unknown) {
+    fn begin(&self, key: Key, request: ItemRequest, intended: Nanos) -> PendingCall {
+        PendingCall { client: self.number, key, request, intended, started: self.clock.now() }
+    }
+
+    fn record(&mut self, pending: PendingCall, status: CallStatus, last: &Outcome) {
+        if matches!(status, CallStatus::Failed | CallStatus::Unknown) {
             self.history.errors.push(format!("{last:?}"));
         }
-        let (client, seen, ended) = (self.number, Seen::Unreported, self.clock.now());
-        self.history.records.push(Record {
-            client,
-            key,
-            asked,
-            fate,
-            seen,
-            intended,
-            started,
-            ended,
-            region: None,
-        });
+        self.history.records.push(pending.complete(status.into(), self.clock.now()));
     }
 }
 
@@ -251,16 +246,17 @@ fn is_retryable(outcome: &Outcome) -> bool {
     }
 }
 
-/// `content` is what the write leaves. A retry fails its condition if an earlier attempt was applied.
-fn fate_of_write(last: &Outcome, in_doubt: bool, content: Option<Write>) -> Fate {
+/// Classifies a write that would leave the item with `content`. A retry fails its condition if an earlier attempt
+/// was applied.
+fn status_of_write(last: &Outcome, in_doubt: bool, content: Option<Write>) -> CallStatus {
     match last {
-        Outcome::Ok(_) => Fate::Ok,
+        Outcome::Ok(_) => CallStatus::Ok,
         Outcome::Failed { code, body } if code == CONDITION_FAILED => {
             let was_applied = in_doubt && items::write_of(&body["Item"]) == content;
-            if was_applied { Fate::Ok } else { Fate::Refused }
+            if was_applied { CallStatus::Ok } else { CallStatus::Refused }
         }
-        Outcome::NotSent(_) | Outcome::Failed { .. } if !in_doubt => Fate::Failed,
-        Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => Fate::Unknown,
+        Outcome::NotSent(_) | Outcome::Failed { .. } if !in_doubt => CallStatus::Failed,
+        Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => CallStatus::Unknown,
     }
 }
 
@@ -276,13 +272,17 @@ mod tests {
             code: CONDITION_FAILED.to_owned(),
             body: json!({ "Item": items::item(Key::Pool(0), write, 0) }),
         };
-        assert_eq!(fate_of_write(&holding(new), true, Some(new)), Fate::Ok);
-        assert_eq!(fate_of_write(&holding(new), false, Some(new)), Fate::Refused, "applied twice");
-        assert_eq!(fate_of_write(&holding(old), true, Some(new)), Fate::Refused);
+        assert_eq!(status_of_write(&holding(new), true, Some(new)), CallStatus::Ok);
+        assert_eq!(
+            status_of_write(&holding(new), false, Some(new)),
+            CallStatus::Refused,
+            "applied twice"
+        );
+        assert_eq!(status_of_write(&holding(old), true, Some(new)), CallStatus::Refused);
         let busy = Outcome::Failed { code: "ServiceUnavailable".to_owned(), body: Value::Null };
         assert_eq!(
-            [false, true].map(|doubt| fate_of_write(&busy, doubt, None)),
-            [Fate::Failed, Fate::Unknown]
+            [false, true].map(|doubt| status_of_write(&busy, doubt, None)),
+            [CallStatus::Failed, CallStatus::Unknown]
         );
     }
 }

@@ -5,7 +5,7 @@
 //! # Invariants
 //!
 //! - Wrong data fails the drill. A failed request, a long pause or an uneven node misses an objective.
-//! - The pause of writes is the nodes' own measurement, because few requests of the load meet a given split.
+//! - The nodes measure the pause of writes, because few of the load's requests coincide with a given split.
 //!
 //! Tested by the tests of its parts and by `tests/operations/drills/test_growth.py`.
 
@@ -25,24 +25,25 @@ use serde_json::json;
 
 pub use args::GrowthArgs;
 
-use crate::calibration;
-use crate::cli::args::Shell;
 use crate::cli::progress::Progress;
+use crate::cli::schedule::ScheduleArgs;
 use crate::cluster::admin::Admin;
-use crate::cluster::playground::Shape;
+use crate::cluster::playground::PlaygroundConfig;
+use crate::driver::{Driver, calibration};
 use crate::measure::rpo_rto::{SECOND, count, longest_gap, percentile};
 use crate::report::{Objectives, Report, Trial, TrialReport, buckets, ms};
 use crate::restore::backups::Backups;
 use crate::restore::ledger::Ledger;
 use crate::safety::operator::Operator;
-use crate::safety::session::{Session, warn};
-use crate::workload::record::{Asked, Clock, Fate, Key, Nanos};
+use crate::safety::session::{Session, SessionOptions, show_plan, warn};
+use crate::workload::record::{CallStatus, Clock, ItemRequest, Key, Nanos};
 use crate::workload::table;
-use checks::Checked;
-use grow::Course;
+use checks::CheckResults;
+use grow::GrowthLog;
 use load::{History, Load};
 use stream::Reader;
 
+pub const SCENARIO: &str = "growth";
 const REGIONS: [&str; 2] = ["us-east-1", "eu-west-1"];
 const NODES_PER_REGION: u16 = 3;
 const LATENCY_MS: u64 = 60;
@@ -52,8 +53,8 @@ const PAUSE_METRIC: &str = "meridian_partition_split_pause_seconds";
 const STREAM_INTERVAL: Duration = Duration::from_secs(2);
 const STEPS: u64 = 7;
 
-/// Where the drill takes place.
-struct Site<'a> {
+/// The state that the phases of the growth drill share.
+struct GrowthContext<'a> {
     args: &'a GrowthArgs,
     operator: &'a Operator,
     progress: &'a Progress,
@@ -61,11 +62,11 @@ struct Site<'a> {
     table: String,
     /// The region that takes the writes, and the one with the replica if the cluster has another.
     regions: Vec<String>,
-    /// The drill has started the cluster.
+    /// Whether the drill has started the cluster itself.
     is_playground: bool,
 }
 
-impl Site<'_> {
+impl GrowthContext<'_> {
     fn cluster(&self) -> anyhow::Result<Cluster> {
         self.operator.access.cluster()
     }
@@ -89,18 +90,17 @@ impl Site<'_> {
     }
 }
 
-pub async fn run(args: GrowthArgs, shell: &Shell) -> anyhow::Result<Report> {
+pub async fn run(args: GrowthArgs, driver: &mut Driver<'_>) -> anyhow::Result<()> {
+    let is_playground = driver.cluster_file.is_none();
     let seed = args.seed.unwrap_or_else(rand::random);
-    let progress = Progress::new(STEPS).verbose(args.verbose);
-    progress.say(&format!("seed {seed}"));
-    let shape = Shape {
+    let playground = PlaygroundConfig {
         regions: REGIONS.map(str::to_owned).to_vec(),
         nodes_per_region: NODES_PER_REGION,
         latency_ms: LATENCY_MS,
         data_dir: args.data_dir.clone(),
         split_bytes: Some(args.split_bytes),
         added_nodes: args.add_nodes,
-        ..Shape::default()
+        ..PlaygroundConfig::default()
     };
     let objectives = Objectives {
         failed_requests_max: Some(0),
@@ -108,14 +108,17 @@ pub async fn run(args: GrowthArgs, shell: &Shell) -> anyhow::Result<Report> {
         deviation_percent_max: Some(args.deviation_max),
         ..Objectives::default()
     };
-    let mut report = Report {
-        scenario: "growth".to_owned(),
+    driver.report = Report {
+        scenario: SCENARIO.to_owned(),
         seed: Some(seed),
         rate: args.rate(),
         objectives,
         ..Report::default()
     };
+    let progress = driver.start_progress(STEPS).verbose(args.verbose);
     let drill = async |session: &Session, report: &mut Report| {
+        show_plan(report, &progress, plan(&args, &session.table));
+        session.confirm(&progress).await?;
         let cluster = session.operator.access.cluster()?;
         let mut regions: Vec<String> =
             cluster.regions.into_iter().map(|region| region.name).collect();
@@ -130,77 +133,90 @@ pub async fn run(args: GrowthArgs, shell: &Shell) -> anyhow::Result<Report> {
         }
         let mut args = args.clone();
         if args.rate.is_none() {
-            let (operator, table) = (&session.operator, &session.table);
             let rate =
-                calibration::on_scratch_table(operator, table, args.rate(), &progress, report);
+                calibration::calibrate_on_scratch_table(session, args.rate(), &progress, report);
             args.rate = Some(rate.await?);
         }
-        let site = Site {
+        let context = GrowthContext {
             args: &args,
             operator: &session.operator,
             progress: &progress,
             clock: Clock::start(),
             table: session.table.clone(),
             regions,
-            is_playground: shell.cluster.is_none(),
+            is_playground,
         };
-        report.settings = settings(&site);
-        perform(&site, seed, report).await
+        report.settings = settings(&context);
+        perform(&context, seed, report).await
     };
-    let limits = (&args.access, args.abort_unless.as_deref(), args.report.as_path());
-    let ground = (shell.cluster.as_deref(), &shape);
-    let recorder = Session::run(ground, limits, &progress, &mut report, drill).await?;
-    recorder.record(&mut report).await;
-    Ok(report)
+    let options = SessionOptions {
+        access: &args.access,
+        schedule: &ScheduleArgs::default(),
+        abort_unless: args.abort_unless.as_deref(),
+        mode: args.mode,
+    };
+    driver.with_session(&playground, options, &progress, drill).await
 }
 
-async fn perform(site: &Site<'_>, seed: u64, report: &mut Report) -> anyhow::Result<()> {
-    site.progress.step("creating the table");
-    create_table(site).await?;
-    let cluster = site.cluster()?;
-    let mut reader = Reader::of(table::client_of(&cluster, site.home())?, &site.table).await?;
-    let pauses_before = pauses(site).await?;
+fn plan(args: &GrowthArgs, table: &str) -> Vec<String> {
+    vec![
+        format!("Create the table {table} with an index, a stream and point-in-time recovery."),
+        format!("Grow it under load until it has {} partitions.", args.until_partitions),
+        "Check its items, index, stream and restore points, and delete the tables.".to_owned(),
+    ]
+}
 
-    site.progress.step("growing the table");
-    let began = site.clock.now();
-    let load = Load::start(site.args, &cluster.router, &site.table, site.clock, seed)?;
-    let course = tokio::select! {
-        course = grow::run(site, &load) => course?,
-        error = follow(&mut reader) => return Err(error.context("reading the stream")),
+async fn perform(
+    context: &GrowthContext<'_>,
+    seed: u64,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    context.progress.step("creating the table");
+    create_table(context).await?;
+    let cluster = context.cluster()?;
+    let mut reader =
+        Reader::of(table::client_of(&cluster, context.home())?, &context.table).await?;
+    let pauses_before = split_pauses(context).await?;
+
+    context.progress.step("growing the table");
+    let began = context.clock.now();
+    let load = Load::start(context.args, &cluster.router, &context.table, context.clock, seed)?;
+    let log = tokio::select! {
+        log = grow::run(context, &load) => log?,
+        error = poll_stream(&mut reader) => return Err(error.context("reading the stream")),
     };
     let history = load.finish().await?;
-    let pauses = pauses(site).await?.since(&pauses_before);
+    let pauses = split_pauses(context).await?.since(&pauses_before);
     let keys = history
         .records
         .iter()
         .map(|record| if let Key::Pool(key) = record.key { key + 1 } else { 0 });
     let mut ledger = Ledger::new(keys.max().unwrap_or(0));
-    history.records.iter().for_each(|record| ledger.note(record));
+    history.records.iter().for_each(|record| ledger.record(record));
 
-    let mut checked = Checked::default();
-    checked.add("under load", &history.anomalies);
+    let mut results = CheckResults::default();
+    results.add("under load", &history.anomalies);
     let checks = async {
-        site.progress.step("checking every item and index entry");
-        checks::contents(site, &ledger, &mut checked).await?;
-        site.progress.step("checking the stream");
-        checks::stream(site, &mut reader, &ledger, &mut checked).await?;
-        site.progress.step("checking restore points");
-        checks::restore_points(site, &ledger, &course.seconds, &mut checked).await
+        context.progress.step("checking every item and index entry");
+        checks::contents(context, &ledger, &mut results).await?;
+        context.progress.step("checking the stream");
+        checks::stream(context, &mut reader, &ledger, &mut results).await?;
+        context.progress.step("checking restore points");
+        checks::restore_points(context, &ledger, &log.seconds, &mut results).await
     };
     // What has been measured is reported even if a check cannot be completed.
     if let Err(error) = checks.await {
-        checked.findings.push(format!("the checks were not completed: {error:#}"));
+        results.findings.push(format!("the checks were not completed: {error:#}"));
     }
     if let Some(error) = history.errors.first() {
-        warn(report, site.progress, format!("a request failed after its retries: {error}"));
+        warn(report, context.progress, format!("a request failed after its retries: {error}"));
     }
-    if pauses.count() == 0 && course.last.partitions(&site.table).len() > course.partitions_at_start
-    {
-        checked.findings.push(format!("no node reports {PAUSE_METRIC}"));
+    if pauses.count() == 0 && log.last.partitions(&context.table).len() > log.partitions_at_start {
+        results.findings.push(format!("no node reports {PAUSE_METRIC}"));
     }
-    let mut trial = trial(site, began, &course, &history, checked);
+    let mut trial = trial_report(context, began, &log, &history, results);
     let pause_ms = |percent| Some(pauses.bound(percent)? * 1e3);
-    let further = [
+    let extra = [
         ("stream_shards", Some(reader.shards() as f64)),
         ("stream_records", Some(reader.records() as f64)),
         ("splits", Some(pauses.count() as f64)),
@@ -209,16 +225,20 @@ async fn perform(site: &Site<'_>, seed: u64, report: &mut Report) -> anyhow::Res
     ];
     trial
         .measures
-        .extend(further.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
+        .extend(extra.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
     report.trials.push(trial);
     Ok(())
 }
 
-async fn create_table(site: &Site<'_>) -> anyhow::Result<()> {
-    site.progress.say(&format!("table {} in {}", site.table, site.regions.join(" and ")));
-    site.operator.record_table(&site.table)?;
+async fn create_table(context: &GrowthContext<'_>) -> anyhow::Result<()> {
+    context.progress.println(&format!(
+        "table {} in {}",
+        context.table,
+        context.regions.join(" and ")
+    ));
+    context.operator.record_table(&context.table)?;
     let create = json!({
-        "TableName": site.table,
+        "TableName": context.table,
         "KeySchema": [{ "AttributeName": "pk", "KeyType": "HASH" }],
         "AttributeDefinitions": [
             { "AttributeName": "pk", "AttributeType": "S" },
@@ -233,19 +253,19 @@ async fn create_table(site: &Site<'_>) -> anyhow::Result<()> {
         }],
         "StreamSpecification": { "StreamEnabled": true, "StreamViewType": "NEW_AND_OLD_IMAGES" },
     });
-    let cluster = site.cluster()?;
-    table::create_table(&table::client_of(&cluster, site.home())?, &create).await?;
-    for region in &site.regions[1..] {
-        table::add_replica(&cluster, site.home(), &site.table, region).await?;
+    let cluster = context.cluster()?;
+    table::create_table(&table::client_of(&cluster, context.home())?, &create).await?;
+    for region in &context.regions[1..] {
+        table::add_replica(&cluster, context.home(), &context.table, region).await?;
     }
-    if site.args.restore_points > 0 {
-        site.backups()?.turn_on().await?;
+    if context.args.restore_points > 0 {
+        context.backups()?.enable_recovery().await?;
     }
     Ok(())
 }
 
 /// Returns only if the stream cannot be read.
-async fn follow(reader: &mut Reader) -> anyhow::Error {
+async fn poll_stream(reader: &mut Reader) -> anyhow::Error {
     loop {
         if let Err(error) = reader.poll().await {
             return error;
@@ -255,81 +275,89 @@ async fn follow(reader: &mut Reader) -> anyhow::Error {
 }
 
 /// The pauses of all splits since the nodes started.
-async fn pauses(site: &Site<'_>) -> anyhow::Result<Histogram> {
-    let (cluster, mut pauses) =
-        (meridian_admin::members::refreshed(site.cluster()?).await, Histogram::default());
+async fn split_pauses(context: &GrowthContext<'_>) -> anyhow::Result<Histogram> {
+    let cluster = meridian_admin::members::refresh_members(context.cluster()?).await;
+    let mut pauses = Histogram::default();
     for (_, node) in cluster.nodes() {
         pauses.add(&Admin::of_node(&cluster, node.id)?.text("/metrics").await?, PAUSE_METRIC, None);
     }
     Ok(pauses)
 }
 
-fn trial(
-    site: &Site<'_>,
+fn trial_report(
+    context: &GrowthContext<'_>,
     began: Nanos,
-    course: &Course,
+    log: &GrowthLog,
     history: &History,
-    checked: Checked,
+    results: CheckResults,
 ) -> TrialReport {
-    let (records, layout, whole) = (&history.records, &course.last, (0, Nanos::MAX));
-    let writes =
-        || records.iter().filter(|record| record.asked != Asked::Get && record.fate == Fate::Ok);
+    let records = &history.records;
+    let layout = &log.last;
+
+    let writes = || {
+        records
+            .iter()
+            .filter(|record| record.request != ItemRequest::Get && record.status == CallStatus::Ok)
+    };
     let latencies: Vec<f64> = writes().map(|record| ms(record.ended - record.started)).collect();
     let measures = [
-        ("partitions_at_start", course.partitions_at_start as f64),
-        ("partitions_at_end", layout.partitions(&site.table).len() as f64),
+        ("partitions_at_start", log.partitions_at_start as f64),
+        ("partitions_at_end", layout.partitions(&context.table).len() as f64),
         (
             "index_partitions_at_end",
-            layout.partitions(&format!("{}/{INDEX}", site.table)).len() as f64,
+            layout.partitions(&format!("{}/{INDEX}", context.table)).len() as f64,
         ),
         ("nodes_at_end", layout.node_bytes().len() as f64),
         ("bytes_deviation_percent", layout.deviation_max()),
         (
             "balanced_after_ms",
-            course.balanced_after.map_or(f64::INFINITY, |time| time.as_millis() as f64),
+            log.balanced_after.map_or(f64::INFINITY, |time| time.as_millis() as f64),
         ),
         ("acknowledged_writes", latencies.len() as f64),
         ("retries", history.retries as f64),
         ("write_p99_ms", percentile(&latencies, 99.0).unwrap_or(0.0)),
         ("write_max_ms", percentile(&latencies, 100.0).unwrap_or(0.0)),
-        ("items_checked", checked.items as f64),
-        ("index_entries", checked.index_entries as f64),
-        ("restore_points", checked.restore_points as f64),
+        ("items_checked", results.items as f64),
+        ("index_entries", results.index_entries as f64),
+        ("restore_points", results.restore_points as f64),
     ];
     let mut measures: BTreeMap<String, f64> =
         measures.map(|(name, value)| (name.to_owned(), value)).into();
-    let (bytes, deviations) = (layout.node_bytes(), layout.deviations());
+    let bytes = layout.node_bytes();
+    let deviations = layout.deviations();
     measures.extend(
         bytes.into_iter().map(|(node, bytes)| (format!("node_{node}_bytes"), bytes as f64)),
     );
     measures.extend(
-        deviations.into_iter().map(|(node, off)| (format!("node_{node}_deviation_percent"), off)),
+        deviations
+            .into_iter()
+            .map(|(node, deviation)| (format!("node_{node}_deviation_percent"), deviation)),
     );
     let ended = records.iter().map(|record| record.ended).max().unwrap_or(began);
-    let at = |time: Nanos| time.saturating_sub(began) as f64 / SECOND as f64;
+    let seconds = |time: Nanos| time.saturating_sub(began) as f64 / SECOND as f64;
     TrialReport {
         trial: Trial {
             rto_ms: Some(0.0),
-            lost: checked.lost,
-            failed: count(records, Fate::Failed, whole),
-            unknown: count(records, Fate::Unknown, whole),
-            gap_ms_max: ms(longest_gap(records, (began, ended), |_| Some(()))),
-            regions_equal: checked.findings.is_empty(),
+            lost: results.lost,
+            failed: count(records, CallStatus::Failed, ..),
+            unknown: count(records, CallStatus::Unknown, ..),
+            gap_ms_max: ms(longest_gap(records, began..=ended, |_| Some(()))),
+            regions_equal: results.findings.is_empty(),
             ..Trial::default()
         },
         measures,
         buckets: buckets(records, &[], began),
-        marks: course.marks.iter().map(|(time, what)| (at(*time), what.clone())).collect(),
-        findings: checked.findings,
+        marks: log.marks.iter().map(|(time, label)| (seconds(*time), label.clone())).collect(),
+        findings: results.findings,
         ..TrialReport::default()
     }
 }
 
-fn settings(site: &Site<'_>) -> Vec<(String, String)> {
-    let args = site.args;
-    let by = if site.is_playground { "the nodes" } else { "the drill" };
+fn settings(context: &GrowthContext<'_>) -> Vec<(String, String)> {
+    let args = context.args;
+    let by = if context.is_playground { "the nodes" } else { "the drill" };
     let settings = [
-        ("regions", site.regions.join(", ")),
+        ("regions", context.regions.join(", ")),
         ("splits", format!("at {} bytes, initiated by {by}", args.split_bytes)),
         (
             "load",
@@ -340,7 +368,7 @@ fn settings(site: &Site<'_>) -> Vec<(String, String)> {
             ),
         ),
         ("clients", format!("{}, with the retries of an SDK", args.clients)),
-        ("table", site.table.clone()),
+        ("table", context.table.clone()),
     ];
     settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }

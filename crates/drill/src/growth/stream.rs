@@ -24,7 +24,7 @@ use meridian_client::json::{list, text};
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Position {
+enum ShardCursor {
     Unread,
     At(String),
     End,
@@ -32,7 +32,7 @@ enum Position {
 
 struct Shard {
     parent: Option<String>,
-    position: Position,
+    position: ShardCursor,
 }
 
 /// One stream record.
@@ -54,7 +54,7 @@ pub struct Reader {
 impl Reader {
     pub async fn of(client: Client, table: &str) -> anyhow::Result<Reader> {
         let described =
-            client.must(Operation::DescribeTable, &json!({ "TableName": table })).await?;
+            client.call_checked(Operation::DescribeTable, &json!({ "TableName": table })).await?;
         let arn =
             described["Table"]["LatestStreamArn"].as_str().context("the table has no stream")?;
         Ok(Reader {
@@ -74,21 +74,22 @@ impl Reader {
     }
 
     async fn call(&self, operation: Operation, body: &Value) -> anyhow::Result<Value> {
-        retry(RETRY_TIMEOUT, async || self.client.must(operation, body).await).await
+        retry(RETRY_TIMEOUT, async || self.client.call_checked(operation, body).await).await
     }
 
-    /// Reads a page of each shard that may be read. Returns false if there was nothing new. It may be cancelled.
+    /// Reads a page of each shard whose parent has been read. Returns false if nothing was new. It is cancel-safe.
     pub async fn poll(&mut self) -> anyhow::Result<bool> {
         let before = (self.shards(), self.records());
         self.list_shards().await?;
         let mut has_ended = false;
         // Newest first, so that only `ParentShardId` keeps a child behind its parent.
         for id in self.shards.keys().rev().cloned().collect::<Vec<_>>() {
-            let is_done =
-                |id: &String| self.shards.get(id).is_some_and(|one| one.position == Position::End);
+            let is_done = |id: &String| {
+                self.shards.get(id).is_some_and(|shard| shard.position == ShardCursor::End)
+            };
             if !is_done(&id) && self.shards[&id].parent.as_ref().is_none_or(is_done) {
                 let position = self.read_page(&id).await?;
-                has_ended |= position == Position::End;
+                has_ended |= position == ShardCursor::End;
                 self.shards.entry(id).and_modify(|shard| shard.position = position);
             }
         }
@@ -102,7 +103,7 @@ impl Reader {
                 &self.call(Operation::DescribeStream, &request).await?["StreamDescription"];
             for shard in list(described, "Shards") {
                 let parent = shard["ParentShardId"].as_str().map(str::to_owned);
-                let new = Shard { parent, position: Position::Unread };
+                let new = Shard { parent, position: ShardCursor::Unread };
                 self.shards.entry(text(shard, "ShardId").to_owned()).or_insert(new);
             }
             let Some(last) = described.get("LastEvaluatedShardId") else { return Ok(()) };
@@ -110,10 +111,10 @@ impl Reader {
         }
     }
 
-    async fn read_page(&mut self, id: &str) -> anyhow::Result<Position> {
+    async fn read_page(&mut self, id: &str) -> anyhow::Result<ShardCursor> {
         let iterator = match &self.shards[id].position {
-            Position::At(iterator) => json!(iterator),
-            Position::Unread | Position::End => {
+            ShardCursor::At(iterator) => json!(iterator),
+            ShardCursor::Unread | ShardCursor::End => {
                 let request = json!({ "StreamArn": self.arn, "ShardId": id, "ShardIteratorType": "TRIM_HORIZON" });
                 self.call(Operation::GetShardIterator, &request).await?["ShardIterator"].take()
             }
@@ -128,12 +129,12 @@ impl Reader {
         }
         Ok(page["NextShardIterator"]
             .as_str()
-            .map_or(Position::End, |next| Position::At(next.to_owned())))
+            .map_or(ShardCursor::End, |next| ShardCursor::At(next.to_owned())))
     }
 
     /// Everything in which the stream differs from the clients' history.
     pub fn differences(&self, ledger: &Ledger) -> Vec<String> {
-        let unread = self.shards.iter().filter(|(_, shard)| shard.position == Position::Unread);
+        let unread = self.shards.iter().filter(|(_, shard)| shard.position == ShardCursor::Unread);
         let unread = unread.map(|(id, shard)| {
             format!(
                 "shard {id} cannot be read: its parent {} is not listed or does not end",
@@ -161,7 +162,7 @@ fn difference(events: &[Event], changes: &[Change]) -> Option<String> {
         let show = |contents: &[Option<Write>]| {
             let names = contents
                 .iter()
-                .map(|one| one.map_or("delete".to_owned(), |write| write.to_string()));
+                .map(|content| content.map_or("delete".to_owned(), |write| write.to_string()));
             names.collect::<Vec<_>>().join(", ")
         };
         return Some(format!("records [{}] instead of [{}]", show(&read), show(&written)));
@@ -169,8 +170,8 @@ fn difference(events: &[Event], changes: &[Change]) -> Option<String> {
     if !changes.iter().zip([None].iter().chain(&read)).all(|(change, old)| change.old == *old) {
         return Some("an old image differs from the preceding record".to_owned());
     }
-    let is_rising = changes.is_sorted_by(|one, next| one.sequence < next.sequence);
-    (!is_rising).then(|| "its sequence numbers do not increase".to_owned())
+    let is_increasing = changes.is_sorted_by(|change, next| change.sequence < next.sequence);
+    (!is_increasing).then(|| "its sequence numbers do not increase".to_owned())
 }
 
 #[cfg(test)]

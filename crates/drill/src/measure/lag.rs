@@ -4,10 +4,10 @@
 //! # Invariants
 //!
 //! - Only acknowledged markers are polled for, and the lag is measured from the acknowledgement.
-//! - The region that took the write is not distinguished: it shows the marker at once, and a sample
-//!   is the longest wait of any region that shows it.
+//! - The region that accepted the write is polled like the others, and returns the marker immediately. A sample is the
+//!   longest delay among the regions that return the marker.
 //!
-//! Tested by `rehearsal.rs`, the choice of samples below.
+//! Tested by `rehearsal.rs`. The selection of samples is tested below.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,15 +25,15 @@ use meridian_client::dynamo::{Client, Operation, Outcome};
 /// Interval between markers.
 const MARKER_PERIOD: Duration = Duration::from_millis(200);
 /// Interval between reads of a marker; a tenth of its age if that is longer, up to
-/// [`SILENT_PERIOD`].
+/// [`UNREACHABLE_POLL_INTERVAL`].
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// Interval between polls of a region that does not respond.
-const SILENT_PERIOD: Duration = Duration::from_millis(200);
-/// Maximum markers polled for at once; the oldest and the newest are kept.
+const UNREACHABLE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The maximum number of pending markers. The oldest and the newest are kept.
 const MARKERS_MAX: usize = 64;
 /// Samples that are kept; older ones are dropped.
 const SAMPLES_MAX: usize = 100_000;
-/// Key of the marker's item; no key of a drill's load.
+/// The key of the marker's item. No load generator uses it.
 const MARKER_KEY: &str = "lag";
 
 #[derive(Debug, Clone, Copy)]
@@ -43,17 +43,17 @@ struct Marker {
 }
 
 #[derive(Default)]
-struct Measured {
-    /// Longest wait by time of writing.
-    waits: BTreeMap<Nanos, Nanos>,
+struct Lags {
+    /// The longest lag of each marker, by the time at which the marker was written.
+    lags: BTreeMap<Nanos, Nanos>,
     /// See [`LagProbe::current`].
     current: Vec<Option<Nanos>>,
 }
 
-type Waits = Arc<Mutex<Measured>>;
+type SharedLags = Arc<Mutex<Lags>>;
 
-fn lock(waits: &Waits) -> MutexGuard<'_, Measured> {
-    waits.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(lags: &SharedLags) -> MutexGuard<'_, Lags> {
+    lags.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// True for the key of any probe's marker.
@@ -65,7 +65,7 @@ pub fn is_marker(key: &str) -> bool {
 pub struct LagProbe {
     /// Key of its marker.
     pub key: String,
-    waits: Waits,
+    lags: SharedLags,
     tasks: JoinSet<()>,
 }
 
@@ -77,56 +77,66 @@ impl LagProbe {
         table: &str,
         first: u64,
     ) -> anyhow::Result<LagProbe> {
-        LagProbe::spawn(clock, cluster, (table, MARKER_KEY), first, MARKER_PERIOD)
+        LagProbe::spawn(
+            clock,
+            cluster,
+            Client::new(&cluster.router)?,
+            table,
+            MARKER_KEY,
+            first,
+            MARKER_PERIOD,
+        )
     }
 
-    /// Starts with a marker of its own, in a table that it shares with other probes.
-    pub fn start_own(
+    /// Starts a probe whose marker key includes `id`, so that several probes can share a table.
+    pub fn start_with_id(
         clock: Clock,
         cluster: &Cluster,
+        router: Client,
         table: &str,
         id: u16,
         period: Duration,
     ) -> anyhow::Result<LagProbe> {
-        // Above any number that an earlier probe with this id left behind.
+        // The current time exceeds any marker number that an earlier probe with this id has written.
         let first = u64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_millis())?;
-        LagProbe::spawn(clock, cluster, (table, &format!("{MARKER_KEY}{id}")), first, period)
+        LagProbe::spawn(clock, cluster, router, table, &format!("{MARKER_KEY}{id}"), first, period)
     }
 
     fn spawn(
         clock: Clock,
         cluster: &Cluster,
-        (table, key): (&str, &str),
+        router: Client,
+        table: &str,
+        key: &str,
         first: u64,
         period: Duration,
     ) -> anyhow::Result<LagProbe> {
-        let waits = Waits::default();
-        lock(&waits).current = vec![None; cluster.regions.len()];
+        let lags = SharedLags::default();
+        lock(&lags).current = vec![None; cluster.regions.len()];
         let mut tasks = JoinSet::new();
         let (markers, _) = broadcast::channel(MARKERS_MAX);
         let get = json!({ "TableName": table, "Key": { "pk": { "S": key } } });
-        for (region, urls) in cluster.regions.iter().map(|one| &one.endpoints).enumerate() {
+        for (region, urls) in cluster.regions.iter().map(|region| &region.endpoints).enumerate() {
             let clients = urls.iter().map(|url| Client::new(url)).collect::<Result<_, _>>()?;
             let marker_reader =
-                MarkerReader { clock, region, clients, get: get.clone(), waits: waits.clone() };
+                MarkerReader { clock, region, clients, get: get.clone(), lags: lags.clone() };
             tasks.spawn(marker_reader.run(markers.subscribe()));
         }
-        let router = Client::new(&cluster.router)?;
         let put = json!({ "TableName": table, "Item": { "pk": { "S": key } } });
-        tasks.spawn(write_markers(clock, router, put, (first, period), markers));
-        Ok(LagProbe { key: key.to_owned(), waits, tasks })
+        tasks.spawn(write_markers(clock, router, put, first, period, markers));
+        Ok(LagProbe { key: key.to_owned(), lags, tasks })
     }
 
     /// For each region, the lag of the latest marker, or the age of the oldest one that it lacks if
     /// that is greater; absent while the region does not respond.
     pub fn current(&self) -> Vec<Option<Nanos>> {
-        lock(&self.waits).current.clone()
+        lock(&self.lags).current.clone()
     }
 
     /// The samples of the markers that were written from `from` on.
     pub fn samples(&self, from: Nanos) -> Vec<LagSample> {
         let sample = |(written, lag): (&Nanos, &Nanos)| LagSample { written: *written, lag: *lag };
-        lock(&self.waits).waits.range(from..).map(sample).collect()
+        lock(&self.lags).lags.range(from..).map(sample).collect()
     }
 
     /// Stops writing and reading; the samples remain.
@@ -139,12 +149,13 @@ impl LagProbe {
     }
 }
 
-/// The samples of the steady state: written from `from` on, and shown everywhere before `fault`. A
-/// marker that the fault overtook is a stranded write; it counts as shown only when the new region's
-/// markers are.
-pub fn steady(
+/// Returns the steady-state samples: those written at or after `from`, and visible in every region before `fault`.
+/// A marker that was still replicating at the fault is a stranded write. It seems to arrive only with the markers
+/// of the new region, so its lag is meaningless.
+pub fn steady_state_samples(
     samples: &[LagSample],
-    (from, fault): (Nanos, Nanos),
+    from: Nanos,
+    fault: Nanos,
 ) -> impl Iterator<Item = &LagSample> {
     let shown_by = |sample: &LagSample| sample.written.saturating_add(sample.lag);
     samples.iter().filter(move |sample| sample.written >= from && shown_by(sample) <= fault)
@@ -154,7 +165,8 @@ async fn write_markers(
     clock: Clock,
     router: Client,
     mut put: Value,
-    (first, period): (u64, Duration),
+    first: u64,
+    period: Duration,
     markers: broadcast::Sender<Marker>,
 ) {
     let mut ticks = tokio::time::interval(period);
@@ -171,44 +183,45 @@ async fn write_markers(
 
 struct MarkerReader {
     clock: Clock,
-    /// Position in the cluster file.
+    /// The index of the region in the cluster file.
     region: usize,
     clients: Vec<Client>,
     /// The request that reads the marker.
     get: Value,
-    waits: Waits,
+    lags: SharedLags,
 }
 
 impl MarkerReader {
     async fn run(self, mut markers: broadcast::Receiver<Marker>) {
-        let mut wanted: VecDeque<Marker> = VecDeque::new();
+        let mut pending: VecDeque<Marker> = VecDeque::new();
         let mut node = 0;
         loop {
-            if wanted.is_empty() {
+            if pending.is_empty() {
                 match markers.recv().await {
-                    Ok(marker) => wanted.push_back(marker),
+                    Ok(marker) => pending.push_back(marker),
                     Err(broadcast::error::RecvError::Lagged(_)) => {}
                     Err(broadcast::error::RecvError::Closed) => return,
                 }
             }
             while let Ok(marker) = markers.try_recv() {
-                wanted.push_back(marker);
+                pending.push_back(marker);
             }
-            while wanted.len() > MARKERS_MAX {
-                wanted.remove(1);
+            while pending.len() > MARKERS_MAX {
+                pending.remove(1);
             }
             let Some(client) = self.clients.get(node % self.clients.len().max(1)) else { return };
             match self.read_marker(client).await {
-                Some(shown) => {
-                    let age = Duration::from_nanos(self.note(&mut wanted, shown));
-                    tokio::time::sleep((age / 10).clamp(POLL_INTERVAL, SILENT_PERIOD)).await;
+                Some(visible) => {
+                    let age = Duration::from_nanos(self.record_arrivals(&mut pending, visible));
+                    tokio::time::sleep((age / 10).clamp(POLL_INTERVAL, UNREACHABLE_POLL_INTERVAL))
+                        .await;
                 }
                 None => {
-                    // What is written while a region is away says nothing about its lag.
-                    wanted.clear();
-                    lock(&self.waits).current[self.region] = None;
+                    // Markers written while a region is unreachable do not measure its lag.
+                    pending.clear();
+                    lock(&self.lags).current[self.region] = None;
                     node += 1;
-                    tokio::time::sleep(SILENT_PERIOD).await;
+                    tokio::time::sleep(UNREACHABLE_POLL_INTERVAL).await;
                 }
             }
         }
@@ -217,27 +230,29 @@ impl MarkerReader {
     /// The number of the marker that the region shows.
     async fn read_marker(&self, client: &Client) -> Option<u64> {
         match client.call(Operation::GetItem, &self.get).await {
-            Outcome::Ok(answer) => Some(
-                answer["Item"]["n"]["N"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0),
+            Outcome::Ok(response) => Some(
+                response["Item"]["n"]["N"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0),
             ),
             Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => None,
         }
     }
 
     /// Records the markers that have arrived; returns the age of the oldest one that has not.
-    fn note(&self, wanted: &mut VecDeque<Marker>, shown: u64) -> Nanos {
-        let (now, mut measured) = (self.clock.now(), lock(&self.waits));
-        while let Some(marker) = wanted.front().copied().filter(|one| one.number <= shown) {
-            wanted.pop_front();
+    fn record_arrivals(&self, pending: &mut VecDeque<Marker>, visible: u64) -> Nanos {
+        let now = self.clock.now();
+        let mut measured = lock(&self.lags);
+        while let Some(marker) = pending.front().copied().filter(|marker| marker.number <= visible)
+        {
+            pending.pop_front();
             let lag = now.saturating_sub(marker.written);
-            let longest = measured.waits.entry(marker.written).or_insert(0);
+            let longest = measured.lags.entry(marker.written).or_insert(0);
             *longest = (*longest).max(lag);
             measured.current[self.region] = Some(lag);
-            if measured.waits.len() > SAMPLES_MAX {
-                measured.waits.pop_first();
+            if measured.lags.len() > SAMPLES_MAX {
+                measured.lags.pop_first();
             }
         }
-        let age = wanted.front().map_or(0, |marker| now.saturating_sub(marker.written));
+        let age = pending.front().map_or(0, |marker| now.saturating_sub(marker.written));
         measured.current[self.region] = measured.current[self.region].max(Some(age));
         age
     }
@@ -253,7 +268,8 @@ mod tests {
         // A cold start; two of the steady state; a stranded one; one of the new region.
         let samples =
             [sample(1, 9), sample(20, 5), sample(40, 60), sample(98, 1_200), sample(120, 5)];
-        let found: Vec<Nanos> = steady(&samples, (10, 100)).map(|one| one.written).collect();
+        let found: Vec<Nanos> =
+            steady_state_samples(&samples, 10, 100).map(|marker| marker.written).collect();
         assert_eq!(found, [20, 40]);
     }
 }

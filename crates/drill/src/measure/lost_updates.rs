@@ -9,22 +9,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::faults::timeline::{Course, Event, EventKind};
+use crate::faults::timeline::{Event, EventKind, TrialLog};
 use crate::measure::rpo_rto::SECOND;
 use crate::scenario::Operation;
 use crate::workload::counters::{Counter, Update};
-use crate::workload::record::{Fate, Nanos};
+use crate::workload::record::{CallStatus, Nanos};
 
-/// A fault can move traffic for this long after its end, as while its nodes restart.
-const FAULT_AFTERMATH: Nanos = 3 * SECOND;
+/// A fault can still move traffic for this long after its end, for example while its nodes restart.
+const FAULT_SETTLE_TIME: Nanos = 3 * SECOND;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LostUpdates {
-    /// In periods with a fault or a forced failover.
+    /// The updates lost in periods with a fault or a forced failover.
     pub failover: u64,
-    /// Includes table moves.
+    /// The updates lost in an evacuation or a table move.
     pub evacuation: u64,
-    /// Includes the abort of an evacuation.
+    /// The updates lost in a failback or in the abort of an evacuation.
     pub failback: u64,
     /// Counters that are higher than their updates can explain.
     pub excessive: Vec<Counter>,
@@ -34,7 +34,7 @@ pub struct LostUpdates {
 pub fn lost_updates(
     updates: &[Update],
     finals: &BTreeMap<Counter, u64>,
-    course: &Course,
+    log: &TrialLog,
 ) -> LostUpdates {
     let mut by_counter: BTreeMap<Counter, Vec<&Update>> = BTreeMap::new();
     for update in updates {
@@ -43,42 +43,44 @@ pub fn lost_updates(
     let mut result = LostUpdates::default();
     for (counter, updates) in by_counter {
         let Some(last) = finals.get(&counter).copied() else { continue };
-        let may_count = |update: &&&Update| matches!(update.fate, Fate::Ok | Fate::Unknown);
+        let may_count =
+            |update: &&&Update| matches!(update.status, CallStatus::Ok | CallStatus::Unknown);
         if last > updates.iter().filter(may_count).count() as u64 {
             result.excessive.push(counter);
         }
         let ended = updates.iter().map(|update| update.ended).max().unwrap_or(counter.period);
-        *match planned_move(course, counter.period, ended) {
+        *match planned_move(log, counter.period, ended) {
             None => &mut result.failover,
             Some(Operation::Failback) => &mut result.failback,
             Some(_) => &mut result.evacuation,
-        } += lost(&updates, last);
+        } += count_lost(&updates, last);
     }
     result
 }
 
-/// The final value is the result of one update for each value from 1 to `last`. No more updates than that have
-/// survived, and of those that returned the same value at most one has.
-fn lost(updates: &[&Update], last: u64) -> u64 {
-    let acknowledged = updates.iter().filter(|update| update.fate == Fate::Ok).count() as u64;
+/// A lower bound on the lost updates of a counter whose final value is `last`. At most `last` updates have survived,
+/// and at most one of those that returned the same value.
+fn count_lost(updates: &[&Update], last: u64) -> u64 {
+    let acknowledged =
+        updates.iter().filter(|update| update.status == CallStatus::Ok).count() as u64;
     let values = || updates.iter().filter_map(|update| update.value);
     let surviving: BTreeSet<u64> = values().filter(|value| *value <= last).collect();
     acknowledged.saturating_sub(last).max((values().count() - surviving.len()) as u64)
 }
 
-/// The planned move that is responsible for a period; `None` if a fault can be.
-fn planned_move(course: &Course, began: Nanos, ended: Nanos) -> Option<Operation> {
+/// The planned move to which the losses of a period are attributed, or `None` if a fault may have caused them.
+fn planned_move(log: &TrialLog, began: Nanos, ended: Nanos) -> Option<Operation> {
     // Requests of the first period can still be in flight during the first move.
-    let moved = course.moves.iter().rfind(|one| one.began <= began).or(course.moves.first())?;
+    let moved = log.moves.iter().rfind(|planned| planned.began <= began).or(log.moves.first())?;
     let disturbs = |event: &Event| {
         // A failback begins by waiting until its region has recovered.
         let is_repaired = moved.operation == Operation::Failback && moved.region == event.region;
-        let aftermath = if is_repaired { 0 } else { FAULT_AFTERMATH };
+        let settle_time = if is_repaired { 0 } else { FAULT_SETTLE_TIME };
         matches!(event.kind, EventKind::Fault | EventKind::Operation(Operation::Fail))
             && event.began <= ended
-            && event.ended.is_none_or(|end| end + aftermath > began)
+            && event.ended.is_none_or(|end| end + settle_time > began)
     };
-    (!course.events.iter().any(disturbs)).then_some(moved.operation)
+    (!log.events.iter().any(disturbs)).then_some(moved.operation)
 }
 
 #[cfg(test)]
@@ -86,24 +88,24 @@ mod tests {
     use super::*;
     use crate::faults::timeline::PlannedMove;
 
-    fn update(period_s: u64, fate: Fate, value: Option<u64>) -> Update {
+    fn update(period_s: u64, status: CallStatus, value: Option<u64>) -> Update {
         let counter = Counter { period: period_s * SECOND, slot: 0 };
-        Update { counter, fate, value, ended: (period_s + 2) * SECOND }
+        Update { counter, status, value, ended: (period_s + 2) * SECOND }
     }
 
     /// A number is an increment that returned it; `t`, `u`, `r` and `f` are an acknowledged transaction, and an
     /// unknown, a refused and a failed update.
     fn judged(history: &str, last: u64) -> (u64, bool) {
         let updates = history.split(' ').map(|word| match word {
-            "t" => update(0, Fate::Ok, None),
-            "u" => update(0, Fate::Unknown, None),
-            "r" => update(0, Fate::Refused, None),
-            "f" => update(0, Fate::Failed, None),
-            value => update(0, Fate::Ok, value.parse().ok()),
+            "t" => update(0, CallStatus::Ok, None),
+            "u" => update(0, CallStatus::Unknown, None),
+            "r" => update(0, CallStatus::Refused, None),
+            "f" => update(0, CallStatus::Failed, None),
+            value => update(0, CallStatus::Ok, value.parse().ok()),
         });
         let updates: Vec<Update> = updates.collect();
         let finals = BTreeMap::from([(updates[0].counter, last)]);
-        let found = lost_updates(&updates, &finals, &Course::default());
+        let found = lost_updates(&updates, &finals, &TrialLog::default());
         (found.failover, !found.excessive.is_empty())
     }
 
@@ -150,7 +152,7 @@ mod tests {
         };
         let moves = vec![moved(Operation::Evacuate, 10), moved(Operation::Failback, 20)];
         // One update is lost in the period from 10 to 12 s, and two in that from 20 to 22 s.
-        let updates = [10, 10, 20, 20, 20].map(|period| update(period, Fate::Ok, Some(1)));
+        let updates = [10, 10, 20, 20, 20].map(|period| update(period, CallStatus::Ok, Some(1)));
         let finals = updates.iter().map(|update| (update.counter, 1)).collect();
         for (events, expected) in [
             (vec![], (0, 1, 2)),
@@ -161,9 +163,9 @@ mod tests {
             (vec![fault("b", 15, 19)], (2, 1, 0)),
             (vec![fault("b", 13, 16), fault("a", 23, 30)], (0, 1, 2)),
         ] {
-            let course = Course { events, moves: moves.clone(), ..Course::default() };
-            let found = lost_updates(&updates, &finals, &course);
-            assert_eq!((found.failover, found.evacuation, found.failback), expected, "{course:?}");
+            let log = TrialLog { events, moves: moves.clone(), ..TrialLog::default() };
+            let found = lost_updates(&updates, &finals, &log);
+            assert_eq!((found.failover, found.evacuation, found.failback), expected, "{log:?}");
         }
     }
 }

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - The probes of all tables together commit at most [`ENTRIES_PER_S_MAX`] log entries a second.
-//! - A table that refuses probes is not probed again, and none is after its [`Prober`] is dropped.
+//! - Probing of a table stops when the table rejects probes, or when the [`Prober`] is dropped.
 //!
 //! Tested below, and by `rehearsal.rs` and `monitor/tests.rs`.
 
@@ -26,12 +26,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use crate::cluster::admin;
-use crate::measure::downtime::{Response, Track};
+use crate::measure::downtime::{ProbeHistory, Response};
 use crate::workload::record::{Clock, Nanos, nanos};
 
 const ENTRIES_PER_S_MAX: u64 = 100;
 const INTERVAL_MS_MIN: u64 = 100;
-/// Up to this interval, a probe covers the partitions of a new table. Beyond it, covering fewer is preferred.
+/// Up to this interval, a probe reaches all partitions of a new table. Beyond it, a probe reaches fewer partitions.
 const FULL_INTERVAL_MS_MAX: u64 = 1_000;
 const PARTITIONS_OF_NEW_TABLE: u64 = 4;
 /// The limit of `ProbeTable`.
@@ -40,10 +40,12 @@ const PARTITIONS_MAX: u64 = 16;
 /// The application tables that a region serves, according to the first of its nodes that responds.
 pub async fn application_tables(cluster: &Cluster, region: &str) -> anyhow::Result<Vec<Table>> {
     let mut failure = anyhow::anyhow!("region {region} has no node");
-    for node in admin::of_region(cluster, region)? {
+    for node in admin::region_admins(cluster, region)? {
         match node.send(&calls::tables()).await {
             Ok(mut listed) => {
-                listed.tables.retain(|it| !it.is_witness && is_application_table(&it.name));
+                listed
+                    .tables
+                    .retain(|table| !table.is_witness && is_application_table(&table.name));
                 return Ok(listed.tables);
             }
             Err(error) => failure = error,
@@ -52,17 +54,17 @@ pub async fn application_tables(cluster: &Cluster, region: &str) -> anyhow::Resu
     Err(failure)
 }
 
-/// The interval between the probes of each of so many tables, and the partitions that a probe covers.
-fn pace(tables: u64, entries_per_s: u64) -> (Duration, u64) {
+/// Returns the probe interval for the given number of tables, and the number of partitions that a probe covers.
+fn probe_schedule(tables: u64, entries_per_s: u64) -> (Duration, u64) {
     let round_ms = (tables.max(1) * 1_000).div_ceil(entries_per_s);
     let full_ms = (PARTITIONS_OF_NEW_TABLE * round_ms).clamp(INTERVAL_MS_MIN, FULL_INTERVAL_MS_MAX);
     let interval_ms = full_ms.max(round_ms);
     (Duration::from_millis(interval_ms), (interval_ms / round_ms).min(PARTITIONS_MAX))
 }
 
-/// Spreads the tables over an interval. In an outage that has already begun, the first probe is also the earliest time at
-/// which a table can be seen to recover, so a round that fits into the rate of one second is sent at once.
-fn first_delay(interval: Duration, (position, count): (usize, usize), has_begun: bool) -> Duration {
+/// The delay of a table's first probe, which spreads the tables over an interval. During an outage a delay would
+/// inflate the RTO, so a round that fits into the rate of one second is sent immediately.
+fn first_delay(interval: Duration, position: usize, count: usize, has_begun: bool) -> Duration {
     if has_begun && interval <= Duration::from_secs(1) {
         return Duration::ZERO;
     }
@@ -72,57 +74,71 @@ fn first_delay(interval: Duration, (position, count): (usize, usize), has_begun:
 struct Shared {
     clock: Clock,
     client: Client,
-    /// A table is no longer probed once it is up.
+    /// If set, probing of each table stops as soon as that table is up.
     is_ending: AtomicBool,
 }
 
 /// The running probes of some tables.
 pub struct Prober {
     shared: Arc<Shared>,
-    tracks: BTreeMap<String, Arc<Mutex<Track>>>,
+    tracks: BTreeMap<String, Arc<Mutex<ProbeHistory>>>,
     tasks: JoinSet<()>,
 }
 
 impl Prober {
     /// Tables with an RTO objective get half of the rate, so that a few are measured precisely among thousands.
-    /// `outage_began` is that of [`Track::new`].
+    /// See [`ProbeHistory::new`] for `outage_began`.
     pub fn start(
-        (router, clock): (&str, Clock),
+        router: &str,
+        clock: Clock,
         tables: impl IntoIterator<Item = String>,
         objectives: &Objectives,
         latency_limit: Duration,
         outage_began: Option<Nanos>,
     ) -> anyhow::Result<Prober> {
         let client = Client::with_timeout(router, CALL_TIMEOUT.max(latency_limit))?;
+        Ok(Prober::start_with(client, clock, tables, objectives, outage_began))
+    }
+
+    /// Like [`Prober::start`], with the caller's client.
+    pub fn start_with(
+        client: Client,
+        clock: Clock,
+        tables: impl IntoIterator<Item = String>,
+        objectives: &Objectives,
+        outage_began: Option<Nanos>,
+    ) -> Prober {
         let shared = Arc::new(Shared { clock, client, is_ending: AtomicBool::new(false) });
-        let (mut tracks, mut tasks) = (BTreeMap::new(), JoinSet::new());
-        let has_objective =
-            |table: &String| objectives.tables.get(table).is_some_and(|it| it.rto_ms_max.is_some());
+        let mut tracks = BTreeMap::new();
+        let mut tasks = JoinSet::new();
+        let has_objective = |table: &String| {
+            objectives.tables.get(table).is_some_and(|objective| objective.rto_ms_max.is_some())
+        };
         let (selected, others): (Vec<String>, Vec<String>) =
             tables.into_iter().partition(has_objective);
         let groups = if selected.is_empty() || others.is_empty() { 1 } else { 2 };
         for group in [selected, others] {
             let count = group.len();
-            let (interval, partitions) = pace(count as u64, ENTRIES_PER_S_MAX / groups);
+            let (interval, partitions) = probe_schedule(count as u64, ENTRIES_PER_S_MAX / groups);
             for (position, table) in group.into_iter().enumerate() {
-                let track = Arc::new(Mutex::new(Track::new(nanos(interval), outage_began)));
-                let first = Instant::now()
-                    + first_delay(interval, (position, count), outage_began.is_some());
+                let track = Arc::new(Mutex::new(ProbeHistory::new(nanos(interval), outage_began)));
+                let first =
+                    Instant::now() + first_delay(interval, position, count, outage_began.is_some());
                 let request = json!({ "TableName": table, "Limit": partitions });
-                tasks.spawn(probe(shared.clone(), track.clone(), request, (first, interval)));
+                tasks.spawn(probe(shared.clone(), track.clone(), request, first, interval));
                 tracks.insert(table, track);
             }
         }
-        Ok(Prober { shared, tracks, tasks })
+        Prober { shared, tracks, tasks }
     }
 
     /// The tables in order of their names. Each track is locked until it is dropped.
-    pub fn tracks(&self) -> impl Iterator<Item = (&str, MutexGuard<'_, Track>)> {
+    pub fn tracks(&self) -> impl Iterator<Item = (&str, MutexGuard<'_, ProbeHistory>)> {
         self.tracks.iter().map(|(table, track)| (table.as_str(), lock(track)))
     }
 
     /// From now on, only the tables that are down or have not been probed yet are probed.
-    pub fn wind_down(&self) {
+    pub fn stop_recovered_tables(&self) {
         self.shared.is_ending.store(true, Ordering::Relaxed);
     }
 
@@ -131,15 +147,16 @@ impl Prober {
     }
 }
 
-fn lock(track: &Mutex<Track>) -> MutexGuard<'_, Track> {
+fn lock(track: &Mutex<ProbeHistory>) -> MutexGuard<'_, ProbeHistory> {
     track.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn probe(
     shared: Arc<Shared>,
-    track: Arc<Mutex<Track>>,
+    track: Arc<Mutex<ProbeHistory>>,
     request: Value,
-    (first, interval): (Instant, Duration),
+    first: Instant,
+    interval: Duration,
 ) {
     let mut ticks = interval_at(first, interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -151,7 +168,7 @@ async fn probe(
             _ = ticks.tick() => None,
         };
         if let Some((sent, ended, response)) = completed {
-            lock(&track).note(sent, ended, response);
+            lock(&track).record(sent, ended, response);
         } else if is_finished(&shared, &track) {
             return;
         } else {
@@ -160,7 +177,7 @@ async fn probe(
     }
 }
 
-fn is_finished(shared: &Shared, track: &Mutex<Track>) -> bool {
+fn is_finished(shared: &Shared, track: &Mutex<ProbeHistory>) -> bool {
     let track = lock(track);
     track.is_refused() || shared.is_ending.load(Ordering::Relaxed) && track.is_settled(0)
 }
@@ -197,7 +214,7 @@ mod tests {
     #[test]
     fn the_rate_is_bounded_for_any_number_of_tables() {
         let paced = |tables| {
-            let (interval, partitions) = pace(tables, ENTRIES_PER_S_MAX);
+            let (interval, partitions) = probe_schedule(tables, ENTRIES_PER_S_MAX);
             (interval.as_millis() as u64, partitions)
         };
         assert_eq!([1, 5, 100, 2_500].map(paced), [(100, 10), (200, 4), (1_000, 1), (25_000, 1)]);
@@ -212,8 +229,8 @@ mod tests {
     #[test]
     fn in_an_outage_only_a_large_round_is_spread() {
         let last = |tables: usize, has_begun| {
-            let (interval, _) = pace(tables as u64, ENTRIES_PER_S_MAX);
-            first_delay(interval, (tables - 1, tables), has_begun).as_millis()
+            let (interval, _) = probe_schedule(tables as u64, ENTRIES_PER_S_MAX);
+            first_delay(interval, tables - 1, tables, has_begun).as_millis()
         };
         assert_eq!([last(4, false), last(4, true), last(100, true)], [120, 0, 0]);
         assert!(last(2_500, true) > 24_000);

@@ -7,6 +7,7 @@
 //!
 //! Tested by `monitor/tests.rs`.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,19 +16,21 @@ use rand::RngExt as _;
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::MonitorArgs;
 use super::detector::{Detector, Outage};
 use super::ledger::{Ledger, Reader, Resolution};
 use super::lock_file::LockFile;
 use super::metrics::Metrics;
+use super::routers::Routers;
 use crate::measure::lag::LagProbe;
-use crate::measure::rpo_rto::{MS, Rule, SECOND};
+use crate::measure::rpo_rto::{MS, RecoveryRule};
 use crate::report::{Environment, ms};
 use crate::workload::items::{self, Call};
-use crate::workload::record::{Asked, Clock, Key, Nanos, Record, Write};
-use meridian_client::dynamo::{Client, Operation};
+use crate::workload::pacer::Pacer;
+use crate::workload::record::{Clock, ItemRequest, Key, Nanos, PendingCall, Write};
+use meridian_client::dynamo::{CALL_TIMEOUT, Client, Operation};
 
 /// Interval between a reader's rounds, and the timeout of a round.
 const READ_PERIOD: Duration = Duration::from_millis(500);
@@ -53,7 +56,7 @@ struct Shared {
     clock: Clock,
     table: String,
     regions: Vec<String>,
-    /// The router may resend writes, so only reads show that it has moved.
+    /// Whether the table has an RPO limit. The router may then resend writes, so only reads show that it has moved.
     is_bounded: bool,
     router: Arc<Client>,
     metrics: Metrics,
@@ -62,11 +65,23 @@ struct Shared {
     moved: Notify,
 }
 
-/// What happened since the last poll.
-pub(super) struct News {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PollKind {
+    Periodic,
+    /// The monitor is stopping, so an open outage is reported although it has not ended.
+    Final,
+}
+
+/// The changes since the previous poll.
+pub(super) struct PollResult {
+    pub(super) is_last: bool,
     pub(super) outage: Option<Outage>,
     /// T0 of the outage that is still open.
     pub(super) open_since: Option<Nanos>,
+    /// The time since which a region is overdue that has not been found silent yet.
+    pub(super) in_doubt_since: Option<Nanos>,
+    /// The regions that do not respond now, by their index in the cluster file.
+    pub(super) silent_regions: BTreeSet<usize>,
     pub(super) resolved: Vec<(Write, Resolution)>,
 }
 
@@ -86,11 +101,13 @@ pub(super) struct Canary {
 impl Canary {
     pub(super) fn start(
         cluster: &Cluster,
+        routers: &Routers,
         args: &MonitorArgs,
         metrics: Metrics,
     ) -> anyhow::Result<Canary> {
-        let (id, clock) = (rand::rng().random(), Clock::start());
-        let rule = Rule {
+        let id = rand::rng().random();
+        let clock = Clock::start();
+        let rule = RecoveryRule {
             window: u64::try_from(args.window.as_nanos())?,
             latency_max: u64::try_from(args.p99_limit.as_nanos())?,
             calls: (2.0 * f64::from(args.rate) * args.window.as_secs_f64()) as usize,
@@ -100,7 +117,7 @@ impl Canary {
             table: args.table.clone(),
             is_bounded: args.consistency.limit().is_some(),
             regions: cluster.regions.iter().map(|region| region.name.clone()).collect(),
-            router: Arc::new(Client::new(&cluster.router)?),
+            router: Arc::new(routers.client(CALL_TIMEOUT)?),
             metrics: metrics.clone(),
             state: Mutex::new(State {
                 ledger: Ledger::new(id, cluster.regions.len()),
@@ -117,10 +134,11 @@ impl Canary {
             tasks.spawn(shared.clone().read(Reader::Region(position), clients));
         }
         tasks.spawn(shared.clone().survey(cluster.clone()));
-        let lag = LagProbe::start_own(clock, cluster, &args.table, id, MARKER_PERIOD)?;
+        tasks.spawn(routers.clone().follow_health());
+        let writer = routers.client(CALL_TIMEOUT)?;
+        let lag = LagProbe::start_with_id(clock, cluster, writer, &args.table, id, MARKER_PERIOD)?;
         let (stop, stopped) = watch::channel(None);
-        let sender =
-            tokio::spawn(shared.clone().send(SECOND / (2 * Nanos::from(args.rate)), stopped));
+        let sender = tokio::spawn(shared.clone().send(2.0 * f64::from(args.rate), stopped));
         Ok(Canary { id, clock, metrics, lag, shared, stop, sender, tasks })
     }
 
@@ -129,10 +147,11 @@ impl Canary {
         self.shared.lock().environment.clone()
     }
 
-    /// Updates the gauges and returns what is new; the `last` poll also ends an open outage.
-    pub(super) fn poll(&self, last: bool) -> News {
+    /// Updates the gauges and returns the changes since the previous poll.
+    pub(super) fn poll(&self, kind: PollKind) -> PollResult {
+        let is_last = kind == PollKind::Final;
         for (region, lag) in self.shared.regions.iter().zip(self.lag.current()) {
-            self.metrics.set_for(
+            self.metrics.set_for_region(
                 "meridian_monitor_replication_lag_ms",
                 region,
                 lag.map_or(f64::NAN, ms),
@@ -140,12 +159,19 @@ impl Canary {
         }
         let mut state = self.shared.lock();
         let now = self.stop.borrow().unwrap_or_else(|| self.clock.now());
-        let outage = state.detector.poll(now, last);
+        let outage = state.detector.poll(now, is_last);
         let open_since = state.detector.open.as_ref().map(|open| open.t0);
         self.metrics.set("meridian_monitor_available", f64::from(!state.detector.is_silent(now)));
         self.metrics.set("meridian_monitor_outage_open", f64::from(open_since.is_some()));
-        self.metrics.set("meridian_monitor_stranded_writes", state.ledger.missing() as f64);
-        News { outage, open_since, resolved: std::mem::take(&mut state.ledger.resolved) }
+        self.metrics.set("meridian_monitor_stranded_writes", state.ledger.missing_count() as f64);
+        PollResult {
+            is_last,
+            outage,
+            open_since,
+            in_doubt_since: state.detector.in_doubt_since(now),
+            silent_regions: state.detector.silent_regions(),
+            resolved: std::mem::take(&mut state.ledger.resolved),
+        }
     }
 
     /// Stops sending, and waits for the requests in flight and for a last check of the writes.
@@ -154,7 +180,7 @@ impl Canary {
         self.lag.stop();
         // A panic of the task has been printed, and the reports are still worth writing.
         let _ = (&mut self.sender).await;
-        self.shared.round(Reader::Router, &self.shared.router).await;
+        self.shared.verify_writes(Reader::Router, &self.shared.router).await;
         self.tasks.abort_all();
     }
 
@@ -206,9 +232,9 @@ impl Canary {
             let mut rest = json!({ &self.shared.table: batch });
             while rest.as_object().is_some_and(|tables| !tables.is_empty()) {
                 let request = json!({ "RequestItems": rest });
-                rest =
-                    self.shared.router.must(Operation::BatchWriteItem, &request).await?["UnprocessedItems"]
-                        .take();
+                rest = self.shared.router.call_checked(Operation::BatchWriteItem, &request).await?
+                    ["UnprocessedItems"]
+                    .take();
             }
         }
         Ok(())
@@ -220,50 +246,55 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a write and a read in turn, one every `period`, whatever became of earlier ones.
-    async fn send(self: Arc<Self>, period: Nanos, mut stopped: watch::Receiver<Option<Nanos>>) {
+    /// Alternates between writes and reads at a fixed rate, without waiting for earlier requests.
+    async fn send(
+        self: Arc<Self>,
+        requests_per_s: f64,
+        mut stopped: watch::Receiver<Option<Nanos>>,
+    ) {
         let mut requests = JoinSet::new();
-        let mut intended = self.clock.now();
-        for writes in [true, false].into_iter().cycle() {
-            tokio::select! {
-                () = sleep_until(self.clock.instant(intended).into()) => {}
-                _ = stopped.changed() => break,
-            }
-            let (mut state, now) = (self.lock(), self.clock.now());
+        let mut pacer = Pacer::new(self.clock, requests_per_s);
+        for is_write in [true, false].into_iter().cycle() {
+            let mut intended = tokio::select! {
+            intended = pacer.tick() => intended,
+            _ = stopped.changed() => break,
+            };
+            let mut state = self.lock();
+            let now = self.clock.now();
             if now > intended + STALL_THRESHOLD {
-                state.detector.paused(intended, now);
+                state.detector.record_pause(intended, now);
+                pacer.restart(now);
                 intended = now;
             }
-            state.detector.sent(now);
-            let (key, asked) = match writes.then(|| state.ledger.next_write()) {
-                Some((key, write)) => (key, Asked::Put(write)),
-                None => (state.ledger.key((intended / period / 2 % 16) as u16), Asked::Get),
+            state.detector.record_sent(now);
+            let (key, request) = match is_write.then(|| state.ledger.next_write()) {
+                Some((key, write)) => (key, ItemRequest::Put(write)),
+                None => (
+                    state.ledger.key((intended / pacer.period() / 2 % 16) as u16),
+                    ItemRequest::Get,
+                ),
             };
-            requests.spawn(self.clone().perform(key, asked, intended));
+            requests.spawn(self.clone().perform(key, request, intended));
             while requests.try_join_next().is_some() {}
-            intended += period;
         }
         requests.join_all().await;
     }
 
-    async fn perform(self: Arc<Self>, key: Key, asked: Asked, intended: Nanos) {
-        let started = self.clock.now();
+    async fn perform(self: Arc<Self>, key: Key, request: ItemRequest, intended: Nanos) {
+        let pending = PendingCall { client: 0, key, request, intended, started: self.clock.now() };
         let call = Call { table: &self.table, key, item_bytes: 0 };
-        let (fate, seen, region) = items::perform(&self.router, &call, asked).await;
-        let region = self.regions.iter().position(|name| Some(name) == region.as_ref());
-        let region = region.and_then(|position| u8::try_from(position).ok());
-        let (mut state, ended) = (self.lock(), self.clock.now());
-        let mut record =
-            Record { client: 0, key, asked, fate, seen, intended, started, ended, region };
+        let result = items::perform(&self.router, &call, request, &self.regions).await;
+        let mut state = self.lock();
+        let mut record = pending.complete(result, self.clock.now());
         self.metrics.request(&record);
-        state.ledger.completed(&record);
+        state.ledger.record_completion(&record);
         if self.is_bounded && record.write().is_some() {
             if record.region != state.detector.region() {
-                state.ledger.resent(&record);
+                state.ledger.record_resend(&record);
             }
             record.region = None;
         }
-        if state.detector.completed(&record) {
+        if state.detector.record_completion(&record) {
             state.ledger.begin_epoch();
             self.moved.notify_one();
         }
@@ -274,12 +305,22 @@ impl Shared {
         let mut failures = 0;
         for client in clients.iter().cycle() {
             loop {
-                failures = if self.round(reader, client).await { 0 } else { failures + 1 };
+                failures = if self.verify_writes(reader, client).await { 0 } else { failures + 1 };
                 match reader {
                     Reader::Router => drop(timeout(READ_PERIOD, self.moved.notified()).await),
                     Reader::Region(position) => {
+                        let now = self.clock.now();
+                        if failures == 0 {
+                            self.lock().detector.record_region_response(position, now);
+                        } else {
+                            self.lock().detector.record_region_failure(
+                                position,
+                                clients.len(),
+                                now,
+                            );
+                        }
                         let up = f64::from(failures < clients.len());
-                        self.metrics.set_for(
+                        self.metrics.set_for_region(
                             "meridian_monitor_region_up",
                             &self.regions[position],
                             up,
@@ -295,15 +336,17 @@ impl Shared {
     }
 
     /// Checks the writes that this reader has yet to see; true if the endpoint responded.
-    async fn round(&self, reader: Reader, client: &Arc<Client>) -> bool {
+    async fn verify_writes(&self, reader: Reader, client: &Arc<Client>) -> bool {
         let query = self.lock().ledger.query(reader);
         let found = timeout(READ_TIMEOUT, items::read(client, &self.table, &query.keys)).await;
         let found = found.ok().and_then(Result::ok);
-        let (mut state, now) = (self.lock(), self.clock.now());
-        let (in_outage, untracked) = (state.detector.open.is_some(), state.ledger.untracked);
-        let missing = state.ledger.observed(&query, found.as_ref(), now, in_outage);
+        let mut state = self.lock();
+        let now = self.clock.now();
+        let in_outage = state.detector.open.is_some();
+        let untracked = state.ledger.untracked;
+        let missing = state.ledger.record_read(&query, found.as_ref(), now, in_outage);
         if !missing.is_empty() {
-            state.detector.missing(missing, untracked, now);
+            state.detector.record_missing(missing, untracked, now);
         }
         found.is_some()
     }

@@ -1,35 +1,39 @@
 //! Finds the beginning and the end of outages in the outcomes of the monitor's requests.
 //!
-//! An outage begins with a silence, with more bad requests than a recovered window may contain,
-//! with a failover that clients noticed, or with a missing write. It ends by the definition of the RTO.
+//! An outage begins with a *silence* (a period without any response), with more failed or slow requests than a
+//! recovered window may contain, with a failover that clients noticed, with a missing write, or with a region that
+//! stops responding. It ends when the load has recovered, as the RTO defines it.
 //!
 //! # Invariants
 //!
-//! - A silence counts only if requests were waiting: a pause of the monitor itself is no outage.
-//! - Of a long outage only the first and the latest requests are kept; its figures cover all.
+//! - A silence counts only if requests were waiting, so a pause of the monitor itself is not an outage.
+//! - For a long outage, only the first and the latest requests are kept, but the figures cover all requests.
 //!
 //! Tested by `monitor/tests.rs`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::measure::rpo_rto::{MS, Rule, SECOND, recovery};
-use crate::workload::record::{Fate, Nanos, Record};
+use super::ledger::UntrackedWrites;
+use super::regions::RegionWatch;
+use crate::measure::rpo_rto::{MS, RecoveryRule, SECOND, recovery};
+use crate::workload::record::{CallStatus, Nanos, Record};
 
-/// Time without a response that is an outage; half of it suffices at a failover.
+/// A time without a response that counts as an outage. During a failover, half of it suffices.
 const SILENCE: Nanos = 200 * MS;
-/// Requests that must have failed or been waiting, and for how long the last must have waited.
+/// An outage requires this many failed or waiting requests, of which the last has waited for `WAIT_MIN`.
 const REQUESTS_MIN: usize = 3;
 const WAIT_MIN: Nanos = 50 * MS;
 /// Every request has completed this long after it was due.
-const SETTLED: Nanos = 1100 * MS;
+const COMPLETION_TIME_MAX: Nanos = 1100 * MS;
 /// Requests are kept for a window and this much more, for the timeline before an outage.
 const HISTORY: Nanos = 5 * SECOND;
-/// The first requests of an outage that are kept.
+/// The number of requests that are kept from the start of an outage.
 const HEAD_MAX: usize = 20_000;
 
 /// What was observed of one outage.
 #[derive(Debug, Default)]
 pub(super) struct Outage {
+    /// The start of the outage (T0).
     pub(super) t0: Nanos,
     pub(super) rto: Option<Nanos>,
     /// The window that established the RTO.
@@ -40,55 +44,66 @@ pub(super) struct Outage {
     pub(super) unknown: u64,
     /// The requests from shortly before T0, in order of completion.
     pub(super) records: Vec<Record>,
-    /// From when until when requests were dropped from `records`.
+    /// The start and end of the period whose requests were dropped from `records`.
     pub(super) omitted: Option<(Nanos, Nanos)>,
     pub(super) missing: Vec<Record>,
-    /// See [`super::ledger::Ledger::untracked`].
-    pub(super) untracked: (u64, Nanos),
+    pub(super) untracked: UntrackedWrites,
+    /// The regions that stopped responding, by their index in the cluster file.
+    pub(super) silent_regions: BTreeSet<usize>,
+    /// Those of them that had not returned when the outage ended.
+    pub(super) still_silent_regions: BTreeSet<usize>,
     /// The longest pause of the monitor itself.
     pub(super) paused: Nanos,
-    /// The last sign of trouble.
-    troubled: Nanos,
+    /// The time of the latest symptom of the outage.
+    last_symptom: Nanos,
 }
 
 pub(super) struct Detector {
-    rule: Rule,
+    rule: RecoveryRule,
     records: VecDeque<Record>,
     last_response: Nanos,
     /// When the first requests since the last response were sent.
     waiting: Vec<Nanos>,
-    /// The region that serves, and when the one before it last responded.
-    region: (Option<u8>, Nanos),
+    /// The region that serves the clients.
+    region: Option<u8>,
+    /// The time of the previous region's last response.
+    previous_region_left: Nanos,
     /// Requests that were due before this belong to an outage that is over.
-    cleared: Nanos,
+    last_outage_end: Nanos,
+    watches: BTreeMap<usize, RegionWatch>,
     pub(super) open: Option<Outage>,
 }
 
 impl Detector {
-    pub(super) fn new(rule: Rule) -> Detector {
-        let (records, waiting) = (VecDeque::new(), Vec::new());
+    pub(super) fn new(rule: RecoveryRule) -> Detector {
         Detector {
             rule,
-            records,
+            records: VecDeque::new(),
             last_response: 0,
-            waiting,
-            region: (None, 0),
-            cleared: 0,
+            waiting: Vec::new(),
+            region: None,
+            previous_region_left: 0,
+            last_outage_end: 0,
+            watches: BTreeMap::new(),
             open: None,
         }
     }
 
-    pub(super) fn sent(&mut self, now: Nanos) {
+    pub(super) fn record_sent(&mut self, now: Nanos) {
         if self.waiting.len() < REQUESTS_MIN {
             self.waiting.push(now);
         }
     }
 
-    /// The monitor itself did not run from `from` until `now`.
-    pub(super) fn paused(&mut self, from: Nanos, now: Nanos) {
+    /// Records that the monitor itself did not run from `from` until `now`.
+    pub(super) fn record_pause(&mut self, from: Nanos, now: Nanos) {
         match &mut self.open {
             Some(outage) => outage.paused = outage.paused.max(now - from),
-            None => (self.cleared, self.last_response, self.waiting) = (now, now, Vec::new()),
+            None => {
+                self.last_outage_end = now;
+                self.last_response = now;
+                self.waiting.clear();
+            }
         }
     }
 
@@ -98,22 +113,46 @@ impl Detector {
 
     /// The region that serves the clients, once one has responded.
     pub(super) fn region(&self) -> Option<u8> {
-        self.region.0
+        self.region
+    }
+
+    pub(super) fn record_region_response(&mut self, region: usize, now: Nanos) {
+        self.watches.entry(region).or_default().record_response(now);
+    }
+
+    /// Records a failed read in a region that has this many endpoints.
+    pub(super) fn record_region_failure(&mut self, region: usize, endpoints: usize, now: Nanos) {
+        let watch = self.watches.entry(region).or_default();
+        if let Some(since) = watch.record_failure(endpoints, now, self.open.is_some()) {
+            self.open_outage(since.max(self.last_outage_end), now).silent_regions.insert(region);
+        }
+    }
+
+    /// The T0 of the outage that begins if an overdue region turns out to be silent, which takes several timeouts.
+    pub(super) fn in_doubt_since(&self, now: Nanos) -> Option<Nanos> {
+        let since = self.watches.values().filter_map(|watch| watch.in_doubt_since(now)).min()?;
+        Some(since.max(self.last_outage_end))
+    }
+
+    /// The regions that have stopped responding, and have not returned.
+    pub(super) fn silent_regions(&self) -> BTreeSet<usize> {
+        let silent = self.watches.iter().filter(|(_, watch)| watch.is_silent());
+        silent.map(|(region, _)| *region).collect()
     }
 
     fn has_waited(&self, now: Nanos) -> bool {
         self.waiting.get(REQUESTS_MIN - 1).is_some_and(|sent| now >= sent + WAIT_MIN)
     }
 
-    /// Takes the requests in order of completion. True if clients may just have changed region.
-    pub(super) fn completed(&mut self, record: &Record) -> bool {
+    /// Records a request, in order of completion. Returns true if the clients may just have moved to another region.
+    pub(super) fn record_completion(&mut self, record: &Record) -> bool {
         let now = record.ended;
         let was_silent = self.is_silent(now);
-        let region = record.region.filter(|_| record.served());
-        let moved = region.zip(self.region.0).is_some_and(|(new, old)| new != old);
+        let region = record.region.filter(|_| record.is_served());
+        let moved = region.zip(self.region).is_some_and(|(new, old)| new != old);
         let gap = now.saturating_sub(self.last_response);
         if was_silent || (moved && gap >= SILENCE / 2 && self.has_waited(now)) {
-            self.trouble(self.last_response, now);
+            self.open_outage(self.last_response, now);
         }
         if let Some(outage) = &mut self.open {
             outage.count(record);
@@ -122,85 +161,101 @@ impl Detector {
         if moved || self.is_bad(record) {
             self.check_bad_requests(moved, now);
         }
-        if record.served() {
+        if record.is_served() {
             if let Some(outage) = self.open.as_mut().filter(|outage| gap >= outage.silence.0) {
                 outage.silence = (gap, Some(now));
             }
-            let since = if moved { self.last_response } else { self.region.1 };
-            self.region = (region.or(self.region.0), since);
+            if moved {
+                self.previous_region_left = self.last_response;
+                if let Some(left) = self.region {
+                    self.watches.entry(usize::from(left)).or_default().mark_unstable(now);
+                }
+            }
+            self.region = region.or(self.region);
             self.last_response = now;
             self.waiting.clear();
         }
-        moved || (was_silent && record.served())
+        moved || (was_silent && record.is_served())
     }
 
     fn is_bad(&self, record: &Record) -> bool {
-        !record.served() || record.latency() > self.rule.latency_max
+        !record.is_served() || record.latency() > self.rule.latency_max
     }
 
     fn check_bad_requests(&mut self, moved: bool, now: Nanos) {
         let (span, needed) = match moved {
-            true => (SETTLED, 1),
+            true => (COMPLETION_TIME_MAX, 1),
             false => (self.rule.window, REQUESTS_MIN.max(self.rule.calls / 100 + 1)),
         };
-        let from = self.cleared.max(now.saturating_sub(span + SETTLED));
-        let recent = self.records.iter().rev().take_while(|one| one.ended >= from);
+        let from = self.last_outage_end.max(now.saturating_sub(span + COMPLETION_TIME_MAX));
+        let recent = self.records.iter().rev().take_while(|record| record.ended >= from);
         let bad: Vec<&Record> =
-            recent.filter(|one| one.intended >= from && self.is_bad(one)).collect();
-        let Some(first) = bad.iter().map(|one| one.intended).min().filter(|_| bad.len() >= needed)
+            recent.filter(|record| record.intended >= from && self.is_bad(record)).collect();
+        let Some(first) =
+            bad.iter().map(|record| record.intended).min().filter(|_| bad.len() >= needed)
         else {
             return;
         };
-        // Requests that a crash cut off were still in good time at the last response.
+        // Requests that a crash interrupted had not exceeded the latency limit at the time of the last response.
         let last = self.last_response;
         let were_cut_off =
-            first + self.rule.latency_max > last && bad.iter().all(|one| one.ended > last);
-        self.trouble(if were_cut_off { last } else { first }, now);
+            first + self.rule.latency_max > last && bad.iter().all(|record| record.ended > last);
+        self.open_outage(if were_cut_off { last } else { first }, now);
     }
 
     /// Opens an outage at `t0` unless one is open.
-    fn trouble(&mut self, t0: Nanos, now: Nanos) -> &mut Outage {
+    fn open_outage(&mut self, t0: Nanos, now: Nanos) -> &mut Outage {
         let outage = self.open.get_or_insert_with(|| {
             let mut outage = Outage { t0, ..Outage::default() };
             let mut last = t0;
-            for record in self.records.iter().filter(|one| one.ended > t0) {
+            for record in self.records.iter().filter(|record| record.ended > t0) {
                 outage.count(record);
-                if record.served() {
+                if record.is_served() {
                     outage.silence = outage.silence.max((record.ended - last, Some(record.ended)));
                     last = record.ended;
                 }
             }
             outage
         });
-        outage.troubled = now;
+        outage.last_symptom = now;
         outage
     }
 
-    /// Missing writes are an outage even if every request was served.
-    pub(super) fn missing(&mut self, writes: Vec<Record>, untracked: (u64, Nanos), now: Nanos) {
-        let failover = Some(self.region.1).filter(|at| *at > self.cleared && at + HISTORY > now);
-        let outage = self.trouble(failover.unwrap_or(now), now);
+    /// Records missing writes, which are an outage even if every request was served.
+    pub(super) fn record_missing(
+        &mut self,
+        writes: Vec<Record>,
+        untracked: UntrackedWrites,
+        now: Nanos,
+    ) {
+        let failover = Some(self.previous_region_left)
+            .filter(|time| *time > self.last_outage_end && time + HISTORY > now);
+        let outage = self.open_outage(failover.unwrap_or(now), now);
         outage.missing.extend(writes);
         outage.untracked = outage.untracked.max(untracked);
     }
 
-    /// Returns the open outage if it is over; at the `last` poll, in any case.
+    /// Returns the open outage if it is over. The `last` poll returns it even if it continues.
     pub(super) fn poll(&mut self, now: Nanos, last: bool) -> Option<Outage> {
         let silent = self.is_silent(now);
         if silent {
-            self.trouble(self.last_response, now);
+            self.open_outage(self.last_response, now);
         }
-        self.forget(now);
+        self.drop_old_records(now);
+        let is_in_doubt = self.in_doubt_since(now).is_some();
+        let silent_regions = self.silent_regions();
         let outage = self.open.as_mut()?;
-        let until = if last { now } else { now.saturating_sub(SETTLED) };
-        if !last && outage.troubled > until {
+        let until = if last { now } else { now.saturating_sub(COMPLETION_TIME_MAX) };
+        if !last && (outage.last_symptom > until || is_in_doubt) {
             return None;
         }
-        let (records, mut rule) = (&*self.records.make_contiguous(), self.rule);
+        let records = &*self.records.make_contiguous();
+        let mut rule = self.rule;
         outage.rto = recovery(records, outage.t0, until, &rule);
-        // The monitor stops before a whole window has passed: a shorter one has to do.
+        // If the monitor stops before a whole window has passed, a shorter window is used.
         while last && outage.rto.is_none() && rule.window >= SECOND {
-            (rule.window, rule.calls) = (rule.window / 2, rule.calls / 2);
+            rule.window /= 2;
+            rule.calls /= 2;
             let is_good =
                 recovery(records, now.saturating_sub(2 * rule.window), now, &rule).is_some();
             outage.rto = recovery(records, outage.t0, until, &rule).filter(|_| is_good);
@@ -212,16 +267,18 @@ impl Detector {
         if outage.rto.is_none() && !last {
             return None;
         }
+        outage.still_silent_regions = &outage.silent_regions & &silent_regions;
         outage.window = rule.window;
         outage.records =
-            records.iter().filter(|one| one.ended + HISTORY >= outage.t0).copied().collect();
-        self.cleared = until;
+            records.iter().filter(|record| record.ended + HISTORY >= outage.t0).copied().collect();
+        self.last_outage_end = until;
         self.open.take()
     }
 
-    fn forget(&mut self, now: Nanos) {
-        let from = now.saturating_sub(self.rule.window + HISTORY);
-        let old = self.records.partition_point(|one| one.ended < from);
+    fn drop_old_records(&mut self, now: Nanos) {
+        let earliest_t0 = self.in_doubt_since(now).unwrap_or(now);
+        let from = earliest_t0.saturating_sub(self.rule.window + HISTORY);
+        let old = self.records.partition_point(|record| record.ended < from);
         match &mut self.open {
             None => drop(self.records.drain(..old)),
             Some(outage) if old > HEAD_MAX => {
@@ -234,8 +291,16 @@ impl Detector {
 }
 
 impl Outage {
+    /// The regions that stayed away or stranded writes. A region that only stalled, for example under the load that it
+    /// took over, is not among them.
+    pub(super) fn lost_regions(&self) -> BTreeSet<usize> {
+        let mut lost = self.still_silent_regions.clone();
+        lost.extend(self.missing.first().and_then(|write| write.region).map(usize::from));
+        lost
+    }
+
     fn count(&mut self, record: &Record) {
-        self.failed += u64::from(record.fate == Fate::Failed);
-        self.unknown += u64::from(record.fate == Fate::Unknown);
+        self.failed += u64::from(record.status == CallStatus::Failed);
+        self.unknown += u64::from(record.status == CallStatus::Unknown);
     }
 }

@@ -1,12 +1,12 @@
-//! The monitor's keys, and the acknowledged write that each holds until its fate is known.
+//! Tracks the monitor's keys, and the acknowledged write of each key until the outcome of that write is known.
 //!
 //! A key is written again only when its last write has reached the other regions. So the table
 //! has a few dozen items, and a stranded write keeps its key until its region returns.
 //!
 //! # Invariants
 //!
-//! - A write is missing only if a strongly consistent read through the router did not return it. One that the router
-//!   resent is not missing while the region that accepted it responds with it.
+//! - A write is missing only if a strongly consistent read through the router did not return it. A write that the
+//!   router resent is not missing while the region that accepted it returns it.
 //! - A write is lost only if every region responded without it.
 //!
 //! Tested by `monitor/tests.rs`.
@@ -15,37 +15,44 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
 use crate::measure::rpo_rto::{Contents, SECOND};
-use crate::workload::record::{Fate, Key, Nanos, Record, Write};
+use crate::workload::record::{CallStatus, Key, Nanos, Record, Write};
 
-/// Keys of one monitor. The last one takes the writes for which no other is free.
+/// The number of keys of one monitor. The last key receives the writes for which no other key is free.
 pub(super) const KEYS_MAX: u16 = 4096;
-/// Keys that may wait for replication, so that the others remain for the time after a failover.
+/// The maximum number of keys that wait for replication. The other keys are reserved for writes after a failover.
 const WAITING_MAX: usize = 2048;
 /// Age from which a write no longer waits for every region.
 const REPLICATION_TIMEOUT: Nanos = 10 * SECOND;
-/// Outside an outage, a write that is younger may be in transit during an orderly move.
-const TRANSIT: Nanos = SECOND;
+/// Outside an outage, a write younger than this may still be in transit during a planned move.
+const TRANSIT_TIME: Nanos = SECOND;
 /// A write that timed out may still be applied, so its key is not reused for this long, unless
-/// more than so many keys are in that state.
+/// `QUARANTINED_MAX` keys are in quarantine.
 const QUARANTINE: Nanos = 60 * SECOND;
 const QUARANTINED_MAX: usize = 512;
-/// Runs of writes with an unknown outcome that are remembered.
+/// The maximum number of remembered sequence ranges of writes with an unknown outcome.
 const UNKNOWN_RUNS_MAX: usize = 1024;
 
-/// Where keys are read: through the router, or in the region at this position of the cluster file.
+/// Where keys are read: through the router, or in the region with this index in the cluster file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reader {
     Router,
     Region(usize),
 }
 
-/// What became of a missing write.
+/// The outcome of a missing write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Resolution {
     Merged,
-    /// By a write that had timed out and was applied later.
+    /// An earlier write that had timed out was applied later, and replaced this one.
     Overwritten,
     Lost,
+}
+
+/// The writes that were acknowledged while all keys were in use, and so cannot be checked.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct UntrackedWrites {
+    pub(super) count: u64,
+    pub(super) last_acknowledged: Nanos,
 }
 
 /// The writes that one round of a reader checks.
@@ -78,12 +85,12 @@ pub(super) struct Ledger {
     /// Keys in quarantine, with the time at which each leaves it.
     quarantined: VecDeque<(u16, Nanos)>,
     responding: Vec<bool>,
-    /// Grows whenever clients may have moved to another region.
+    /// Increases whenever clients may have moved to another region.
     epoch: u64,
     unknown: VecDeque<RangeInclusive<u32>>,
-    /// Writes acknowledged since all keys have been in use: their number and the time of the last.
-    pub(super) untracked: (u64, Nanos),
-    /// For the caller to take.
+    /// Reset whenever a key is free again.
+    pub(super) untracked: UntrackedWrites,
+    /// The missing writes whose outcome has become known. The caller drains this list.
     pub(super) resolved: Vec<(Write, Resolution)>,
 }
 
@@ -99,30 +106,32 @@ impl Ledger {
     /// Every key that may hold an item, except those of missing writes, which are evidence.
     pub(super) fn disposable_keys(&self) -> Vec<Key> {
         let is_missing =
-            |slot: &u16| matches!(self.slots.get(slot), Some(Some(one)) if one.missing);
+            |slot: &u16| matches!(self.slots.get(slot), Some(Some(entry)) if entry.missing);
         let slots = (0..self.slots_used).chain([KEYS_MAX - 1]);
         slots.filter(|slot| !is_missing(slot)).map(|slot| self.key(slot)).collect()
     }
 
-    pub(super) fn missing(&self) -> usize {
+    pub(super) fn missing_count(&self) -> usize {
         self.slots.values().flatten().filter(|entry| entry.missing).count()
     }
 
     pub(super) fn next_write(&mut self) -> (Key, Write) {
         self.sequence = self.sequence.wrapping_add(1);
         let free = (0..KEYS_MAX - 1).find(|slot| !self.slots.contains_key(slot));
-        let free = free.filter(|_| self.slots.len() - self.missing() < WAITING_MAX);
+        let free = free.filter(|_| self.slots.len() - self.missing_count() < WAITING_MAX);
         if let Some(slot) = free {
             self.slots.insert(slot, None);
-            (self.slots_used, self.untracked) = (self.slots_used.max(slot + 1), (0, 0));
+            self.slots_used = self.slots_used.max(slot + 1);
+            self.untracked = UntrackedWrites::default();
         }
         let write = Write { client: self.client, sequence: self.sequence };
         (self.key(free.unwrap_or(KEYS_MAX - 1)), write)
     }
 
-    pub(super) fn completed(&mut self, record: &Record) {
-        let (Key::Hot { slot, .. }, Some(write)) = (record.key, record.write()) else { return };
-        if record.fate == Fate::Unknown {
+    pub(super) fn record_completion(&mut self, record: &Record) {
+        let Key::Hot { slot, .. } = record.key else { return };
+        let Some(write) = record.write() else { return };
+        if record.status == CallStatus::Unknown {
             match self.unknown.back_mut() {
                 Some(run) if run.end().wrapping_add(1) == write.sequence => {
                     *run = *run.start()..=write.sequence;
@@ -138,13 +147,14 @@ impl Ledger {
             self.quarantined.pop_front();
         }
         if self.slots.remove(&slot).is_none() {
-            if record.served() {
-                self.untracked = (self.untracked.0 + 1, record.ended);
+            if record.is_served() {
+                self.untracked.count += 1;
+                self.untracked.last_acknowledged = record.ended;
             }
-        } else if record.fate == Fate::Unknown {
+        } else if record.status == CallStatus::Unknown {
             self.slots.insert(slot, None);
             self.quarantined.push_back((slot, record.ended + QUARANTINE));
-        } else if record.served() {
+        } else if record.is_served() {
             let contents = vec![None; self.responding.len()];
             let entry = Entry {
                 record: *record,
@@ -157,8 +167,8 @@ impl Ledger {
         }
     }
 
-    /// The router resent a completed write because of an RPO limit.
-    pub(super) fn resent(&mut self, record: &Record) {
+    /// Records that the router resent a completed write because of an RPO limit.
+    pub(super) fn record_resend(&mut self, record: &Record) {
         if let Key::Hot { slot, .. } = record.key
             && let Some(Some(entry)) = self.slots.get_mut(&slot)
         {
@@ -166,7 +176,7 @@ impl Ledger {
         }
     }
 
-    /// Clients may have moved: every write must be read through the router again.
+    /// Begins an epoch, in which every write must be read through the router again because clients may have moved.
     pub(super) fn begin_epoch(&mut self) {
         self.epoch += 1;
     }
@@ -175,18 +185,21 @@ impl Ledger {
         let wanted = |(slot, entry): (&u16, &Option<Entry>)| {
             let entry = entry.as_ref()?;
             let open = match reader {
-                Reader::Router => entry.confirmed != Some(self.epoch) || entry.is_nowhere(),
-                Reader::Region(region) => entry.shown_in(region) != Some(true),
+                Reader::Router => {
+                    entry.confirmed != Some(self.epoch) || entry.is_absent_everywhere()
+                }
+                Reader::Region(region) => entry.is_visible_in(region) != Some(true),
             };
             entry.record.write().filter(|_| open || entry.missing).map(|write| (*slot, write))
         };
         let writes: Vec<(u16, Write)> = self.slots.iter().filter_map(wanted).collect();
-        let keys = writes.iter().map(|one| one.0).chain([0]).map(|slot| self.key(slot)).collect();
+        let keys =
+            writes.iter().map(|write| write.0).chain([0]).map(|slot| self.key(slot)).collect();
         Query { reader, epoch: self.epoch, writes, keys }
     }
 
-    /// Takes the result of a query, or none if it failed. Returns the writes newly found missing.
-    pub(super) fn observed(
+    /// Records the result of a query, which is `None` if the query failed. Returns the newly missing writes.
+    pub(super) fn record_read(
         &mut self,
         query: &Query,
         found: Option<&Contents>,
@@ -200,18 +213,19 @@ impl Ledger {
         for (slot, write) in &query.writes {
             let content = found.and_then(|found| found.get(&self.key(*slot)).copied());
             let entry = self.slots.get_mut(slot).and_then(Option::as_mut);
-            let Some(entry) = entry.filter(|one| one.record.write() == Some(*write)) else {
+            let Some(entry) = entry.filter(|tracked| tracked.record.write() == Some(*write)) else {
                 continue;
             };
             match (query.reader, content) {
                 (Reader::Region(region), _) => entry.contents[region] = content,
                 (Reader::Router, None) => {}
                 (Reader::Router, Some(content)) => {
-                    let holds =
-                        |at: usize| self.responding[at] && entry.shown_in(at) != Some(false);
+                    let holds = |region: usize| {
+                        self.responding[region] && entry.is_visible_in(region) != Some(false)
+                    };
                     let is_found = content == Some(*write) || entry.resent_to.is_some_and(holds);
                     entry.confirmed = is_found.then_some(query.epoch);
-                    let is_due = in_outage || now > entry.record.ended + TRANSIT;
+                    let is_due = in_outage || now > entry.record.ended + TRANSIT_TIME;
                     if entry.confirmed.is_none() && !entry.missing && is_due {
                         entry.missing = true;
                         entry.contents.fill(None);
@@ -220,18 +234,19 @@ impl Ledger {
                 }
             }
         }
-        self.release(now);
+        self.free_resolved_keys(now);
         missing
     }
 
-    /// Frees the keys whose writes are replicated or have a known fate.
-    fn release(&mut self, now: Nanos) {
+    /// Frees the keys whose writes are replicated or have a known outcome.
+    fn free_resolved_keys(&mut self, now: Nanos) {
         let Ledger { slots, responding, epoch, unknown, resolved, .. } = self;
         slots.retain(|_, entry| {
             let Some(entry) = entry else { return true };
-            let shown = |region: &usize| entry.shown_in(*region) == Some(true);
+            let shown = |region: &usize| entry.is_visible_in(*region) == Some(true);
             let copies = (0..responding.len()).filter(shown).count();
-            let all_responding = (0..responding.len()).all(|at| !responding[at] || shown(&at));
+            let all_responding =
+                (0..responding.len()).all(|region| !responding[region] || shown(&region));
             let confirmed = entry.confirmed == Some(*epoch);
             if !entry.missing {
                 let is_old = now > entry.record.ended + REPLICATION_TIMEOUT;
@@ -241,7 +256,7 @@ impl Ledger {
             let timed_out = |other: &Write| unknown.iter().any(|run| run.contains(&other.sequence));
             let resolution = if confirmed && all_responding {
                 Resolution::Merged
-            } else if !entry.is_nowhere() {
+            } else if !entry.is_absent_everywhere() {
                 return true;
             } else if entry.contents.iter().flatten().flatten().any(timed_out) {
                 Resolution::Overwritten
@@ -255,11 +270,11 @@ impl Ledger {
 }
 
 impl Entry {
-    fn shown_in(&self, region: usize) -> Option<bool> {
+    fn is_visible_in(&self, region: usize) -> Option<bool> {
         self.contents[region].map(|content| content == self.record.write())
     }
 
-    fn is_nowhere(&self) -> bool {
-        (0..self.contents.len()).all(|region| self.shown_in(region) == Some(false))
+    fn is_absent_everywhere(&self) -> bool {
+        (0..self.contents.len()).all(|region| self.is_visible_in(region) == Some(false))
     }
 }

@@ -1,5 +1,5 @@
-//! A locked file in the report folder for each running monitor. One that is not locked belongs to a monitor that was
-//! killed, whose items the next monitor deletes.
+//! Each running monitor locks a file in the report folder. An unlocked file belongs to a monitor that was killed, whose
+//! items the next monitor deletes.
 //!
 //! Tested below.
 
@@ -28,7 +28,7 @@ impl LockFile {
     }
 
     /// Locks the files of the killed monitors of a table.
-    pub(super) fn abandoned(folder: &Path, table: &str) -> Vec<LockFile> {
+    pub(super) fn lock_abandoned(folder: &Path, table: &str) -> Vec<LockFile> {
         let lock = |path: PathBuf| {
             let id = path.file_name()?.to_str()?.strip_prefix(&prefix(table))?.parse().ok()?;
             let file = File::options().write(true).open(&path).ok()?;
@@ -58,7 +58,7 @@ mod tests {
         for (table, id) in [("t", 3), ("t-4", 5)] {
             File::create(folder.path().join(format!("{}{id}", prefix(table)))).unwrap();
         }
-        let abandoned = LockFile::abandoned(folder.path(), "t");
+        let abandoned = LockFile::lock_abandoned(folder.path(), "t");
         assert_eq!(abandoned.iter().map(|file| file.id).collect::<Vec<_>>(), [3]);
     }
 }

@@ -19,15 +19,15 @@ use metrics::{Key, counter, gauge, histogram, with_local_recorder};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use crate::workload::record::{Fate, Record};
+use crate::workload::record::{CallStatus, Record};
 
 /// Bounds of the latency histogram; a request times out after one second.
-const SECONDS: [f64; 10] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0];
-/// Connections that are served at once, and how long each may last.
+const LATENCY_BOUNDS_S: [f64; 10] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0];
+/// The maximum number of concurrent connections, and how long each may last.
 const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Tables that have a series of their own.
+/// The maximum number of tables that have their own series.
 const TABLES_MAX: usize = 100;
 
 #[derive(Clone)]
@@ -35,7 +35,7 @@ pub(super) struct Metrics(Arc<Registry>);
 
 impl Metrics {
     pub(super) fn new() -> Metrics {
-        let metrics = Metrics(Arc::new(Registry::with_bounds(&SECONDS)));
+        let metrics = Metrics(Arc::new(Registry::with_bounds(&LATENCY_BOUNDS_S)));
         metrics.add("meridian_monitor_outages_total", 0);
         metrics.add("meridian_monitor_lost_writes_total", 0);
         metrics
@@ -45,13 +45,15 @@ impl Metrics {
         let operation = if record.write().is_some() { "write" } else { "read" };
         with_local_recorder(&*self.0, || {
             // Every outcome has a series from the start, so that `rate()` sees its first increase.
-            for (outcome, fate) in
-                [("ok", Fate::Ok), ("failed", Fate::Failed), ("unknown", Fate::Unknown)]
-            {
+            for (outcome, status) in [
+                ("ok", CallStatus::Ok),
+                ("failed", CallStatus::Failed),
+                ("unknown", CallStatus::Unknown),
+            ] {
                 counter!("meridian_monitor_requests_total", "operation" => operation, "outcome" => outcome)
-                    .increment(u64::from(record.fate == fate));
+                    .increment(u64::from(record.status == status));
             }
-            if record.served() {
+            if record.is_served() {
                 histogram!("meridian_monitor_request_seconds", "operation" => operation)
                     .record(Duration::from_nanos(record.latency()));
             }
@@ -66,19 +68,19 @@ impl Metrics {
         with_local_recorder(&*self.0, || gauge!(name).set(value));
     }
 
-    pub(super) fn set_for(&self, name: &'static str, region: &str, value: f64) {
+    pub(super) fn set_for_region(&self, name: &'static str, region: &str, value: f64) {
         with_local_recorder(&*self.0, || gauge!(name, "region" => region.to_owned()).set(value));
     }
 
     /// Replaces the series of the application tables. Those with an objective are kept first, and then the slowest.
     pub(super) fn set_tables(&self, mut tables: Vec<TableResult>) {
-        tables.retain(|one| one.outcome != TableOutcome::NotMeasured);
-        tables.sort_by_key(|one| {
-            let slowest_first = std::cmp::Reverse(one.rto_ms.unwrap_or(u64::MAX));
-            (one.objective.rto_ms_max.is_none(), slowest_first)
+        tables.retain(|result| result.outcome != TableOutcome::NotMeasured);
+        tables.sort_by_key(|result| {
+            let slowest_first = std::cmp::Reverse(result.rto_ms.unwrap_or(u64::MAX));
+            (result.objective.rto_ms_max.is_none(), slowest_first)
         });
         tables.truncate(TABLES_MAX);
-        let kept: BTreeSet<String> = tables.iter().map(|one| one.table.clone()).collect();
+        let kept: BTreeSet<String> = tables.iter().map(|result| result.table.clone()).collect();
         self.0.set_filter(Arc::new(move |key: &Key| {
             key.labels().all(|label| label.key() != "table" || kept.contains(label.value()))
         }));

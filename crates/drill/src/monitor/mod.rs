@@ -1,7 +1,9 @@
-//! `meridian monitor`: a light, continuous canary that reports outages that others cause.
+//! `meridian monitor`: a light, continuous canary that reports outages without injecting faults.
 //!
 //! `canary` sends the requests, `detector` finds outages in their outcomes, `ledger` follows every
 //! acknowledged write to the other regions, and `outage` turns what they found into a report.
+//! `routers` chooses the router, `regions` notices a silent region, `failover` names the lost one, and `cause`
+//! recognizes drills and planned moves.
 //! `tables` probes the application tables during an outage, and `runs` stores it in the cluster.
 //!
 //! # Invariants
@@ -14,11 +16,15 @@
 //! Tested by `monitor/tests.rs` against scripted endpoints, and beside each part.
 
 mod canary;
+mod cause;
 mod detector;
+mod failover;
 mod ledger;
 mod lock_file;
 mod metrics;
 mod outage;
+mod regions;
+mod routers;
 mod runs;
 mod setup;
 mod tables;
@@ -37,21 +43,26 @@ use meridian_admin::tool_tables::MONITOR_TABLE;
 use meridian_client::cluster_file::Cluster;
 use serde_json::json;
 
-use crate::cli::args::{Output, Shell};
+use crate::cli::args::{GlobalOptions, Output};
 use crate::cli::consistency::ConsistencyArgs;
-use crate::cli::durations::span;
+use crate::cli::durations::parse_duration;
 use crate::cli::interrupts::Interrupts;
+use crate::outln;
 use crate::report::Verdict;
-use canary::Canary;
+use canary::{Canary, PollKind};
 use lock_file::LockFile;
 use metrics::Metrics;
 use outage::Reports;
+use routers::Routers;
 
 /// Interval between checks for the beginning and the end of an outage, and for updates of its report.
 const TICK: Duration = Duration::from_millis(50);
 
 /// Arguments of `meridian monitor`.
 #[derive(Debug, Clone, Args)]
+#[command(mut_arg("consistency", |flag| flag.help(
+    "The mode of the table; `bounded` gives it an RPO limit [default: the table's mode, or eventual for a new one]"
+)))]
 pub struct MonitorArgs {
     /// Serve Prometheus metrics at /metrics of this address, such as 127.0.0.1:9464.
     #[arg(long, value_name = "ADDRESS")]
@@ -68,19 +79,19 @@ pub struct MonitorArgs {
     #[command(flatten)]
     pub consistency: ConsistencyArgs,
     /// Stop after this time; without it, run until SIGINT or SIGTERM.
-    #[arg(long = "for", value_name = "DURATION", value_parser = span)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
     pub duration: Option<Duration>,
     /// How long 99 % of the requests must succeed for an outage to be over; 1s to 5m.
     #[arg(long, default_value = "10s", value_parser = window)]
     pub window: Duration,
     /// Latency above which a request does not count as served in time.
-    #[arg(long, default_value = "500ms", value_parser = span)]
+    #[arg(long, default_value = "500ms", value_parser = parse_duration)]
     pub p99_limit: Duration,
     /// Exit with status 3 at the end if an outage had a longer RTO.
-    #[arg(long, value_name = "DURATION", value_parser = span)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub rto_max: Option<Duration>,
     /// Exit with status 3 at the end if an outage had a longer RPO.
-    #[arg(long, value_name = "DURATION", value_parser = span)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub rpo_max: Option<Duration>,
     /// The file that contains the cluster secret, which gives reports versions, round-trip times and the objectives
     /// and RPO of application tables, and stores them in the cluster
@@ -91,14 +102,18 @@ pub struct MonitorArgs {
 
 fn window(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=Duration::from_secs(300);
-    Some(span(text)?).filter(|one| allowed.contains(one)).ok_or("must be from 1s to 5m".into())
+    let window = parse_duration(text)?;
+    if !allowed.contains(&window) {
+        return Err("must be from 1s to 5m".to_owned());
+    }
+    Ok(window)
 }
 
 /// Monitors the cluster until `--for` has passed or a signal arrives.
-pub async fn run(mut args: MonitorArgs, shell: Shell) -> anyhow::Result<ExitCode> {
-    let file = shell.cluster.context("monitor needs --cluster FILE or MERIDIAN_CLUSTER")?;
-    let cluster = Cluster::read_whole(&file, args.cluster_secret_file.as_deref())?;
-    let mut cluster = meridian_admin::members::refreshed(cluster).await;
+pub async fn run(mut args: MonitorArgs, globals: GlobalOptions) -> anyhow::Result<ExitCode> {
+    let file = globals.cluster.context("monitor needs --cluster FILE or MERIDIAN_CLUSTER")?;
+    let cluster = Cluster::read_validated(&file, args.cluster_secret_file.as_deref())?;
+    let mut cluster = meridian_admin::members::refresh_members(cluster).await;
     let witnesses = crate::cluster::admin::witnesses(&cluster).await;
     cluster.regions.retain(|region| !witnesses.contains(&region.name));
     args.consistency.default_witness(&witnesses, cluster.regions.len());
@@ -118,46 +133,49 @@ pub async fn run(mut args: MonitorArgs, shell: Shell) -> anyhow::Result<ExitCode
         prepared = setup::prepare(&cluster, &args.table, &args.consistency) => prepared?,
         () = &mut signal => return Ok(Verdict::Interrupted.exit_code()),
     }
-    let canary = Canary::start(&cluster, &args, metrics)?;
+    let routers = Routers::discover(&cluster).await;
+    let canary = Canary::start(&cluster, &routers, &args, metrics)?;
     let lock = LockFile::create(&args.report, &args.table, canary.id)
         .with_context(|| format!("cannot lock a file in {}", args.report.display()))?;
-    canary.delete_abandoned(LockFile::abandoned(&args.report, &args.table)).await;
+    canary.delete_abandoned(LockFile::lock_abandoned(&args.report, &args.table)).await;
     meridian_client::stderr::line(format!(
         "monitor ready: {} writes/s to table {} through {}; reports go to {}{listening}",
         args.rate,
         args.table,
-        cluster.router,
+        routers.describe(),
         args.report.display()
     ));
     let stop = async {
-        // The end of the time and a signal are the same ordinary end.
+        // The expiry of `--for` and a signal both stop the monitor normally.
         let _ = tokio::time::timeout(args.duration.unwrap_or(Duration::MAX), signal).await;
     };
-    let reports = watch(canary, Reports::new(cluster, args.clone()), stop).await;
+    let reports = watch(canary, Reports::new(cluster, routers, args.clone()), stop).await;
     lock.remove();
-    let (verdict, outages) = (reports.verdict, reports.outages);
-    match shell.output {
+    let verdict = reports.verdict;
+    let outages = reports.outages;
+    match globals.output {
         Output::Json => {
             let summary =
                 json!({"verdict": verdict.name(), "outages": outages, "report": args.report});
-            println!("{summary}");
+            outln!("{summary}");
         }
-        Output::Text => println!("{}; outages: {outages}", verdict.name().replace('_', " ")),
+        Output::Text => outln!("{}; outages: {outages}", verdict.name().replace('_', " ")),
     }
     Ok(verdict.exit_code())
 }
 
-/// Writes and updates reports until `stop` completes, and then that of an outage that is still open.
+/// Writes and updates reports until `stop` completes, and then reports an outage that is still open.
 async fn watch(
     mut canary: Canary,
     mut reports: Reports,
     stop: impl Future<Output = ()>,
 ) -> Reports {
     let mut stop = std::pin::pin!(stop);
-    let (inventory, runs) = (Rc::clone(&reports.inventory), Rc::clone(&reports.runs));
+    let inventory = Rc::clone(&reports.inventory);
+    let runs = Rc::clone(&reports.runs);
     let follow = async {
         while tokio::time::timeout(TICK, &mut stop).await.is_err() {
-            reports.record(canary.poll(false), &canary, false).await;
+            reports.record(canary.poll(PollKind::Periodic), &canary).await;
         }
     };
     tokio::select! {
@@ -166,7 +184,7 @@ async fn watch(
         () = runs.keep_storing() => {}
     }
     canary.stop().await;
-    reports.record(canary.poll(true), &canary, true).await;
+    reports.record(canary.poll(PollKind::Final), &canary).await;
     tokio::join!(canary.delete_keys(), runs.finish());
     reports
 }

@@ -4,6 +4,7 @@
 //! # Invariants
 //!
 //! - A stranded write counts as recovered or lost only when the ledger has resolved it.
+//! - A drill or a planned move gets a report, but is neither counted, judged nor stored in the cluster.
 //! - A report that cannot be written fails the run, but does not stop the monitor.
 //!
 //! Tested by `monitor/tests.rs`.
@@ -16,36 +17,44 @@ use std::time::{Duration, SystemTime};
 use meridian_admin::calls;
 use meridian_admin::types::{Run, RunKind};
 use meridian_client::cluster_file::Cluster;
+use tokio::task::JoinHandle;
 
 use super::MonitorArgs;
-use super::canary::{Canary, News};
+use super::canary::{Canary, PollResult};
+use super::cause::{Activity, Cause, Symptoms};
 use super::detector::Outage;
+use super::failover::Failover;
 use super::ledger::Resolution;
+use super::routers::Routers;
 use super::runs::RunStore;
-use super::tables::{Failover, Inventory, OutageTables};
+use super::tables::{Inventory, OutageTables};
 use crate::cluster::admin::Admin;
 use crate::measure::lag;
-use crate::measure::rpo_rto::{SECOND, percentile};
+use crate::measure::rpo_rto::{MS, SECOND, percentile};
 use crate::report::{Objectives, Report, Trial, TrialReport, Verdict, buckets, ms};
 use crate::workload::record::{Nanos, Record, Write};
 
-/// Reports that wait for stranded writes; the oldest beyond this is no longer updated.
+/// The maximum number of reports that wait for stranded writes. Beyond it, the oldest is no longer updated.
 const UNSETTLED_MAX: usize = 32;
-/// Outages that are over and whose tables are still probed. The oldest are kept, because they know when those went down.
+/// The maximum number of ended outages whose tables are still probed. The oldest outages are kept, because their
+/// probes recorded when the tables went down.
 const PROBED_OUTAGES_MAX: usize = 2;
 /// The time before an outage from which its replication lag is taken.
 const LAG_PERIOD: Nanos = 60 * SECOND;
 /// Longest wait for the router's list of moves.
 const ROUTER_TIMEOUT: Duration = Duration::from_secs(1);
 
-struct Unsettled {
+/// The report of an outage that has ended, while its stranded writes or its tables can still change it.
+struct PendingReport {
     folder: PathBuf,
     report: Report,
+    /// The start of the outage (T0).
     t0: Nanos,
     stranded: BTreeSet<Write>,
     tables: Option<OutageTables>,
-    /// Its position among the outages of this run, from 1.
-    number: u64,
+    silent_regions: BTreeSet<usize>,
+    /// Its position among the outages of this run, from 1. A planned interruption has none.
+    number: Option<u64>,
     /// The fields of its record in the cluster that the report does not determine.
     run: Run,
 }
@@ -53,89 +62,156 @@ struct Unsettled {
 /// The reports of one run.
 pub(super) struct Reports {
     cluster: Cluster,
+    routers: Routers,
     args: MonitorArgs,
-    unsettled: VecDeque<Unsettled>,
+    unsettled: VecDeque<PendingReport>,
     /// Resolutions of the writes of the outage that is still open.
-    early: BTreeMap<Write, Resolution>,
-    /// The application tables of that outage.
+    open_resolutions: BTreeMap<Write, Resolution>,
+    /// The application tables of that outage, or of one that may have begun.
     probed: Option<OutageTables>,
+    /// What the cluster was doing when that outage began.
+    activity: Option<JoinHandle<Activity>>,
     pub(super) inventory: Rc<Inventory>,
     pub(super) runs: Rc<RunStore>,
     pub(super) outages: u64,
-    /// The worst so far.
+    /// The worst verdict so far.
     pub(super) verdict: Verdict,
 }
 
 impl Reports {
-    pub(super) fn new(cluster: Cluster, args: MonitorArgs) -> Reports {
+    pub(super) fn new(cluster: Cluster, routers: Routers, args: MonitorArgs) -> Reports {
         Reports {
             inventory: Rc::new(Inventory::new(cluster.clone(), args.table.clone())),
             runs: Rc::new(RunStore::new(cluster.clone())),
             cluster,
+            routers,
+            activity: None,
             args,
             unsettled: VecDeque::new(),
-            early: BTreeMap::new(),
+            open_resolutions: BTreeMap::new(),
             probed: None,
             outages: 0,
             verdict: Verdict::Passed,
         }
     }
 
-    pub(super) async fn record(&mut self, news: News, canary: &Canary, is_last: bool) {
-        if let Some(t0) = news.open_since.or(news.outage.as_ref().map(|outage| outage.t0))
-            && self.probed.is_none()
-        {
-            self.probed = self.inventory.probe(canary.clock, t0, self.args.p99_limit);
+    pub(super) async fn record(&mut self, polled: PollResult, canary: &Canary) {
+        let is_last = polled.is_last;
+        let t0 = polled.open_since.or(polled.outage.as_ref().map(|outage| outage.t0));
+        self.probe_from(t0.or(polled.in_doubt_since), canary);
+        if t0.is_some() && self.activity.is_none() {
+            self.activity = Some(tokio::spawn(Activity::at_beginning(self.cluster.clone())));
         }
-        let lost = news.resolved.iter().filter(|one| one.1 == Resolution::Lost).count();
+        let lost =
+            polled.resolved.iter().filter(|resolution| resolution.1 == Resolution::Lost).count();
         canary.metrics.add("meridian_monitor_lost_writes_total", lost as u64);
-        self.early.extend(news.resolved);
-        for mut one in std::mem::take(&mut self.unsettled) {
-            let has_resolved = one.resolve(&mut self.early);
-            let trial = &mut one.report.trials[0];
-            if has_resolved && one.stranded.is_empty() {
-                let at = seconds(canary.clock.now(), one.t0);
-                trial.marks.push((at, "last stranded write resolved".to_owned()));
+        self.open_resolutions.extend(polled.resolved);
+        for mut pending in std::mem::take(&mut self.unsettled) {
+            let has_resolved = pending.resolve(&mut self.open_resolutions);
+            let trial = &mut pending.report.trials[0];
+            if has_resolved && pending.stranded.is_empty() {
+                let time = seconds(canary.clock.now(), pending.t0);
+                trial.marks.push((time, "last stranded write resolved".to_owned()));
             }
-            let has_changed = one.tables.as_mut().is_some_and(|it| it.update(trial, is_last));
+            let is_silent = !pending.silent_regions.is_disjoint(&polled.silent_regions);
+            let has_changed = pending
+                .tables
+                .as_mut()
+                .is_some_and(|tables| tables.update(trial, is_last, is_silent));
             if has_resolved || has_changed {
-                self.publish(&one, "update", canary);
+                self.publish(&pending, "update", canary);
             }
-            self.unsettled.push_back(one);
+            self.unsettled.push_back(pending);
         }
-        if let Some(outage) = news.outage {
-            let mut one = self.open(&outage, canary).await;
-            one.resolve(&mut std::mem::take(&mut self.early));
-            one.tables = self.probed.take();
-            if let Some(tables) = &mut one.tables {
-                let earlier = self.unsettled.iter().filter_map(|other| other.tables.as_ref());
-                let keeps_probing = earlier.filter(|it| it.is_probing).count() < PROBED_OUTAGES_MAX;
-                let failover = self.failover(&outage);
-                one.report.trials[0].tables =
-                    tables.conclude(&self.cluster, failover, keeps_probing);
-            }
-            self.outages += 1;
-            self.publish(&one, "outage", canary);
-            let trial = &one.report.trials[0].trial;
-            canary.metrics.add("meridian_monitor_outages_total", 1);
-            canary.metrics.set("meridian_monitor_last_rto_ms", trial.rto_ms.unwrap_or(f64::NAN));
-            canary.metrics.set("meridian_monitor_last_rpo_ms", trial.rpo_ms);
-            self.unsettled.push_back(one);
+        if let Some(outage) = polled.outage {
+            self.conclude(&outage, canary).await;
         }
-        self.unsettled.retain(|one| {
-            !one.stranded.is_empty() || one.tables.as_ref().is_some_and(OutageTables::is_pending)
+        self.unsettled.retain(|pending| {
+            !pending.stranded.is_empty()
+                || pending.tables.as_ref().is_some_and(OutageTables::is_pending)
         });
         self.unsettled.drain(..self.unsettled.len().saturating_sub(UNSETTLED_MAX));
     }
 
-    fn publish(&mut self, one: &Unsettled, what: &str, canary: &Canary) {
-        let report = &one.report;
-        let Run { id, region, began_ms, ended_ms, .. } = one.run.clone();
-        self.runs.add(Run { region, began_ms, ended_ms, ..report.record(&id, RunKind::Outage) });
-        if one.number == self.outages {
+    /// A table whose first probe fails counts as down since T0. The probes therefore begin as soon as a region is
+    /// overdue, and are discarded if it responds.
+    fn probe_from(&mut self, t0: Option<Nanos>, canary: &Canary) {
+        let Some(t0) = t0 else {
+            self.probed = None;
+            return;
+        };
+        if self.probed.as_ref().is_none_or(|probed| t0 < probed.t0) {
+            self.probed =
+                self.inventory.probe(&self.routers, canary.clock, t0, self.args.p99_limit);
+        }
+    }
+
+    async fn conclude(&mut self, outage: &Outage, canary: &Canary) {
+        // The queries below can take seconds, in which the probes must not record the next outage.
+        if let Some(tables) = &self.probed
+            && outage.still_silent_regions.is_empty()
+        {
+            tables.stop_recovered_tables();
+        }
+        let cause = self.cause_of(outage, canary).await;
+        let mut pending = self.open(outage, &cause, canary).await;
+        pending.resolve(&mut std::mem::take(&mut self.open_resolutions));
+        pending.tables = self.probed.take();
+        let is_outage = pending.number.is_some();
+        if let Some(tables) = &mut pending.tables {
+            let earlier = self.unsettled.iter().filter_map(|other| other.tables.as_ref());
+            let keeps_probing =
+                earlier.filter(|tables| tables.is_probing).count() < PROBED_OUTAGES_MAX;
+            let failover = Failover::of(outage, &self.cluster.regions);
+            pending.report.trials[0].tables =
+                tables.conclude(&self.cluster, failover, keeps_probing);
+        }
+        if is_outage {
+            self.outages += 1;
+            let trial = &pending.report.trials[0].trial;
+            let rpo_ms = if is_rpo_known(trial) { trial.rpo_ms } else { f64::NAN };
+            canary.metrics.add("meridian_monitor_outages_total", 1);
+            canary.metrics.set("meridian_monitor_last_rto_ms", trial.rto_ms.unwrap_or(f64::NAN));
+            canary.metrics.set("meridian_monitor_last_rpo_ms", rpo_ms);
+        }
+        self.publish(&pending, if is_outage { "outage" } else { "planned" }, canary);
+        self.unsettled.push_back(pending);
+    }
+
+    async fn cause_of(&mut self, outage: &Outage, canary: &Canary) -> Cause {
+        let mut activity = match self.activity.take() {
+            Some(query) => query.await.unwrap_or_default(),
+            None => Activity::default(),
+        };
+        let began_ms = canary.clock.unix_ms(outage.t0);
+        activity.complete(&self.cluster, began_ms).await;
+        activity.cause_of(&Symptoms {
+            began_ms,
+            rto_ms: outage.rto.map(|rto| rto / MS),
+            has_missing_writes: !outage.missing.is_empty(),
+            has_failed_requests: outage.failed + outage.unknown > 0,
+            silent_regions: self.names(&outage.silent_regions),
+            lost_regions: self.names(&outage.lost_regions()),
+        })
+    }
+
+    fn names(&self, regions: &BTreeSet<usize>) -> Vec<String> {
+        regions.iter().map(|index| self.cluster.regions[*index].name.clone()).collect()
+    }
+
+    fn publish(&mut self, pending: &PendingReport, heading: &str, canary: &Canary) {
+        let report = &pending.report;
+        if pending.number.is_some() {
+            self.runs.add(pending.current_run());
+        }
+        if pending.number == Some(self.outages) {
             canary.metrics.set_tables(report.tables());
         }
-        let verdict = match report.write(&one.folder) {
+        let verdict = match report.write(&pending.folder) {
+            // A lost write fails the monitor whatever caused it.
+            Ok(()) if pending.number.is_none() && report.trials[0].trial.lost == 0 => {
+                Verdict::Passed
+            }
             Ok(()) => report.verdict(),
             Err(error) => {
                 meridian_client::stderr::line(format!("error: {error:#}"));
@@ -145,15 +221,16 @@ impl Reports {
         if self.verdict != Verdict::Failed && verdict != Verdict::Passed {
             self.verdict = verdict;
         }
-        let (date, page) = (&report.environment.date, one.folder.join("report.html"));
+        let date = &report.environment.date;
+        let page = pending.folder.join("report.html");
         meridian_client::stderr::line(format!(
-            "{what} {date}: {} Report: {}",
+            "{heading} {date}: {} Report: {}",
             report.statement(),
             page.display()
         ));
     }
 
-    async fn open(&self, outage: &Outage, canary: &Canary) -> Unsettled {
+    async fn open(&self, outage: &Outage, cause: &Cause, canary: &Canary) -> PendingReport {
         let began = SystemTime::now() - Duration::from_nanos(canary.clock.now() - outage.t0);
         let mut environment = canary.environment();
         environment.date = humantime::format_rfc3339_seconds(began).to_string();
@@ -161,19 +238,30 @@ impl Reports {
         let mut trial = self.trial(outage, canary);
         trial.marks.extend(self.moves(outage, canary).await);
         let settings = [
-            ("router", self.cluster.router.clone()),
+            ("router", self.routers.describe()),
             ("table", self.args.table.clone()),
             ("client", "open loop, 1 s timeout, no retries".to_owned()),
         ];
         let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value));
         let consistency = &self.args.consistency;
-        let (rto_max, rpo_max) = (self.args.rto_max, self.args.rpo_max.or(consistency.rpo_max()));
+        let rto_max = self.args.rto_max;
+        let rpo_max = self.args.rpo_max.or(consistency.rpo_max());
+        let is_planned = matches!(cause, Cause::Planned(_));
+        let description = match cause {
+            Cause::Planned(reason) => {
+                format!(
+                    "The monitor observed this interruption. It is not counted as an outage, because {reason}."
+                )
+            }
+            Cause::Outage | Cause::FailedMove => {
+                "The monitor observed this outage through the router; it injected no fault."
+                    .to_owned()
+            }
+        };
         let report = Report {
             scenario: "monitor".to_owned(),
-            fault: "observed outage".to_owned(),
-            description:
-                "The monitor observed this outage through the router; it injected no fault."
-                    .to_owned(),
+            fault: if is_planned { "planned interruption" } else { "observed outage" }.to_owned(),
+            description,
             environment,
             rate: f64::from(self.args.rate),
             window: Duration::from_nanos(outage.window),
@@ -184,39 +272,34 @@ impl Reports {
             trials: vec![trial],
             ..Report::default()
         };
-        let id = format!("outage-{stamp}-{:04x}", canary.id);
+        let kind = if is_planned { "planned" } else { "outage" };
+        let id = format!("{kind}-{stamp}-{:04x}", canary.id);
         let folder = self.args.report.join(&id);
         let ended = outage.rto.map_or(canary.clock.now(), |rto| outage.t0 + rto);
         let run = Run {
             id,
-            region: match self.failover(outage) {
+            region: match Failover::of(outage, &self.cluster.regions) {
                 Failover::From(region) => Some(region),
                 Failover::None | Failover::Unknown => None,
             },
+            is_planned: *cause == Cause::FailedMove,
             began_ms: canary.clock.unix_ms(outage.t0),
             ended_ms: canary.clock.unix_ms(ended),
             ..Run::default()
         };
         let stranded = outage.missing.iter().filter_map(Record::write).collect();
-        let number = self.outages + 1;
-        Unsettled { folder, report, t0: outage.t0, stranded, tables: None, number, run }
-    }
-
-    /// Which region the clients left. A move to a region that the router prefers may be a failback, unless writes are
-    /// missing.
-    fn failover(&self, outage: &Outage) -> Failover {
-        let served = || outage.records.iter().filter(|one| one.served() && one.region.is_some());
-        let before = served().take_while(|one| one.ended <= outage.t0).last();
-        let left = match before.zip(served().next_back()) {
-            _ if !outage.missing.is_empty() => outage.missing.first(),
-            Some((before, after)) if before.region < after.region => Some(before),
-            Some((before, after)) if before.region == after.region && outage.rto.is_some() => {
-                return Failover::None;
-            }
-            _ => None,
-        };
-        let name = left.and_then(|record| self.region(record));
-        name.map_or(Failover::Unknown, |name| Failover::From(name.to_owned()))
+        let number = if is_planned { None } else { Some(self.outages + 1) };
+        let silent_regions = outage.silent_regions.clone();
+        PendingReport {
+            folder,
+            report,
+            t0: outage.t0,
+            stranded,
+            tables: None,
+            silent_regions,
+            number,
+            run,
+        }
     }
 
     fn region(&self, record: &Record) -> Option<&str> {
@@ -226,9 +309,10 @@ impl Reports {
     fn trial(&self, outage: &Outage, canary: &Canary) -> TrialReport {
         let t0 = outage.t0;
         let acknowledged = || outage.missing.iter().map(|write| write.ended);
-        let newest = acknowledged().fold(t0.max(outage.untracked.1), Nanos::max);
+        let newest = acknowledged().fold(t0.max(outage.untracked.last_acknowledged), Nanos::max);
         let lags = canary.lag.samples(t0.saturating_sub(LAG_PERIOD));
-        let steady: Vec<f64> = lag::steady(&lags, (0, t0)).map(|sample| ms(sample.lag)).collect();
+        let steady: Vec<f64> =
+            lag::steady_state_samples(&lags, 0, t0).map(|sample| ms(sample.lag)).collect();
         let measures = [
             ("outage_ms", Some(ms(outage.silence.0))),
             ("lag_ms_p50", percentile(&steady, 50.0)),
@@ -240,7 +324,8 @@ impl Reports {
             (outage.omitted.map(|span| span.0), "requests not plotted from here"),
             (outage.omitted.map(|span| span.1), "requests plotted again"),
         ];
-        let mark = |(at, label): (Option<Nanos>, &str)| Some((seconds(at?, t0), label.to_owned()));
+        let mark =
+            |(time, label): (Option<Nanos>, &str)| Some((seconds(time?, t0), label.to_owned()));
         TrialReport {
             trial: Trial {
                 rto_ms: outage.rto.map(ms),
@@ -266,9 +351,7 @@ impl Reports {
     /// The router's moves during the outage; without access to its status, those that responses show.
     async fn moves(&self, outage: &Outage, canary: &Canary) -> Vec<(f64, String)> {
         let status = async {
-            let admin =
-                Admin::new(self.cluster.router_admin.as_ref()?, self.cluster.secret.as_ref())
-                    .ok()?;
+            let admin = Admin::new(self.routers.admin_url()?, self.cluster.secret.as_ref()).ok()?;
             tokio::time::timeout(ROUTER_TIMEOUT, admin.send(&calls::router_status()))
                 .await
                 .ok()?
@@ -277,25 +360,28 @@ impl Reports {
         let status = status.await.unwrap_or_default();
         let now = seconds(canary.clock.now(), outage.t0);
         if let Some(moves) = status.moves {
-            let moves = moves.iter().map(|one| {
-                let label = format!("router moved to {} ({})", one.to, one.reason);
-                (now - one.age_ms as f64 / 1000.0, label)
+            let moves = moves.iter().map(|change| {
+                let label = format!("router moved to {} ({})", change.to, change.reason);
+                (now - change.age_ms as f64 / 1000.0, label)
             });
-            return moves.filter(|one| one.0 > -1.0).collect();
+            return moves.filter(|mark| mark.0 > -1.0).collect();
         }
-        let served = outage.records.iter().filter(|one| one.served());
+        let served = outage.records.iter().filter(|record| record.is_served());
         let mut regions: Vec<_> =
-            served.filter_map(|one| Some((one.ended, self.region(one)?))).collect();
-        regions.dedup_by_key(|one| one.1);
-        let mark = |(at, region): &(Nanos, &str)| {
-            (seconds(*at, outage.t0), format!("first response from {region}"))
+            served.filter_map(|record| Some((record.ended, self.region(record)?))).collect();
+        regions.dedup_by_key(|response| response.1);
+        let mark = |(time, region): &(Nanos, &str)| {
+            (seconds(*time, outage.t0), format!("first response from {region}"))
         };
         regions.iter().skip(1).map(mark).collect()
     }
 
     fn warnings(&self, outage: &Outage) -> Vec<String> {
-        let (window, untracked) = (Duration::from_nanos(outage.window), outage.untracked.0);
+        let window = Duration::from_nanos(outage.window);
+        let untracked = outage.untracked.count;
+        let silent = self.names(&outage.silent_regions);
         let warnings = [
+            (!silent.is_empty()).then(|| format!("No node of {} responded to the monitor.", silent.join(" or "))),
             (outage.rto.is_none()).then(|| "The monitor was stopped during the outage.".to_owned()),
             (outage.rto.is_some() && window < self.args.window).then(|| {
                 format!("The monitor was stopped soon after the recovery, which is confirmed for {window:?} only.")
@@ -315,10 +401,27 @@ impl Reports {
     }
 }
 
-impl Unsettled {
-    /// Takes the resolutions of its own writes; true if there was one.
+impl PendingReport {
+    /// Its record in the cluster.
+    fn current_run(&self) -> Run {
+        let Run { id, region, is_planned, began_ms, ended_ms, .. } = self.run.clone();
+        let mut run = Run {
+            region,
+            is_planned,
+            began_ms,
+            ended_ms,
+            ..self.report.record(&id, RunKind::Outage)
+        };
+        if !is_rpo_known(&self.report.trials[0].trial) {
+            run.rpo_ms = None;
+        }
+        run
+    }
+
+    /// Removes the resolutions of this outage's writes from the map and counts them. Returns true if there were any.
     fn resolve(&mut self, resolutions: &mut BTreeMap<Write, Resolution>) -> bool {
-        let (before, trial) = (self.stranded.len(), &mut self.report.trials[0].trial);
+        let before = self.stranded.len();
+        let trial = &mut self.report.trials[0].trial;
         self.stranded.retain(|write| {
             let Some(resolution) = resolutions.remove(write) else { return true };
             trial.stranded += u64::from(resolution != Resolution::Lost);
@@ -331,6 +434,11 @@ impl Unsettled {
     }
 }
 
-fn seconds(at: Nanos, t0: Nanos) -> f64 {
-    (at as f64 - t0 as f64) / SECOND as f64
+/// Only reads after the recovery show which writes are missing.
+fn is_rpo_known(trial: &Trial) -> bool {
+    trial.rto_ms.is_some() || trial.rpo_writes > 0
+}
+
+fn seconds(time: Nanos, t0: Nanos) -> f64 {
+    (time as f64 - t0 as f64) / SECOND as f64
 }

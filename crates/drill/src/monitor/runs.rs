@@ -10,11 +10,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::report::record::store;
 
-/// Runs that wait to be stored; the oldest beyond this is dropped.
+/// The maximum number of runs that wait to be stored. Beyond it, the oldest is dropped.
 const WAITING_MAX: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_BACKOFF: Duration = Duration::from_secs(30);
-/// How long the end of the monitor waits for the runs that remain.
+/// How long a stopping monitor waits for the remaining runs to be stored.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct RunStore {
@@ -38,7 +38,7 @@ impl RunStore {
         waiting.push_back(run);
     }
 
-    /// Never returns.
+    /// Stores the waiting runs, with retries. Never returns.
     pub(super) async fn keep_storing(&self) {
         loop {
             let are_stored = self.store_waiting().await;
@@ -52,7 +52,7 @@ impl RunStore {
         }
     }
 
-    /// Returns false at the first failure, after which the next run has its turn.
+    /// Returns false at the first failure, and moves the failed run to the end of the queue.
     async fn store_waiting(&self) -> bool {
         loop {
             let first = self.waiting.borrow().front().cloned();
@@ -67,11 +67,11 @@ impl RunStore {
         }
     }
 
-    fn warn(&self, why: &str) {
+    fn warn(&self, reason: &str) {
         if !self.has_warned.replace(true) {
             meridian_client::stderr::line(format!(
                 "warning: cannot store an outage in the cluster, so `meridian report` lacks it until a retry \
-                 succeeds: {why}. This needs admin credentials, such as --cluster-secret-file, and feature level 4"
+                 succeeds: {reason}. This needs admin credentials, such as --cluster-secret-file, and feature level 4"
             ));
         }
     }

@@ -1,4 +1,4 @@
-//! The monitor's table: found, or created in every region.
+//! Finds the monitor's table, or creates it in every region.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use meridian_client::dynamo::{Client, Operation, Outcome, is_refusal};
 
 /// Longest wait for one response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Attempts at creating the table, which another monitor may be doing at the same time, and at
-/// the first request through the router; and the time between two of them.
+/// The attempts to create the table, which another monitor may be creating concurrently, and to send the first
+/// request through the router.
 const ATTEMPTS: u32 = 5;
 const BACKOFF: Duration = Duration::from_secs(1);
 
@@ -25,7 +25,8 @@ pub(super) async fn prepare(
     consistency: &ConsistencyArgs,
 ) -> anyhow::Result<()> {
     let mut responding = Cluster { regions: Vec::new(), ..cluster.clone() };
-    let (mut holders, mut silent) = (Vec::new(), Vec::new());
+    let mut holders = Vec::new();
+    let mut silent = Vec::new();
     for region in &cluster.regions {
         let Some((url, exists)) = inspect(region, name).await? else {
             silent.push(region.name.as_str());
@@ -58,7 +59,8 @@ pub(super) async fn prepare(
     let router = Client::with_timeout(&cluster.router, CALL_TIMEOUT)?;
     // Deleting a key that nobody writes proves the permission to write, and leaves no item.
     let probe = json!({ "TableName": name, "Key": { "pk": { "S": "probe" } } });
-    let served = retry(async || router.must(Operation::DeleteItem, &probe).await.map(drop)).await;
+    let served =
+        retry(async || router.call_checked(Operation::DeleteItem, &probe).await.map(drop)).await;
     served.with_context(|| format!("cannot write to table {name} through {}", cluster.router))
 }
 

@@ -1,9 +1,11 @@
-//! The application tables of the monitor: listed all the time, and probed only during an outage.
+//! The application tables of the monitor: listed all the time, and probed only during an outage or while a
+//! region is overdue.
 //!
 //! # Invariants
 //!
 //! - The list keeps the tables of a region that does not respond.
-//! - After an outage, a table is probed only until it accepts writes.
+//! - After an outage, every table is probed while a region is silent, because an RPO limit stops writes only later.
+//!   Otherwise a table is probed only until it accepts writes.
 //! - An RPO is reported only after the failback of the lost region, which proves that its writes have arrived.
 //!
 //! Tested by `monitor/tests.rs`, and on real processes by `tests/operations/drills/test_table_rto.py`.
@@ -17,19 +19,22 @@ use meridian_admin::tool_tables::is_application_table;
 use meridian_admin::types::{Objectives, RegionState, StrandedTables};
 use meridian_admin::{calls, objectives};
 use meridian_client::cluster_file::{Cluster, Region};
-use meridian_client::dynamo::{Client, Operation};
+use meridian_client::dynamo::{CALL_TIMEOUT, Client, Operation};
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::failover::Failover;
+use super::routers::Routers;
 use crate::cluster::admin::Admin;
+use crate::measure::downtime::Availability;
 use crate::measure::probes::{Prober, application_tables};
-use crate::report::{TableExposure, TableTerms, TableTrial, TrialReport};
+use crate::report::{TableCriteria, TableRpo, TableTrial, TrialReport};
 use crate::workload::record::{Clock, Nanos};
 
 /// Interval between readings of the tables and their objectives.
 const REFRESH_PERIOD: Duration = Duration::from_secs(15);
-/// The same without admin credentials, where each reading leaves entries in the audit log.
+/// The interval without admin credentials. It is longer because each reading then adds entries to the audit log.
 const AUDITED_REFRESH_PERIOD: Duration = Duration::from_secs(300);
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between updates of a report while some of its tables are down.
@@ -39,7 +44,7 @@ const FAILBACK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const STRANDED_ATTEMPTS_MAX: u32 = 3;
 
 #[derive(Default)]
-struct Known {
+struct TableCatalog {
     /// The names of the tables, by region.
     tables: BTreeMap<String, Vec<String>>,
     /// Absent until the admin API has returned them.
@@ -51,15 +56,15 @@ struct Known {
 pub(super) struct Inventory {
     cluster: Cluster,
     own_table: String,
-    known: RefCell<Known>,
+    catalog: RefCell<TableCatalog>,
 }
 
 impl Inventory {
     pub(super) fn new(cluster: Cluster, own_table: String) -> Inventory {
-        Inventory { cluster, own_table, known: RefCell::default() }
+        Inventory { cluster, own_table, catalog: RefCell::default() }
     }
 
-    /// Never returns.
+    /// Refreshes the tables and their objectives periodically. Never returns.
     pub(super) async fn keep_current(&self) {
         loop {
             let mut has_admin = false;
@@ -74,26 +79,27 @@ impl Inventory {
                     };
                 if let Some(mut names) = names {
                     names.retain(|name| *name != self.own_table && is_application_table(name));
-                    self.known.borrow_mut().tables.insert(region.name.clone(), names);
+                    self.catalog.borrow_mut().tables.insert(region.name.clone(), names);
                 }
             }
-            self.known.borrow_mut().has_admin |= has_admin;
-            if has_admin && let Ok(stored) = objectives::of_cluster(&self.cluster).await {
-                self.known.borrow_mut().objectives = Some(stored);
+            self.catalog.borrow_mut().has_admin |= has_admin;
+            let earlier = self.catalog.borrow().objectives.clone();
+            if has_admin && let Ok(stored) = objectives::refreshed(&self.cluster, earlier).await {
+                self.catalog.borrow_mut().objectives = Some(stored);
             }
-            let is_audited = !self.known.borrow().has_admin;
+            let is_audited = !self.catalog.borrow().has_admin;
             sleep(if is_audited { AUDITED_REFRESH_PERIOD } else { REFRESH_PERIOD }).await;
         }
     }
 
     /// A warning about what a report of an outage lacks.
     pub(super) fn problem(&self) -> Option<String> {
-        let known = self.known.borrow();
-        let has_tables = known.tables.values().any(|names| !names.is_empty());
-        let problem = if known.tables.is_empty() {
+        let catalog = self.catalog.borrow();
+        let has_tables = catalog.tables.values().any(|names| !names.is_empty());
+        let problem = if catalog.tables.is_empty() {
             "Application tables were not measured, because the monitor cannot list them. Allow it \
              dynamodb:ListTables, or give --cluster-secret-file."
-        } else if has_tables && known.objectives.is_none() {
+        } else if has_tables && catalog.objectives.is_none() {
             "The objectives and the RPO of application tables are unknown, because the monitor cannot \
              read the admin API. Give --cluster-secret-file."
         } else {
@@ -105,25 +111,29 @@ impl Inventory {
     /// Starts to probe the tables for an outage that began at `t0`. None if there are no tables.
     pub(super) fn probe(
         &self,
+        routers: &Routers,
         clock: Clock,
         t0: Nanos,
         latency_limit: Duration,
     ) -> Option<OutageTables> {
-        let known = self.known.borrow();
-        let names: BTreeSet<String> = known.tables.values().flatten().cloned().collect();
+        let catalog = self.catalog.borrow();
+        let names: BTreeSet<String> = catalog.tables.values().flatten().cloned().collect();
         if names.is_empty() {
             return None;
         }
-        let objectives = known.objectives.clone().unwrap_or_default();
-        let router = (self.cluster.router.as_str(), clock);
-        // It fails only for a URL that the monitor's own client would have refused.
-        let prober = Prober::start(router, names, &objectives, latency_limit, Some(t0)).ok()?;
+        let objectives = catalog.objectives.clone().unwrap_or_default();
+
+        // Starting fails only for an invalid URL, which the monitor's own client has already rejected.
+        let client = routers.client(CALL_TIMEOUT.max(latency_limit)).ok()?;
+        let prober = Prober::start_with(client, clock, names, &objectives, Some(t0));
         Some(OutageTables {
             prober,
             objectives,
+            tables_by_region: catalog.tables.clone(),
+            lost_region: None,
             t0,
             t0_ms: clock.unix_ms(t0),
-            has_admin: known.has_admin,
+            has_admin: catalog.has_admin,
             is_probing: true,
             judged_at: Instant::now(),
             stranded: None,
@@ -144,9 +154,10 @@ async fn list_tables(region: &Region) -> Option<Vec<String>> {
 
 async fn list_tables_at(url: &str) -> anyhow::Result<Vec<String>> {
     let client = Client::with_timeout(url, LIST_TIMEOUT)?;
-    let (mut names, mut request) = (Vec::new(), json!({}));
+    let mut names = Vec::new();
+    let mut request = json!({});
     loop {
-        let page = client.must(Operation::ListTables, &request).await?;
+        let page = client.call_checked(Operation::ListTables, &request).await?;
         let listed = page["TableNames"].as_array().context("the response has no TableNames")?;
         names.extend(listed.iter().filter_map(|name| name.as_str()).map(str::to_owned));
         let Some(last) = page["LastEvaluatedTableName"].as_str() else { return Ok(names) };
@@ -154,18 +165,13 @@ async fn list_tables_at(url: &str) -> anyhow::Result<Vec<String>> {
     }
 }
 
-/// Whether clients changed their region in an outage.
-pub(super) enum Failover {
-    None,
-    From(String),
-    Unknown,
-}
-
 /// The application tables in one outage.
 pub(super) struct OutageTables {
     prober: Prober,
     objectives: Objectives,
-    t0: Nanos,
+    tables_by_region: BTreeMap<String, Vec<String>>,
+    lost_region: Option<String>,
+    pub(super) t0: Nanos,
     /// T0 since the Unix epoch.
     t0_ms: u64,
     has_admin: bool,
@@ -177,17 +183,19 @@ pub(super) struct OutageTables {
 }
 
 impl OutageTables {
-    /// Returns the results at the end of the outage. With `keeps_probing`, the tables that are still down are followed.
+    /// Returns the results at the end of the outage. With `keeps_probing`, tables that are still down remain probed.
     pub(super) fn conclude(
         &mut self,
         cluster: &Cluster,
         failover: Failover,
         keeps_probing: bool,
     ) -> Vec<TableTrial> {
-        self.prober.wind_down();
         if !keeps_probing {
             self.prober.stop();
             self.is_probing = false;
+        }
+        if let Failover::From(region) = &failover {
+            self.lost_region = Some(region.clone());
         }
         match failover {
             Failover::None => self.stranded = Some(StrandedTables::default()),
@@ -199,23 +207,39 @@ impl OutageTables {
         self.judge()
     }
 
+    pub(super) fn stop_recovered_tables(&self) {
+        self.prober.stop_recovered_tables();
+    }
+
     /// Whether the results can still change.
     pub(super) fn is_pending(&self) -> bool {
         self.is_probing || !self.listing.is_empty()
     }
 
     /// Brings the results in `trial` up to date where that is due. Returns true if they have changed.
-    pub(super) fn update(&mut self, trial: &mut TrialReport, is_last: bool) -> bool {
+    pub(super) fn update(
+        &mut self,
+        trial: &mut TrialReport,
+        is_last: bool,
+        is_region_silent: bool,
+    ) -> bool {
         let mut is_due = false;
         if self.is_probing {
-            self.is_probing = !self.prober.tracks().all(|(_, track)| track.is_settled(0));
+            if !is_region_silent {
+                self.prober.stop_recovered_tables();
+            }
+            self.is_probing =
+                is_region_silent || !self.prober.tracks().all(|(_, track)| track.is_settled(0));
             is_due = !self.is_probing || is_last || self.judged_at.elapsed() >= UPDATE_PERIOD;
             if !self.is_probing {
                 self.prober.stop();
             }
         }
         match self.listing.try_join_next() {
-            Some(Ok(Ok(stranded))) => (self.stranded, is_due) = (Some(stranded), true),
+            Some(Ok(Ok(stranded))) => {
+                self.stranded = Some(stranded);
+                is_due = true;
+            }
             Some(Ok(Err(error))) => meridian_client::stderr::line(format!(
                 "warning: the RPO of application tables was not measured: {error:#}"
             )),
@@ -232,16 +256,38 @@ impl OutageTables {
 
     fn judge(&mut self) -> Vec<TableTrial> {
         self.judged_at = Instant::now();
-        let (starts, mut results) = ([self.t0], Vec::new());
+        let starts = [self.t0];
+        let mut results = Vec::new();
         for (table, track) in self.prober.tracks() {
-            let exposure = self.stranded.as_ref().map(|stranded| {
+            let mut exposure = self.stranded.as_ref().map(|stranded| {
                 let span = stranded.tables.get(table).copied().unwrap_or_default();
-                TableExposure { stranded: span.writes, rpo_ms: span.rpo_ms(self.t0_ms) }
+                TableRpo::measured(span.writes, span.rpo_ms(self.t0_ms))
             });
             let objective = self.objectives.tables.get(table).copied().unwrap_or_default();
-            let terms =
-                TableTerms { starts: &starts, objective, exposure, ..TableTerms::default() };
-            results.push(TableTrial::judge(table, &track, &terms));
+            let has_copy = |names: &Vec<String>| names.iter().any(|name| name == table);
+            let lost = self.lost_region.as_ref();
+            let has_lost_copy = lost.and_then(|it| self.tables_by_region.get(it)).map(has_copy);
+            let copies = self.tables_by_region.values().filter(|names| has_copy(names)).count();
+            // Clients also leave a region that continues to serve its regional tables.
+            let was_down = matches!(
+                track.availability(&starts, Nanos::MAX),
+                Availability::Down(down) if down.has_failures
+            );
+            if let Some(region) = lost
+                && has_lost_copy == Some(true)
+                && copies == 1
+                && was_down
+            {
+                exposure = Some(TableRpo::of_only_copy(region));
+            }
+            let criteria = TableCriteria {
+                starts: &starts,
+                objective,
+                exposure,
+                has_lost_copy,
+                ..TableCriteria::default()
+            };
+            results.push(TableTrial::judge(table, &track, &criteria));
         }
         results
     }
@@ -255,14 +301,17 @@ async fn stranded_after_failback(
 ) -> anyhow::Result<StrandedTables> {
     let nodes: Vec<u64> = cluster.nodes().map(|(_, node)| node.id).collect();
     let mut attempts = 1;
+    let mut incarnation = None;
     for node in nodes.into_iter().cycle() {
         sleep(FAILBACK_POLL_INTERVAL).await;
         let admin = Admin::of_node(&cluster, node)?;
         let Ok(listed) = admin.send(&calls::regions()).await else { continue };
-        let is_back = listed.regions.iter().any(|it| {
-            it.name == region && it.state == RegionState::Active && it.restored_ms >= Some(lost_ms)
-        });
-        if is_back {
+        let Some(record) = listed.regions.iter().find(|it| it.name == region) else { continue };
+        anyhow::ensure!(
+            record.incarnation <= *incarnation.get_or_insert(record.incarnation),
+            "region {region} was rebuilt, so the writes that only it had are gone and cannot be counted"
+        );
+        if record.state == RegionState::Active && record.restored_ms >= Some(lost_ms) {
             match admin.stranded_tables(&region, lost_ms).await {
                 Err(_) if attempts < STRANDED_ATTEMPTS_MAX => attempts += 1,
                 result => return result,

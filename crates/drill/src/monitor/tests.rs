@@ -9,22 +9,27 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch as channel;
 
 use super::detector::{Detector, Outage};
+use super::failover::Failover;
 use super::ledger::{KEYS_MAX, Ledger, Reader, Resolution};
 use super::*;
 use crate::cluster::scripted::{Script, serve};
-use crate::measure::rpo_rto::{Contents, MS, Rule, SECOND};
+use crate::measure::rpo_rto::{Contents, MS, RecoveryRule, SECOND};
 use crate::workload::items;
 use crate::workload::load::eventually;
-use crate::workload::record::{Asked, Fate, Key, Nanos, Record, Seen, Write};
+use crate::workload::record::{
+    CallStatus, ItemRequest, Key, Nanos, Record, ReportedContent, Write,
+};
 use meridian_client::dynamo::{Client, Operation};
 
-fn record(intended: Nanos, ended: Nanos, fate: Fate) -> Record {
-    let (key, asked, seen) = (Key::Pool(0), Asked::Get, Seen::Unreported);
+fn record(intended: Nanos, ended: Nanos, status: CallStatus) -> Record {
+    let key = Key::Pool(0);
+    let request = ItemRequest::Get;
+    let seen = ReportedContent::Unreported;
     Record {
         client: 0,
         key,
-        asked,
-        fate,
+        request,
+        status,
         seen,
         intended,
         started: intended,
@@ -34,17 +39,18 @@ fn record(intended: Nanos, ended: Nanos, fate: Fate) -> Record {
 }
 
 /// Runs 40 requests a second; `cluster` gives the outcome of the one due at a millisecond.
-fn detect(seconds: u64, cluster: impl Fn(u64) -> Option<(u64, Fate)>) -> Vec<Outage> {
+fn detect(seconds: u64, cluster: impl Fn(u64) -> Option<(u64, CallStatus)>) -> Vec<Outage> {
     let mut detector =
-        Detector::new(Rule { window: 10 * SECOND, latency_max: 500 * MS, calls: 400 });
-    let (mut outages, mut in_flight) = (Vec::new(), Vec::new());
+        Detector::new(RecoveryRule { window: 10 * SECOND, latency_max: 500 * MS, calls: 400 });
+    let mut outages = Vec::new();
+    let mut in_flight = Vec::new();
     for now in (0..seconds * 1000).step_by(5) {
-        if let Some((ended, fate)) = cluster(now).filter(|_| now % 25 == 0) {
-            detector.sent(now * MS);
-            in_flight.push(record(now * MS, ended * MS, fate));
+        if let Some((ended, status)) = cluster(now).filter(|_| now % 25 == 0) {
+            detector.record_sent(now * MS);
+            in_flight.push(record(now * MS, ended * MS, status));
         }
         for record in in_flight.extract_if(.., |one| one.ended <= now * MS) {
-            detector.completed(&record);
+            detector.record_completion(&record);
         }
         outages.extend((now % 250 == 0).then(|| detector.poll(now * MS, false)).flatten());
     }
@@ -53,11 +59,11 @@ fn detect(seconds: u64, cluster: impl Fn(u64) -> Option<(u64, Fate)>) -> Vec<Out
 }
 
 /// A router that holds the requests that are due in these milliseconds, for at most their timeout.
-fn holding(from: u64, until: u64) -> impl Fn(u64) -> Option<(u64, Fate)> {
+fn holding(from: u64, until: u64) -> impl Fn(u64) -> Option<(u64, CallStatus)> {
     move |at| match (from..until).contains(&at) {
-        true if at + 1000 < until => Some((at + 1000, Fate::Unknown)),
-        true => Some((until + 5, Fate::Ok)),
-        false => Some((at + 5, Fate::Ok)),
+        true if at + 1000 < until => Some((at + 1000, CallStatus::Unknown)),
+        true => Some((until + 5, CallStatus::Ok)),
+        false => Some((at + 5, CallStatus::Ok)),
     }
 }
 
@@ -75,10 +81,10 @@ fn an_outage_is_measured_from_the_last_response_even_if_no_request_fails() {
 #[test]
 fn requests_that_a_crash_cuts_off_do_not_lengthen_the_outage() {
     let outages = detect(30, |at| match at {
-        ..4900 => Some((at + 100, Fate::Ok)),
-        4900..4950 => Some((5000, Fate::Unknown)),
-        4950..5025 => Some((5005, Fate::Unknown)),
-        _ => Some((at.max(5200) + 100, Fate::Ok)),
+        ..4900 => Some((at + 100, CallStatus::Ok)),
+        4900..4950 => Some((5000, CallStatus::Unknown)),
+        4950..5025 => Some((5005, CallStatus::Unknown)),
+        _ => Some((at.max(5200) + 100, CallStatus::Ok)),
     });
     assert_eq!((outages[0].rto, outages[0].unknown), (Some(325 * MS), 5));
 }
@@ -88,7 +94,7 @@ fn failures_of_some_requests_are_an_outage_but_one_failure_or_a_paused_monitor_i
     let failing = |until| {
         move |at| {
             let fails = (5000..until).contains(&at) && at % 100 == 0;
-            Some((at + 5, if fails { Fate::Failed } else { Fate::Ok }))
+            Some((at + 5, if fails { CallStatus::Failed } else { CallStatus::Ok }))
         }
     };
     let outages = detect(30, failing(8000));
@@ -96,7 +102,8 @@ fn failures_of_some_requests_are_an_outage_but_one_failure_or_a_paused_monitor_i
     assert!(outages[0].rto.unwrap() > 2500 * MS && outages[0].silence.0 == 50 * MS);
     assert!(detect(30, failing(5100)).is_empty());
     assert!(
-        detect(30, |at| (!(5000..9000).contains(&at)).then_some((at + 5, Fate::Ok))).is_empty()
+        detect(30, |at| (!(5000..9000).contains(&at)).then_some((at + 5, CallStatus::Ok)))
+            .is_empty()
     );
 }
 
@@ -110,10 +117,107 @@ fn stopping_reports_the_open_outage_and_a_long_one_needs_bounded_memory() {
     assert!(long[0].records.len() < 21_000);
 }
 
+/// The outages of a minute in which every request is served, and a standby of three nodes responds at these times.
+fn detect_standby(responds: impl Fn(u64) -> bool) -> Vec<Outage> {
+    let mut detector =
+        Detector::new(RecoveryRule { window: SECOND, latency_max: 500 * MS, calls: 40 });
+    let mut outages = Vec::new();
+    for now in (25..60_000).step_by(25) {
+        detector.record_completion(&record((now - 5) * MS, now * MS, CallStatus::Ok));
+        if now % 500 == 0 && responds(now) {
+            detector.record_region_response(1, now * MS);
+        } else if now % 500 == 0 {
+            detector.record_region_failure(1, 3, now * MS);
+        }
+        outages.extend(detector.poll(now * MS, false));
+    }
+    outages
+}
+
+#[test]
+fn the_loss_of_a_standby_is_one_outage_even_if_it_fails_again_while_it_recovers() {
+    let outages =
+        detect_standby(|at| !(5_000..20_000).contains(&at) && !(22_000..25_000).contains(&at));
+    let [outage] = &outages[..] else { panic!("{}", outages.len()) };
+    assert_eq!(outage.t0, 4_500 * MS);
+    assert_eq!(outage.silent_regions, BTreeSet::from([1]));
+    assert_eq!(detect_standby(|at| at % 20_000 < 15_000).len(), 3);
+    assert!(
+        detect_standby(|at| !(5_000..6_000).contains(&at)).is_empty(),
+        "the third node responded"
+    );
+    assert!(detect_standby(|_| false).is_empty(), "the monitor cannot reach the region");
+}
+
+#[test]
+fn a_region_that_fails_for_good_soon_after_its_return_is_another_outage() {
+    let outages = detect_standby(|at| at < 5_000 || (20_000..22_000).contains(&at));
+    let [_, second] = &outages[..] else { panic!("{}", outages.len()) };
+    assert_eq!(second.t0, 21_500 * MS);
+    assert_eq!(second.lost_regions(), BTreeSet::from([1]));
+    assert_eq!(second.rto, Some(25 * MS), "every request was served");
+}
+
+#[test]
+fn a_region_is_in_doubt_before_its_first_read_has_timed_out() {
+    let mut detector =
+        Detector::new(RecoveryRule { window: SECOND, latency_max: 500 * MS, calls: 40 });
+    detector.record_region_response(1, SECOND);
+    assert_eq!(detector.in_doubt_since(1_600 * MS), None);
+    assert_eq!(detector.in_doubt_since(2_100 * MS), Some(SECOND));
+    detector.record_region_response(1, 2_200 * MS);
+    assert_eq!(detector.in_doubt_since(2_300 * MS), None);
+}
+
+/// An outage in which the clients move from the first region to `after`.
+fn moving_to(after: u8, silent: &[usize], still_silent: &[usize]) -> Outage {
+    let mut outage = detect(30, holding(5000, 5300)).remove(0);
+    outage.records.last_mut().unwrap().region = Some(after);
+    outage.silent_regions.extend(silent);
+    outage.still_silent_regions.extend(still_silent);
+    outage
+}
+
+#[test]
+fn a_region_that_only_stalls_does_not_hide_the_loss_of_another() {
+    let regions = ["a", "b", "c"].map(|name| json!({"name": name, "endpoints": [], "nodes": []}));
+    let cluster: Cluster =
+        serde_json::from_value(json!({"router": "", "regions": regions})).unwrap();
+    let failover = |outage: Outage| Failover::of(&outage, &cluster.regions);
+    let from = |name: &str| Failover::From(name.to_owned());
+    assert_eq!(failover(moving_to(1, &[0, 1], &[0])), from("a"));
+    assert_eq!(failover(moving_to(1, &[2], &[])), from("a"));
+    assert_eq!(failover(moving_to(0, &[1, 2], &[2])), from("c"));
+    assert_eq!(failover(moving_to(0, &[1], &[])), from("b"));
+    assert_eq!(failover(moving_to(2, &[0, 1], &[0, 1])), Failover::Unknown);
+    assert_eq!(failover(moving_to(0, &[], &[])), Failover::None);
+    let mut stranding = moving_to(0, &[1], &[]);
+    stranding.missing.push(record(0, 0, CallStatus::Ok));
+    assert_eq!(failover(stranding), from("a"));
+}
+
+#[tokio::test]
+async fn a_request_that_one_router_refuses_goes_to_the_next() {
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let dead = format!("http://{}", closed.local_addr().unwrap());
+    let cluster: Cluster =
+        serde_json::from_value(json!({"router": dead, "router_admin": dead, "regions": []}))
+            .unwrap();
+    let mut routers = Routers::first_of(&cluster);
+    routers.add(serve(Script::InMemoryStore).await, dead);
+    let client = routers.client(Duration::from_secs(30)).unwrap();
+    client.call_checked(Operation::ListTables, &json!({})).await.unwrap();
+}
+
 /// Acknowledges the ledger's next write and stores it in these regions.
 fn write(ledger: &mut Ledger, regions: &mut [Contents], now: Nanos) -> (Key, Write) {
     let (key, write) = ledger.next_write();
-    ledger.completed(&Record { key, asked: Asked::Put(write), ..record(now, now, Fate::Ok) });
+    ledger.record_completion(&Record {
+        key,
+        request: ItemRequest::Put(write),
+        ..record(now, now, CallStatus::Ok)
+    });
     for region in regions {
         region.insert(key, Some(write));
     }
@@ -137,16 +241,17 @@ fn read(
         let found = stored.map(|all| {
             query.keys.iter().map(|key| (*key, all.get(key).copied().flatten())).collect()
         });
-        ledger.observed(&query, found.as_ref(), now, true).len()
+        ledger.record_read(&query, found.as_ref(), now, true).len()
     };
     readers.into_iter().map(round).sum()
 }
 
 #[test]
 fn a_resent_write_is_missing_only_if_the_region_that_accepted_it_fails() {
-    let (mut ledger, mut regions) = (Ledger::new(7, 2), [Contents::new(), Contents::new()]);
+    let mut ledger = Ledger::new(7, 2);
+    let mut regions = [Contents::new(), Contents::new()];
     let (key, _) = write(&mut ledger, &mut regions[1..], 0);
-    ledger.resent(&Record { key, region: Some(1), ..record(0, 0, Fate::Ok) });
+    ledger.record_resend(&Record { key, region: Some(1), ..record(0, 0, CallStatus::Ok) });
     for accepting in [Some(&regions[1]), Some(&regions[1]), None] {
         ledger.begin_epoch();
         assert_eq!(read(&mut ledger, &regions[0], [Some(&regions[0]), accepting], SECOND), 0);
@@ -157,7 +262,8 @@ fn a_resent_write_is_missing_only_if_the_region_that_accepted_it_fails() {
 
 #[test]
 fn a_stranded_write_keeps_its_key_until_its_region_returns_with_or_without_it() {
-    let (mut ledger, mut regions) = (Ledger::new(7, 2), [Contents::new(), Contents::new()]);
+    let mut ledger = Ledger::new(7, 2);
+    let mut regions = [Contents::new(), Contents::new()];
     let kept = write(&mut ledger, &mut regions[..1], 0);
     let forgotten = write(&mut ledger, &mut regions[..1], 0);
     assert_eq!(read(&mut ledger, &regions[0], [Some(&regions[0]), Some(&regions[1])], 0), 0);
@@ -174,14 +280,18 @@ fn a_stranded_write_keeps_its_key_until_its_region_returns_with_or_without_it() 
     assert_eq!(ledger.resolved, [(forgotten.1, Resolution::Lost)]);
     regions[1].insert(kept.0, Some(kept.1));
     read(&mut ledger, &regions[1], [Some(&regions[0]), Some(&regions[1])], 101 * SECOND);
-    assert_eq!((ledger.resolved[1], ledger.missing()), ((kept.1, Resolution::Merged), 0));
+    assert_eq!((ledger.resolved[1], ledger.missing_count()), ((kept.1, Resolution::Merged), 0));
 }
 
 #[test]
 fn a_write_that_timed_out_and_was_applied_late_causes_no_loss() {
     let mut ledger = Ledger::new(7, 2);
     let (key, late) = ledger.next_write();
-    ledger.completed(&Record { key, asked: Asked::Put(late), ..record(0, 0, Fate::Unknown) });
+    ledger.record_completion(&Record {
+        key,
+        request: ItemRequest::Put(late),
+        ..record(0, 0, CallStatus::Unknown)
+    });
     let mut others = [Contents::new()];
     assert_ne!(write(&mut ledger, &mut others, 60 * SECOND).0, key);
     read(&mut ledger, &others[0], [Some(&others[0]), Some(&others[0])], 0);
@@ -197,7 +307,10 @@ fn the_table_is_bounded_when_nothing_replicates() {
     let mut ledger = Ledger::new(7, 2);
     let keys: BTreeSet<Key> = (0..2100).map(|now| write(&mut ledger, &mut [], now).0).collect();
     assert!(keys.len() == 2049 && keys.len() < usize::from(KEYS_MAX));
-    assert_eq!(ledger.untracked, (52, 2099));
+    assert_eq!(
+        ledger.untracked,
+        super::ledger::UntrackedWrites { count: 52, last_acknowledged: 2099 }
+    );
 }
 
 #[derive(clap::Parser)]
@@ -212,7 +325,8 @@ async fn proxy(target: channel::Receiver<String>) -> String {
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
         loop {
-            let (mut client, mut target) = (listener.accept().await.unwrap().0, target.clone());
+            let mut client = listener.accept().await.unwrap().0;
+            let mut target = target.clone();
             let url = target.borrow_and_update().clone();
             let Some(address) = url.strip_prefix("http://") else { continue };
             let mut server = TcpStream::connect(address).await.unwrap();
@@ -237,19 +351,22 @@ async fn metric(page: &crate::cluster::admin::Admin, series: &str) -> f64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_is_reported_and_the_report_is_updated_when_the_writes_arrive() {
     // Two regions that do not replicate: everything that the first acknowledges is stranded.
-    let (home, away) = (serve(Script::Remembers).await, serve(Script::Remembers).await);
+    let home = serve(Script::InMemoryStore).await;
+    let away = serve(Script::InMemoryStore).await;
     let (route, target) = channel::channel(home.clone());
     let region = |id: u64, name: &str, url: &str| json!({"name": name, "endpoints": [url], "nodes": [{"id": id, "endpoint": url, "admin": ""}]});
     let file = json!({"router": proxy(target).await, "regions": [region(1, "home", &home), region(2, "away", &away)]});
-    let cluster = Cluster::parse_whole(&file.to_string()).unwrap();
+    let cluster = Cluster::parse_validated(&file.to_string()).unwrap();
     let folder = tempfile::tempdir().unwrap();
     let line = "monitor --rate 10 --window 1s --rpo-max 0 --report".split(' ');
     let args = Program::parse_from(line.chain(folder.path().to_str())).monitor;
     let metrics = Metrics::new();
     let address = metrics.serve(([127, 0, 0, 1], 0).into()).await.unwrap();
     let page = crate::cluster::admin::Admin::new(&format!("http://{address}"), None).unwrap();
-    let canary = Canary::start(&cluster, &args, metrics).unwrap();
-    let (id, table) = (canary.id, args.table.clone());
+    let routers = Routers::first_of(&cluster);
+    let canary = Canary::start(&cluster, &routers, &args, metrics).unwrap();
+    let id = canary.id;
+    let table = args.table.clone();
     let stranded = || {
         let folders = std::fs::read_dir(folder.path()).unwrap();
         let texts =
@@ -274,18 +391,18 @@ async fn a_failover_is_reported_and_the_report_is_updated_when_the_writes_arrive
         route.send_replace(away.clone());
         says("not yet recovered").await;
         let keys = (0..1000).map(|slot| Key::Hot { client: id, slot }).collect();
-        let (home, away) =
-            (Arc::new(Client::new(&home).unwrap()), Arc::new(Client::new(&away).unwrap()));
+        let home = Arc::new(Client::new(&home).unwrap());
+        let away = Arc::new(Client::new(&away).unwrap());
         let present = items::read(&away, &table, &keys).await.unwrap();
         for (key, write) in items::read(&home, &table, &keys).await.unwrap() {
             if let Some(write) = write.filter(|_| present[&key].is_none()) {
                 let put = json!({"TableName": table, "Item": items::item(key, write, 0)});
-                away.must(Operation::PutItem, &put).await.unwrap();
+                away.call_checked(Operation::PutItem, &put).await.unwrap();
             }
         }
         says("all were recovered").await;
     };
-    let reports = watch(canary, Reports::new(cluster, args), script).await;
+    let reports = watch(canary, Reports::new(cluster, routers, args), script).await;
     let report = stranded();
     assert_eq!(report["verdict"], "objective_missed");
     let orders = &report["tables"][0];

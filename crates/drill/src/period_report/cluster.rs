@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - A region that does not respond is a gap in the report. The command fails only if no region responds.
+//! - A region that does not respond is reported as missing evidence. The command fails only if no region responds.
 //!
 //! Tested by `tests/console/test_period_report.py`.
 
@@ -13,15 +13,16 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use meridian_admin::calls::{self, Call};
 use meridian_admin::client::{AdminClient, CallError};
-use meridian_admin::members::{refreshed_by, signed_client};
+use meridian_admin::members::{refresh_members_with, signed_client};
 use meridian_admin::types::{
-    ClusterStatus, Objectives, RecoveryHistory, RegionOutage, RegionState, Regions, Runs,
-    RunsQuery, Tables,
+    ClusterStatus, Objectives, OutageRecords, RecoveryHistory, RegionOutage, RegionState, Regions,
+    Runs, RunsQuery, Tables,
 };
-use meridian_admin::{Body, ErrorCode, objectives};
+use meridian_admin::{Body, ErrorCode, objectives, readiness};
 use meridian_client::cluster_file::{Cluster, Region};
 
-use super::summary::{ClusterName, Evidence, Period};
+use super::events::is_same_absence;
+use super::evidence::{ClusterName, Evidence, Period};
 
 /// Longest wait for a node while the most current one is chosen.
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,14 +38,16 @@ struct Responses {
     runs: Option<Runs>,
     objectives: Option<Objectives>,
     history: Option<RecoveryHistory>,
+    outage_records: Option<OutageRecords>,
 }
 
 pub(super) async fn collect(known: &Cluster, period: Period) -> anyhow::Result<Evidence> {
     let cluster =
-        refreshed_by(known.clone(), |url| signed_client(known, url, CHOICE_TIMEOUT)).await;
-    let asked = cluster.regions.iter().map(|region| ask_region(&cluster, region, period));
-    let (mut responses, mut failures) = (Vec::new(), Vec::new());
-    for (region, result) in cluster.regions.iter().zip(join_all(asked).await) {
+        refresh_members_with(known.clone(), |url| signed_client(known, url, CHOICE_TIMEOUT)).await;
+    let requests = cluster.regions.iter().map(|region| query_region(&cluster, region, period));
+    let mut responses = Vec::new();
+    let mut failures = Vec::new();
+    for (region, result) in cluster.regions.iter().zip(join_all(requests).await) {
         match result {
             Ok(response) => responses.push(response),
             Err(error) => failures.push((&region.name, error)),
@@ -56,40 +59,53 @@ pub(super) async fn collect(known: &Cluster, period: Period) -> anyhow::Result<E
             return Err(error.context("no region of the cluster can be read"));
         }
         gaps.push(format!(
-            "Region {region} could not be read, so its restore tests and the objectives of its regional tables \
-             are missing: {error:#}."
+            "Region {region} could not be read, so its restore tests, the objectives of its regional tables and \
+             the outages that only it has recorded are missing: {error:#}."
         ));
     }
-    Ok(Evidence { gaps, ..merged(responses, period) })
+    let mut evidence = merge_responses(responses);
+    evidence.gaps.extend(gaps);
+    match readiness::gather(&cluster).await {
+        Ok(readiness) => evidence.assessments = readiness.assessments,
+        Err(error) => {
+            evidence
+                .notes
+                .push(format!("The present condition of the tables is unknown: {error:#}."));
+        }
+    }
+    Ok(evidence)
 }
 
-async fn ask_region(
+async fn query_region(
     cluster: &Cluster,
     region: &Region,
     period: Period,
 ) -> anyhow::Result<Responses> {
-    let (client, regions) = most_current(cluster, region).await?;
+    let (client, regions) = most_current_node(cluster, region).await?;
     let query =
         RunsQuery { from_ms: period.from_ms, until_ms: period.until_ms, ..RunsQuery::default() };
     Ok(Responses {
         regions,
         status: client.send(&calls::status()).await?,
         tables: client.send(&calls::tables()).await?,
-        runs: optional(&client, &calls::runs(&query)).await?,
-        objectives: optional(&client, &calls::objectives()).await?,
-        history: optional(&client, &calls::recovery_history()).await?,
+        runs: send_if_supported(&client, &calls::runs(&query)).await?,
+        objectives: send_if_supported(&client, &calls::objectives()).await?,
+        history: send_if_supported(&client, &calls::recovery_history()).await?,
+        outage_records: send_if_supported(&client, &calls::outage_records()).await?,
     })
 }
 
-async fn most_current(
+async fn most_current_node(
     cluster: &Cluster,
     region: &Region,
 ) -> anyhow::Result<(AdminClient, Regions)> {
-    let clients = region.nodes.iter().map(|it| signed_client(cluster, &it.admin, READ_TIMEOUT));
+    let clients = region.nodes.iter().map(|node| signed_client(cluster, &node.admin, READ_TIMEOUT));
     let clients: Vec<AdminClient> = clients.collect();
     let call = calls::regions();
-    let results = join_all(clients.iter().map(|it| it.send_within(&call, CHOICE_TIMEOUT))).await;
-    let (mut responding, mut failure) = (Vec::new(), anyhow::anyhow!("the region has no nodes"));
+    let results =
+        join_all(clients.iter().map(|client| client.send_within(&call, CHOICE_TIMEOUT))).await;
+    let mut responding = Vec::new();
+    let mut failure = anyhow::anyhow!("the region has no nodes");
     for (client, result) in clients.into_iter().zip(results) {
         match result {
             Ok(regions) => responding.push((client, regions)),
@@ -99,16 +115,19 @@ async fn most_current(
     responding.into_iter().max_by_key(|(_, regions)| regions.applied).ok_or(failure)
 }
 
-async fn optional<R: Body>(client: &AdminClient, call: &Call<R>) -> Result<Option<R>, CallError> {
+async fn send_if_supported<R: Body>(
+    client: &AdminClient,
+    call: &Call<R>,
+) -> Result<Option<R>, CallError> {
     match client.send(call).await {
         Err(CallError::Refused { code: ErrorCode::UnknownRoute, .. }) => Ok(None),
         result => result.map(Some),
     }
 }
 
-fn merged(mut responses: Vec<Responses>, period: Period) -> Evidence {
-    responses.sort_by_key(|it| Reverse(it.regions.applied));
-    let mut evidence = Evidence { cluster: name(&responses), ..Evidence::default() };
+fn merge_responses(mut responses: Vec<Responses>) -> Evidence {
+    responses.sort_by_key(|response| Reverse(response.regions.applied));
+    let mut evidence = Evidence { cluster: cluster_name(&responses), ..Evidence::default() };
     if evidence.cluster.feature_level.is_none_or(|level| level < RECORDING_LEVEL) {
         evidence.notes.push(format!(
             "Below feature level {RECORDING_LEVEL}, the cluster stores no runs and no objectives, and only the last \
@@ -116,9 +135,11 @@ fn merged(mut responses: Vec<Responses>, period: Period) -> Evidence {
         ));
     }
     if let Some(newest) = responses.first() {
-        evidence.outages = outages(newest, period);
+        add_last_outages(newest, &mut evidence);
     }
-    let (mut runs, mut all_objectives) = (BTreeMap::new(), Vec::new());
+    evidence.objectives =
+        objectives::merged(responses.iter().filter_map(|it| it.objectives.clone()).collect());
+    let mut runs = BTreeMap::new();
     for response in responses {
         let stored = response.runs.unwrap_or_default();
         for run in stored.runs {
@@ -126,14 +147,17 @@ fn merged(mut responses: Vec<Responses>, period: Period) -> Evidence {
         }
         evidence.runs_dropped_until_ms =
             evidence.runs_dropped_until_ms.max(stored.dropped_until_ms);
-        all_objectives.extend(response.objectives);
-        // The name of a global index has a slash.
-        let tables = response.tables.tables.into_iter().map(|table| table.name);
-        evidence.tables.extend(tables.filter(|name| !name.contains('/')));
+        let region = response.regions.own;
+        if response.objectives.is_some_and(|it| it.objectives != evidence.objectives.objectives) {
+            evidence.gaps.push(format!(
+                "Region {region} has missed a change of the objectives, so those of its regional tables are missing."
+            ));
+        }
+        add_copies(&region, response.tables, &mut evidence);
+        add_records(response.outage_records.unwrap_or_default(), &mut evidence.outage_records);
         let Some(history) = response.history else {
             evidence.notes.push(format!(
-                "The release of region {} does not list its restore tests; see `meridian admin backup status`.",
-                response.regions.own
+                "The release of region {region} does not list its restore tests; see `meridian admin backup status`."
             ));
             continue;
         };
@@ -141,35 +165,65 @@ fn merged(mut responses: Vec<Responses>, period: Period) -> Evidence {
         evidence.tests_dropped_until_ms =
             evidence.tests_dropped_until_ms.max(history.tests_dropped_until_ms);
     }
-    evidence.runs = runs.into_values().collect();
-    evidence.objectives = objectives::merged(all_objectives);
+    evidence.runs = runs.into_values().map(super::legacy::convert_run).collect();
     evidence
 }
 
-/// The newest response comes first.
-fn name(responses: &[Responses]) -> ClusterName {
+fn add_copies(region: &str, listed: Tables, evidence: &mut Evidence) {
+    // The name of a global index has a slash.
+    for table in listed.tables.into_iter().filter(|table| !table.name.contains('/')) {
+        let copies = evidence.tables.entry(table.name).or_default();
+        copies.extend(table.replicas.into_iter().map(|replica| replica.region));
+        copies.insert(region.to_owned());
+        if let Some(witness) = &table.witness {
+            copies.remove(witness);
+        }
+    }
+}
+
+/// Adds the records of a region that is less current than those before it. It may know an outage that it could not
+/// yet share with them.
+fn add_records(region: OutageRecords, merged: &mut OutageRecords) {
+    merged.recorded_since_ms = merged.recorded_since_ms.or(region.recorded_since_ms);
+    merged.dropped_until_ms = merged.dropped_until_ms.max(region.dropped_until_ms);
+    let mut records = region.records;
+    records.retain(|record| {
+        !merged.records.iter().any(|known| known.id == record.id || is_same_absence(known, record))
+    });
+    merged.records.extend(records);
+}
+
+/// Identifies the cluster. `responses` must have the newest response first.
+fn cluster_name(responses: &[Responses]) -> ClusterName {
     let Some(newest) = responses.first() else { return ClusterName::default() };
-    let nodes = responses.iter().flat_map(|it| &it.status.nodes).filter(|node| node.is_member());
+    let nodes = responses
+        .iter()
+        .flat_map(|response| &response.status.nodes)
+        .filter(|node| node.is_member());
     let mut versions: BTreeSet<String> = nodes.filter_map(|node| node.version.clone()).collect();
-    versions.extend(responses.iter().filter_map(|it| it.regions.version.clone()));
+    versions.extend(responses.iter().filter_map(|response| response.regions.version.clone()));
     let regions = newest.status.regions.iter().map(|region| region.name.clone());
     ClusterName {
         id: newest.status.cluster_id.clone(),
+        created_ms: newest.status.cluster_created_ms,
         regions: regions.filter(|name| !newest.status.members(name).is_empty()).collect(),
         versions,
         feature_level: newest.status.feature_level,
     }
 }
 
-fn outages(newest: &Responses, period: Period) -> Vec<RegionOutage> {
-    let mut outages = newest.history.as_ref().map(|it| it.outages.clone()).unwrap_or_default();
-    for region in newest.regions.regions.iter().filter(|it| it.state == RegionState::Lost) {
-        // A removed region stays Lost, but its outage does not continue into later periods.
-        let is_removed = region.endpoints.as_ref().is_some_and(Vec::is_empty);
-        if !is_removed || period.overlaps(region.since_ms, region.since_ms) {
-            let (region, lost_ms) = (region.name.clone(), Some(region.since_ms));
-            outages.push(RegionOutage { region, lost_ms, returned_ms: None });
-        }
+fn add_last_outages(newest: &Responses, evidence: &mut Evidence) {
+    if let Some(history) = &newest.history {
+        evidence.last_outages.clone_from(&history.outages);
     }
-    outages
+    for region in newest.regions.regions.iter().filter(|region| region.state == RegionState::Lost) {
+        if region.endpoints.as_ref().is_some_and(Vec::is_empty) {
+            evidence.removed_regions.insert(region.name.clone(), region.since_ms);
+        }
+        evidence.last_outages.push(RegionOutage {
+            region: region.name.clone(),
+            lost_ms: Some(region.since_ms),
+            returned_ms: None,
+        });
+    }
 }

@@ -3,31 +3,50 @@
 //! # Invariants
 //!
 //! - A run counts once, although it may be in the cluster, in a report directory and in its history.
-//! - A report that cannot be read is a gap, because it could be that of a failure.
+//! - An unreadable report counts as missing evidence, because it could be the report of a failure.
+//! - The report of a playground, of another cluster or of a drill that changed nothing is left out.
 //!
-//! Tested by `period_report/tests.rs`.
+//! Tested by `period_report/tests`.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use meridian_admin::types::{Run, RunKind, RunVerdict, TableResult};
+use meridian_admin::types::{Figure, Run, RunKind, RunVerdict, TableResult};
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::summary::{Evidence, Period};
-use super::{KIND, unix_ms};
-use crate::cli::times::moment;
+use super::evidence::{ClusterName, Evidence, Period};
+use super::{KIND, legacy, unix_ms};
+use crate::cli::times::parse_time_ms;
 use crate::report::count_of;
 use crate::report::history::REPORT_FILE;
 
 /// The start of the id of a run that only a file records. The path follows.
 pub(super) const ID_PREFIX: &str = "file:";
-/// Reaches the histories of a directory of report directories, and ends a cycle of links.
+/// Deep enough for the histories inside a directory of report directories. It also ends a cycle of symbolic links.
 const DEPTH_MAX: usize = 4;
 /// A report has its date in whole seconds.
 const DATE_ERROR_MS: u64 = 1000;
+
+/// What a report file says about the cluster of its run.
+#[derive(PartialEq)]
+enum Origin {
+    ThisCluster,
+    /// The file is that of a monitor, or of a release before 0.6.0.
+    Unnamed,
+    /// A temporary playground or another cluster.
+    Elsewhere,
+    /// The drill ended before it changed any cluster.
+    Nowhere,
+}
+
+struct ReportFile {
+    run: Run,
+    origin: Origin,
+    tables_without_copy: BTreeSet<String>,
+}
 
 pub(super) fn include(
     directories: &[PathBuf],
@@ -37,63 +56,100 @@ pub(super) fn include(
     let mut files = Vec::new();
     for directory in directories {
         let found = files.len();
-        find(directory, DEPTH_MAX, &mut files).with_context(|| {
+        find_reports(directory, DEPTH_MAX, &mut files).with_context(|| {
             format!("--include {}: cannot read the directory", directory.display())
         })?;
         if files.len() == found {
             evidence.notes.push(format!("The directory {} has no reports.", directory.display()));
         }
     }
-    let (mut seen, mut added) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut added = Vec::new();
+    let mut foreign = 0;
+    let mut rejected = 0;
     for file in files {
-        let run = match read(&file, &mut seen) {
-            Ok(Some(run)) => run,
-            Ok(None) => continue,
-            Err(error) => {
-                evidence.gaps.push(format!("{} could not be read: {error:#}.", file.display()));
-                continue;
-            }
+        let ReportFile { run, origin, tables_without_copy } =
+            match read(&file, &evidence.cluster, &mut seen) {
+                Ok(Some(found)) => found,
+                Ok(None) => continue,
+                Err(error) => {
+                    evidence.gaps.push(format!("{} could not be read: {error:#}.", file.display()));
+                    continue;
+                }
+            };
+        let is_in_period = period.overlaps(run.began_ms, run.ended_ms);
+        if origin == Origin::Elsewhere {
+            foreign += u64::from(is_in_period);
+            continue;
+        }
+        let stored = evidence.runs.iter_mut().find(|stored| is_same_run(stored, &run));
+        // A file that names no cluster must not excuse a table of a stored run.
+        let id = match &stored {
+            Some(stored) if origin == Origin::ThisCluster => stored.id.clone(),
+            _ => run.id.clone(),
         };
-        match evidence.runs.iter_mut().find(|stored| is_same(stored, &run)) {
+        evidence.tables_without_copy.insert(id, tables_without_copy);
+        match stored {
             Some(stored) if stored.tables_omitted > 0 && run.tables.len() > stored.tables.len() => {
-                (stored.tables, stored.tables_omitted) = (run.tables, 0);
+                stored.tables = run.tables;
+                stored.tables_omitted = 0;
             }
-            None if period.overlaps(run.began_ms, run.ended_ms) => added.push(run),
+            None if origin == Origin::Nowhere => rejected += u64::from(is_in_period),
+            None if is_in_period => {
+                if origin == Origin::Unnamed {
+                    evidence.unattributed_runs.insert(run.id.clone());
+                }
+                added.push(run);
+            }
             Some(_) | None => {}
         }
     }
-    if !added.is_empty() {
-        evidence.notes.push(format!(
-            "Included from files: {}. A file does not prove that its run was on this cluster, and one from before \
-             release 0.5.0 has no results for single tables.",
-            count_of(added.len() as u64, "run")
-        ));
+    let unattributed = evidence.unattributed_runs.len() as u64;
+    for (count, text) in [
+        (added.len() as u64, "Included from files"),
+        (
+            unattributed,
+            "Counted only if they failed or missed, because their files name no cluster",
+        ),
+        (foreign, "Left out, because they tested a temporary playground or another cluster"),
+        (rejected, "Left out, because they changed nothing"),
+    ] {
+        if count > 0 {
+            evidence.notes.push(format!("{text}: {}.", count_of(count, "run")));
+        }
     }
     evidence.runs.extend(added);
     Ok(())
 }
 
-/// Subdirectories come first, because a copy in the history has its date in its name.
-fn find(directory: &Path, depth: usize, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
+/// Collects the report files below a directory. Subdirectories come first, because the directory name of a copy in the
+/// history includes its date.
+fn find_reports(directory: &Path, depth: usize, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
     let mut below = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         below.push(entry?.path());
     }
     below.sort();
     for path in below.iter().filter(|path| depth > 0 && path.is_dir()) {
-        find(path, depth - 1, files)?;
+        find_reports(path, depth - 1, files)?;
     }
     files.extend(Some(directory.join(REPORT_FILE)).filter(|file| file.is_file()));
     Ok(())
 }
 
-/// `None` for a copy of an earlier file, and for the output of `meridian report`.
-fn read(file: &Path, seen: &mut BTreeSet<u64>) -> anyhow::Result<Option<Run>> {
+/// `None` for a copy of an earlier file, for the output of `meridian report`, and for an interruption that its monitor
+/// did not count as an outage.
+fn read(
+    file: &Path,
+    cluster: &ClusterName,
+    seen: &mut BTreeSet<u64>,
+) -> anyhow::Result<Option<ReportFile>> {
     let content = std::fs::read(file)?;
     let mut hasher = DefaultHasher::new();
     content.hash(&mut hasher);
     let report: Value = serde_json::from_slice(&content)?;
-    if !seen.insert(hasher.finish()) || report["kind"] == KIND {
+    let is_planned_interruption = report["fault"] == "planned interruption";
+    if !seen.insert(hasher.finish()) || report["kind"] == KIND || is_planned_interruption {
         return Ok(None);
     }
     ensure!(report["schema"] == 1, "it is not the report of a drill or a monitor");
@@ -101,62 +157,101 @@ fn read(file: &Path, seen: &mut BTreeSet<u64>) -> anyhow::Result<Option<Run>> {
     let trials = report["trials"].as_array().context("it has no trials")?;
     let began_ms = began_ms(&report, file)?;
     let worst = |name: &str| -> Option<u64> {
+        if let Ok(figure) = Figure::deserialize(&report["figures"][name]) {
+            return figure.upper_bound();
+        }
         let values: Option<Vec<f64>> = trials.iter().map(|trial| trial[name].as_f64()).collect();
         values?.into_iter().reduce(f64::max).map(|ms| ms.ceil() as u64)
     };
     let nodes = report["environment"]["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
     let reasons = report["reasons"].as_array().map(Vec::as_slice).unwrap_or_default();
     let reasons: Vec<&str> = reasons.iter().filter_map(Value::as_str).collect();
-    let regions: BTreeSet<&str> = trials.iter().filter_map(|it| it["region"].as_str()).collect();
-    let tables: Option<Vec<TableResult>> = Option::deserialize(&report["tables"])?;
-    Ok(Some(Run {
+    let regions: BTreeSet<&str> =
+        trials.iter().filter_map(|trial| trial["region"].as_str()).collect();
+    let resolution_ms =
+        report["rpo_resolution_ms"].as_f64().filter(|_| report["figures"].is_null());
+    let resolution_ms = resolution_ms.map_or(0, |ms| ms.ceil() as u64);
+    let rows = report["tables"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let mut run = Run {
         id: format!("{ID_PREFIX}{}", file.display()),
         kind: if scenario == "monitor" { RunKind::Outage } else { RunKind::Drill },
         scenario: scenario.to_owned(),
         is_planned: matches!(scenario, "evacuate" | "evacuation"),
-        region: regions.first().filter(|_| regions.len() == 1).map(|it| (*it).to_owned()),
+        region: regions.first().filter(|_| regions.len() == 1).map(|region| (*region).to_owned()),
         began_ms,
         ended_ms: began_ms,
         verdict: verdict(&report, trials),
         reason: (!reasons.is_empty()).then(|| reasons.join(" ")),
         version: nodes.iter().find_map(|node| node["version"].as_str()).map(str::to_owned),
         rto_ms: worst("rto_ms"),
-        rpo_ms: worst("rpo_ms"),
-        tables: tables.unwrap_or_default(),
+        rpo_ms: worst("rpo_ms").map(|ms| ms.max(resolution_ms)),
+        tables: rows.iter().map(TableResult::deserialize).collect::<Result<_, _>>()?,
         ..Run::default()
-    }))
+    };
+    let effect = &report["effect"];
+    if effect.is_object() {
+        run.region = effect["region"].as_str().map(str::to_owned);
+        run.is_planned = effect["is_planned"] == true;
+    }
+    let origin = origin(&report, &run, cluster);
+    let tables_without_copy = rows
+        .iter()
+        .filter(|row| row["has_lost_copy"] == false)
+        .filter_map(|row| row["table"].as_str().map(str::to_owned))
+        .collect();
+    Ok(Some(ReportFile { run, origin, tables_without_copy }))
 }
 
-/// Releases before 0.3.0 recorded no date.
+fn origin(report: &Value, run: &Run, cluster: &ClusterName) -> Origin {
+    // Older releases wrote this name if a drill was rejected before its scenario was known.
+    let has_no_scenario = run.scenario == "drill" && report["trials"][0].is_null();
+    let changed_nothing = report["effect"]["changed_nothing"].as_bool().unwrap_or_else(|| {
+        has_no_scenario || legacy::convert_run(run.clone()).verdict == RunVerdict::Skipped
+    });
+    let is_skipped = run.verdict == RunVerdict::Skipped;
+    if report["cluster"]["is_temporary"] == true {
+        return Origin::Elsewhere;
+    }
+    if changed_nothing && !is_skipped {
+        return Origin::Nowhere;
+    }
+    match report["cluster"]["id"].as_str().zip(cluster.id.as_deref()) {
+        Some((named, own)) if named == own => Origin::ThisCluster,
+        Some(_) => Origin::Elsewhere,
+        None => Origin::Unnamed,
+    }
+}
+
+/// The start time of a run. Releases before 0.3.0 recorded no date, so it is then derived from the file.
 fn began_ms(report: &Value, file: &Path) -> anyhow::Result<u64> {
     let kept_as = || {
         let name = file.parent()?.file_name()?.to_str()?;
         let time = format!("{}:{}:{}", name.get(..13)?, name.get(13..15)?, name.get(15..18)?);
-        moment(&time).ok()
+        parse_time_ms(&time).ok()
     };
-    let recorded = report["environment"]["date"].as_str().and_then(|date| moment(date).ok());
+    let recorded = report["environment"]["date"].as_str().and_then(|date| parse_time_ms(date).ok());
     match recorded.or_else(kept_as) {
         Some(ms) => Ok(ms),
         None => Ok(unix_ms(file.metadata()?.modified()?)),
     }
 }
 
-/// Releases before 0.3.0 recorded no verdict either.
+/// The verdict of a run. Releases before 0.3.0 recorded none, so it is then derived from the trials.
 fn verdict(report: &Value, trials: &[Value]) -> RunVerdict {
     let is_sound = |trial: &Value| {
         trial["rto_ms"].is_number() && trial["lost"] == 0 && trial["regions_equal"] == true
     };
-    match report["verdict"].as_str() {
+    match report["recorded_verdict"].as_str().or(report["verdict"].as_str()) {
         Some(name) => RunVerdict::from(name.to_owned()),
         None if !trials.is_empty() && trials.iter().all(is_sound) => RunVerdict::Passed,
         None => RunVerdict::Failed,
     }
 }
 
-/// Different verdicts mean different runs, so that a file's failure is never taken for a recorded pass.
-fn is_same(stored: &Run, file: &Run) -> bool {
-    let (from_ms, until_ms) =
-        (stored.began_ms.saturating_sub(DATE_ERROR_MS), stored.ended_ms.max(stored.began_ms));
+/// Whether both describe the same run. The verdicts must match, so that a recorded pass never hides a file's failure.
+fn is_same_run(stored: &Run, file: &Run) -> bool {
+    let from_ms = stored.began_ms.saturating_sub(DATE_ERROR_MS);
+    let until_ms = stored.ended_ms.max(stored.began_ms);
     stored.kind == file.kind
         && (stored.scenario == file.scenario || stored.kind == RunKind::Outage)
         && stored.verdict == file.verdict

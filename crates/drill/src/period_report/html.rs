@@ -3,28 +3,37 @@
 //! # Invariants
 //!
 //! - Text from the cluster or from a file reaches the page only through `escape`.
+//! - Only a table that is protected now is shown in green.
 //! - The page has no script, and its content security policy lets it load nothing.
 //! - Nothing is folded, because folded rows are not printed. Long lists continue in an appendix.
 //!
-//! Tested by `period_report/tests.rs`, and in Chromium by `tests/console/test_period_report.py`.
+//! Tested by `period_report/tests`, and in Chromium by `tests/console/test_period_report.py`.
 
 use std::fmt::Write as _;
 
-use meridian_admin::types::{Objective, Run, TableObjective};
+use meridian_admin::types::{
+    Figure, Objective, Run, TableAssessment, TableCondition, TableObjective,
+};
 
+use super::cells::{
+    ABSENT, limits, milliseconds, missed_only_run_limits, run_rpo, time, worst_rpo, worst_rto,
+};
 use super::files::ID_PREFIX;
-use super::summary::{Outage, Summary, TableSummary, TableVerdict, TestSummary, Verdict, is_down};
+use super::observations::{is_down, value_of};
+use super::outages::{Outage, OutageTable};
+use super::summary::{Summary, TestSummary, Verdict};
+use super::tables::{TableSummary, TableVerdict};
 use super::{date_time, trend};
 use crate::report::chart::{STYLE as CHART_STYLE, escape};
-use crate::report::{count_of, duration};
+use crate::report::count_of;
+use crate::report::markup::{NEXT_STEP, list, open_card_table, prose};
 
 const REPORT_STYLE: &str = include_str!("../report/report.css");
 const STYLE: &str = include_str!("page.css");
-/// The rows of a list that precede the next section.
+/// The number of rows of a list that are shown in its section. Further rows go to an appendix.
 const LEADING_ROWS_MAX: usize = 40;
 /// The runs that one cell names.
 const LINKS_MAX: usize = 6;
-const ABSENT: &str = "–";
 
 /// A heading, and the width of its column in percent.
 type Column = (&'static str, u8);
@@ -36,19 +45,36 @@ const TABLE_COLUMNS: &[Column] = &[
     ("Worst RTO", 10),
     ("Worst RPO", 10),
     ("RTO trend", 9),
-    ("Runs", 21),
+    ("Events", 21),
 ];
+const CONDITION_COLUMNS: &[Column] =
+    &[("Table", 20), ("Condition", 14), ("Copies", 22), ("Risk and next step", 44)];
 const RUN_COLUMNS: &[Column] = &[
     ("No.", 6),
     ("Began (UTC)", 13),
     ("Run", 22),
     ("Verdict", 14),
     ("RTO", 9),
-    ("RPO", 9),
+    ("RPO, at most", 9),
     ("Details", 27),
 ];
-const OUTAGE_COLUMNS: &[Column] =
-    &[("Region", 22), ("Marked Lost (UTC)", 26), ("Failed back (UTC)", 26), ("Observed by", 26)];
+const RECORD_COLUMNS: &[Column] = &[
+    ("No.", 6),
+    ("Region", 16),
+    ("Began (UTC)", 13),
+    ("Marked Lost", 13),
+    ("Failed back", 13),
+    ("Verdict", 14),
+    ("Cause", 25),
+];
+const EFFECT_COLUMNS: &[Column] = &[
+    ("Record", 9),
+    ("Table", 23),
+    ("RTO", 18),
+    ("Stranded writes", 18),
+    ("RPO", 18),
+    ("Objective", 14),
+];
 const TEST_COLUMNS: &[Column] = &[
     ("Table", 24),
     ("Tests", 14),
@@ -58,22 +84,31 @@ const TEST_COLUMNS: &[Column] = &[
 ];
 const OBJECTIVE_COLUMNS: &[Column] = &[("Name", 24), ("Limits", 16), ("Selects", 60)];
 
-const DEFINITIONS: [(&str, &str); 9] = [
+const DEFINITIONS: [(&str, &str); 12] = [
     ("RTO", "How long a table accepted no writes, as a client measured it."),
     ("RPO", "The time spanned by the acknowledged writes that the surviving regions lacked."),
+    ("figures of a run", "They are upper bounds, because a run observes its tables at intervals."),
+    (
+        "stranded writes",
+        "The acknowledged writes that only the absent region had. They are counted when it returns.",
+    ),
     (
         "met",
-        "At least one run measured the table within its objective, and none missed it. A run that did not affect the table counts.",
+        "The table lost a region in a drill or an outage, and stayed within its objective. No event missed the objective or left it undecided, and no evidence is missing.",
     ),
     (
         "missed",
-        "In at least one run, the table missed its present objective or the limits of that run.",
+        "In at least one event, the table missed its present objective or the limits of a run.",
     ),
     (
         "not measured",
-        "The table has an objective, but no run with a fault measured everything that it limits. An evacuation has no fault.",
+        "The table has an objective, but the evidence does not decide it. An evacuation, a fault of a link or a node, and the loss of a region without a copy of the table cannot meet an objective.",
     ),
-    ("unavailable", "The table stayed down during a run, but missed no objective."),
+    ("unavailable", "The table stayed down during an event, but missed no objective."),
+    (
+        "had no traffic",
+        "The routers reported that no table with a copy in the region had requests during the outage. It neither meets nor misses an objective.",
+    ),
     ("skipped", "The drill did not begin, and changed nothing."),
     (
         "undone",
@@ -81,7 +116,7 @@ const DEFINITIONS: [(&str, &str); 9] = [
     ),
     (
         "incomplete",
-        "Nothing failed or was missed, but no run passed, a table was not measured, or evidence is missing.",
+        "Nothing failed or was missed, but no run or outage passed, a table was not measured, or evidence is missing.",
     ),
 ];
 
@@ -95,27 +130,38 @@ pub(super) fn page(summary: &Summary) -> String {
     let (tables, more_tables) = split(TABLE_COLUMNS, &summary.tables, table_row, "more-tables");
     let (tests, more_tests) = split(TEST_COLUMNS, &summary.restore_tests, test_row, "more-tests");
     let runs = (1..).zip(&summary.runs).map(|(number, run)| run_row(number, run)).collect();
-    let outages = table(OUTAGE_COLUMNS, summary.outages.iter().map(outage_row).collect());
+    let mut assessments =
+        Vec::from_iter(summary.tables.iter().filter_map(|it| it.assessment.as_ref()));
+    assessments.sort_by_key(|assessment| assessment.condition == TableCondition::Protected);
+    let (conditions, more_conditions) =
+        split(CONDITION_COLUMNS, &assessments, |it| condition_row(it), "more-conditions");
+    let (effects, more_effects) =
+        split(EFFECT_COLUMNS, &effect_rows(summary), String::clone, "more-effects");
+    let records = |list: &[Outage]| table(RECORD_COLUMNS, list.iter().map(record_row).collect());
     let objectives = summary.objectives.iter().map(objective_row).collect();
 
-    section("tables", "Verdict per table", or_else(tables, "The cluster has no tables."));
+    section("tables", "Verdict per table", html_or_note(tables, "The cluster has no tables."));
+    section("conditions", "Present condition of the tables", conditions);
     section("notes", "Notes", list(&summary.notes));
-    section("trend", "Trend", trend::charts(&summary.runs));
-    let runs = or_else(table(RUN_COLUMNS, runs), "No run is recorded for this period.");
+    section("trend", "Trend", trend::charts(summary));
+    let runs = html_or_note(table(RUN_COLUMNS, runs), "No run is recorded for this period.");
     section("runs", "Drills and observed outages", runs);
-    let scope = "Without a monitor, the cluster knows only whether a region is Lost now, and the outage before its \
-                 last failback, unless it was evacuated since.";
-    let outages = or_else(outages, "None in this period.") + &note(scope);
+    let outages = html_or_note(records(&summary.outages), "None is recorded for this period.");
     section("outages", "Outages that the cluster recorded", outages);
-    section("tests", "Restore tests", or_else(tests, "None is recorded for this period."));
-    let advice = "None is stored. Set one with meridian admin objective set.";
+    section("planned-moves", "Planned moves", records(&summary.planned_moves));
+    section("drill-outages", "Outages that drills caused", records(&summary.drill_outages));
+    section("effects", "Effect on the tables that had traffic", effects);
+    section("tests", "Restore tests", html_or_note(tests, "None is recorded for this period."));
+    let advice = "None is stored. Set one with `meridian protect TABLE --rto 10s --rpo 2s`.";
     section(
         "objectives",
         "Present objectives",
-        or_else(table(OBJECTIVE_COLUMNS, objectives), advice),
+        html_or_note(table(OBJECTIVE_COLUMNS, objectives), advice),
     );
-    section("definitions", "Definitions", terms(&DEFINITIONS));
+    section("definitions", "Definitions", definition_list(&DEFINITIONS));
     section("more-tables", "Verdict per table, continued", more_tables);
+    section("more-conditions", "Present condition of the tables, continued", more_conditions);
+    section("more-effects", "Effect on the tables, continued", more_effects);
     section("more-tests", "Restore tests, continued", more_tests);
     html + "</body>\n</html>\n"
 }
@@ -129,23 +175,19 @@ fn head(summary: &Summary) -> String {
         if versions.is_empty() { "unknown" } else { versions.as_str() },
         cluster.feature_level.unwrap_or(1)
     );
-    let period = format!(
-        "from {} until {} UTC",
-        summary.period.from_ms.map_or_else(|| "the oldest record".to_owned(), date_time),
-        date_time(summary.period.until_ms.unwrap_or(summary.created_ms))
-    );
+    let period = summary.describe_period();
     let name = format!("{id} ({})", cluster.regions.join(", "));
     let created =
         format!("{} UTC by meridian {}", date_time(summary.created_ms), summary.created_by);
-    let facts = terms(&[
+    let facts = definition_list(&[
         ("Cluster", name.as_str()),
         ("Version", version.as_str()),
         ("Period", period.as_str()),
         ("Created", created.as_str()),
     ]);
     let tone = match summary.verdict {
-        Verdict::Passed => "good",
-        Verdict::Incomplete => "doubtful",
+        Verdict::Passed if summary.is_green() => "good",
+        Verdict::Passed | Verdict::Incomplete => "doubtful",
         Verdict::Failed | Verdict::ObjectiveMissed => "bad",
     };
     format!(
@@ -153,7 +195,7 @@ fn head(summary: &Summary) -> String {
          <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
          <title>Meridian recovery report of cluster {id}: {label}</title>\n\
-         <style>\n{REPORT_STYLE}{CHART_STYLE}{STYLE}</style>\n</head>\n<body>\n\
+         <style>\n{CHART_STYLE}{REPORT_STYLE}{STYLE}</style>\n</head>\n<body>\n\
          <h1>Meridian recovery report</h1>\n\
          <header class=\"{tone}\"><strong>{label}</strong><p>{statement}</p>{gaps}</header>\n{facts}\n",
         id = escape(id),
@@ -164,29 +206,63 @@ fn head(summary: &Summary) -> String {
 }
 
 fn table_row(table: &TableSummary) -> String {
+    let condition = table.assessment.as_ref().map(|assessment| &assessment.condition);
+    let is_protected = condition == Some(&TableCondition::Protected);
     let tone = match table.verdict {
         TableVerdict::Missed | TableVerdict::Unavailable => "bad",
-        TableVerdict::NotMeasured => "doubtful",
-        TableVerdict::Met => "good",
+        TableVerdict::Met if is_protected => "good",
+        TableVerdict::Met | TableVerdict::NotMeasured => "doubtful",
         TableVerdict::NoObjective => "note",
     };
-    let mut runs = match table.measured {
+    let mut verdict = verdict_badge(tone, table.verdict.label());
+    verdict += &small(missed_only_run_limits(table).then_some("the limits of a run"));
+    if !is_protected {
+        let condition = condition.map_or("not assessed", TableCondition::as_str);
+        verdict += &small(Some(&format!("now {}", condition.replace('_', " "))));
+    }
+    let history = &table.history;
+    let mut events = match history.measured {
         0 => "none".to_owned(),
-        measured => format!("{measured}, affected in {}", table.affected),
+        measured => format!(
+            "{measured}, affected in {}, lost a region in {}",
+            history.affected, history.region_losses
+        ),
     };
-    runs += &links("missed in", &table.missed_in);
-    runs += &links("down in", &table.down_in);
-    runs += &small(table.note.as_deref().filter(|_| table.verdict != TableVerdict::Met));
-    let rto =
-        if table.down_in.is_empty() { time(table.worst_rto_ms) } else { "stayed down".into() };
+    events += &links("missed in", "run", &history.missed_in);
+    events += &links("missed in", "record", &history.missed_in_records);
+    events += &links("down in", "run", &history.down_in);
+    events += &links("down in", "record", &history.down_in_records);
+    events += &small(history.note.as_deref().filter(|_| table.verdict != TableVerdict::Met));
     row(&[
         escape(&table.table),
-        verdict(tone, table.verdict.label()),
-        limits(table.objective),
-        rto,
-        time(table.worst_rpo_ms),
-        trend::sparkline(&table.recent_rto_ms),
-        runs,
+        verdict,
+        limits(table.objective, "<br>"),
+        worst_rto(table),
+        worst_rpo(table),
+        trend::sparkline(&history.recent_rto_ms),
+        events,
+    ])
+}
+
+fn condition_row(assessment: &TableAssessment) -> String {
+    let tone = match assessment.condition {
+        TableCondition::Protected => "good",
+        TableCondition::Down => "bad",
+        _ => "doubtful",
+    };
+    let copies = assessment.copies.iter();
+    let copies = copies.map(|copy| escape(&format!("{} ({})", copy.region, copy.condition)));
+    let served = format!("served in {}", assessment.served_in.join(", "));
+    let protections = format!("Protected by: {}", assessment.protections.join("; "));
+    let next_step = assessment.next_step.as_ref().map(|step| format!("{NEXT_STEP}{step}"));
+    row(&[
+        escape(&assessment.table),
+        verdict_badge(tone, &assessment.condition.as_str().replace('_', " ")),
+        Vec::from_iter(copies).join("<br>")
+            + &small((!assessment.served_in.is_empty()).then_some(served.as_str())),
+        escape(assessment.risk.as_deref().unwrap_or(ABSENT))
+            + &small((!assessment.protections.is_empty()).then_some(protections.as_str()))
+            + &small(next_step.as_deref()),
     ])
 }
 
@@ -199,8 +275,8 @@ fn run_row(number: usize, run: &Run) -> String {
         run.version.as_ref().map(|version| format!("release {version}")),
     ];
     let facts = Vec::from_iter(facts.into_iter().flatten()).join(", ");
-    let missed = run.tables.iter().filter(|it| it.is_met == Some(false)).count();
-    let down = run.tables.iter().filter(|it| is_down(it)).count();
+    let missed = run.tables.iter().filter(|table| table.is_met == Some(false)).count();
+    let down = run.tables.iter().filter(|table| is_down(table)).count();
     let tables = (run.tables.len() as u64).saturating_add(run.tables_omitted);
     let mut counts = vec![count_of(tables, "table")];
     for (count, what) in
@@ -210,7 +286,7 @@ fn run_row(number: usize, run: &Run) -> String {
     }
     let counts = counts.join(", ");
     let details = [
-        escape(run.reason.as_deref().unwrap_or_default()),
+        prose(run.reason.as_deref().unwrap_or_default()),
         small((tables > 0).then_some(counts.as_str())),
         small(run.id.strip_prefix(ID_PREFIX).map(|file| format!("from {file}")).as_deref()),
     ];
@@ -218,37 +294,81 @@ fn run_row(number: usize, run: &Run) -> String {
         format!("<span id=\"run-{number}\">{number}</span>"),
         date_time(run.began_ms).replace(' ', "<br>"),
         escape(&run.scenario) + &small(Some(facts.as_str())),
-        verdict(trend::style(&run.verdict).0, &run.verdict.as_str().replace('_', " ")),
+        verdict_badge(trend::style(&run.verdict).0, &run.verdict.as_str().replace('_', " ")),
         time(run.rto_ms),
-        time(run.rpo_ms),
+        run_rpo(run),
         details.concat(),
     ])
 }
 
-fn outage_row(outage: &Outage) -> String {
-    let recorded = &outage.recorded;
+fn record_row(outage: &Outage) -> String {
+    let moment = |ms: u64| date_time(ms).replace(' ', "<br>");
+    let number = outage.number;
+    let mut verdict = match outage.verdict {
+        Some(verdict) => verdict_badge(trend::outage_style(verdict).0, verdict.label()),
+        None => ABSENT.to_owned(),
+    };
+    verdict += &links("see", "run", outage.run.as_slice());
+    let drill = outage.drill.as_ref().map(|id| format!("caused by {id}"));
     row(&[
-        escape(&recorded.region),
-        recorded.lost_ms.map_or_else(|| "not marked; routers left it".to_owned(), date_time),
-        recorded.returned_ms.map_or_else(|| verdict("bad", "has not returned"), date_time),
-        outage
-            .run
-            .map_or_else(|| verdict("doubtful", "not measured"), |it| format!("run {}", link(it))),
+        format!("<span id=\"record-{number}\">{number}</span>"),
+        escape(&outage.region) + &small(Some(&outage.kind.as_str().replace('_', " "))),
+        moment(outage.began_ms),
+        outage.lost_ms.map_or_else(|| "no".to_owned(), moment),
+        outage.returned_ms.map_or_else(|| verdict_badge("bad", "has not returned"), moment),
+        verdict,
+        prose(&outage.cause)
+            + &small(drill.as_deref())
+            + &small(outage.incomplete_reason.as_deref()),
+    ])
+}
+
+/// A row for each table of each record. The real outages come first.
+fn effect_rows(summary: &Summary) -> Vec<String> {
+    let mut rows = Vec::new();
+    for outage in summary.outages.iter().chain(&summary.planned_moves).chain(&summary.drill_outages)
+    {
+        rows.extend(outage.tables.iter().map(|table| effect_row(outage.number, table)));
+    }
+    rows
+}
+
+fn effect_row(record: usize, table: &OutageTable) -> String {
+    let failed = table.failed_requests.lower_bound();
+    let failed = (failed > 0).then(|| {
+        format!("failed requests: {}", table.failed_requests.describe(|count| count.to_string()))
+    });
+    let failback = &table.failback_interruption_ms;
+    let failback = (value_of(failback) > Some(0))
+        .then(|| format!("in the failback: {}", failback.describe(milliseconds)));
+    row(&[
+        link("record", record),
+        escape(&table.table) + &small(table.lost_copy.then_some("lost a copy")),
+        figure(&table.rto_ms, milliseconds)
+            + &small(failed.as_deref())
+            + &small(failback.as_deref()),
+        figure(&table.stranded, |count| count.to_string()),
+        figure(&table.rpo_ms, milliseconds),
+        match table.is_met {
+            Some(true) => "met".to_owned(),
+            Some(false) => verdict_badge("bad", "missed"),
+            None => ABSENT.to_owned(),
+        },
     ])
 }
 
 fn test_row(tests: &TestSummary) -> String {
     let mut counts = Vec::new();
     for (count, tone, what) in [(tests.failed, "bad", "failed"), (tests.passed, "good", "passed")] {
-        counts.extend((count > 0).then(|| verdict(tone, &format!("{count} {what}"))));
+        counts.extend((count > 0).then(|| verdict_badge(tone, &format!("{count} {what}"))));
     }
-    let at = |ms: Option<u64>| ms.map_or_else(|| ABSENT.to_owned(), date_time);
+    let format_time = |ms: Option<u64>| ms.map_or_else(|| ABSENT.to_owned(), date_time);
     row(&[
         escape(&tests.table) + &small(Some(tests.region.as_str())),
         counts.join("<br>"),
-        at(tests.last_passed_ms),
+        format_time(tests.last_passed_ms),
         time(tests.longest_restore_ms),
-        at(tests.last_failed_ms) + &small(tests.last_error.as_deref()),
+        format_time(tests.last_failed_ms) + &small(tests.last_error.as_deref()),
     ])
 }
 
@@ -261,63 +381,61 @@ fn objective_row(objective: &Objective) -> String {
     ];
     let parts = parts.iter().filter(|(_, text)| !text.is_empty());
     let parts = parts.map(|(what, text)| format!("{what}: {}", escape(text)));
-    let (rto_ms_max, rpo_ms_max) = (objective.rto_ms_max, objective.rpo_ms_max);
+
     row(&[
         escape(&objective.name),
-        limits(TableObjective { rto_ms_max, rpo_ms_max }),
+        limits(
+            TableObjective { rto_ms_max: objective.rto_ms_max, rpo_ms_max: objective.rpo_ms_max },
+            "<br>",
+        ),
         Vec::from_iter(parts).join("<br>"),
     ])
 }
 
-fn limits(objective: TableObjective) -> String {
-    let limits = [("RTO", objective.rto_ms_max), ("RPO", objective.rpo_ms_max)];
-    let stated = limits.into_iter().filter(|(_, ms)| ms.is_some());
-    let lines = Vec::from_iter(stated.map(|(name, ms)| format!("{name} {}", time(ms))));
-    if lines.is_empty() { ABSENT.to_owned() } else { lines.join("<br>") }
+/// A figure, with the reason why it has no value below it.
+fn figure(figure: &Figure, format: fn(u64) -> String) -> String {
+    match figure {
+        Figure::Unbounded { reason } => "unbounded".to_owned() + &small(Some(reason.as_str())),
+        Figure::Unknown { reason } => "unknown".to_owned() + &small(Some(reason.as_str())),
+        known => known.describe(format),
+    }
 }
 
-fn time(ms: Option<u64>) -> String {
-    ms.map_or_else(|| ABSENT.to_owned(), |ms| duration(ms as f64))
-}
-
-fn verdict(tone: &str, text: &str) -> String {
+fn verdict_badge(tone: &str, text: &str) -> String {
     format!("<b class=\"{tone}\">{}</b>", escape(text))
 }
 
 fn small(text: Option<&str>) -> String {
-    text.map(|text| format!("<small>{}</small>", escape(text))).unwrap_or_default()
+    text.map(|text| format!("<small>{}</small>", prose(text))).unwrap_or_default()
 }
 
 fn note(text: &str) -> String {
-    format!("<p class=\"note\">{}</p>", escape(text))
+    format!("<p class=\"note\">{}</p>", prose(text))
 }
 
-fn or_else(html: String, text: &str) -> String {
+fn html_or_note(html: String, text: &str) -> String {
     if html.is_empty() { note(text) } else { html }
 }
 
-fn link(number: usize) -> String {
-    format!("<a href=\"#run-{number}\">{number}</a>")
+/// `kind` is `run` or `record`.
+fn link(kind: &str, number: usize) -> String {
+    format!("<a href=\"#{kind}-{number}\">{number}</a>")
 }
 
-fn links(label: &str, numbers: &[usize]) -> String {
+fn links(label: &str, kind: &str, numbers: &[usize]) -> String {
     if numbers.is_empty() {
         return String::new();
     }
-    let shown = Vec::from_iter(numbers.iter().copied().take(LINKS_MAX).map(link)).join(", ");
+    let shown = numbers.iter().take(LINKS_MAX).map(|number| link(kind, *number));
+    let shown = Vec::from_iter(shown).join(", ");
     let more = match numbers.len().saturating_sub(LINKS_MAX) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    format!("<small>{label} no. {shown}{more}</small>")
+    format!("<small>{label} {kind} {shown}{more}</small>")
 }
 
-fn list(items: &[String]) -> String {
-    let items = Vec::from_iter(items.iter().map(|item| format!("<li>{}</li>", escape(item))));
-    if items.is_empty() { String::new() } else { format!("<ul>{}</ul>", items.concat()) }
-}
-
-fn terms(terms: &[(&str, &str)]) -> String {
+fn definition_list(terms: &[(&str, &str)]) -> String {
     let terms =
         terms.iter().map(|(name, text)| format!("<dt>{name}</dt><dd>{}</dd>", escape(text)));
     format!("<dl>{}</dl>", Vec::from_iter(terms).concat())
@@ -328,19 +446,20 @@ fn row(cells: &[String]) -> String {
     format!("<tr><td>{}</td></tr>\n", cells.join("</td><td>"))
 }
 
-/// Nothing without rows.
+/// Returns an empty string if there are no rows.
 fn table(columns: &[Column], rows: String) -> String {
     if rows.is_empty() {
         return rows;
     }
-    let mut html = String::from("<div class=\"wide\"><table><thead><tr>");
+    let start = open_card_table(columns.iter().map(|column| column.0));
+    let mut html = format!("<div class=\"wide\">{start}<thead><tr>");
     for (heading, width) in columns {
         let _ = write!(html, "<th scope=\"col\" style=\"width:{width}%\">{heading}</th>");
     }
     format!("{html}</tr></thead>\n<tbody>\n{rows}</tbody></table></div>")
 }
 
-/// The table of the first items, and that of the others for the section `appendix`.
+/// Returns a table of the first items, and a table of the remaining items for the section `appendix`.
 fn split<T>(
     columns: &[Column],
     items: &[T],
@@ -352,7 +471,7 @@ fn split<T>(
     if !others.is_empty() {
         let _ = write!(
             leading,
-            "<p class=\"note\">The worst are listed first. <a href=\"#{appendix}\">{} more</a> follow at the end.</p>",
+            "<p class=\"note\">The most important are listed first. <a href=\"#{appendix}\">{} more</a> follow at the end.</p>",
             others.len()
         );
     }

@@ -1,40 +1,51 @@
 //! `meridian report`: one page about the drills, outages, restore tests and objectives of a period.
 //!
-//! `cluster` and `files` collect the evidence, `summary` judges it, and `html` and `trend` show the result.
+//! `cluster` and `files` collect the `evidence`. `events` groups it, and `observations` turns each event into figures.
+//! `tables`, `outages` and `summary` judge them, and `html`, `trend` and `text` show the result.
 //!
 //! # Invariants
 //!
 //! - It changes nothing in the cluster, and replaces no file that another command wrote.
 //! - What could not be read, or was dropped from a bounded history, is named in the report.
 //!
-//! Tested by `period_report/tests.rs` without a cluster, and by `tests/console/test_period_report.py`.
+//! Tested by `period_report/tests` without a cluster, and by `tests/console/test_period_report.py`.
 
+mod cells;
 mod cluster;
+mod events;
+mod evidence;
 mod files;
 mod html;
+mod legacy;
+mod observations;
+mod outages;
 mod summary;
+mod tables;
 #[cfg(test)]
 mod tests;
+mod text;
 mod trend;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use meridian_client::cluster_file::Cluster;
 use meridian_client::operator_key;
+use meridian_client::readable::Tone;
 use meridian_control::time::iso_label;
 use serde_json::{Value, json};
 
-use crate::cli::args::{Output, Shell};
-use crate::cli::durations::span;
-use crate::cli::times::moment;
+use crate::cli::args::{GlobalOptions, Output};
+use crate::cli::progress::print_message;
+use crate::cli::times::{parse_end_time_ms, parse_time_ms};
 use crate::report::history::REPORT_FILE;
-use summary::{Period, Summary};
+use evidence::Period;
+use summary::Summary;
 
-/// The field `kind` of `report.json`, which tells it from the report of a drill or an outage.
+/// The field `kind` of `report.json`, which distinguishes the file from the report of a drill or an outage.
 const KIND: &str = "period_report";
 const PAGE_FILE: &str = "report.html";
 
@@ -68,22 +79,22 @@ pub struct ReportArgs {
 }
 
 fn period_start(text: &str) -> Result<u64, String> {
-    parse_time(text, "00:00:00")
+    parse_time_ms(period_bound(text)?)
 }
 
 fn period_end(text: &str) -> Result<u64, String> {
-    parse_time(text, "23:59:59.999")
+    parse_end_time_ms(period_bound(text)?)
 }
 
-fn parse_time(text: &str, time_of_day: &str) -> Result<u64, String> {
-    let ago = |age: Duration| SystemTime::now().checked_sub(age).map_or(0, unix_ms);
-    // A year or a date without dashes would pass for seconds since 1970.
-    let exact = moment(text).ok().filter(|_| text.len() > "20270101".len());
-    let written = exact.map_or_else(|| moment(&format!("{text}T{time_of_day}Z")), Ok);
-    written.or_else(|_| span(text).map(ago)).map_err(|_| {
-        "write a date such as 2027-01-01, a time such as 2027-01-01T07:30:00Z (Z is UTC), or an age such as 90d"
-            .to_owned()
-    })
+/// Here `0` is an age, and a year or a date without dashes must not be taken for seconds since 1970.
+fn period_bound(text: &str) -> Result<&str, String> {
+    match text {
+        "0" => Ok("now"),
+        _ if text.len() <= "20270101".len() && text.parse::<u64>().is_ok() => {
+            Err("write a date such as 2027-01-01, or an age such as 90d".to_owned())
+        }
+        _ => Ok(text),
+    }
 }
 
 fn unix_ms(time: SystemTime) -> u64 {
@@ -96,9 +107,9 @@ fn date_time(ms: u64) -> String {
     iso_label(ms).split('.').next().unwrap_or_default().replace('T', " ")
 }
 
-/// Writes the report. Without `--check`, the exit status says only whether that succeeded.
-pub async fn run(args: ReportArgs, shell: Shell) -> anyhow::Result<ExitCode> {
-    let file = shell.cluster.context("report needs --cluster FILE or MERIDIAN_CLUSTER")?;
+/// Writes the report. Without `--check`, the exit status indicates only whether the report was written.
+pub async fn run(args: ReportArgs, globals: GlobalOptions) -> anyhow::Result<ExitCode> {
+    let file = globals.cluster.context("report needs --cluster FILE or MERIDIAN_CLUSTER")?;
     let period = Period { from_ms: args.from, until_ms: args.until };
     let now_ms = unix_ms(SystemTime::now());
     ensure!(
@@ -107,24 +118,23 @@ pub async fn run(args: ReportArgs, shell: Shell) -> anyhow::Result<ExitCode> {
     );
     check_directory(&args.report)?;
     operator_key::install(args.access_key_file.as_deref())?;
-    let known = Cluster::read_whole(&file, args.cluster_secret_file.as_deref())?;
+    let known = Cluster::read_validated(&file, args.cluster_secret_file.as_deref())?;
     let mut evidence = cluster::collect(&known, period).await?;
     files::include(&args.include, period, &mut evidence)?;
     let summary = Summary::new(evidence, period, now_ms);
     write(&summary, &args.report)
         .with_context(|| format!("cannot write the report to {}", args.report.display()))?;
 
-    for warning in summary.gaps.iter().chain(&summary.notes) {
-        meridian_client::stderr::line(format!("warning: {warning}"));
+    // The text lists the gaps itself.
+    let gaps = summary.gaps.iter().filter(|_| globals.output == Output::Json);
+    for warning in gaps.chain(&summary.notes) {
+        print_message(globals.output, Tone::Warning, "warning: ", warning);
     }
-    let (verdict, statement) = (summary.verdict, summary.statement());
-    let page = args.report.join(PAGE_FILE).display().to_string();
-    match shell.output {
-        Output::Json => {
-            println!("{}", json!({"verdict": verdict, "statement": statement, "page": page}));
-        }
-        Output::Text => println!("{}: {statement}\nReport: {page}", verdict.label()),
-    }
+    let verdict = summary.verdict;
+    let html_file = args.report.join(PAGE_FILE);
+    let page = html_file.display().to_string();
+    let json = json!({"verdict": verdict, "is_green": summary.is_green(), "statement": summary.statement(), "page": page});
+    text::page(&summary, &file, &html_file).print(globals.output, &json);
     Ok(ExitCode::from(if args.check { verdict.exit_status() } else { 0 }))
 }
 
@@ -141,7 +151,7 @@ fn check_directory(directory: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The JSON comes first, because it marks the directory as this command's.
+/// Writes the report. The JSON file comes first, because it marks the directory as the output of this command.
 fn write(summary: &Summary, directory: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(directory)?;
     let json = serde_json::to_string_pretty(summary)? + "\n";

@@ -2,70 +2,28 @@
 //!
 //! # Invariants
 //!
-//! - One miss decides a table's verdict, whatever later runs show.
-//! - A table has met its objective only if a run measured everything that the objective limits. A planned move can
-//!   miss an objective, but says nothing about the loss of a region, and so cannot meet one.
 //! - A period without a measurement has not passed.
+//! - Evidence that is known to be missing never lets a period or a table pass.
 //!
-//! Tested by `period_report/tests.rs`.
+//! Tested by `period_report/tests`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_admin::types::{
-    Objective, Objectives, RegionOutage, RestoreTest, Run, RunKind, RunVerdict, TableObjective,
-    TableOutcome, TableResult,
+    Objective, OutageKind, RestoreTest, Run, RunKind, RunVerdict, TableCondition,
 };
 use serde::Serialize;
 
+use super::events::{self, Event, EventKind};
+use super::evidence::{ClusterName, Evidence, Period};
+use super::observations::{self, Observations};
+use super::outages::{self, Outage, OutageVerdict};
+use super::tables::{self, TableSummary, TableVerdict};
 use super::{KIND, date_time};
 use crate::report::count_of;
 
 /// Version of `report.json`; adding a field does not change it.
 const SCHEMA: u32 = 1;
-/// The values in the trend of one table.
-const RECENT_MAX: usize = 12;
-/// How long after a monitor saw the traffic recover an operator may have marked the region Lost.
-const MARKING_DELAY_MS: u64 = 15 * 60_000;
-
-/// Both ends are included. `None` is unlimited.
-#[derive(Debug, Clone, Copy, Default, Serialize)]
-pub(super) struct Period {
-    pub from_ms: Option<u64>,
-    pub until_ms: Option<u64>,
-}
-
-impl Period {
-    pub fn overlaps(self, began_ms: u64, ended_ms: u64) -> bool {
-        self.from_ms.is_none_or(|from_ms| from_ms <= ended_ms)
-            && self.until_ms.is_none_or(|until_ms| began_ms <= until_ms)
-    }
-}
-
-#[derive(Debug, Default, Serialize)]
-pub(super) struct ClusterName {
-    pub id: Option<String>,
-    pub regions: Vec<String>,
-    /// The releases of its nodes.
-    pub versions: BTreeSet<String>,
-    pub feature_level: Option<u32>,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Evidence {
-    pub cluster: ClusterName,
-    /// The tables that exist now.
-    pub tables: BTreeSet<String>,
-    pub objectives: Objectives,
-    pub runs: Vec<Run>,
-    pub runs_dropped_until_ms: Option<u64>,
-    pub restore_tests: Vec<RestoreTest>,
-    pub tests_dropped_until_ms: Option<u64>,
-    pub outages: Vec<RegionOutage>,
-    /// Missing evidence, which keeps the period from passing.
-    pub gaps: Vec<String>,
-    /// What the reader should know; a note does not change the verdict.
-    pub notes: Vec<String>,
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -86,7 +44,7 @@ impl Verdict {
         }
     }
 
-    /// Those of a drill, and 4.
+    /// The exit statuses are those of a drill, and 4 for an incomplete period.
     pub fn exit_status(self) -> u8 {
         match self {
             Verdict::Failed => 1,
@@ -97,51 +55,6 @@ impl Verdict {
     }
 }
 
-/// In the order in which the tables are listed.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum TableVerdict {
-    Missed,
-    /// It was down in a run, and has no objective that this misses.
-    Unavailable,
-    NotMeasured,
-    Met,
-    #[default]
-    NoObjective,
-}
-
-impl TableVerdict {
-    pub fn label(self) -> &'static str {
-        match self {
-            TableVerdict::Missed => "missed",
-            TableVerdict::Unavailable => "unavailable",
-            TableVerdict::NotMeasured => "not measured",
-            TableVerdict::Met => "met",
-            TableVerdict::NoObjective => "no objective",
-        }
-    }
-}
-
-#[derive(Debug, Default, Serialize)]
-pub(super) struct TableSummary {
-    pub table: String,
-    pub verdict: TableVerdict,
-    /// The stored objective, or else the limits of the last run that had any.
-    pub objective: TableObjective,
-    /// The runs that measured it, and those of them that interrupted it.
-    pub measured: u64,
-    pub affected: u64,
-    pub worst_rto_ms: Option<u64>,
-    pub worst_rpo_ms: Option<u64>,
-    /// The RTO in the last runs that interrupted it, the oldest first.
-    pub recent_rto_ms: Vec<u64>,
-    /// Positions in `runs`, counted from 1.
-    pub missed_in: Vec<usize>,
-    pub down_in: Vec<usize>,
-    /// The last reason why it was not measured or was unavailable.
-    pub note: Option<String>,
-}
-
 /// The restore tests of one table in one region.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct TestSummary {
@@ -149,19 +62,11 @@ pub(super) struct TestSummary {
     pub region: String,
     pub passed: u64,
     pub failed: u64,
-    /// Of the tests that passed.
+    /// This field and the next cover only the tests that passed.
     pub last_passed_ms: Option<u64>,
     pub longest_restore_ms: Option<u64>,
     pub last_failed_ms: Option<u64>,
     pub last_error: Option<String>,
-}
-
-#[derive(Debug, Serialize)]
-pub(super) struct Outage {
-    #[serde(flatten)]
-    pub recorded: RegionOutage,
-    /// The position in `runs` of the drill that caused it or the outage that a monitor observed, counted from 1.
-    pub run: Option<usize>,
 }
 
 #[derive(Debug, Serialize)]
@@ -178,86 +83,204 @@ pub(super) struct Summary {
     pub notes: Vec<String>,
     /// The worst verdict first.
     pub tables: Vec<TableSummary>,
-    /// The oldest first.
+    /// The oldest first, as in the next three lists.
     pub runs: Vec<Run>,
+    /// The real outages that the cluster knows.
     pub outages: Vec<Outage>,
-    /// Those with failures first.
+    /// Evacuations, including those of drills.
+    pub planned_moves: Vec<Outage>,
+    /// The outages that drills caused.
+    pub drill_outages: Vec<Outage>,
+    /// Tables with failed tests come first.
     pub restore_tests: Vec<TestSummary>,
     pub objectives: Vec<Objective>,
+    /// One for each real outage, including those that only monitors observed.
+    #[serde(skip)]
+    outage_verdicts: Vec<OutageVerdict>,
 }
 
 impl Summary {
     pub fn new(mut evidence: Evidence, period: Period, now_ms: u64) -> Summary {
-        evidence.runs.retain(|run| period.overlaps(run.began_ms, run.ended_ms));
-        evidence.runs.sort_by_key(|run| (run.began_ms, run.ended_ms));
-        // The growth drill injects no fault.
-        for run in evidence.runs.iter_mut().filter(|run| run.scenario == "growth") {
-            (run.rto_ms, run.rpo_ms) = (None, None);
-        }
-        evidence.restore_tests.retain(|test| period.overlaps(test.ended_ms, test.ended_ms));
-        evidence.restore_tests.sort_by_key(|test| test.ended_ms);
-        note_limits(&mut evidence, period);
+        evidence.restrict_to(period);
+        let records = events::records(&evidence, period, now_ms);
+        let events = events::group(&evidence, &records);
+        let observed: Vec<Observations<'_>> =
+            events.iter().map(|event| observations::of_event(event, &evidence)).collect();
+        let omissions = Omissions::of(&events);
+        let is_complete = |table: &str| evidence.gaps.is_empty() && !omissions.may_hide(table);
         let mut summary = Summary {
             kind: KIND,
             schema: SCHEMA,
             verdict: Verdict::Incomplete,
-            tables: tables(&evidence),
-            outages: outages(&evidence, period),
-            restore_tests: restore_tests(&evidence.restore_tests),
-            cluster: evidence.cluster,
+            cluster: evidence.cluster.clone(),
             period,
             created_ms: now_ms,
             created_by: env!("CARGO_PKG_VERSION"),
-            gaps: evidence.gaps,
-            notes: evidence.notes,
-            runs: evidence.runs,
-            objectives: evidence.objectives.objectives,
+            gaps: [evidence.gaps.as_slice(), omissions.gaps.as_slice()].concat(),
+            notes: evidence.notes.clone(),
+            tables: tables::judge(&evidence, &events, &observed, is_complete),
+            runs: evidence.runs.clone(),
+            outages: Vec::new(),
+            planned_moves: Vec::new(),
+            drill_outages: Vec::new(),
+            restore_tests: restore_tests(&evidence.restore_tests),
+            objectives: evidence.objectives.objectives.clone(),
+            outage_verdicts: Vec::new(),
         };
-        summary.verdict = summary.judge();
+        for (event, observations) in events.iter().zip(&observed) {
+            summary.add_records(event, observations, &evidence);
+        }
+        summary.verdict = summary.judge(&evidence.unattributed_runs);
         summary
     }
 
-    fn judge(&self) -> Verdict {
+    fn add_records(
+        &mut self,
+        event: &Event<'_>,
+        observations: &Observations<'_>,
+        evidence: &Evidence,
+    ) {
+        self.outage_verdicts.extend(outages::verdict(event, observations, evidence));
+        self.gaps.extend(outages::gap(event, observations, evidence));
+        for record in &event.records {
+            let list = if record.item.kind == OutageKind::Evacuation {
+                &mut self.planned_moves
+            } else if event.kind == EventKind::Drill {
+                &mut self.drill_outages
+            } else {
+                &mut self.outages
+            };
+            list.push(Outage::new(record, event, observations, evidence));
+        }
+    }
+
+    fn judge(&self, unattributed_runs: &BTreeSet<String>) -> Verdict {
         let has_run = |verdict: RunVerdict| self.runs.iter().any(|run| run.verdict == verdict);
-        let has_table = |verdict: TableVerdict| self.tables.iter().any(|it| it.verdict == verdict);
+        let has_table =
+            |verdict: TableVerdict| self.tables.iter().any(|table| table.verdict == verdict);
+        let is_pass =
+            |run: &Run| run.verdict == RunVerdict::Passed && !unattributed_runs.contains(&run.id);
+        let has_pass = self.runs.iter().any(is_pass)
+            || self
+                .outages
+                .iter()
+                .any(|outage| outage.id.is_some() && outage.verdict == Some(OutageVerdict::Passed));
         if has_run(RunVerdict::Failed)
             || has_run(RunVerdict::Undone)
-            || self.restore_tests.iter().any(|it| it.failed > 0)
+            || self.restore_tests.iter().any(|tests| tests.failed > 0)
         {
             Verdict::Failed
         } else if has_run(RunVerdict::ObjectiveMissed) || has_table(TableVerdict::Missed) {
             Verdict::ObjectiveMissed
-        } else if !has_run(RunVerdict::Passed)
-            || has_table(TableVerdict::NotMeasured)
-            || !self.gaps.is_empty()
-        {
+        } else if !has_pass || has_table(TableVerdict::NotMeasured) || !self.gaps.is_empty() {
             Verdict::Incomplete
         } else {
             Verdict::Passed
         }
     }
 
-    /// The counts of everything, in a few sentences.
-    pub fn statement(&self) -> String {
-        let runs = |kind: RunKind| {
-            let runs = self.runs.iter().filter(|run| run.kind == kind);
-            runs.map(|run| run.verdict.as_str()).collect::<Vec<&str>>()
-        };
-        let mut outages = runs(RunKind::Outage);
-        outages.extend(self.outages.iter().filter(|it| it.run.is_none()).map(|_| "not measured"));
+    /// Whether the period has passed, and no table stayed down in it.
+    pub fn is_green(&self) -> bool {
+        self.verdict == Verdict::Passed
+            && self.tables.iter().all(|table| table.verdict != TableVerdict::Unavailable)
+    }
+
+    pub fn describe_period(&self) -> String {
+        format!(
+            "from {} until {} UTC",
+            self.period.from_ms.map_or_else(|| "the oldest record".to_owned(), date_time),
+            date_time(self.period.until_ms.unwrap_or(self.created_ms))
+        )
+    }
+
+    /// A sentence each for the drills, outages, planned moves and restore tests, with their numbers by verdict.
+    pub fn event_tallies(&self) -> Vec<String> {
+        let drills = self.runs.iter().filter(|run| run.kind == RunKind::Drill);
         let mut tests = Vec::new();
         for table in &self.restore_tests {
             tests.extend((0..table.failed).map(|_| "failed"));
             tests.extend((0..table.passed).map(|_| "passed"));
         }
-        let tables = self.tables.iter().map(|table| table.verdict.label()).collect();
-        let sentences = [
-            tally("table", tables),
-            tally("drill", runs(RunKind::Drill)),
-            tally("outage", outages),
-            tally("restore test", tests),
+        let mut sentences = vec![
+            tally("drill", drills.map(|run| run.verdict.as_str()).collect()),
+            tally("outage", self.outage_verdicts.iter().map(|it| it.label()).collect()),
         ];
+        if !self.planned_moves.is_empty() {
+            sentences.push(count_of(self.planned_moves.len() as u64, "planned move") + ".");
+        }
+        sentences.push(tally("restore test", tests));
+        sentences
+    }
+
+    /// Summarizes the numbers of tables and events by verdict, and the tables at risk now.
+    pub fn statement(&self) -> String {
+        let verdicts = self.tables.iter().map(|table| table.verdict.label());
+        let mut sentences = vec![tally("table", verdicts.collect())];
+        sentences.extend(self.event_tallies());
+        let assessments = self.tables.iter().filter_map(|table| table.assessment.as_ref());
+        let unprotected: Vec<&str> = assessments
+            .filter(|assessment| assessment.condition != TableCondition::Protected)
+            .map(|assessment| assessment.condition.as_str())
+            .collect();
+        if !unprotected.is_empty() {
+            sentences.push(format!("Now {}", tally("unprotected table", unprotected)));
+        }
         sentences.join(" ")
+    }
+}
+
+/// The runs and records that list only some of their tables.
+#[derive(Default)]
+struct Omissions<'a> {
+    /// The tables that each of them lists.
+    listed: Vec<BTreeSet<&'a str>>,
+    gaps: Vec<String>,
+}
+
+impl<'a> Omissions<'a> {
+    fn of(events: &[Event<'a>]) -> Omissions<'a> {
+        let mut omissions = Omissions::default();
+        for run in events.iter().flat_map(|event| &event.runs) {
+            let run: &'a Run = run.item;
+            if run.tables_omitted > 0 {
+                omissions.listed.push(run.tables.iter().map(|it| it.table.as_str()).collect());
+            }
+        }
+        if !omissions.listed.is_empty() {
+            omissions.gaps.push(format!(
+                "The history is truncated: the cluster has dropped results of tables from {}. Give the directory of \
+                 those reports with --include.",
+                count_of(omissions.listed.len() as u64, "run")
+            ));
+        }
+        for event in events {
+            if event.lacks_observer() {
+                omissions.listed.push(BTreeSet::new());
+                omissions.gaps.push(format!(
+                    "The cluster did not record the figures of {}, and no monitor \
+                     judged it. Give a monitor's report with --include, or choose a period without it.",
+                    event.name()
+                ));
+            }
+            for record in &event.records {
+                let item = record.item;
+                // A drill probes every table, whether or not the routers report its traffic.
+                let reason = item.incomplete_reason.clone().filter(|_| event.drill().is_none());
+                let dropped = (item.tables_omitted > 0)
+                    .then(|| format!("the cluster kept all but {}", item.tables_omitted));
+                let Some(reason) = dropped.or(reason) else { continue };
+                omissions.listed.push(item.tables.iter().map(|it| it.table.as_str()).collect());
+                omissions.gaps.push(format!(
+                    "Tables may be missing from the record of {}: {reason}.",
+                    event.name()
+                ));
+            }
+        }
+        omissions
+    }
+
+    fn may_hide(&self, table: &str) -> bool {
+        self.listed.iter().any(|tables| !tables.contains(table))
     }
 }
 
@@ -277,172 +300,7 @@ fn tally(noun: &str, labels: Vec<&str>) -> String {
     format!("{}: {}.", count_of(labels.len() as u64, noun), Vec::from_iter(parts).join(", "))
 }
 
-fn note_limits(evidence: &mut Evidence, period: Period) {
-    let reaches = |ms: &u64| period.from_ms.is_none_or(|from_ms| from_ms <= *ms);
-    if let Some(ms) = evidence.runs_dropped_until_ms.filter(reaches) {
-        // Without a start, the period is whatever the cluster still has.
-        let list = if period.from_ms.is_some() { &mut evidence.gaps } else { &mut evidence.notes };
-        list.push(format!(
-            "The history is truncated: the cluster has dropped runs that ended up to {} UTC.",
-            date_time(ms)
-        ));
-    }
-    if let Some(ms) = evidence.tests_dropped_until_ms.filter(reaches) {
-        evidence.notes.push(format!(
-            "The history is truncated: the cluster has dropped restore tests that ended up to {} UTC, passed ones first.",
-            date_time(ms)
-        ));
-    }
-    let shortened = evidence.runs.iter().filter(|run| run.tables_omitted > 0).count() as u64;
-    if shortened > 0 {
-        evidence.notes.push(format!(
-            "The history is truncated: the cluster has dropped results of tables from {}, and the verdicts of the \
-             tables cover only the remaining ones. Give the directory of those reports with --include.",
-            count_of(shortened, "run")
-        ));
-    }
-    evidence.notes.extend(evidence.objectives.unmatched.iter().map(|it| it.warning() + "."));
-}
-
-fn tables(evidence: &Evidence) -> Vec<TableSummary> {
-    let stored = &evidence.objectives.tables;
-    let mut results: BTreeMap<&str, Vec<(usize, &Run, &TableResult)>> = evidence
-        .tables
-        .iter()
-        .chain(stored.keys())
-        .map(|name| (name.as_str(), Vec::new()))
-        .collect();
-    for (number, run) in (1..).zip(&evidence.runs) {
-        for result in &run.tables {
-            results.entry(result.table.as_str()).or_default().push((number, run, result));
-        }
-    }
-    let mut tables = Vec::new();
-    for (name, results) in results {
-        tables.push(table(name, stored.get(name).copied(), &results));
-    }
-    tables.sort_by_key(|table| table.verdict);
-    tables
-}
-
-fn table(
-    name: &str,
-    stored: Option<TableObjective>,
-    results: &[(usize, &Run, &TableResult)],
-) -> TableSummary {
-    let last_limits = results.iter().map(|(_, _, result)| result.objective).rfind(has_limits);
-    let objective = stored.or(last_limits).unwrap_or_default();
-    let mut table = TableSummary { table: name.to_owned(), objective, ..TableSummary::default() };
-    let mut is_met = false;
-    for &(number, run, result) in results {
-        // The limits of one drill say nothing about another run, but a stored objective applies to all.
-        let judged = stored.map_or(result.is_met, |limits| meets(result, limits));
-        is_met |= judged == Some(true) && !run.is_planned;
-        if judged == Some(false) || result.is_met == Some(false) {
-            table.missed_in.push(number);
-        }
-        table.add(number, result);
-    }
-    table.recent_rto_ms.drain(..table.recent_rto_ms.len().saturating_sub(RECENT_MAX));
-    table.verdict = if !table.missed_in.is_empty() {
-        TableVerdict::Missed
-    } else if has_limits(&objective) && !is_met {
-        TableVerdict::NotMeasured
-    } else if !table.down_in.is_empty() {
-        TableVerdict::Unavailable
-    } else if is_met {
-        TableVerdict::Met
-    } else {
-        TableVerdict::NoObjective
-    };
-    table
-}
-
-impl TableSummary {
-    fn add(&mut self, number: usize, result: &TableResult) {
-        self.note = result.note.clone().or(self.note.take());
-        if !is_measured(result) {
-            return;
-        }
-        self.measured += 1;
-        self.worst_rto_ms = self.worst_rto_ms.max(result.rto_ms);
-        self.worst_rpo_ms = self.worst_rpo_ms.max(result.rpo_ms);
-        if result.outcome != TableOutcome::Unaffected {
-            self.affected += 1;
-            self.recent_rto_ms.extend(result.rto_ms);
-        }
-        if is_down(result) {
-            self.down_in.push(number);
-        }
-    }
-}
-
-fn has_limits(objective: &TableObjective) -> bool {
-    *objective != TableObjective::default()
-}
-
-fn is_measured(result: &TableResult) -> bool {
-    !matches!(result.outcome, TableOutcome::NotMeasured | TableOutcome::Other(_))
-}
-
-pub(super) fn is_down(result: &TableResult) -> bool {
-    matches!(result.outcome, TableOutcome::NotRecovered | TableOutcome::Unavailable)
-}
-
-/// `None` if a limit cannot be judged and no other is missed.
-fn meets(result: &TableResult, limits: TableObjective) -> Option<bool> {
-    if !is_measured(result) {
-        return None;
-    }
-    // The run knew the resolution of its probes, which can leave a limit undecided.
-    let is_undecided = has_limits(&result.objective) && result.is_met.is_none();
-    if is_undecided && result.objective == limits {
-        return None;
-    }
-    let was_as_strict = result.objective.strictest(limits) == result.objective;
-    if was_as_strict && result.is_met == Some(true) {
-        return Some(true);
-    }
-    let zero = (result.outcome == TableOutcome::Unaffected).then_some(0);
-    let rto = limits.rto_ms_max.map(|limit| match is_down(result) {
-        true => Some(false),
-        false => result.rto_ms.or(zero).map(|ms| ms <= limit),
-    });
-    // One missing write spans no time, but it is more than an RPO of zero permits.
-    let rpo = limits.rpo_ms_max.map(|limit| match limit == 0 && result.stranded > Some(0) {
-        true => Some(false),
-        false => result.rpo_ms.map(|ms| ms <= limit),
-    });
-    let checks: Vec<Option<bool>> = rto.into_iter().chain(rpo).collect();
-    if checks.contains(&Some(false)) {
-        Some(false)
-    } else {
-        (!is_undecided && !checks.contains(&None)).then_some(true)
-    }
-}
-
-fn outages(evidence: &Evidence, period: Period) -> Vec<Outage> {
-    let mut outages = Vec::new();
-    for recorded in &evidence.outages {
-        let began_ms = recorded.lost_ms.or(recorded.returned_ms);
-        if !period.overlaps(began_ms.unwrap_or(0), recorded.returned_ms.unwrap_or(u64::MAX)) {
-            continue;
-        }
-        let covers = |run: &Run| {
-            let delay_ms = if run.kind == RunKind::Outage { MARKING_DELAY_MS } else { 0 };
-            let span = run.began_ms..=run.ended_ms.saturating_add(delay_ms);
-            run.verdict != RunVerdict::Skipped
-                && run.region.as_ref().is_none_or(|region| *region == recorded.region)
-                && began_ms.is_some_and(|ms| span.contains(&ms))
-        };
-        let run = evidence.runs.iter().rposition(covers).map(|at| at + 1);
-        outages.push(Outage { recorded: recorded.clone(), run });
-    }
-    outages.sort_by_key(|it| it.recorded.lost_ms.or(it.recorded.returned_ms));
-    outages
-}
-
-/// `tests` has the oldest first.
+/// Summarizes the restore tests by table and region. `tests` must have the oldest first.
 fn restore_tests(tests: &[RestoreTest]) -> Vec<TestSummary> {
     let mut tables: BTreeMap<(&str, &str), TestSummary> = BTreeMap::new();
     for test in tests {
@@ -454,7 +312,8 @@ fn restore_tests(tests: &[RestoreTest]) -> Vec<TestSummary> {
         });
         if test.error.is_some() {
             table.failed += 1;
-            (table.last_failed_ms, table.last_error) = (Some(test.ended_ms), test.error.clone());
+            table.last_failed_ms = Some(test.ended_ms);
+            table.last_error = test.error.clone();
         } else {
             table.passed += 1;
             table.last_passed_ms = Some(test.ended_ms);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 
-use crate::cli::args::rate;
-use crate::cli::durations::span;
+use crate::cli::args::{ModeArgs, rate};
+use crate::cli::durations::parse_duration;
 
 /// Arguments of `meridian drill region-rebuild`.
 #[derive(Debug, Clone, Args)]
@@ -27,15 +27,17 @@ pub struct RegionRebuildArgs {
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..=5))]
     pub nodes_per_region: u16,
     /// Round trip between the regions.
-    #[arg(long, default_value = "60ms", value_parser = span)]
+    #[arg(long, default_value = "60ms", value_parser = parse_duration)]
     pub latency: Duration,
     /// Timeout for the rebuild.
-    #[arg(long, default_value = "10m", value_parser = span)]
+    #[arg(long, default_value = "10m", value_parser = parse_duration)]
     pub recovery_timeout: Duration,
     /// Exit with status 3 if the RTO of a trial is longer.
-    #[arg(long, value_name = "DURATION", value_parser = span)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub rto_max: Option<Duration>,
     /// Where `report.html`, `report.json` and `junit.xml` are written.
     #[arg(long, value_name = "DIR", default_value = "drill-report")]
     pub report: PathBuf,
+    #[command(flatten)]
+    pub mode: ModeArgs,
 }

@@ -3,7 +3,6 @@
 //! # Invariants
 //!
 //! - Only the data of a playground that the drill started is deleted.
-//! - One playground runs at a time, and every end of the drill stops it.
 //! - The writes that the lost region had not replicated are the RPO. Any other missing write fails the drill.
 //!
 //! Tested in `judge.rs` and by `tests/operations/drills/test_region_rebuild.py`.
@@ -13,60 +12,61 @@ mod judge;
 mod steps;
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use meridian_client::cluster_file::Cluster;
 use meridian_client::dynamo::CALL_TIMEOUT;
 use tokio::time::{Instant, sleep};
 
 pub use args::RegionRebuildArgs;
 
-use crate::calibration::Calibration;
-use crate::cli::args::Shell;
-use crate::cli::interrupts::Interrupts;
 use crate::cli::progress::Progress;
-use crate::cluster::playground::{Ground, Shape};
+use crate::cluster::playground::PlaygroundConfig;
 use crate::cluster::process::Signal;
-use crate::measure::rpo_rto::{Rule, SECOND, count, longest_gap, recovery};
-use crate::report::{Ending, Environment, Objectives, Report, Trial, TrialReport, buckets, ms};
-use crate::restore::bulk::{Action, Bulk};
+use crate::driver::calibration::Calibration;
+use crate::driver::trials::{Trials, run_trials};
+use crate::driver::{Driver, Playgrounds};
+use crate::measure::rpo_rto::{RecoveryRule, SECOND, count, longest_gap, recovery};
+use crate::report::{Environment, Objectives, Report, Trial, TrialReport, buckets, count_of, ms};
+use crate::restore::bulk::{Action, BatchWriter};
 use crate::restore::scan;
-use crate::safety::session::supervise;
 use crate::verify;
 use crate::workload::load::{Load, Mix, Profile, Writers, retry};
-use crate::workload::record::{Clock, Fate, Key, Nanos, Record, nanos};
+use crate::workload::record::{CallStatus, Clock, Key, Nanos, Record, nanos};
 use crate::workload::table;
 use steps::CHANGE_TIMEOUT;
 
-/// The first is lost. The other two keep the majority of the global group.
+pub const SCENARIO: &str = "region-rebuild";
+/// The drill destroys the first region. The other two keep the majority of the global group.
 const REGIONS: [&str; 3] = ["us-east-1", "eu-west-1", "ap-northeast-1"];
 const TABLE: &str = "region-rebuild";
 /// Writes per second.
 const RATE_DEFAULT: f64 = 100.0;
 const CLIENTS: u16 = 16;
 const FILLING_BATCHES: usize = 8;
-/// Load before the loss, and after the router's return.
+/// The duration of the load before the loss, and after the router's return.
 const MARGIN: Duration = Duration::from_secs(3);
 /// The load has recovered when it is served within the limit for this long.
 const WINDOW: Duration = Duration::from_secs(5);
 const LATENCY_LIMIT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Differences and lost writes that are named.
-const NAMED_MAX: usize = 5;
-const STEPS_PER_TRIAL: u64 = 7;
+/// The maximum number of differences and lost writes that a report lists.
+const LISTED_MAX: usize = 5;
 
-struct Drill {
+struct RebuildTrials<'a> {
     args: RegionRebuildArgs,
     progress: Progress,
-    /// The playground that is running.
-    ground: Option<Ground>,
+    playgrounds: &'a mut Playgrounds,
+    /// The cluster file of the current trial's playground.
+    cluster_file: PathBuf,
 }
 
 /// The times of a trial.
-struct Course {
+struct Milestones {
+    /// The time just before the region was killed (T0).
     t0: Nanos,
     killed: Nanos,
     marked_lost: Nanos,
@@ -75,14 +75,14 @@ struct Course {
     returned: Nanos,
 }
 
-pub async fn run(args: RegionRebuildArgs, shell: &Shell) -> anyhow::Result<Report> {
+pub async fn run(args: RegionRebuildArgs, driver: &mut Driver<'_>) -> anyhow::Result<()> {
     ensure!(
-        shell.cluster.is_none(),
+        driver.cluster_file.is_none(),
         "this drill deletes the data of a region, so it takes no --cluster; it starts a playground of its own"
     );
     let items = format!("{}, {} bytes of padding each", args.items, args.item_bytes);
-    let mut report = Report {
-        scenario: "region-rebuild".to_owned(),
+    driver.report = Report {
+        scenario: SCENARIO.to_owned(),
         fault: "lost-disks".to_owned(),
         description: "A region is lost with its data under load, and is rebuilt with new nodes."
             .to_owned(),
@@ -97,52 +97,68 @@ pub async fn run(args: RegionRebuildArgs, shell: &Shell) -> anyhow::Result<Repor
         objectives: Objectives { rto_max: args.rto_max, ..Objectives::default() },
         ..Report::default()
     };
-    let progress = Progress::new(u64::from(args.trials) * STEPS_PER_TRIAL);
-    let mut drill = Drill { args, progress, ground: None };
-    let mut interrupts = Interrupts::install()?;
-    let ending = supervise(Box::pin(drill.perform(&mut report)), None, &mut interrupts).await;
-    if let (Ending::Error(_), Some(words)) =
-        (&ending, drill.ground.as_ref().and_then(Ground::last_words))
-    {
-        drill.progress.say(&words);
-    }
-    drill.stop().await;
-    drill.progress.end();
-    Ok(Report { ending, ..report })
+    let playground = PlaygroundConfig {
+        regions: REGIONS.map(str::to_owned).to_vec(),
+        nodes_per_region: args.nodes_per_region,
+        latency_ms: u64::try_from(args.latency.as_millis())?,
+        added_nodes: args.nodes_per_region,
+        ..PlaygroundConfig::default()
+    };
+    let count = args.trials;
+    let plan = vec![
+        format!(
+            "Start a playground for each trial, and write {} to a global table.",
+            count_of(u64::from(args.items), "item")
+        ),
+        format!(
+            "Run {}: kill {} under load, delete its data, and rebuild it with new nodes.",
+            count_of(u64::from(count), "trial"),
+            REGIONS[0]
+        ),
+        "Check the rebuilt region against the clients' history.".to_owned(),
+    ];
+    let progress = driver.start_progress(RebuildTrials::steps(count));
+    let drill = async |playgrounds: &mut Playgrounds, report: &mut Report| {
+        let mut trials = RebuildTrials {
+            args,
+            progress: progress.clone(),
+            playgrounds,
+            cluster_file: PathBuf::new(),
+        };
+        run_trials(&mut trials, count, report).await
+    };
+    driver.with_playgrounds(playground, plan, &progress, drill).await
 }
 
-impl Drill {
-    async fn perform(&mut self, report: &mut Report) -> anyhow::Result<()> {
-        let shape = Shape {
-            regions: REGIONS.map(str::to_owned).to_vec(),
-            nodes_per_region: self.args.nodes_per_region,
-            latency_ms: u64::try_from(self.args.latency.as_millis())?,
-            added_nodes: self.args.nodes_per_region,
-            ..Shape::default()
-        };
-        for number in 1..=self.args.trials {
-            self.stop().await;
-            self.progress.part(format!("trial {number}/{}", self.args.trials));
-            self.progress.step("starting the playground");
-            let file = self.ground.insert(Ground::open(None, &shape).await?).file.clone();
-            let trial =
-                self.trial(&file, report).await.with_context(|| format!("trial {number}"))?;
-            let rebuild_ms = trial.measures.get("rebuild_ms").copied().unwrap_or(f64::INFINITY);
-            self.progress.say(&format!("trial {number}: complete after {rebuild_ms:.0} ms"));
-            report.trials.push(trial);
-        }
+impl Trials for RebuildTrials<'_> {
+    const STEPS_BEFORE: u64 = 0;
+    const STEPS_PER_TRIAL: u64 = 7;
+
+    fn progress(&mut self) -> &mut Progress {
+        &mut self.progress
+    }
+
+    async fn before_trial(&mut self, _: u32) -> anyhow::Result<()> {
+        self.progress.step("starting the playground");
+        self.cluster_file = self.playgrounds.start().await?;
         Ok(())
     }
 
-    async fn stop(&mut self) {
-        if let Some(ground) = self.ground.take() {
-            ground.stop().await;
-        }
+    async fn run_trial(&mut self, _: u32, report: &mut Report) -> anyhow::Result<TrialReport> {
+        self.trial(&self.cluster_file, report).await
     }
 
+    fn summary(trial: &TrialReport, _: &Report) -> String {
+        let rebuild_ms = trial.measures.get("rebuild_ms").copied().unwrap_or(f64::INFINITY);
+        format!("complete after {rebuild_ms:.0} ms")
+    }
+}
+
+impl RebuildTrials<'_> {
     async fn trial(&self, file: &Path, report: &mut Report) -> anyhow::Result<TrialReport> {
-        let cluster = Cluster::read_whole(file, None)?;
-        let (clock, item_bytes) = (Clock::start(), self.args.item_bytes);
+        let cluster = Cluster::read_validated(file, None)?;
+        let clock = Clock::start();
+        let item_bytes = self.args.item_bytes;
         // The additional client fills the table.
         let writers = Arc::new(Writers::new(CLIENTS + 1, 0));
         self.progress.step("writing the items");
@@ -166,25 +182,25 @@ impl Drill {
             rate: report.rate,
             clients: CLIENTS,
             item_bytes,
-            mix: Mix::Own { hot_percent: 0 },
+            mix: Mix::OwnKeys { hot_percent: 0 },
             regions: cluster.regions.iter().map(|region| region.name.clone()).collect(),
         };
         let load = Load::start(clock, &profile, &cluster.router, &writers, 0)?;
         sleep(MARGIN).await;
         ensure!(
-            load.records().iter().any(Record::served),
+            load.records().iter().any(Record::is_served),
             "the playground does not carry {} writes a second, so no region was lost; lower --rate",
             profile.rate
         );
-        let (course, rebuilt) = self.lose_and_rebuild(&cluster, file, clock).await?;
+        let (milestones, rebuilt) = self.lose_and_rebuild(&cluster, file, clock).await?;
         sleep(MARGIN).await;
         let calls = (profile.rate * 2.0 * WINDOW.as_secs_f64()) as usize;
-        let rule = Rule { window: nanos(WINDOW), latency_max: nanos(LATENCY_LIMIT), calls };
+        let rule = RecoveryRule { window: nanos(WINDOW), latency_max: nanos(LATENCY_LIMIT), calls };
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let rto = loop {
             // Calls that were due before this time have all ended.
             let until = clock.now().saturating_sub(nanos(CALL_TIMEOUT + POLL_INTERVAL));
-            let rto = recovery(&load.records(), course.t0, until, &rule);
+            let rto = recovery(&load.records(), milestones.t0, until, &rule);
             if rto.is_some() || Instant::now() >= deadline {
                 break rto;
             }
@@ -193,23 +209,30 @@ impl Drill {
         let records = load.finish().await;
 
         self.progress.step("comparing the regions");
-        let mut trial = self.check(&rebuilt, &filled, &records, &course).await?;
+        let mut trial = self.check(&rebuilt, &filled, &records, &milestones).await?;
         trial.trial.rto_ms = rto.map(ms);
         Ok(trial)
     }
 
-    /// Creates the table in every region, and returns its items once they all have them.
+    /// Creates and fills the table, and returns its items once every region has them.
     async fn fill(
         &self,
         cluster: &Cluster,
         writers: &Arc<Writers>,
         clock: Clock,
     ) -> anyhow::Result<scan::Table> {
-        let (home, item_bytes) = (cluster.region(REGIONS[0])?, self.args.item_bytes);
+        let home = cluster.region(REGIONS[0])?;
+        let item_bytes = self.args.item_bytes;
         table::prepare(cluster, &home.name, TABLE, 0, &Default::default()).await?;
         let writers = Arc::clone(writers);
-        let bulk =
-            Bulk::new(&home.endpoints, TABLE.to_owned(), item_bytes, writers, (CLIENTS, clock))?;
+        let bulk = BatchWriter::new(
+            &home.endpoints,
+            TABLE.to_owned(),
+            item_bytes,
+            writers,
+            CLIENTS,
+            clock,
+        )?;
         let puts = (0..self.args.items).map(|number| (Key::Pool(number), Action::Put));
         bulk.parallel(FILLING_BATCHES).perform(puts.collect()).await?;
         let filled = scan::read(&home.endpoints, TABLE, item_bytes).await?;
@@ -224,13 +247,13 @@ impl Drill {
         Ok(filled)
     }
 
-    /// Also returns the cluster with the new nodes.
+    /// Returns the times of the steps, and the cluster with the new nodes.
     async fn lose_and_rebuild(
         &self,
         cluster: &Cluster,
         file: &Path,
         clock: Clock,
-    ) -> anyhow::Result<(Course, Cluster)> {
+    ) -> anyhow::Result<(Milestones, Cluster)> {
         let lost = cluster.region(REGIONS[0])?;
         let processes = steps::processes(lost).await?;
         self.progress.step(&format!("killing {} and deleting its data", lost.name));
@@ -239,7 +262,7 @@ impl Drill {
         let killed = clock.now();
         steps::await_lost(cluster, &lost.name).await?;
         let marked_lost = clock.now();
-        // Only now, because a process that is still exiting can create files.
+        // The data is deleted only now, because a process that is still exiting can create files.
         steps::delete_data(lost).await?;
 
         self.progress.step("rebuilding the region with new nodes");
@@ -251,7 +274,7 @@ impl Drill {
         self.progress.step("waiting for the router to return");
         steps::await_router(cluster, &lost.name).await?;
         let returned = clock.now();
-        Ok((Course { t0, killed, marked_lost, nodes_started, complete, returned }, rebuilt))
+        Ok((Milestones { t0, killed, marked_lost, nodes_started, complete, returned }, rebuilt))
     }
 
     /// Compares the regions with each other, and the rebuilt one with what was written. Leaves the RTO unset.
@@ -260,56 +283,67 @@ impl Drill {
         cluster: &Cluster,
         filled: &scan::Table,
         records: &[Record],
-        course: &Course,
+        milestones: &Milestones,
     ) -> anyhow::Result<TrialReport> {
         let comparison = verify::compare(cluster, TABLE).await?;
         let mut findings: Vec<String> =
-            comparison.differences.into_iter().take(NAMED_MAX).collect();
+            comparison.differences.into_iter().take(LISTED_MAX).collect();
         if comparison.regions.len() != REGIONS.len() {
             findings.push(format!("only {} hold the table", comparison.regions.join(", ")));
         }
         let regions_equal = findings.is_empty();
         let endpoints = &cluster.region(REGIONS[0])?.endpoints;
         let found = scan::read(endpoints, TABLE, self.args.item_bytes).await?;
-        findings
-            .extend(found.odd.iter().take(NAMED_MAX).map(|odd| format!("unexpected item: {odd}")));
-        let judgement = judge::judge(records, (course.t0, course.killed), &found.items);
-        let changed = filled.items.iter().filter(|(key, it)| found.items.get(*key) != Some(*it));
+        findings.extend(
+            found
+                .anomalies
+                .iter()
+                .take(LISTED_MAX)
+                .map(|anomalies| format!("unexpected item: {anomalies}")),
+        );
+        let judgement = judge::judge(records, milestones.t0, milestones.killed, &found.items);
+        let changed =
+            filled.items.iter().filter(|(key, item)| found.items.get(*key) != Some(*item));
         let mut lost: Vec<String> = changed.map(|(key, _)| key.clone()).collect();
         lost.extend(judgement.lost.iter().map(Key::to_string));
         if !lost.is_empty() {
-            let named = lost[..lost.len().min(NAMED_MAX)].join(", ");
+            let named = lost[..lost.len().min(LISTED_MAX)].join(", ");
             findings.push(format!("{} items are missing or differ: {named}", lost.len()));
         }
         let measures = [
-            ("rebuild_ms", ms(course.complete - course.t0)),
-            ("rebuild_command_ms", ms(course.complete - course.nodes_started)),
-            ("return_ms", ms(course.returned - course.t0)),
+            ("rebuild_ms", ms(milestones.complete - milestones.t0)),
+            ("rebuild_command_ms", ms(milestones.complete - milestones.nodes_started)),
+            ("return_ms", ms(milestones.returned - milestones.t0)),
             ("rebuilt_mb", found.bytes as f64 / 1e6),
-            ("acknowledged_writes", records.iter().filter_map(Record::acknowledged).count() as f64),
+            (
+                "acknowledged_writes",
+                records.iter().filter_map(Record::acknowledged_write).count() as f64,
+            ),
         ];
         let marks = [
-            (course.t0, "region killed"),
-            (course.marked_lost, "marked Lost"),
-            (course.nodes_started, "new nodes started"),
-            (course.complete, "region complete"),
-            (course.returned, "router returned"),
+            (milestones.t0, "region killed"),
+            (milestones.marked_lost, "marked Lost"),
+            (milestones.nodes_started, "new nodes started"),
+            (milestones.complete, "region complete"),
+            (milestones.returned, "router returned"),
         ];
-        let seconds = |at: Nanos| (at - course.t0) as f64 / SECOND as f64;
+        let seconds = |time: Nanos| (time - milestones.t0) as f64 / SECOND as f64;
         Ok(TrialReport {
             trial: Trial {
                 rpo_ms: ms(judgement.rpo),
                 rpo_writes: judgement.unreplicated,
                 lost: u64::try_from(lost.len())?,
-                failed: count(records, Fate::Failed, (0, Nanos::MAX)),
-                unknown: count(records, Fate::Unknown, (0, Nanos::MAX)),
-                gap_ms_max: ms(longest_gap(records, (course.t0, course.returned), |_| Some(()))),
+                failed: count(records, CallStatus::Failed, ..),
+                unknown: count(records, CallStatus::Unknown, ..),
+                gap_ms_max: ms(longest_gap(records, milestones.t0..=milestones.returned, |_| {
+                    Some(())
+                })),
                 regions_equal,
                 ..Trial::default()
             },
             measures: BTreeMap::from(measures.map(|(name, value)| (name.to_owned(), value))),
-            buckets: buckets(records, &[], course.t0),
-            marks: marks.map(|(at, name)| (seconds(at), name.to_owned())).into(),
+            buckets: buckets(records, &[], milestones.t0),
+            marks: marks.map(|(time, name)| (seconds(time), name.to_owned())).into(),
             findings,
             ..TrialReport::default()
         })

@@ -39,7 +39,7 @@ pub(super) async fn await_lost(cluster: &Cluster, region: &str) -> anyhow::Resul
     let check = async || {
         let regions = admin::regions(cluster).await?.regions;
         let is_lost =
-            regions.iter().any(|one| one.name == region && one.state == RegionState::Lost);
+            regions.iter().any(|listed| listed.name == region && listed.state == RegionState::Lost);
         ensure!(is_lost, "the cluster has not marked {region} Lost");
         Ok(())
     };
@@ -57,7 +57,7 @@ pub(super) async fn start_new_nodes(
     for node in (last + 1..).take(lost.nodes.len()) {
         control.send(&calls::start_node(&NodeRequest { node })).await?;
     }
-    let mut current = Cluster::read_whole(file, None)?;
+    let mut current = Cluster::read_validated(file, None)?;
     for region in current.regions.iter_mut().filter(|region| region.name == lost.name) {
         region.nodes.retain(|node| node.id > last);
         region.endpoints = region.nodes.iter().map(|node| node.endpoint.clone()).collect();
@@ -71,8 +71,9 @@ pub(super) async fn rebuild(file: &Path, lost: &Region, timeout: Duration) -> an
     let limit = format!("--timeout={}ms", timeout.as_millis());
     let words = ["admin", "region", "rebuild", lost.name.as_str(), limit.as_str()];
     let attempt = async || {
-        let response = process::own_command(file, &words).await?;
-        let (joined, wanted) = (list(&response, "nodes").len(), lost.nodes.len());
+        let response = process::run_meridian(file, &words).await?;
+        let joined = list(&response, "nodes").len();
+        let wanted = lost.nodes.len();
         ensure!(joined == wanted, "only {joined} of {wanted} new nodes have joined");
         Ok(())
     };
@@ -81,7 +82,7 @@ pub(super) async fn rebuild(file: &Path, lost: &Region, timeout: Duration) -> an
 }
 
 pub(super) async fn await_router(cluster: &Cluster, region: &str) -> anyhow::Result<()> {
-    let router = admin::router(cluster)?.context("the playground has no router")?;
+    let router = admin::router_admin(cluster)?.context("the playground has no router")?;
     let check = async || {
         let routed = router.router_status().await?.region;
         ensure!(routed == region, "the router has not returned to {region}");

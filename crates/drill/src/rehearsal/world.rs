@@ -1,11 +1,10 @@
-//! A cluster of two regions in memory that keeps the drills' contract, or breaks it as planted.
+//! An in-memory cluster of two regions, which behaves as the drills expect unless a bug is planted.
 //!
-//! Each region has one node, one partition and one register a key. Writes reach the other region
-//! after a delay; the later version wins. The router leaves a silent region after a while.
+//! Each region has one node, one partition, and one register for each key. Writes reach the other region after a delay,
+//! and the later version wins. The router fails over from an unresponsive region after a delay.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::process::{Child, Command};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -26,40 +25,17 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
+use super::bystander::Bystander;
+use super::plant::Plant;
+
 /// Time from a write to its arrival in the other region.
 const REPLICATION: Duration = Duration::from_millis(300);
 /// Time from a region's silence to the router's move.
 const FAILOVER_DELAY: Duration = Duration::from_millis(300);
 /// Time from a request for a failback to the router's return.
 const FAILBACK_DELAY: Duration = Duration::from_millis(300);
-/// The application's stranded write is this much older than the world.
+/// The application's stranded write is this much older than the mock cluster.
 const APPLICATION_LAG_MS: u128 = 5_000;
-
-/// What is wrong with the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Plant {
-    Nothing,
-    /// A region that returns has forgotten what only it held.
-    ForgetsStranded,
-    /// Stranded writes are merged without a word.
-    ListsNothing,
-    /// Replication changes an item now and then.
-    Corrupts,
-    /// A read shows the content before the last write now and then.
-    StaleReads,
-    /// The region survives the fault of its node, as one with several nodes does. So it is with `StaleReads`.
-    Redundant,
-    /// A node accepts a fault and goes on serving.
-    IgnoresFaults,
-    /// Nodes and router are of a version without timed faults.
-    OldVersion,
-    /// An operator fails the region back and over again while the drill's fault lasts.
-    Intervention,
-    /// Traffic returns to a region that lacks the latest writes.
-    NoHandover,
-    /// The table `orders` is in both regions, and stays in the first when the router leaves it.
-    StuckTable,
-}
 
 #[derive(Clone)]
 struct Stored {
@@ -91,33 +67,16 @@ pub(super) struct World {
     version: u64,
     reads: u64,
     plant: Plant,
-    /// The last table that anybody named; a drill has one.
+    /// The table of the most recent request. A drill uses only one.
     table: String,
     has_table: bool,
     /// The table is described as strong, although it replicates asynchronously, and so slowly that clients must notice.
     claims_strong: bool,
+    /// When the router failed over.
+    moved_at: Option<Instant>,
 }
 
 pub(super) type Shared = Arc<Mutex<World>>;
-
-/// An unrelated process whose pid is in the cluster file; killed when dropped.
-pub(super) struct Bystander(Child);
-
-impl Bystander {
-    /// Whether it is neither ended nor stopped.
-    pub(super) fn is_unharmed(&mut self) -> bool {
-        let stat =
-            std::fs::read_to_string(format!("/proc/{}/stat", self.0.id())).unwrap_or_default();
-        self.0.try_wait().unwrap().is_none() && !stat.contains(") T")
-    }
-}
-
-impl Drop for Bystander {
-    fn drop(&mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
-    }
-}
 
 #[derive(Clone, Copy)]
 enum Role {
@@ -130,6 +89,8 @@ enum Role {
 impl World {
     /// Serves a world until the test ends; also returns the cluster file's content and the process that it names.
     pub(super) async fn serve(plant: Plant) -> (Shared, Value, Bystander) {
+        // The drill and the mock share this process, whose `main` does not raise the limit as the program's does.
+        meridian_client::open_files::raise_limit();
         let region = |name| Region {
             name,
             state: "Active",
@@ -150,14 +111,15 @@ impl World {
             table: String::new(),
             has_table: false,
             claims_strong: false,
+            moved_at: None,
         };
         let world = Arc::new(Mutex::new(world));
-        let process = Bystander(Command::new("sleep").arg("600").spawn().unwrap());
+        let process = Bystander::start();
         let mut listed = Vec::new();
         for (at, name) in ["home", "away"].into_iter().enumerate() {
             let endpoint = listen(&world, Role::Client(at)).await;
             let admin = listen(&world, Role::Admin(at)).await;
-            let pid = process.0.id();
+            let pid = process.pid();
             listed.push(json!({ "name": name, "endpoints": [endpoint], "nodes": [
                 { "id": at, "pid": pid, "endpoint": endpoint, "admin": admin, "data_dir": "" }] }));
         }
@@ -187,6 +149,9 @@ impl World {
 
     fn operate(&mut self, at: usize, operation: &str, body: &Value) -> (u16, Value) {
         match operation {
+            _ if matches!(self.plant, Plant::Denies(denied) if denied == operation) => {
+                (400, json!({ "__type": "x#AccessDeniedException", "Message": "not authorized" }))
+            }
             "CreateTable" => {
                 self.has_table = true;
                 (200, json!({}))
@@ -221,7 +186,8 @@ impl World {
 
     fn put(&mut self, at: usize, body: &Value) -> (u16, Value) {
         self.version += 1;
-        let (item, key) = (body["Item"].clone(), text(&body["Item"]["pk"]["S"]));
+        let item = body["Item"].clone();
+        let key = text(&body["Item"]["pk"]["S"]);
         let region = &mut self.regions[at];
         let before = region.items.get(&key).map(|stored| stored.item.clone());
         if let Some(values) = body.get("ExpressionAttributeValues") {
@@ -243,7 +209,8 @@ impl World {
 
     /// Counters are updated only through the router, whose region is chosen here so that a move is atomic.
     fn increment(&mut self, body: &Value) -> (u16, Value) {
-        let (at, key) = (self.routed, &body["Key"]["pk"]);
+        let at = self.routed;
+        let key = &body["Key"]["pk"];
         let before = self.regions[at].items.get(&text(&key["S"])).map(|stored| stored.item.clone());
         let before = before.unwrap_or_default();
         let expected = &body["ExpressionAttributeValues"][":expected"];
@@ -302,6 +269,10 @@ impl World {
                 tables.extend((at == 0).then(|| table("regional")));
                 Tables { tables, ..Default::default() }.to_json()
             }
+            ["admin", "tables"] if self.plant == Plant::DeniesApplication => {
+                let tables = vec![Table { name: "carts".into(), ..Default::default() }];
+                Tables { tables, ..Default::default() }.to_json()
+            }
             ["admin", "tables"] => Tables::default().to_json(),
             ["admin", "faults", verb @ ..] => {
                 if !verb.is_empty() && body["dry_run"] != true && self.plant != Plant::IgnoresFaults
@@ -309,7 +280,11 @@ impl World {
                     self.regions[at].hole_since = (verb == ["start"]).then(Instant::now);
                 }
                 let region = self.regions[at].name;
-                json!({ "node": at, "region": region, "zone": "a", "pid": 0, "allow_faults": true, "faults": [] })
+                json!({
+                    "node": at, "region": region, "zone": "a", "pid": 0, "faults": [],
+                    "allow_faults": !matches!(self.plant, Plant::ForbidsFaults | Plant::NoFaultSetting),
+                    "is_allow_faults_set": self.plant != Plant::NoFaultSetting,
+                })
             }
             ["admin", "blackhole"] => {
                 self.regions[at].hole_since = body["on"].as_bool().unwrap().then(Instant::now);
@@ -355,6 +330,29 @@ impl World {
             partitions: partitions.collect(),
             ..ClusterStatus::default()
         }
+    }
+
+    /// The router's clock starts at its failover.
+    fn traffic(&self) -> types::RouterTraffic {
+        let Some(moved_at) = self.moved_at.filter(|_| self.plant == Plant::DeniesApplication)
+        else {
+            return types::RouterTraffic::default();
+        };
+        let now_ms = moved_at.elapsed().as_millis() as u64;
+        let denied = types::Interruption {
+            region: "lost".into(),
+            last_failed_ms: Some(now_ms),
+            failed: 20,
+            error: Some("AccessDeniedException".into()),
+            ..Default::default()
+        };
+        let carts = types::TableTraffic {
+            table: "carts".into(),
+            failed: denied.failed,
+            interruptions: vec![denied],
+            ..Default::default()
+        };
+        types::RouterTraffic { now_ms, tables: vec![carts], ..Default::default() }
     }
 
     fn dump(&self, at: usize) -> ItemPage {
@@ -467,7 +465,7 @@ fn lock(world: &Shared) -> MutexGuard<'_, World> {
     world.lock().unwrap()
 }
 
-/// Replicates, and moves the router, for ever.
+/// Replicates writes and moves the router, until the test ends.
 async fn tick(world: Shared) {
     loop {
         sleep(Duration::from_millis(5)).await;
@@ -487,6 +485,7 @@ async fn tick(world: Shared) {
         let gone = world.regions[0].hole_since.is_some_and(|since| now >= since + FAILOVER_DELAY);
         if gone && world.routed == 0 && !world.is_redundant() {
             world.routed = 1;
+            world.moved_at = Some(now);
             world.regions[0].state = "Lost";
             world.regions[0].epoch += if world.plant == Plant::Intervention { 4 } else { 1 };
         }
@@ -549,6 +548,8 @@ async fn answer(
         Role::Router if is_probe && body["TableName"] != "carts" => {
             serve_client(&world, 0, operation, &body).await
         }
+        Role::RouterAdmin if path.ends_with("/traffic") && is_old => (404, json!({})),
+        Role::RouterAdmin if path.ends_with("/traffic") => (200, lock(&world).traffic().to_json()),
         Role::RouterAdmin => {
             let world = lock(&world);
             (
@@ -578,7 +579,7 @@ async fn serve_client(world: &Shared, at: usize, operation: &str, body: &Value) 
     while lock(world).regions[at].hole_since.is_some() {
         sleep(Duration::from_millis(5)).await;
     }
-    // An evacuated region hands on what still comes.
+    // An evacuated region forwards the writes that it still receives.
     let at = if lock(world).regions[at].evacuated && operation == "PutItem" { 1 - at } else { at };
     lock(world).operate(at, operation, body)
 }

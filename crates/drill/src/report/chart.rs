@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - Colours come from the classes of the page, so that both of its schemes fit.
+//! - Colours come from the page's CSS classes, so charts suit both its light and its dark scheme.
 //! - Labels never overlap: events that are too dense for their text are shown by number.
 //!
 //! Tested below.
@@ -14,11 +14,13 @@ pub const STYLE: &str = include_str!("chart.css");
 
 /// The usual width of a chart and the margins that hold its scales, in user units.
 pub const WIDTH: f64 = 920.0;
+/// The width of a chart on a phone.
+const NARROW_WIDTH: f64 = 360.0;
 const LEFT: f64 = 52.0;
 const RIGHT: f64 = 20.0;
 const TOP: f64 = 10.0;
 const BOTTOM: f64 = 24.0;
-/// Height of a row of labels, and a generous width of one character.
+/// The height of a row of labels. `CHARACTER` is an upper estimate of the width of one character.
 const ROW: f64 = 16.0;
 const CHARACTER: f64 = 7.0;
 /// Rows of labels above which events are shown by number.
@@ -32,7 +34,7 @@ pub struct Line<'a> {
     pub points: Vec<(f64, Option<f64>)>,
 }
 
-/// Lines over seconds.
+/// A line chart whose horizontal axis is in seconds.
 #[derive(Clone, Copy)]
 pub struct TimeChart<'a> {
     pub title: &'a str,
@@ -53,32 +55,43 @@ pub struct TimeChart<'a> {
     pub band: Option<(f64, f64, &'a str)>,
 }
 
+/// A position in user units.
+#[derive(Clone, Copy)]
+struct Point {
+    x: f64,
+    y: f64,
+}
+
+fn point(x: f64, y: f64) -> Point {
+    Point { x, y }
+}
+
 /// The text of an event above the plot.
 #[derive(Debug)]
 struct Label {
-    /// Where its event is.
+    /// The horizontal position of the event.
     x: f64,
-    /// Where its text begins and ends.
+    /// The left and right edges of the text.
     extent: (f64, f64),
     row: usize,
     text: String,
 }
 
 impl TimeChart<'_> {
-    fn x(&self, at: f64) -> f64 {
-        LEFT + (at - self.span.0) / (self.span.1 - self.span.0) * (self.width - LEFT - RIGHT)
+    fn x(&self, time: f64) -> f64 {
+        LEFT + (time - self.span.0) / (self.span.1 - self.span.0) * (self.width - LEFT - RIGHT)
     }
 
-    fn shows(&self, at: f64) -> bool {
-        (self.span.0..=self.span.1).contains(&at)
+    fn shows(&self, time: f64) -> bool {
+        (self.span.0..=self.span.1).contains(&time)
     }
 
     pub fn draw(&self, lines: &[Line]) -> String {
         let shown = |line: &Line| -> Vec<_> {
             line.points.iter().copied().filter(|point| self.shows(point.0)).collect()
         };
-        let highest = lines.iter().flat_map(shown).filter_map(|one| one.1).fold(0.0, f64::max);
-        let top = nice(highest.min(self.ceiling));
+        let highest = lines.iter().flat_map(shown).filter_map(|point| point.1).fold(0.0, f64::max);
+        let top = round_scale(highest.min(self.ceiling));
         let cut =
             if highest > top { format!("; peak of {highest:.0} cut off") } else { String::new() };
         let labels = if self.labelled { self.labels() } else { Vec::new() };
@@ -88,30 +101,38 @@ impl TimeChart<'_> {
         let mut keys: Vec<(&str, &str)> =
             lines.iter().map(|line| (line.class, line.name)).collect();
         keys.extend(self.band.map(|band| ("band", band.2)));
-        let mut svg = open(self.title, &format!("{}{cut}", self.unit), &keys, (self.width, floor));
+        let mut svg = open(self.title, &format!("{}{cut}", self.unit), &keys, self.width, floor);
         if let Some((from, to, _)) = self.band {
-            let (from, to) = (self.x(from.max(self.span.0)), self.x(to.min(self.span.1)));
-            rectangle(&mut svg, "band", (from, head), (to - from, self.height), "");
+            let from = self.x(from.max(self.span.0));
+            let to = self.x(to.min(self.span.1));
+            rectangle(&mut svg, "band", point(from, head), to - from, self.height, "");
         }
         scale(&mut svg, self.width, top, y);
-        for (at, label) in self.ticks() {
-            text(&mut svg, "middle", (self.x(at), floor + 17.0), &label);
+        for (time, label) in self.ticks() {
+            text(&mut svg, "middle", point(self.x(time), floor + 17.0), &label);
         }
-        for (at, _) in self.events.iter().filter(|event| self.shows(event.0)) {
-            segment(&mut svg, "mark", (self.x(*at), head), (self.x(*at), floor));
+        for (time, _) in self.events.iter().filter(|event| self.shows(event.0)) {
+            segment(&mut svg, "mark", point(self.x(*time), head), point(self.x(*time), floor));
         }
         for label in &labels {
-            segment(&mut svg, "mark", (label.x, ROW * label.row as f64 + 3.0), (label.x, head));
+            segment(
+                &mut svg,
+                "mark",
+                point(label.x, ROW * label.row as f64 + 3.0),
+                point(label.x, head),
+            );
         }
         for label in &labels {
             let baseline = ROW * label.row as f64 + 13.0;
             match label.extent.0 < label.x {
-                true => text(&mut svg, "event end", (label.extent.1 - 4.0, baseline), &label.text),
-                false => text(&mut svg, "event", (label.x + 4.0, baseline), &label.text),
+                true => {
+                    text(&mut svg, "event end", point(label.extent.1 - 4.0, baseline), &label.text)
+                }
+                false => text(&mut svg, "event", point(label.x + 4.0, baseline), &label.text),
             }
         }
         for line in lines.iter().rev() {
-            let path = path(&shown(line), |at| self.x(at), y);
+            let path = path(&shown(line), |time| self.x(time), y);
             let _ = write!(svg, "<path class=\"{}\" d=\"{path}\"/>", line.class);
         }
         svg + "</svg></figure>"
@@ -124,23 +145,24 @@ impl TimeChart<'_> {
             true if spacing > 30.0 => (60.0, "min"),
             _ => (1.0, "s"),
         };
-        let step = nice(spacing / seconds) * seconds;
+        let step = round_scale(spacing / seconds) * seconds;
         let ticks = (self.span.0 / step).ceil() as i64..=(self.span.1 / step).floor() as i64;
         ticks.map(move |tick| {
-            let at = tick as f64 * step;
+            let time = tick as f64 * step;
             match tick {
-                0 if self.ends_now => (at, "now".to_owned()),
-                _ => (at, format!("{:.1$} {unit}", at / seconds, usize::from(step < seconds))),
+                0 if self.ends_now => (time, "now".to_owned()),
+                _ => (time, format!("{:.1$} {unit}", time / seconds, usize::from(step < seconds))),
             }
         })
     }
 
-    /// The events by name, as a staircase so that no line crosses a later text; or by number.
+    /// Labels the events by name, staggered so that no line crosses a later text. If names do not fit, numbers are used.
     fn labels(&self) -> Vec<Label> {
         let shown = || (1..).zip(self.events).filter(|(_, event)| self.shows(event.0));
         let mut labels: Vec<Label> = Vec::new();
-        for (_, (at, name)) in shown() {
-            let (x, width) = (self.x(*at), CHARACTER * name.chars().count() as f64 + 8.0);
+        for (_, (time, name)) in shown() {
+            let x = self.x(*time);
+            let width = CHARACTER * name.chars().count() as f64 + 8.0;
             let extent = if x + width <= self.width { (x, x + width) } else { (x - width, x) };
             let overlapping = labels.iter().filter(|other| other.extent.1 > extent.0);
             let row = overlapping.map(|other| other.row + 1).max().unwrap_or(0);
@@ -151,8 +173,8 @@ impl TimeChart<'_> {
         }
         labels.clear();
         let mut first = 0;
-        for (number, (at, _)) in shown() {
-            let x = self.x(*at);
+        for (number, (time, _)) in shown() {
+            let x = self.x(*time);
             // The last label absorbs the events that have no room before the right edge.
             if labels
                 .last()
@@ -174,39 +196,64 @@ impl TimeChart<'_> {
     }
 }
 
+/// Draws charts for a wide and for a narrow screen, because scaled text would be unreadable. A report's style sheet shows
+/// one of the two.
+pub(crate) fn for_both_widths(draw: impl Fn(f64) -> String) -> String {
+    let wide = draw(WIDTH);
+    if wide.is_empty() {
+        return wide;
+    }
+    let narrow = draw(NARROW_WIDTH);
+    format!("<div class=\"on-wide\">{wide}</div><div class=\"on-narrow\">{narrow}</div>")
+}
+
 /// One bar for each `item`, such as a trial, with a line at the limit; an infinite value is a full bar.
 pub fn bars(title: &str, unit: &str, item: &str, values: &[f64], limit: Option<f64>) -> String {
+    bars_of_width(title, unit, item, values, limit, WIDTH)
+}
+
+pub(crate) fn bars_of_width(
+    title: &str,
+    unit: &str,
+    item: &str,
+    values: &[f64],
+    limit: Option<f64>,
+    chart_width: f64,
+) -> String {
     const HEIGHT: f64 = 110.0;
     let finite = values.iter().copied().chain(limit).filter(|value| value.is_finite());
-    let top = nice(finite.fold(0.0, f64::max));
-    let width = (WIDTH - LEFT - RIGHT) / values.len().max(1) as f64;
+    let top = round_scale(finite.fold(0.0, f64::max));
+    let width = (chart_width - LEFT - RIGHT) / values.len().max(1) as f64;
     let floor = TOP + HEIGHT;
     let y = |value: f64| floor - value.min(top) / top * HEIGHT;
     let keys: Vec<(&str, &str)> = limit.map(|_| ("failed", "objective")).into_iter().collect();
-    let mut svg = open(title, unit, &keys, (WIDTH, floor));
-    scale(&mut svg, WIDTH, top, y);
-    let every = nice(4.0 * CHARACTER / width).max(1.0) as usize;
+    let mut svg = open(title, unit, &keys, chart_width, floor);
+    scale(&mut svg, chart_width, top, y);
+    let every = round_scale(4.0 * CHARACTER / width).max(1.0) as usize;
     for (number, value) in (1..).zip(values) {
-        let (middle, bar) = (LEFT + width * (number as f64 - 0.5), (width * 0.7).min(60.0));
+        let middle = LEFT + width * (number as f64 - 0.5);
+        let bar = (width * 0.7).min(60.0);
         let class = if *value > limit.unwrap_or(f64::MAX) { "failed" } else { "served" };
-        let size = (bar, (floor - y(*value)).max(1.0));
+        let height = (floor - y(*value)).max(1.0);
         let hint = format!("{item} {number}: {value:.0} {unit}");
-        rectangle(&mut svg, class, (middle - bar / 2.0, y(*value)), size, &hint);
+        rectangle(&mut svg, class, point(middle - bar / 2.0, y(*value)), bar, height, &hint);
         if number % every == 0 {
-            text(&mut svg, "middle", (middle, floor + 17.0), &number.to_string());
+            text(&mut svg, "middle", point(middle, floor + 17.0), &number.to_string());
         }
     }
     if let Some(limit) = limit {
-        segment(&mut svg, "limit", (LEFT, y(limit)), (WIDTH - RIGHT, y(limit)));
+        segment(&mut svg, "limit", point(LEFT, y(limit)), point(chart_width - RIGHT, y(limit)));
     }
     svg + "</svg></figure>"
 }
 
-fn open(title: &str, unit: &str, keys: &[(&str, &str)], (width, floor): (f64, f64)) -> String {
+fn open(title: &str, unit: &str, keys: &[(&str, &str)], width: f64, floor: f64) -> String {
     let key = |(class, name): &(&str, &str)| {
         format!(" <span class=\"key {class}\">{}</span>", escape(name))
     };
-    let (title, unit, keys) = (escape(title), escape(unit), keys.iter().map(key));
+    let title = escape(title);
+    let unit = escape(unit);
+    let keys = keys.iter().map(key);
     format!(
         "<figure><figcaption>{title} <small>{unit}</small>{}</figcaption>\
          <svg viewBox=\"0 0 {width} {}\" role=\"img\" aria-label=\"{title}\">",
@@ -217,31 +264,35 @@ fn open(title: &str, unit: &str, keys: &[(&str, &str)], (width, floor): (f64, f6
 
 fn scale(svg: &mut String, width: f64, top: f64, y: impl Fn(f64) -> f64) {
     for value in [0.0, top / 2.0, top] {
-        segment(svg, "grid", (LEFT, y(value)), (width - RIGHT, y(value)));
+        segment(svg, "grid", point(LEFT, y(value)), point(width - RIGHT, y(value)));
         let label = ((value * 1e6).round() / 1e6).to_string();
-        text(svg, "end", (LEFT - 6.0, y(value) + 4.0), &label);
+        text(svg, "end", point(LEFT - 6.0, y(value) + 4.0), &label);
     }
 }
 
-fn text(svg: &mut String, class: &str, (x, y): (f64, f64), text: &str) {
+fn text(svg: &mut String, class: &str, position: Point, text: &str) {
+    let Point { x, y } = position;
     let _ =
         write!(svg, "<text class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\">{}</text>", escape(text));
 }
 
-fn segment(svg: &mut String, class: &str, (x1, y1): (f64, f64), (x2, y2): (f64, f64)) {
+fn segment(svg: &mut String, class: &str, from: Point, to: Point) {
+    let Point { x: x1, y: y1 } = from;
+    let Point { x: x2, y: y2 } = to;
     let _ = write!(
         svg,
         "<line class=\"{class}\" x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\"/>"
     );
 }
 
-fn rectangle(svg: &mut String, class: &str, (x, y): (f64, f64), size: (f64, f64), hint: &str) {
+fn rectangle(svg: &mut String, class: &str, corner: Point, width: f64, height: f64, hint: &str) {
+    let Point { x, y } = corner;
     let _ = write!(
         svg,
         "<rect class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{:.1}\" height=\"{:.1}\">\
          <title>{}</title></rect>",
-        size.0,
-        size.1,
+        width,
+        height,
         escape(hint)
     );
 }
@@ -249,10 +300,10 @@ fn rectangle(svg: &mut String, class: &str, (x, y): (f64, f64), size: (f64, f64)
 fn path(points: &[(f64, Option<f64>)], x: impl Fn(f64) -> f64, y: impl Fn(f64) -> f64) -> String {
     let mut path = String::new();
     let mut pen_down = false;
-    for (at, value) in points {
+    for (time, value) in points {
         if let Some(value) = value {
             let command = if pen_down { 'L' } else { 'M' };
-            let _ = write!(path, "{command}{:.1} {:.1}", x(*at), y(*value));
+            let _ = write!(path, "{command}{:.1} {:.1}", x(*time), y(*value));
             if !pen_down {
                 // A point alone would be invisible.
                 path.push_str("h0.1");
@@ -263,8 +314,8 @@ fn path(points: &[(f64, Option<f64>)], x: impl Fn(f64) -> f64, y: impl Fn(f64) -
     path
 }
 
-/// The next of 1, 2 or 5 times a power of ten.
-pub(crate) fn nice(value: f64) -> f64 {
+/// Rounds up to 1, 2 or 5 times a power of ten.
+pub(crate) fn round_scale(value: f64) -> f64 {
     if value <= 0.0 || !value.is_finite() {
         return 1.0;
     }
@@ -273,7 +324,7 @@ pub(crate) fn nice(value: f64) -> f64 {
     factor.unwrap_or(10.0) * power
 }
 
-/// Text that cannot end an element or an attribute, without the control characters that XML forbids.
+/// Escapes text for an element or an attribute, and replaces the control characters that XML forbids.
 pub(crate) fn escape(text: &str) -> String {
     let text = text.replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), " ");
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
@@ -288,7 +339,7 @@ mod tests {
         let cases =
             [(0.0, 1.0), (0.3, 0.5), (1.0, 1.0), (37.0, 50.0), (99.0, 100.0), (600.0, 1000.0)];
         for (value, expected) in cases {
-            assert!((nice(value) - expected).abs() < 1e-9, "{value}");
+            assert!((round_scale(value) - expected).abs() < 1e-9, "{value}");
         }
     }
 
@@ -324,7 +375,8 @@ mod tests {
         for (count, step, named) in [(4, 0.1, true), (4, 10.0, true), (300, 0.1, false)] {
             let events: Vec<(f64, &str)> =
                 (0..count).map(|n| (f64::from(n) * step, "router moved to eu-west-1")).collect();
-            let (span, events) = ((-5.0, 30.0), &events[..]);
+            let span = (-5.0, 30.0);
+            let events = &events[..];
             let chart = TimeChart {
                 title: "",
                 unit: "",
@@ -339,9 +391,10 @@ mod tests {
             };
             let labels = chart.labels();
             assert_eq!(labels[0].text.starts_with("router"), named);
-            for (place, one) in labels.iter().enumerate() {
-                assert!(one.extent.0 >= 0.0 && one.extent.1 <= WIDTH + 8.0, "{one:?}");
-                let apart = |other: &Label| other.row != one.row || other.extent.1 <= one.extent.0;
+            for (place, point) in labels.iter().enumerate() {
+                assert!(point.extent.0 >= 0.0 && point.extent.1 <= WIDTH + 8.0, "{point:?}");
+                let apart =
+                    |other: &Label| other.row != point.row || other.extent.1 <= point.extent.0;
                 assert!(labels[..place].iter().all(apart), "{labels:?}");
             }
         }

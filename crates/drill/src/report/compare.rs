@@ -32,50 +32,50 @@ const FACTS: [(&str, &str); 7] = [
 
 /// The fields that every release has written.
 #[derive(Deserialize)]
-struct Required {
+struct RequiredFields {
     schema: u32,
     trials: Vec<Value>,
     summary: Map<String, Value>,
 }
 
-struct Saved {
+struct SavedReport {
     file: PathBuf,
-    required: Required,
-    whole: Value,
+    required: RequiredFields,
+    document: Value,
 }
 
-pub struct Comparison([Saved; 2]);
+pub struct Comparison([SavedReport; 2]);
 
-impl Saved {
-    fn read(path: &Path) -> anyhow::Result<Saved> {
+impl SavedReport {
+    fn read(path: &Path) -> anyhow::Result<SavedReport> {
         let file = if path.is_dir() { path.join(REPORT_FILE) } else { path.to_owned() };
         let content =
             std::fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
         let invalid =
             || format!("{} is not a report; give a {REPORT_FILE} or its directory", file.display());
-        let whole: Value = serde_json::from_slice(&content).with_context(invalid)?;
-        let required = Required::deserialize(&whole).with_context(invalid)?;
+        let document: Value = serde_json::from_slice(&content).with_context(invalid)?;
+        let required = RequiredFields::deserialize(&document).with_context(invalid)?;
         ensure!(
             required.schema == SCHEMA,
             "{} has schema {}, but this release reads schema {SCHEMA}; use the release that wrote it",
             file.display(),
             required.schema
         );
-        Ok(Saved { file, required, whole })
+        Ok(SavedReport { file, required, document })
     }
 
     fn fact(&self, pointer: &str) -> &Value {
-        self.whole.pointer(pointer).unwrap_or(&Value::Null)
+        self.document.pointer(pointer).unwrap_or(&Value::Null)
     }
 
-    /// Infinite for a recovery that did not come.
+    /// The RTO is infinite if the load did not recover.
     fn figure(&self, name: &str, statistic: &str) -> Option<f64> {
         let value = self.required.summary.get(name)?[statistic].as_f64();
         value.or((name == "rto_ms" && !self.required.trials.is_empty()).then_some(f64::INFINITY))
     }
 
-    fn shown(&self, name: &str, statistic: &str) -> String {
-        let resolution_ms = self.whole["rpo_resolution_ms"].as_f64();
+    fn format_figure(&self, name: &str, statistic: &str) -> String {
+        let resolution_ms = self.document["rpo_resolution_ms"].as_f64();
         self.figure(name, statistic)
             .map_or(ABSENT.to_owned(), |value| show(name, value, resolution_ms))
     }
@@ -85,7 +85,7 @@ impl Comparison {
     /// Reads two reports. The latest one in `directory` stands in for a missing second, and its predecessor for a
     /// missing first.
     pub fn read(paths: &[PathBuf], directory: &Path) -> anyhow::Result<Comparison> {
-        let kept = history::kept(directory);
+        let kept = history::list_history(directory);
         let (first, second) = match (paths, kept.as_slice()) {
             ([first, second, ..], _) | ([], [.., first, second]) => {
                 (first.as_path(), second.as_path())
@@ -96,12 +96,12 @@ impl Comparison {
                 directory.display()
             ),
         };
-        Ok(Comparison([Saved::read(first)?, Saved::read(second)?]))
+        Ok(Comparison([SavedReport::read(first)?, SavedReport::read(second)?]))
     }
 
     /// The figures of the second report, and then those that only the first has.
     fn names(&self) -> Vec<&String> {
-        let [first, second] = self.0.each_ref().map(|one| &one.required.summary);
+        let [first, second] = self.0.each_ref().map(|report| &report.required.summary);
         second.keys().chain(first.keys().filter(|name| !second.contains_key(*name))).collect()
     }
 
@@ -114,21 +114,22 @@ impl Comparison {
     fn warnings(&self) -> Vec<String> {
         let [first, second] = &self.0;
         let differing = [("scenario", "scenarios"), ("fault", "faults"), ("rate", "rates")];
-        let differing =
-            differing.into_iter().filter(|(field, _)| first.whole[field] != second.whole[field]);
+        let differing = differing
+            .into_iter()
+            .filter(|(field, _)| first.document[field] != second.document[field]);
         differing.map(|(_, what)| format!("the reports are of different {what}")).collect()
     }
 
     pub fn json(&self) -> Value {
-        let side = |one: &Saved| {
-            let mut side = json!({ "file": one.file.display().to_string(), "trials": one.required.trials.len() });
+        let side = |report: &SavedReport| {
+            let mut side = json!({ "file": report.file.display().to_string(), "trials": report.required.trials.len() });
             for (_, pointer) in FACTS {
-                side[pointer.rsplit('/').next().unwrap_or(pointer)] = one.fact(pointer).clone();
+                side[pointer.rsplit('/').next().unwrap_or(pointer)] = report.fact(pointer).clone();
             }
             side
         };
         let figures = self.names().into_iter().map(|name| {
-            let [first, second] = self.0.each_ref().map(|one| one.required.summary.get(name));
+            let [first, second] = self.0.each_ref().map(|report| report.required.summary.get(name));
             (name.clone(), json!({ "first": first, "second": second, "change": self.change(name) }))
         });
         json!({
@@ -140,12 +141,12 @@ impl Comparison {
     }
 
     pub fn table(&self) -> String {
-        let row = |label: &str, cell: &dyn Fn(&Saved) -> String| {
+        let row = |label: &str, cell: &dyn Fn(&SavedReport) -> String| {
             vec![label.to_owned(), cell(&self.0[0]), cell(&self.0[1])]
         };
         let mut facts: Rows = vec![["", "first", "second"].map(str::to_owned).to_vec()];
         facts.extend(FACTS.map(|(label, pointer)| {
-            row(label, &|one| match one.fact(pointer) {
+            row(label, &|report| match report.fact(pointer) {
                 Value::Null => ABSENT.to_owned(),
                 Value::String(text) => text.replace(char::is_control, " "),
                 other => {
@@ -153,12 +154,16 @@ impl Comparison {
                 }
             })
         }));
-        facts.push(row("trials", &|one| one.required.trials.len().to_string()));
+        facts.push(row("trials", &|report| report.required.trials.len().to_string()));
         let head = ["median / maximum", "first", "second", "change of the median"];
         let mut figures: Rows = vec![head.map(str::to_owned).to_vec()];
         for name in self.names() {
-            let mut cells = row(name, &|one| match one.figure(name, "max") {
-                Some(_) => format!("{} / {}", one.shown(name, "p50"), one.shown(name, "max")),
+            let mut cells = row(name, &|report| match report.figure(name, "max") {
+                Some(_) => format!(
+                    "{} / {}",
+                    report.format_figure(name, "p50"),
+                    report.format_figure(name, "max")
+                ),
                 None => ABSENT.to_owned(),
             });
             cells.extend(self.change(name).filter(|change| *change != 0.0).map(|change| {
@@ -170,7 +175,7 @@ impl Comparison {
             }));
             figures.push(cells);
         }
-        let [first, second] = self.0.each_ref().map(|one| one.file.display());
+        let [first, second] = self.0.each_ref().map(|report| report.file.display());
         let warnings: String =
             self.warnings().iter().map(|text| format!("warning: {text}\n")).collect();
         format!(
@@ -207,7 +212,7 @@ mod tests {
             .collect();
         for line in [
             "verdict - failed",
-            "rto_ms 1100 ms / 1100 ms 250 ms / never -850 ms",
+            "rto_ms 1.10 s / 1.10 s 250 ms / never -850 ms",
             "lost_updates - 2 / 2",
             "failback_ms 900 ms / 900 ms -",
             "warning: the reports are of different faults",

@@ -1,6 +1,6 @@
 //! The definition of every figure that a report can contain.
 //!
-//! Tested by `report/tests.rs`.
+//! Tested by `report/tests`.
 
 use super::figures::duration;
 use super::{Kind, Report};
@@ -24,7 +24,7 @@ rpo_ms_user_tables: The RPO of the stranded writes of application tables. No cli
 workload_exit_status: The exit status of the command of --workload, or 128 plus the signal that ended it. It is not measured if the drill's own SIGTERM ended it.
 failed: Requests that certainly had no effect. The clients do not retry.
 unknown: Requests that timed out or lost their connection, and may or may not have had an effect.
-gap_ms_max: The longest time without a successful response, for any one client or partition.
+gap_ms_max: The longest time without a successful response, for any one client or partition, from T0 until the healing begins. It can exceed the RTO, because it includes that client's pauses and its wait for a request that timed out.
 regions_equal: All regions, replicas and global indexes hold the same data at the end.
 outage_ms: The longest time without any successful response through the router.
 lag_ms_p50: Median replication lag before the fault: from the acknowledgement of a marker write until every region returns it, including the round trip of that read. A busier workload would strand at most about this much.
@@ -66,7 +66,7 @@ pair_p99_ms_beside: The same during a backup and a restore.
 pair_p99_ratio: The second divided by the first.
 pair_beside_s: Duration of that backup and restore, in seconds.
 user_tables: Stranded writes in tables that do not belong to the drill, as the failback lists them. A conflict is one of them that a newer write superseded.
-tables: The worst trial of each application table. Its RTO is the longest time in which it accepted no probe, to within the probe interval. A probe is routed and committed like a write, but changes nothing. Its RPO is the span of its stranded writes, from their versions. An objective is undecided if the interval is too long to tell, or a figure is not measured.
+tables: The worst trial of each application table. Its RTO is the longer of two times: that in which it accepted no probe, and that in which the applications' own requests failed or waited, as the routers counted them. A probe is routed and committed like a write, but changes nothing. Its RPO is the span of its stranded writes, from their versions; without a failback that lists them it is a bound or unknown, and it is unbounded if its only copy was lost. An objective is undecided if the figures neither meet nor miss it.
 round_trip: Measured by the nodes on their connections to other regions; the median of both directions.
 throughput: Successful requests a second, by the time at which they completed. Requests are sent at a constant rate, and latency counts from the time at which each was due.";
 
@@ -152,7 +152,7 @@ impl Report {
         names.extend(["regions_equal", "round_trip", "throughput"].map(str::to_owned));
         names.extend((!self.user_tables().is_empty()).then(|| "user_tables".to_owned()));
         names.extend(
-            self.trials.iter().any(|one| !one.tables.is_empty()).then(|| "tables".to_owned()),
+            self.trials.iter().any(|trial| !trial.tables.is_empty()).then(|| "tables".to_owned()),
         );
         let define = |name: String| {
             let text = lines().find_map(|line| line.strip_prefix(&name)?.strip_prefix(": "))?;
@@ -163,7 +163,8 @@ impl Report {
 
     /// The definitions that depend on the settings.
     fn general_definitions(&self) -> String {
-        let (window, limit) = (self.window.as_secs_f64(), self.latency_limit.as_millis());
+        let window = self.window.as_secs_f64();
+        let limit = self.latency_limit.as_millis();
         let resolution = self.resolution_ms().map_or(String::new(), |ms| {
             format!(" At {} writes a second, less than {} cannot be seen.", self.rate, duration(ms))
         });
@@ -172,7 +173,7 @@ impl Report {
              by the clients, on one monotonic clock.\n\
              rto_ms: Recovery time: from T0 until the first request completes of the first {window} s \
              in which at least 99 % of the requests succeed within {limit} ms. A relapse restarts \
-             that window. It is never shorter than the longest time without a response. For a \
+             that window. It is never shorter than the longest time in which no client got a response. For a \
              failback, it starts at the first failed or slow request, if any.\n\
              rpo_ms: Recovery point: from the acknowledgement of the oldest missing write to that \
              of the newest, or to T0 if that is later. If application tables had stranded writes, \

@@ -1,4 +1,4 @@
-//! When and on what a report was measured: date, versions, topology and round trips.
+//! The environment in which a report was measured: date, versions, topology and round trips.
 //!
 //! # Invariants
 //!
@@ -19,16 +19,19 @@ use super::figures::{count_of, duration};
 use crate::cluster::admin::Admin;
 use crate::measure::rpo_rto::percentile;
 
-/// The cluster as it was found.
+/// The state of the cluster at the start of the measurement.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Environment {
     /// RFC 3339, in UTC.
     pub date: String,
-    /// Of the binary that measured.
+    /// The version of the binary that ran the measurement.
     version: &'static str,
     /// Whether that binary has debug assertions, which distort its figures.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     quick_build: bool,
+    /// The report shows it beside the name of the cluster.
+    #[serde(skip)]
+    pub cluster_id: Option<String>,
     nodes: Vec<Node>,
     round_trips: Vec<RoundTrip>,
 }
@@ -48,7 +51,7 @@ struct RoundTrip {
     ms: f64,
 }
 
-/// A node's responses to `/admin/regions` and `/admin/status`; `null` where it gave none.
+/// A node's responses to `/admin/regions` and `/admin/status`. A missing response has its default value.
 type Responses = (Regions, ClusterStatus);
 
 impl Default for Environment {
@@ -58,6 +61,7 @@ impl Default for Environment {
             date: humantime::format_rfc3339_seconds(SystemTime::now()).to_string(),
             version: env!("CARGO_PKG_VERSION"),
             quick_build: cfg!(debug_assertions),
+            cluster_id: None,
             nodes: Vec::new(),
             round_trips: Vec::new(),
         }
@@ -69,9 +73,11 @@ impl Environment {
     pub async fn survey(cluster: &Cluster) -> Environment {
         let mut queries = JoinSet::new();
         for (_, node) in cluster.nodes() {
-            let (id, Ok(admin)) = (node.id, Admin::of_node(cluster, node.id)) else { continue };
+            let id = node.id;
+            let Ok(admin) = Admin::of_node(cluster, node.id) else { continue };
             queries.spawn(async move {
-                let (regions, status) = (calls::regions(), calls::status());
+                let regions = calls::regions();
+                let status = calls::status();
                 let (regions, status) = tokio::join!(admin.send(&regions), admin.send(&status));
                 (id, (regions.unwrap_or_default(), status.unwrap_or_default()))
             });
@@ -80,12 +86,15 @@ impl Environment {
     }
 
     fn of(cluster: &Cluster, responses: &BTreeMap<u64, Responses>) -> Environment {
-        let known: Vec<&NodeStatus> = responses.values().flat_map(|one| &one.1.nodes).collect();
-        let mut environment = Environment::default();
+        let known: Vec<&NodeStatus> =
+            responses.values().flat_map(|response| &response.1.nodes).collect();
+        let cluster_id = responses.values().find_map(|response| response.1.cluster_id.clone());
+        let mut environment = Environment { cluster_id, ..Environment::default() };
         let mut measured: BTreeMap<[String; 2], Vec<f64>> = BTreeMap::new();
         for (region, node) in cluster.nodes() {
-            let regions = responses.get(&node.id).map(|one| &one.0);
-            let zone = known.iter().find(|one| one.id == node.id).map(|one| one.zone.clone());
+            let regions = responses.get(&node.id).map(|response| &response.0);
+            let zone =
+                known.iter().find(|status| status.id == node.id).map(|status| status.zone.clone());
             environment.nodes.push(Node {
                 id: node.id,
                 region: region.to_owned(),
@@ -116,7 +125,7 @@ impl Environment {
     /// The releases that the nodes have reported.
     pub(super) fn node_versions(&self) -> Option<String> {
         let all: BTreeSet<&str> =
-            self.nodes.iter().filter_map(|it| it.version.as_deref()).collect();
+            self.nodes.iter().filter_map(|node| node.version.as_deref()).collect();
         (!all.is_empty()).then(|| Vec::from_iter(all).join(", "))
     }
 
@@ -125,12 +134,12 @@ impl Environment {
         if self.regions().len() == 1 {
             return Some(0);
         }
-        let all: Vec<f64> = self.round_trips.iter().map(|one| one.ms).collect();
+        let all: Vec<f64> = self.round_trips.iter().map(|trip| trip.ms).collect();
         percentile(&all, 50.0).map(|ms| ms.round() as u64)
     }
 
     /// The topology and the round trip in a few words.
-    pub(super) fn brief(&self) -> Option<String> {
+    pub(super) fn summary(&self) -> Option<String> {
         let nodes = count_of(self.nodes.len() as u64, "node");
         match (self.regions().len(), self.latency_ms()) {
             (0, _) => None,
@@ -144,7 +153,7 @@ impl Environment {
         }
     }
 
-    /// Everything, line by line.
+    /// All fields, as pairs of a label and a value.
     pub(super) fn lines(&self) -> Vec<(String, String)> {
         let build = if self.quick_build { " (quick build)" } else { "" };
         let mut lines = vec![
@@ -161,15 +170,20 @@ impl Environment {
             let ids: Vec<String> = nodes().map(|node| node.id.to_string()).collect();
             let zones = distinct(|node| node.zone.as_deref());
             let versions = distinct(|node| node.version.as_deref());
-            let text = format!("nodes {}; zones {zones}; version {versions}", ids.join(", "));
+            let text = format!(
+                "{} ({} {}); zone {zones}; version {versions}",
+                count_of(ids.len() as u64, "node"),
+                if ids.len() == 1 { "id" } else { "ids" },
+                ids.join(", ")
+            );
             lines.push((format!("region {region}"), text));
         }
         let regions = self.regions();
-        for (place, from) in regions.iter().enumerate() {
-            for to in regions.iter().skip(place + 1) {
+        for (index, from) in regions.iter().enumerate() {
+            for to in regions.iter().skip(index + 1) {
                 let between = [*from.min(to), *from.max(to)];
-                let found = self.round_trips.iter().find(|one| one.between == between);
-                let text = found.map_or("not measured".to_owned(), |one| duration(one.ms));
+                let found = self.round_trips.iter().find(|trip| trip.between == between);
+                let text = found.map_or("not measured".to_owned(), |trip| duration(trip.ms));
                 lines.push(("round trip".to_owned(), format!("{from} to {to}: {text}")));
             }
         }
@@ -189,7 +203,7 @@ mod tests {
             json!({"name": name, "endpoints": [], "nodes": [{"id": id, "endpoint": "", "admin": ""}]})
         });
         let file = json!({"router": "", "regions": regions.collect::<Vec<_>>()});
-        Cluster::parse_whole(&file.to_string()).unwrap()
+        Cluster::parse_validated(&file.to_string()).unwrap()
     }
 
     #[test]
@@ -209,8 +223,8 @@ mod tests {
         let environment = Environment::of(&cluster(&["us", "eu", "ap"]), &responses);
         assert_eq!(environment.latency_ms(), Some(82));
         let lines: Vec<String> = environment.lines().into_iter().map(|line| line.1).collect();
-        assert_eq!(lines[2], "nodes 1; zones a; version 9.9.9");
-        assert_eq!(lines[3], "nodes 2; zones unknown; version unknown");
+        assert_eq!(lines[2], "1 node (id 1); zone a; version 9.9.9");
+        assert_eq!(lines[3], "1 node (id 2); zone unknown; version unknown");
         assert_eq!(lines[5..7], ["us to eu: 82 ms", "us to ap: not measured"]);
     }
 

@@ -5,40 +5,43 @@
 //! - An RPO below the resolution of the load is never shown as a number.
 //! - A 99th percentile is shown only for at least [`P99_VALUES_MIN`] values.
 //!
-//! Tested by `report/tests.rs`.
+//! Tested by `report/tests`.
 
+pub(crate) use meridian_client::readable::count_of;
 use std::collections::BTreeMap;
+
+use meridian_admin::types::Figure;
 
 use super::{Kind, Report, Trial, WORKLOAD_STATUS};
 use crate::measure::rpo_rto::percentile;
 
-/// Values from which on a 99th percentile differs from the maximum.
+/// The smallest number of values for which the 99th percentile can differ from the maximum.
 const P99_VALUES_MIN: usize = 100;
 
-/// Figures of which any other value fails the drill.
+/// The drill fails if any of these figures is not zero.
 const MUST_BE_ZERO: [&str; 3] = ["lost", "lost_updates_evacuation", "lost_updates_failback"];
 
 type Field = (&'static str, &'static str, fn(&Trial) -> f64);
 
 /// The numeric fields of a trial: name, column heading, value. No recovery is an infinite RTO.
 const FIELDS: [Field; 10] = [
-    ("rto_ms", "RTO", |one| one.rto_ms.unwrap_or(f64::INFINITY)),
-    ("rpo_ms", "RPO", |one| one.rpo_ms),
-    ("rpo_writes", "missing", |one| one.rpo_writes as f64),
-    ("stranded", "stranded", |one| one.stranded as f64),
-    ("merged", "merged", |one| one.merged as f64),
-    ("overwritten", "overwritten", |one| one.overwritten as f64),
-    ("lost", "lost", |one| one.lost as f64),
-    ("failed", "failed", |one| one.failed as f64),
-    ("unknown", "unknown", |one| one.unknown as f64),
-    ("gap_ms_max", "longest gap", |one| one.gap_ms_max),
+    ("rto_ms", "RTO", |trial| trial.rto_ms.unwrap_or(f64::INFINITY)),
+    ("rpo_ms", "RPO", |trial| trial.rpo_ms),
+    ("rpo_writes", "missing", |trial| trial.rpo_writes as f64),
+    ("stranded", "stranded", |trial| trial.stranded as f64),
+    ("merged", "merged", |trial| trial.merged as f64),
+    ("overwritten", "overwritten", |trial| trial.overwritten as f64),
+    ("lost", "lost", |trial| trial.lost as f64),
+    ("failed", "failed", |trial| trial.failed as f64),
+    ("unknown", "unknown", |trial| trial.unknown as f64),
+    ("gap_ms_max", "gap of one client", |trial| trial.gap_ms_max),
 ];
 
 /// Rows of cells; the first row is the heading.
 pub(super) type Rows = Vec<Vec<String>>;
 
 impl Report {
-    /// The growth drill injects no fault, so it has nothing to say about recovery.
+    /// The growth drill injects no fault, so its report omits the fields about recovery.
     fn fields(&self) -> &'static [Field] {
         let from = FIELDS.iter().position(|field| self.kind() != Kind::Growth || field.0 == "lost");
         &FIELDS[from.unwrap_or(0)..]
@@ -51,11 +54,11 @@ impl Report {
             .iter()
             .map(|(name, ..)| ((*name).to_owned(), self.values(name)))
             .collect();
-        let mut further: BTreeMap<String, Vec<f64>> = BTreeMap::new();
-        for (name, value) in self.trials.iter().flat_map(|one| &one.measures) {
-            further.entry(name.clone()).or_default().push(*value);
+        let mut extra: BTreeMap<String, Vec<f64>> = BTreeMap::new();
+        for (name, value) in self.trials.iter().flat_map(|result| &result.measures) {
+            extra.entry(name.clone()).or_default().push(*value);
         }
-        all.extend(further);
+        all.extend(extra);
         all.extend(self.measures.clone());
         all
     }
@@ -63,10 +66,10 @@ impl Report {
     /// One measure over the trials that have it.
     pub(super) fn values(&self, name: &str) -> Vec<f64> {
         let field = FIELDS.iter().find(|field| field.0 == name);
-        let values = self.trials.iter().filter_map(|one| match (field, name) {
-            (Some((.., of)), _) => Some(of(&one.trial)),
-            (None, "failed_requests") => Some((one.trial.failed + one.trial.unknown) as f64),
-            (None, _) => one.measures.get(name).copied(),
+        let values = self.trials.iter().filter_map(|result| match (field, name) {
+            (Some((.., of)), _) => Some(of(&result.trial)),
+            (None, "failed_requests") => Some((result.trial.failed + result.trial.unknown) as f64),
+            (None, _) => result.measures.get(name).copied(),
         });
         values.collect()
     }
@@ -78,11 +81,38 @@ impl Report {
         applies.then(|| 1000.0 / self.rate)
     }
 
-    fn show(&self, name: &str, value: Option<f64>) -> String {
+    /// The RTO of the drill's own load in the worst trial.
+    pub(super) fn rto_ms(&self) -> Figure {
+        match self.worst("rto_ms") {
+            _ if self.kind() == Kind::Growth => Figure::unknown("the drill injects no fault"),
+            None => Figure::unknown("no trial was completed"),
+            Some(ms) if ms.is_finite() => Figure::measured(ms.ceil() as u64),
+            Some(_) => Figure::unknown("service did not recover while it was observed"),
+        }
+    }
+
+    /// The RPO of the worst trial. Below the resolution of the load, it is only bounded.
+    pub(super) fn rpo_ms(&self) -> Figure {
+        let resolution_ms = self.resolution_ms().unwrap_or(0.0);
+        match self.worst("rpo_ms") {
+            _ if matches!(self.kind(), Kind::Growth | Kind::VaultRecovery) => {
+                Figure::unknown("the drill interrupts no writes")
+            }
+            None => Figure::unknown("no trial was completed"),
+            Some(ms) if ms < resolution_ms => Figure::AtMost { value: resolution_ms.ceil() as u64 },
+            Some(ms) => Figure::measured(ms.ceil() as u64),
+        }
+    }
+
+    fn worst(&self, name: &str) -> Option<f64> {
+        self.values(name).into_iter().reduce(f64::max)
+    }
+
+    pub(crate) fn show(&self, name: &str, value: Option<f64>) -> String {
         value.map_or("not measured".to_owned(), |value| show(name, value, self.resolution_ms()))
     }
 
-    /// The headings of the statistics of so many values, with their percentiles.
+    /// The statistics that are shown for the given number of values: their headings and percentiles.
     fn statistics(values: usize) -> &'static [(&'static str, f64)] {
         match values {
             0 | 1 => &[("result", 100.0)],
@@ -91,15 +121,15 @@ impl Report {
         }
     }
 
-    /// The main results, each beside its objective.
-    pub(super) fn result_rows(&self) -> Rows {
+    /// The main results that `is_shown` selects by name, each beside its objective.
+    pub(super) fn result_rows(&self, is_shown: impl Fn(&str) -> bool) -> Rows {
         let statistics = Self::statistics(self.trials.len());
         let checks = self.checks();
-        let mut head = vec![""];
+        let mut head = vec!["figure"];
         head.extend(statistics.iter().map(|(heading, _)| *heading));
         head.extend(["objective", ""]);
         let mut rows = vec![head.into_iter().map(str::to_owned).collect::<Vec<_>>()];
-        for (name, label) in self.headline() {
+        for (name, label) in self.headline_figures().iter().filter(|figure| is_shown(figure.0)) {
             let values = self.values(name);
             let (objective, met) = match checks.iter().find(|check| check.name == *name) {
                 Some(check) => (format!("at most {}", check.show(check.limit)), check.met),
@@ -108,12 +138,16 @@ impl Report {
                     ("0".to_owned(), Some(values.iter().all(|n| *n == 0.0)))
                 }
                 None if ["rto_ms", "rpo_ms", "failed_requests"].contains(name) => {
-                    ("none stated".to_owned(), None)
+                    ("none set".to_owned(), None)
                 }
                 None => (String::new(), None),
             };
             let mut row = vec![(*label).to_owned()];
-            row.extend(statistics.iter().map(|(_, at)| self.show(name, percentile(&values, *at))));
+            row.extend(
+                statistics
+                    .iter()
+                    .map(|(_, percent)| self.show(name, percentile(&values, *percent))),
+            );
             row.push(objective);
             row.push(met.map_or("", |met| if met { "met" } else { "MISSED" }).to_owned());
             rows.push(row);
@@ -121,7 +155,7 @@ impl Report {
         rows
     }
 
-    fn headline(&self) -> &'static [(&'static str, &'static str)] {
+    pub(super) fn headline_figures(&self) -> &'static [(&'static str, &'static str)] {
         const RTO: (&str, &str) = ("rto_ms", "Recovery time (RTO)");
         const RPO: (&str, &str) = ("rpo_ms", "Recovery point (RPO)");
         const FAILED: (&str, &str) = ("failed_requests", "Requests failed or with unknown outcome");
@@ -161,9 +195,9 @@ impl Report {
                 ("lag_ms_p99", "Replication lag before the fault, p99"),
                 ("rpo_writes", "Acknowledged writes missing at the failover"),
                 ("lost", "Acknowledged writes lost"),
-                ("lost_updates_failover", "Updates lost in a failover"),
-                ("lost_updates_evacuation", "Updates lost in an evacuation"),
-                ("lost_updates_failback", "Updates lost in a failback"),
+                ("lost_updates_failover", "Counter updates lost in a failover"),
+                ("lost_updates_evacuation", "Counter updates lost in an evacuation"),
+                ("lost_updates_failback", "Counter updates lost in a failback"),
                 FAILED,
                 WORKLOAD,
             ],
@@ -178,26 +212,26 @@ impl Report {
         let head = statistics.iter().map(|(heading, _)| (*heading).to_owned());
         let mut rows = vec![std::iter::once("figure".to_owned()).chain(head).collect::<Vec<_>>()];
         for (name, values) in measures {
-            let cell = |(heading, at): &(&str, f64)| match *heading {
+            let cell = |(heading, percent): &(&str, f64)| match *heading {
                 "p99" if values.len() < P99_VALUES_MIN => String::new(),
-                _ => self.show(&name, percentile(&values, *at)),
+                _ => self.show(&name, percentile(&values, *percent)),
             };
             rows.push(std::iter::once(name.clone()).chain(statistics.iter().map(cell)).collect());
         }
         rows
     }
 
-    /// One row a trial.
+    /// One row for each trial.
     pub(super) fn trial_rows(&self) -> Rows {
         let head =
             ["trial"].into_iter().chain(self.fields().iter().map(|field| field.1)).chain(["equal"]);
         let mut rows = vec![head.map(str::to_owned).collect::<Vec<_>>()];
-        for (number, one) in (1..).zip(&self.trials) {
+        for (number, result) in (1..).zip(&self.trials) {
             let mut row = vec![format!("{number}")];
             row.extend(
-                self.fields().iter().map(|(name, _, of)| self.show(name, Some(of(&one.trial)))),
+                self.fields().iter().map(|(name, _, of)| self.show(name, Some(of(&result.trial)))),
             );
-            let equal = if one.trial.regions_equal { "yes" } else { "NO" };
+            let equal = if result.trial.regions_equal { "yes" } else { "NO" };
             row.push(if self.kind() == Kind::Monitor { "not checked" } else { equal }.to_owned());
             rows.push(row);
         }
@@ -207,7 +241,7 @@ impl Report {
     /// The stranded and conflicting writes of each of the user's tables, summed over the trials.
     pub(super) fn user_tables(&self) -> BTreeMap<&str, (u64, u64)> {
         let mut tables: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-        for table in self.trials.iter().flat_map(|one| &one.user_tables) {
+        for table in self.trials.iter().flat_map(|result| &result.user_tables) {
             let sums = tables.entry(&table.table).or_default();
             *sums = (sums.0 + table.stranded, sums.1 + table.conflicts);
         }
@@ -246,20 +280,22 @@ fn number(value: f64) -> String {
     }
 }
 
-/// Milliseconds with a unit.
+/// Milliseconds with a unit. Fractions are rounded up, as they are in the recorded run, so that both show one figure.
 pub(crate) fn duration(ms: f64) -> String {
+    // A difference of two measurements is not exact.
+    let tenths = (ms * 10.0).round();
+    let ms = if ms >= 10.0 { (tenths / 10.0).ceil() } else { ms };
     if !ms.is_finite() {
         "never".to_owned()
+    } else if ms >= 1000.0 && ms % 1000.0 == 0.0 {
+        format!("{:.0} s", ms / 1000.0)
     } else if ms >= 10_000.0 {
         format!("{:.1} s", ms / 1000.0)
+    } else if ms >= 1000.0 {
+        format!("{:.2} s", ms / 1000.0)
     } else if ms < 10.0 && ms.fract() != 0.0 {
         format!("{ms:.1} ms")
     } else {
         format!("{ms:.0} ms")
     }
-}
-
-/// `1 trial`, `2 trials`.
-pub(crate) fn count_of(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -4,8 +4,8 @@
 
 use std::fmt::Write as _;
 
-use super::Report;
 use super::chart::escape;
+use super::{Detail, Report};
 
 /// A test case that did not pass: `failure` or `error`, its type, and its message.
 type Problem = (&'static str, &'static str, String);
@@ -14,21 +14,30 @@ pub(super) fn document(report: &Report) -> String {
     let verdict = report.verdict();
     let ending = report.ending_problem().map(|text| ("error", verdict.name(), text));
     let mut cases: Vec<(String, Option<Problem>)> = vec![("run completed".to_owned(), ending)];
-    for (number, one) in (1..).zip(&report.trials) {
-        let problems = one.problems();
+    for (number, trial) in (1..).zip(&report.trials) {
+        let problems = trial.failure_reasons();
         let problem = (!problems.is_empty()).then(|| ("failure", "failed", problems.join("; ")));
         cases.push((format!("trial {number}"), problem));
     }
-    for check in report.checks().iter().filter(|check| check.met.is_some()) {
+    for check in report.checks().iter().filter(|_| !report.trials.is_empty()) {
         let problem = check.miss().map(|text| ("failure", "objective_missed", text));
+        if problem.is_none() && check.met.is_none() {
+            continue;
+        }
         cases.push((format!("objective {}", check.name), problem));
     }
-    for one in report.worst_tables().into_iter().filter(|one| one.result.is_met.is_some()) {
-        let problem = one.miss.map(|text| ("failure", "objective_missed", text));
-        cases.push((format!("table {}", escape(&one.result.table)), problem));
+    for table in report.worst_tables() {
+        let problem =
+            report.unmet_objective(&table).map(|text| ("failure", "objective_missed", text));
+        if problem.is_none() && table.result.is_met.is_none() {
+            continue;
+        }
+        cases.push((format!("table {}", escape(&table.result.table)), problem));
     }
     let count = |element| cases.iter().flat_map(|case| &case.1).filter(|p| p.0 == element).count();
-    let (tests, failures, errors) = (cases.len(), count("failure"), count("error"));
+    let tests = cases.len();
+    let failures = count("failure");
+    let errors = count("error");
     let totals = format!("tests=\"{tests}\" failures=\"{failures}\" errors=\"{errors}\"");
     let suite = escape(&report.title());
     let mut xml = format!(
@@ -48,6 +57,10 @@ pub(super) fn document(report: &Report) -> String {
         }
         xml.push_str("</testcase>\n");
     }
-    let text = escape(&report.table());
+    let mut lines = vec![report.statement()];
+    lines.extend(report.cluster.as_ref().map(ToString::to_string));
+    lines.extend(report.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.push(report.text(Detail::Full, None).render(false));
+    let text = escape(&lines.join("\n"));
     xml + &format!("<system-out>{text}</system-out>\n</testsuite>\n</testsuites>\n")
 }

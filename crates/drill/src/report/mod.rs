@@ -5,10 +5,10 @@
 //! - [`Report::verdict`] is the only source of the verdict, for every format and the exit status.
 //! - `report.json` keeps every field of schema 1; fields are only added.
 //! - The HTML is one file that loads nothing from the network.
-//! - A trial without recovery is never averaged away: its percentile is `null`.
+//! - A percentile that includes a trial without recovery is `null`, so that such a trial is never hidden.
 //! - What was not measured is reported as such, never as a default.
 //!
-//! Tested by `report/tests.rs` on recorded histories, without a cluster.
+//! Tested by `report/tests` on recorded histories, without a cluster.
 
 pub mod chart;
 pub(crate) mod compare;
@@ -19,9 +19,12 @@ pub(crate) mod history;
 mod html;
 mod json;
 mod junit;
+pub(crate) mod markup;
 pub mod record;
 mod series;
 mod statement;
+mod subject;
+mod table_verdict;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -39,8 +42,10 @@ use serde::Serialize;
 pub use environment::Environment;
 pub(crate) use figures::{count_of, duration};
 pub use series::{Bucket, LagSample, buckets};
-pub use tables::TableTrial;
-pub(crate) use tables::{TableExposure, TableTerms};
+pub use subject::{Effect, TestedCluster};
+pub use table_verdict::TableTrial;
+pub(crate) use table_verdict::{TableCriteria, TableRpo};
+pub use text::Detail;
 pub use verdict::{Ending, Objectives, Verdict};
 
 /// The name of the measure and the objective of `--workload`.
@@ -55,21 +60,21 @@ pub struct Trial {
     pub rpo_ms: f64,
     /// Acknowledged writes that the survivors did not show at the takeover.
     pub rpo_writes: u64,
-    /// Of these, those that were found again: merged or overwritten.
+    /// The missing writes that were found again, either merged or overwritten.
     pub stranded: u64,
     /// Stranded writes that are visible in the end.
     pub merged: u64,
-    /// Writes beaten by a concurrent one.
+    /// Writes that lost a conflict with a concurrent write.
     pub overwritten: u64,
     /// Acknowledged writes that are gone.
     pub lost: u64,
     /// Calls of the trial that certainly failed.
     pub failed: u64,
-    /// Calls of the trial that nobody knows the end of.
+    /// Calls of the trial with an unknown outcome.
     pub unknown: u64,
     /// Longest time without a served call, of any client and of any partition.
     pub gap_ms_max: f64,
-    /// All regions, and all replicas in them, hold the same in the end.
+    /// All regions, and all replicas in them, hold the same data at the end.
     pub regions_equal: bool,
 }
 
@@ -98,8 +103,8 @@ pub struct TrialReport {
     pub user_tables: Vec<UserTable>,
     /// The result of each application table.
     pub tables: Vec<TableTrial>,
-    /// Warnings that the drill moves to its report.
-    pub warnings: Vec<String>,
+    /// What the trial could not measure, and why. It makes the report incomplete.
+    pub unmeasured: Vec<String>,
 }
 
 impl TrialReport {
@@ -128,22 +133,29 @@ pub struct Report {
     pub fault: String,
     /// One sentence about the scenario; may be empty.
     pub description: String,
+    /// Absent in the report of a monitor, as is `effect`.
+    pub cluster: Option<TestedCluster>,
+    pub effect: Option<Effect>,
     pub environment: Environment,
     pub seed: Option<u64>,
-    /// Writes a second and reads a second, each.
+    /// The rate of writes per second, which is also the rate of reads.
     pub rate: f64,
     /// How long requests must succeed for the load to count as recovered.
     pub window: Duration,
     /// The latency within which they must succeed.
     pub latency_limit: Duration,
-    /// How it was measured, line by line, for people.
+    /// The settings of the measurement, as pairs of a label and a value.
     pub settings: Vec<(String, String)>,
+    /// What the drill announced that it would do, one sentence for each step.
+    pub plan: Vec<String>,
     pub objectives: Objectives,
     /// What the reader should know; a warning does not change the verdict.
     pub warnings: Vec<String>,
+    /// The regions that were still out of service when the drill ended.
+    pub awaiting_failback: Vec<String>,
     pub ending: Ending,
     pub trials: Vec<TrialReport>,
-    /// Measures of the drill that are of no one trial, by name; they appear in the summary.
+    /// Measures that belong to the whole drill rather than to one trial. They appear in the summary.
     pub measures: BTreeMap<String, Vec<f64>>,
 }
 
@@ -166,7 +178,7 @@ impl Report {
     }
 
     /// The scenario and its fault.
-    fn title(&self) -> String {
+    pub(crate) fn title(&self) -> String {
         if self.fault.is_empty() || self.fault == self.scenario {
             self.scenario.clone()
         } else {
@@ -199,7 +211,7 @@ enum Kind {
     VaultRecovery,
 }
 
-/// A time in milliseconds, to a tenth.
+/// Converts nanoseconds to milliseconds, rounded to one decimal.
 pub fn ms(nanos: u64) -> f64 {
     (nanos as f64 / 100_000.0).round() / 10.0
 }

@@ -1,4 +1,4 @@
-//! The report as a run in the cluster's history.
+//! Converts a report to a run, and stores it in the cluster's history.
 //!
 //! Tested below.
 
@@ -10,12 +10,12 @@ use meridian_admin::{Body as _, calls};
 use meridian_client::cluster_file::Cluster;
 use tokio::time::Instant;
 
-use super::Report;
+use super::{Report, TableTrial, Verdict};
 use crate::cluster::any_node::AnyNode;
 
 /// Below the limit for the body of an admin call.
 const RUN_BYTES_MAX: usize = 900 * 1024;
-/// The cluster keeps no more of a reason.
+/// The cluster truncates a reason to this length.
 const REASON_CHARACTERS_MAX: usize = 1000;
 /// Longest time for which recording is retried.
 const STORE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -31,19 +31,22 @@ pub(crate) fn now_ms() -> u64 {
 }
 
 impl Report {
-    /// The run begins at the report's date. A drill ends now, and an outage with its recovery. The region is the one
-    /// that stranded writes; a caller that knows better replaces it.
+    /// The run begins at the report's date. A drill ends now, and an outage ends with its recovery. The run's region
+    /// is the one with stranded writes; a caller that knows the affected region replaces it.
     pub fn record(&self, id: &str, kind: RunKind) -> Run {
-        let worst = |of: Option<Vec<f64>>| Some(of?.into_iter().reduce(f64::max)?.ceil() as u64);
-        let rto_ms = worst(self.trials.iter().map(|one| one.trial.rto_ms).collect());
+        let rto_ms = self.rto_ms().upper_bound();
         let began_ms =
             humantime::parse_rfc3339(&self.environment.date).map_or_else(|_| now_ms(), unix_ms);
         let recovered_ms = rto_ms.filter(|_| kind == RunKind::Outage).map(|rto| began_ms + rto);
         let mut regions: Vec<String> =
-            self.trials.iter().filter_map(|one| one.region.clone()).collect();
+            self.trials.iter().filter_map(|result| result.region.clone()).collect();
         regions.dedup();
-        let reason: String =
-            self.reasons().join("; ").chars().take(REASON_CHARACTERS_MAX).collect();
+        let reasons = if self.verdict() == Verdict::Passed && !self.is_green() {
+            self.qualified_pass()
+        } else {
+            self.reasons().join("; ").replace(".; ", "; ")
+        };
+        let reason: String = reasons.chars().take(REASON_CHARACTERS_MAX).collect();
         Run {
             id: id.to_owned(),
             kind,
@@ -51,19 +54,19 @@ impl Report {
             region: regions.pop().filter(|_| regions.is_empty()),
             began_ms,
             ended_ms: recovered_ms.unwrap_or_else(now_ms).max(began_ms),
-            verdict: RunVerdict::from(self.verdict().name().to_owned()),
+            verdict: RunVerdict::from(self.recorded_verdict().name().to_owned()),
             reason: (!reason.is_empty()).then_some(reason),
             version: self.environment.node_versions(),
             rto_ms,
-            rpo_ms: worst(Some(self.trials.iter().map(|one| one.trial.rpo_ms).collect())),
-            tables: self.tables(),
+            rpo_ms: self.rpo_ms().upper_bound(),
+            tables: self.tables_by_name().into_iter().map(TableTrial::into_recorded).collect(),
             ..Run::default()
         }
     }
 }
 
-/// Omits the least remarkable tables of a run that is too large for one call.
-fn fitted(mut run: Run) -> Run {
+/// Omits the tables with the best results until the run fits into one call.
+fn truncate_to_fit(mut run: Run) -> Run {
     run.sort_worst_first();
     while !run.tables.is_empty() && run.to_json().to_string().len() > RUN_BYTES_MAX {
         let omitted = run.tables.len().div_ceil(10);
@@ -73,10 +76,12 @@ fn fitted(mut run: Run) -> Run {
     run
 }
 
-/// Records a run through any node, with retries. Fails at once if the cluster keeps no history.
+/// Records a run through any node, with retries. Fails immediately if the cluster keeps no history.
 pub async fn store(cluster: &Cluster, run: &Run) -> anyhow::Result<()> {
-    let (nodes, deadline) = (AnyNode::of(cluster)?, Instant::now() + STORE_TIMEOUT);
-    let (query, call) = (calls::drill_lease(), calls::record_run(&fitted(run.clone())));
+    let nodes = AnyNode::of(cluster)?;
+    let deadline = Instant::now() + STORE_TIMEOUT;
+    let query = calls::drill_lease();
+    let call = calls::record_run(&truncate_to_fit(run.clone()));
     loop {
         let sent = match nodes.send(&query).await {
             Ok(Some(lease)) if lease.is_supported => nodes.send(&call).await.map(drop),
@@ -122,13 +127,25 @@ mod tests {
     }
 
     #[test]
+    fn a_run_has_upper_bounds_or_no_figures() {
+        let trial = Trial { rto_ms: Some(0.0), rpo_ms: 29.0, ..Trial::default() };
+        let trials = vec![TrialReport { trial, ..TrialReport::default() }];
+        let mut report = Report { rate: 20.0, trials, ..Report::default() };
+        assert_eq!(report.record("r", RunKind::Drill).rpo_ms, Some(50));
+        report.scenario = "growth".to_owned();
+        let run = report.record("r", RunKind::Drill);
+        assert_eq!((run.rto_ms, run.rpo_ms), (None, None));
+    }
+
+    #[test]
     fn a_large_run_keeps_the_tables_that_missed_their_objectives() {
         let result = |number: u64| TableResult {
             table: format!("{number:0>200}"),
             is_met: Some(number != 2999),
             ..TableResult::default()
         };
-        let run = fitted(Run { tables: (0..3000).map(result).collect(), ..Run::default() });
+        let run =
+            truncate_to_fit(Run { tables: (0..3000).map(result).collect(), ..Run::default() });
         assert!(run.tables_omitted > 0 && run.to_json().to_string().len() <= RUN_BYTES_MAX);
         assert_eq!(run.tables.len() as u64 + run.tables_omitted, 3000);
         assert_eq!(run.tables[0].is_met, Some(false));

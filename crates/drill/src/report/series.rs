@@ -1,7 +1,7 @@
 //! The load over time, in buckets relative to the fault.
 
 use crate::measure::rpo_rto::{SECOND, percentile};
-use crate::workload::record::{Fate, Nanos, Record};
+use crate::workload::record::{CallStatus, Nanos, Record};
 
 /// Shortest length of a bucket: an outage of 200 ms empties at least one.
 const BUCKET: Nanos = SECOND / 10;
@@ -24,7 +24,7 @@ pub struct Bucket {
     pub served: f64,
     /// Failed calls a second.
     pub failed: f64,
-    /// Calls a second that nobody knows the end of.
+    /// Calls with an unknown outcome per second.
     pub unknown: f64,
     /// 99th percentile of the latency of the calls served here, in milliseconds.
     pub latency_ms: Option<f64>,
@@ -34,30 +34,32 @@ pub struct Bucket {
 
 /// Sorts calls, by the time at which they completed, and lag samples into buckets around T0.
 pub fn buckets(records: &[Record], lags: &[LagSample], t0: Nanos) -> Vec<Bucket> {
-    let intended = || records.iter().map(|one| one.intended);
+    let intended = || records.iter().map(|record| record.intended);
     let (Some(first), Some(last)) = (intended().min(), intended().max()) else { return Vec::new() };
     // A light load gets longer buckets, so that an empty one still means an outage.
     let spacing = (last - first) / records.len() as Nanos;
     let length = (2 * spacing).next_multiple_of(BUCKET).max(BUCKET);
     // Buckets are aligned with T0. Those in which the load starts and stops would show as drops.
     let start = first + length + (t0 % length + length - first % length) % length;
-    let place = |at: Nanos| usize::try_from(at.checked_sub(start)? / length).ok();
+    let index_of = |time: Nanos| usize::try_from(time.checked_sub(start)? / length).ok();
     let per_second = SECOND as f64 / length as f64;
-    let mut buckets = vec![Bucket::default(); place(last).unwrap_or(0)];
+    let mut buckets = vec![Bucket::default(); index_of(last).unwrap_or(0)];
     let mut latencies: Vec<Vec<f64>> = vec![Vec::new(); buckets.len()];
     for record in records {
-        let Some(at) = place(record.ended).filter(|at| *at < buckets.len()) else { continue };
-        match record.fate {
-            Fate::Ok | Fate::Refused => {
-                buckets[at].served += per_second;
-                latencies[at].push(record.latency() as f64 / 1e6);
+        let Some(index) = index_of(record.ended).filter(|index| *index < buckets.len()) else {
+            continue;
+        };
+        match record.status {
+            CallStatus::Ok | CallStatus::Refused => {
+                buckets[index].served += per_second;
+                latencies[index].push(record.latency() as f64 / 1e6);
             }
-            Fate::Failed => buckets[at].failed += per_second,
-            Fate::Unknown => buckets[at].unknown += per_second,
+            CallStatus::Failed => buckets[index].failed += per_second,
+            CallStatus::Unknown => buckets[index].unknown += per_second,
         }
     }
     for sample in lags {
-        if let Some(bucket) = place(sample.written).and_then(|at| buckets.get_mut(at)) {
+        if let Some(bucket) = index_of(sample.written).and_then(|index| buckets.get_mut(index)) {
             let lag = sample.lag as f64 / 1e6;
             bucket.lag_ms = Some(bucket.lag_ms.map_or(lag, |longest| longest.max(lag)));
         }

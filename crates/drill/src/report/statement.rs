@@ -1,4 +1,4 @@
-//! The plain sentences that open a report: what clients experienced and what became of their writes.
+//! The sentences that open a report. They describe what clients experienced and what happened to their writes.
 //!
 //! # Invariants
 //!
@@ -6,9 +6,11 @@
 //! - "No write was stranded" is said only if no figure and no failback of the report shows one.
 //! - "Recovered" is said only of writes that were found again.
 //!
-//! Tested by `report/tests.rs`.
+//! Tested by `report/tests`.
 
 use std::collections::BTreeSet;
+
+use meridian_admin::types::TableOutcome;
 
 use super::figures::count_of;
 use super::{Ending, Kind, Report, Trial, TrialReport};
@@ -40,28 +42,42 @@ impl Report {
             }
             (None, _) => {}
         }
-        sentences.extend([self.service(), self.data()]);
-        let (stranded, conflicts) =
-            self.user_tables().values().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+        let mut tables = self.trials.iter().flat_map(|trial| &trial.tables);
+        if tables.any(|table| table.result.outcome == TableOutcome::NotRecovered)
+            && self.kind() != Kind::Monitor
+        {
+            sentences.push(
+                "Not every application table recovered. The drill's own table fared as follows."
+                    .to_owned(),
+            );
+        }
+        sentences.extend([self.service_sentence(), self.data_sentence()]);
+        let (stranded, conflicts) = self
+            .user_tables()
+            .values()
+            .fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1));
         if stranded + conflicts > 0 {
-            let (stranded, conflicts) =
-                (count_of(stranded, "stranded write"), count_of(conflicts, "conflict"));
+            let stranded = count_of(stranded, "stranded write");
+            let conflicts = count_of(conflicts, "conflict");
             sentences.push(format!(
                 "Application tables had {stranded} and {conflicts}. They count towards the RPO, with the age of their versions."
             ));
         }
-        sentences.extend(self.updates());
+        sentences.extend(self.updates_sentence());
         sentences.extend(self.table_summary());
+        if !self.unmeasured().is_empty() {
+            sentences.push("The evidence is incomplete.".to_owned());
+        }
         sentences.join(" ")
     }
 
     /// The sum of a measure over the trials.
-    fn total(&self, name: &str) -> u64 {
+    pub(super) fn total(&self, name: &str) -> u64 {
         self.values(name).iter().sum::<f64>() as u64
     }
 
-    /// What became of the updates of the counters, if there were any.
-    fn updates(&self) -> Option<String> {
+    /// The sentence about lost counter updates, if the drill updated counters.
+    fn updates_sentence(&self) -> Option<String> {
         self.values("lost_updates").first()?;
         let mut parts = Vec::new();
         for name in ["failover", "evacuation", "failback"] {
@@ -69,18 +85,28 @@ impl Report {
             let plural = if self.trials.len() > 1 { "s" } else { "" };
             parts.extend((lost > 0).then(|| format!("{lost} in the {name}{plural}")));
         }
-        Some(match parts.is_empty() {
-            true => "No update was lost.".to_owned(),
-            false => format!("Updates of counters were lost: {}.", parts.join(" and ")),
-        })
+        if parts.is_empty() {
+            let has_evidence = !self.values("updates_acknowledged").contains(&0.0);
+            let sentence = match has_evidence {
+                true => "No update was lost.",
+                false => "A trial had no acknowledged update, so it could not show lost updates.",
+            };
+            return Some(sentence.to_owned());
+        }
+        let mut text =
+            format!("Updates of the drill's own counters were lost: {}.", parts.join(" and "));
+        if self.total("lost_updates_failover") > 0 {
+            text += " A failover can lose updates of any table that is not strong, so those do not fail the drill.";
+        }
+        Some(text)
     }
 
     /// The sentence for a report in which no write was missing.
-    fn nothing_missing(&self) -> String {
+    fn nothing_missing_sentence(&self) -> String {
         let stranded = self.total("updates_stranded");
         let subject = match (self.kind(), &self.ending) {
             (Kind::Monitor, _) => "None of the monitor's writes",
-            _ if stranded + self.total("lost_updates") > 0 => "None of the writes of unique values",
+            _ if stranded + self.total("lost_updates") > 0 => "None of the drill's ordinary writes",
             (_, Ending::Completed) => "No acknowledged write",
             // The failback that undoes an unfinished trial can list stranded writes.
             _ => "In the completed trials, no acknowledged write",
@@ -93,31 +119,31 @@ impl Report {
     }
 
     fn sum(&self, of: impl Fn(&Trial) -> u64) -> u64 {
-        self.trials.iter().map(|one| of(&one.trial)).sum()
+        self.trials.iter().map(|result| of(&result.trial)).sum()
     }
 
-    fn service(&self) -> String {
+    fn service_sentence(&self) -> String {
         let trials = self.trials.len();
-        let unrecovered = self.sum(|one| u64::from(one.rto_ms.is_none()));
+        let unrecovered = self.sum(|trial| u64::from(trial.rto_ms.is_none()));
         match (unrecovered, trials) {
             (0, _) => {}
             (_, 1) => return "Service did not recover while it was observed.".to_owned(),
             _ => return format!("Service did not recover in {unrecovered} of {trials} trials."),
         }
         let rto = self.values("rto_ms");
-        let at = |percent| percentile(&rto, percent).unwrap_or(0.0);
+        let rto_at = |percent| percentile(&rto, percent).unwrap_or(0.0);
         let time = match trials {
-            1 if self.trials[0].has_many_faults() => format!("up to {}", seconds(at(100.0))),
-            1 => seconds(at(100.0)),
+            1 if self.trials[0].has_many_faults() => format!("up to {}", seconds(rto_at(100.0))),
+            1 => seconds(rto_at(100.0)),
             _ => format!(
                 "{} (median of {trials} trials; the longest was {})",
-                seconds(at(50.0)),
-                seconds(at(100.0))
+                seconds(rto_at(50.0)),
+                seconds(rto_at(100.0))
             ),
         };
         let ordinary = OUTAGE_MS_MIN.max(self.resolution_ms().unwrap_or(0.0));
-        let failed = self.sum(|one| one.failed + one.unknown);
-        let worst = self.trials.iter().find(|one| one.trial.rto_ms == Some(at(100.0)));
+        let failed = self.sum(|trial| trial.failed + trial.unknown);
+        let worst = self.trials.iter().find(|result| result.trial.rto_ms == Some(rto_at(100.0)));
         match self.kind() {
             Kind::Growth => {
                 let [start, end, nodes] =
@@ -125,8 +151,9 @@ impl Report {
                         .map(|name| self.values(name).first().copied().unwrap_or(0.0));
                 let failed =
                     if failed == 0 { "no request".to_owned() } else { count_of(failed, "request") };
+                let nodes = count_of(nodes as u64, "node");
                 format!(
-                    "The table grew from {start} to {end} partitions on {nodes} nodes, and {failed} failed."
+                    "The table grew from {start} to {end} partitions on {nodes}, and {failed} failed."
                 )
             }
             Kind::Restore => format!("The restored table was readable after {time}."),
@@ -134,10 +161,10 @@ impl Report {
                 format!("A new cluster served the table in every region after {time}.")
             }
             Kind::Transactions => format!("The longest pause in transactions was {time}."),
-            _ if at(100.0) <= ordinary && failed == 0 => {
+            _ if rto_at(100.0) <= ordinary && failed == 0 => {
                 "Clients were served without an outage, and no request failed.".to_owned()
             }
-            _ if at(100.0) <= ordinary => {
+            _ if rto_at(100.0) <= ordinary => {
                 format!(
                     "There was no outage, but {} failed or timed out.",
                     count_of(failed, "request")
@@ -150,17 +177,18 @@ impl Report {
         }
     }
 
-    fn data(&self) -> String {
-        let lost = self.sum(|one| one.lost);
-        let equal = self.trials.iter().all(|one| one.trial.regions_equal);
-        let clean = lost == 0 && equal && self.trials.iter().all(|one| one.findings.is_empty());
+    fn data_sentence(&self) -> String {
+        let lost = self.sum(|trial| trial.lost);
+        let equal = self.trials.iter().all(|result| result.trial.regions_equal);
+        let clean =
+            lost == 0 && equal && self.trials.iter().all(|result| result.findings.is_empty());
         match (self.kind(), clean) {
             (Kind::Growth, true) => "Nothing was lost, duplicated or reordered.".into(),
             (Kind::Growth, false) => "The checks against the clients' history failed.".into(),
             (Kind::RegionRebuild, true) => format!(
                 "The rebuilt region was complete after at most {}. Its lost disks took {} with them.",
                 seconds(percentile(&self.values("rebuild_ms"), 100.0).unwrap_or(0.0)),
-                count_of(self.sum(|one| one.rpo_writes), "acknowledged write")
+                count_of(self.sum(|trial| trial.rpo_writes), "acknowledged write")
             ),
             (Kind::RegionRebuild, false) => "The checks of the rebuilt region failed.".into(),
             (Kind::Restore, true) => "Every item was as it had been at the chosen second.".into(),
@@ -171,18 +199,22 @@ impl Report {
             (Kind::VaultRecovery, false) => "It did not match the lost cluster.".into(),
             (Kind::Transactions, true) => "All were atomic and serializable.".into(),
             (Kind::Transactions, false) => "The checks of their history failed.".into(),
-            (Kind::Fault | Kind::Monitor, _) if equal => self.writes(lost),
+            (Kind::Fault | Kind::Monitor, _) if equal => self.writes_sentence(lost),
             (Kind::Fault | Kind::Monitor, _) => {
-                format!("{} The regions or replicas differed at the end.", self.writes(lost))
+                format!(
+                    "{} The regions or replicas differed at the end.",
+                    self.writes_sentence(lost)
+                )
             }
         }
     }
 
-    fn writes(&self, lost: u64) -> String {
-        let missing = self.sum(|one| one.rpo_writes);
-        let stranded = self.sum(|one| one.stranded);
-        let pending = self.sum(|one| one.rpo_writes.saturating_sub(one.stranded + one.lost));
-        let overwritten = self.sum(|one| one.stranded.saturating_sub(one.merged));
+    fn writes_sentence(&self, lost: u64) -> String {
+        let missing = self.sum(|trial| trial.rpo_writes);
+        let stranded = self.sum(|trial| trial.stranded);
+        let pending =
+            self.sum(|trial| trial.rpo_writes.saturating_sub(trial.stranded + trial.lost));
+        let overwritten = self.sum(|trial| trial.stranded.saturating_sub(trial.merged));
         let total = if self.trials.len() > 1 { "In total, " } else { "" };
         let were = |count| if count == 1 { "was" } else { "were" };
         let writes = |count| format!("{} {}", count_of(count, "acknowledged write"), were(count));
@@ -195,15 +227,16 @@ impl Report {
             );
         }
         if missing == 0 {
-            return self.nothing_missing();
+            return self.nothing_missing_sentence();
         }
-        let affected = self.trials.iter().filter(|one| one.trial.rpo_writes > 0);
-        let regions: BTreeSet<Option<&str>> = affected.map(|one| one.region.as_deref()).collect();
-        let place = match (regions.len(), regions.first()) {
+        let affected = self.trials.iter().filter(|result| result.trial.rpo_writes > 0);
+        let regions: BTreeSet<Option<&str>> =
+            affected.map(|result| result.region.as_deref()).collect();
+        let location = match (regions.len(), regions.first()) {
             (1, Some(Some(region))) => format!(" in {region}"),
             _ => String::new(),
         };
-        let fate = match (pending, overwritten, missing) {
+        let outcome = match (pending, overwritten, missing) {
             (0, 0, 1) => "it was recovered".to_owned(),
             (0, 0, _) => "all were recovered".to_owned(),
             (0, _, 1) => "a newer write superseded it".to_owned(),
@@ -220,7 +253,7 @@ impl Report {
             (1, ..) => "1 is not yet recovered".to_owned(),
             _ => format!("{pending} are not yet recovered"),
         };
-        format!("{total}{} stranded{place}; {fate}.", writes(missing))
+        format!("{total}{} stranded{location}; {outcome}.", writes(missing))
     }
 }
 

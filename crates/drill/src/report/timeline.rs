@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::chart::{Line, TimeChart, WIDTH, escape};
+use super::chart::{Line, TimeChart, escape, for_both_widths};
 use super::{Bucket, TrialReport};
 use crate::measure::rpo_rto::percentile;
 
@@ -14,58 +14,65 @@ const STRIP_S: f64 = 20.0;
 impl TrialReport {
     /// The marks in order of time.
     pub(super) fn events(&self) -> Vec<(f64, &str)> {
-        let mut events: Vec<_> = self.marks.iter().map(|(at, name)| (*at, name.as_str())).collect();
-        events.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let mut events: Vec<_> =
+            self.marks.iter().map(|(time, name)| (*time, name.as_str())).collect();
+        events.sort_by(|event, other| event.0.total_cmp(&other.0));
         events
     }
 }
 
 /// The charts of a trial and the list of its events; `from_t0` if its RTO counts from T0.
-pub(super) fn timeline(one: &TrialReport, from_t0: bool) -> String {
-    let events = one.events();
-    let mut html =
-        if one.buckets.is_empty() { String::new() } else { charts(one, &events, from_t0) };
+pub(super) fn timeline(result: &TrialReport, from_t0: bool) -> String {
+    let events = result.events();
+    let mut html = String::new();
+    if !result.buckets.is_empty() {
+        html = for_both_widths(|width| charts(result, &events, from_t0, width));
+    }
     html.push_str("<ol class=\"events\">");
-    for (at, name) in events {
-        let _ = write!(html, "<li><time>{at:.2} s</time> {}</li>", escape(name));
+    for (time, name) in events {
+        let _ = write!(html, "<li><time>{time:.2} s</time> {}</li>", escape(name));
     }
     html + "</ol>"
 }
 
-fn charts(one: &TrialReport, events: &[(f64, &str)], from_t0: bool) -> String {
+fn charts(result: &TrialReport, events: &[(f64, &str)], from_t0: bool, width: f64) -> String {
     let line = |name, class, of: fn(&Bucket) -> Option<f64>| Line {
         name,
         class,
-        points: one.buckets.iter().map(|bucket| (bucket.at_s, of(bucket))).collect(),
+        points: result.buckets.iter().map(|bucket| (bucket.at_s, of(bucket))).collect(),
     };
     // An event long after the load, such as a failback on the next day, is only listed.
-    let end = one.buckets.last().map_or(0.0, |bucket| bucket.at_s) + MARGIN_S;
-    let near = events.iter().map(|event| event.0).filter(|at| *at <= end);
-    let times = one.buckets.iter().map(|bucket| bucket.at_s).chain(near);
-    let span = times.fold((0.0, 1.0), |span: (f64, f64), at| (span.0.min(at), span.1.max(at)));
-    let rto_s = one.trial.rto_ms.map_or(span.1, |ms| ms / 1000.0);
+    let end = result.buckets.last().map_or(0.0, |bucket| bucket.at_s) + MARGIN_S;
+    let near = events.iter().map(|event| event.0).filter(|time| *time <= end);
+    let times = result.buckets.iter().map(|bucket| bucket.at_s).chain(near);
+    let span =
+        times.fold((0.0, 1.0), |span: (f64, f64), time| (span.0.min(time), span.1.max(time)));
+    let rto_s = result.trial.rto_ms.map_or(span.1, |ms| ms / 1000.0);
     let band = from_t0.then_some((0.0, rto_s, "RTO"));
     let mut requests = vec![
         line("served", "served", |bucket| Some(bucket.served)),
         line("failed", "failed", |bucket| Some(bucket.failed)),
         line("unknown outcome", "unknown", |bucket| Some(bucket.unknown)),
     ];
-    requests.retain(|line| line.class == "served" || line.points.iter().any(|at| at.1 > Some(0.0)));
-    // A router releases the requests that it held in one burst, many times the rate of the load.
-    let totals: Vec<f64> = one
+    requests.retain(|line| {
+        line.class == "served" || line.points.iter().any(|point| point.1 > Some(0.0))
+    });
+    // The chart is capped, because a router forwards the requests that it held in one burst, far above the load's rate.
+    let totals: Vec<f64> = result
         .buckets
         .iter()
-        .map(|at| at.served + at.failed + at.unknown)
+        .map(|bucket| bucket.served + bucket.failed + bucket.unknown)
         .filter(|all| *all > 0.0)
         .collect();
     let ceiling = 1.5 * percentile(&totals, 50.0).unwrap_or(0.0);
-    let (title, unit) = ("Throughput", "requests/s, by completion time");
+    let title = "Throughput";
+    let unit = "requests/s, by completion time";
     let whole = TimeChart {
         title,
         unit,
         span,
         ends_now: false,
-        width: WIDTH,
+        width,
         height: 130.0,
         ceiling,
         events,
@@ -109,6 +116,6 @@ fn charts(one: &TrialReport, events: &[(f64, &str)], from_t0: bool) -> String {
 fn steps<'a>(line: &Line<'a>) -> Line<'a> {
     let half = line.points.windows(2).next().map_or(0.0, |pair| (pair[1].0 - pair[0].0) / 2.0);
     let points =
-        line.points.iter().flat_map(|(at, value)| [(at - half, *value), (at + half, *value)]);
+        line.points.iter().flat_map(|(time, value)| [(time - half, *value), (time + half, *value)]);
     Line { points: points.collect(), ..*line }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::cli::args::{AccessArgs, LimitArgs, rate};
-use crate::cli::durations::span;
+use crate::cli::args::{AccessArgs, LimitArgs, ModeArgs, rate};
+use crate::cli::durations::parse_duration;
 
 /// Arguments of `meridian drill restore`.
 #[derive(Debug, Clone, Args)]
@@ -38,10 +38,10 @@ pub struct RestoreArgs {
     #[arg(long, default_value_t = 0)]
     pub pairs: u32,
     /// Load before the damage, and on its own in a pair.
-    #[arg(long, default_value = "10s", value_parser = span)]
+    #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub warmup: Duration,
     /// Timeout for a restore or a backup.
-    #[arg(long, alias = "patience", default_value = "10m", value_parser = span)]
+    #[arg(long, alias = "patience", default_value = "10m", value_parser = parse_duration)]
     pub recovery_timeout: Duration,
     /// Nodes of the playground's region.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=10))]
@@ -55,6 +55,8 @@ pub struct RestoreArgs {
     /// Where `report.html`, `report.json` and `junit.xml` are written.
     #[arg(long, value_name = "DIR", default_value = "drill-report")]
     pub report: PathBuf,
+    #[command(flatten)]
+    pub mode: ModeArgs,
     #[command(flatten)]
     pub access: AccessArgs,
     #[command(flatten)]

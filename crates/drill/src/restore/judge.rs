@@ -1,4 +1,4 @@
-//! Whether an item of a restored table is what its history allows as of the chosen moment.
+//! Checks that each item of a restored table has a content that its history allows at the restore point.
 //!
 //! A write takes effect once, between its start and its acknowledgement. A write acknowledged
 //! before the restore point must be present unless a later one supersedes it. A write that began
@@ -8,85 +8,85 @@
 //! # Invariants
 //!
 //! - An item is judged by its own history alone.
-//! - Unknown is not the same as failed: such a write may be present or absent.
+//! - A write with an unknown outcome may be present or absent.
 //!
-//! Tested by `judge/tests.rs`: planted wrong answers, and the checker's verdict on random histories.
+//! Tested by `judge/tests.rs`, with deliberately wrong items and against the checker on random histories.
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
+use super::cutoff::Cutoff;
 use super::ledger::{Event, Ledger};
-use super::moment::Moment;
 use crate::workload::record::{Key, Write};
 
-/// Wrong items that are named.
-const NAMED_MAX: usize = 10;
+/// The maximum number of wrong items that a verdict lists.
+const LISTED_MAX: usize = 10;
 
-/// An item as the restored table shows it.
+/// An item that a scan returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Shown {
-    /// The write that it holds; none where it is no item that a client ever wrote.
+pub struct ScannedItem {
+    /// The write that the item holds, or `None` if no client wrote it.
     pub write: Option<Write>,
-    /// True if it has all attributes of that write, whole, and no others.
-    pub whole: bool,
+    /// True if the item has exactly the attributes of that write, with their complete values.
+    pub is_complete: bool,
 }
 
 /// What is wrong with an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Wrong {
-    /// An acknowledged write before the moment is not there: the item is missing or an older one.
+pub enum Defect {
+    /// The item lacks a write that was acknowledged before the restore point: it is missing or outdated.
     Lost,
-    /// It holds what was written after the moment, or never.
+    /// The item has a content that was written after the restore point, or was never written.
     Other,
-    /// It is there although it was deleted, or never written.
+    /// The item exists although it was deleted or never written.
     Extra,
 }
 
-/// What was found of all items.
+/// The result of checking all items.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
-    /// Items of which an acknowledged write is not there.
+pub struct ComparisonResult {
+    /// Items that lack an acknowledged write.
     pub lost: u64,
-    /// Items that hold something else.
+    /// Items with a content that was written too late, or never.
     pub wrong: u64,
-    /// Items that ought not to be there.
+    /// Items that should not exist.
     pub extra: u64,
     /// Items with more than one correct content, because a call was in flight at the restore point.
-    pub open: u64,
-    /// Items that are there.
-    pub shown: u64,
-    /// The first wrong items, for people.
+    pub ambiguous: u64,
+    /// Items that the scan returned.
+    pub scanned: u64,
+    /// Descriptions of the first wrong items.
     pub findings: Vec<String>,
 }
 
-impl Verdict {
-    /// Items that are not as they were.
-    pub fn faults(&self) -> u64 {
+impl ComparisonResult {
+    /// The number of incorrect items of any kind.
+    pub fn defect_count(&self) -> u64 {
         self.lost + self.wrong + self.extra
     }
 
-    fn add(&mut self, key: &str, wrong: Wrong, told: String) {
+    fn add(&mut self, key: &str, wrong: Defect, description: String) {
         match wrong {
-            Wrong::Lost => self.lost += 1,
-            Wrong::Other => self.wrong += 1,
-            Wrong::Extra => self.extra += 1,
+            Defect::Lost => self.lost += 1,
+            Defect::Other => self.wrong += 1,
+            Defect::Extra => self.extra += 1,
         }
-        if self.findings.len() < NAMED_MAX {
-            self.findings.push(format!("item {key}: {wrong:?}: {told}"));
+        if self.findings.len() < LISTED_MAX {
+            self.findings.push(format!("item {key}: {wrong:?}: {description}"));
         }
     }
 }
 
-/// Every content that an item may have had at the moment, each once.
-pub fn allowed(events: &[Event], moment: Moment) -> Vec<Option<Write>> {
-    let before = |event: &&Event| event.is_acknowledged() && event.ended < moment.earliest;
-    // What was acknowledged before this began is superseded by the write that did.
+/// The distinct contents that an item may have had at the restore point.
+pub fn allowed_contents(events: &[Event], cutoff: Cutoff) -> Vec<Option<Write>> {
+    let before = |event: &&Event| event.is_acknowledged() && event.ended < cutoff.earliest;
+    // The last write acknowledged before the restore point supersedes all writes that ended before it started.
     let superseding = events.iter().filter(before).map(|event| event.started).max();
     let mut contents: Vec<Option<Write>> = events
         .iter()
-        .filter(|event| event.started < moment.latest)
+        .filter(|event| event.started < cutoff.latest)
         .filter(|event| superseding.is_none_or(|began| event.ended >= began))
         .map(|event| event.content)
         .collect();
@@ -99,58 +99,70 @@ pub fn allowed(events: &[Event], moment: Moment) -> Vec<Option<Write>> {
 }
 
 /// What is wrong with an item, if anything is.
-pub fn judge(events: &[Event], moment: Moment, shown: Option<Shown>) -> Option<Wrong> {
-    let allowed = allowed(events, moment);
-    let Some(shown) = shown else {
-        return (!allowed.contains(&None)).then_some(Wrong::Lost);
+pub fn judge(events: &[Event], cutoff: Cutoff, scanned: Option<ScannedItem>) -> Option<Defect> {
+    let allowed = allowed_contents(events, cutoff);
+    let Some(scanned) = scanned else {
+        return (!allowed.contains(&None)).then_some(Defect::Lost);
     };
-    let right = shown.whole && shown.write.is_some() && allowed.contains(&shown.write);
+    let right = scanned.is_complete && scanned.write.is_some() && allowed.contains(&scanned.write);
     if right {
         return None;
     }
     if allowed == [None] {
-        return Some(Wrong::Extra);
+        return Some(Defect::Extra);
     }
-    let older = |event: &Event| event.content == shown.write && event.ended < moment.earliest;
-    let is_older = shown.whole && shown.write.is_some() && events.iter().any(older);
-    Some(if is_older { Wrong::Lost } else { Wrong::Other })
+    let older = |event: &Event| event.content == scanned.write && event.ended < cutoff.earliest;
+    let is_older = scanned.is_complete && scanned.write.is_some() && events.iter().any(older);
+    Some(if is_older { Defect::Lost } else { Defect::Other })
 }
 
-/// Compares everything that a restored table shows, by the text of its keys, with the history.
-pub fn compare(ledger: &Ledger, moment: Moment, table: &BTreeMap<String, Shown>) -> Verdict {
-    let mut verdict = Verdict { shown: table.len() as u64, ..Verdict::default() };
+/// Compares all items of a restored table, keyed by the text of their keys, with the history.
+pub fn compare(
+    ledger: &Ledger,
+    cutoff: Cutoff,
+    table: &BTreeMap<String, ScannedItem>,
+) -> ComparisonResult {
+    let mut comparison =
+        ComparisonResult { scanned: table.len() as u64, ..ComparisonResult::default() };
     for (key, events) in ledger.iter() {
         let text = key.to_string();
-        let shown = table.get(&text).copied();
-        let allowed = allowed(events, moment);
-        verdict.open += u64::from(allowed.len() > 1);
-        if let Some(wrong) = judge(events, moment, shown) {
-            let told = format!("{} instead of {}", told(shown), describe_all(&allowed));
-            verdict.add(&text, wrong, told);
+        let scanned = table.get(&text).copied();
+        let allowed = allowed_contents(events, cutoff);
+        comparison.ambiguous += u64::from(allowed.len() > 1);
+        if let Some(wrong) = judge(events, cutoff, scanned) {
+            let describe_item =
+                format!("{} instead of {}", describe_item(scanned), describe_all(&allowed));
+            comparison.add(&text, wrong, describe_item);
         }
     }
-    for (text, shown) in table {
+    for (text, scanned) in table {
         let known = text.parse::<Key>().ok().filter(|key| key.to_string() == *text);
         if known.and_then(|key| ledger.events(key)).is_none() {
-            verdict.add(text, Wrong::Extra, format!("{}, which nobody wrote", told(Some(*shown))));
+            comparison.add(
+                text,
+                Defect::Extra,
+                format!("{}, which nobody wrote", describe_item(Some(*scanned))),
+            );
         }
     }
-    verdict
+    comparison
 }
 
-fn told(shown: Option<Shown>) -> String {
-    match shown {
+fn describe_item(scanned: Option<ScannedItem>) -> String {
+    match scanned {
         None => "nothing".to_owned(),
-        Some(Shown { write: Some(write), whole: true }) => format!("write {write}"),
-        Some(Shown { write: Some(write), whole: false }) => format!("a part of write {write}"),
-        Some(Shown { write: None, .. }) => "an item of no client".to_owned(),
+        Some(ScannedItem { write: Some(write), is_complete: true }) => format!("write {write}"),
+        Some(ScannedItem { write: Some(write), is_complete: false }) => {
+            format!("a part of write {write}")
+        }
+        Some(ScannedItem { write: None, .. }) => "an item of no client".to_owned(),
     }
 }
 
 fn describe_all(allowed: &[Option<Write>]) -> String {
-    let one = |content: &Option<Write>| match content {
+    let describe = |content: &Option<Write>| match content {
         None => "nothing".to_owned(),
         Some(write) => format!("write {write}"),
     };
-    allowed.iter().map(one).collect::<Vec<_>>().join(" or ")
+    allowed.iter().map(describe).collect::<Vec<_>>().join(" or ")
 }

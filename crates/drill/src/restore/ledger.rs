@@ -1,4 +1,4 @@
-//! What the clients know of every item: the writes that may still decide what it holds.
+//! The clients' history of every item, reduced to the writes that can still determine its content.
 //!
 //! # Invariants
 //!
@@ -8,31 +8,31 @@
 //!
 //! Tested by `restore/judge/tests.rs`.
 
-use crate::workload::record::{Asked, Fate, Key, Nanos, Record, Write};
+use crate::workload::record::{CallStatus, ItemRequest, Key, Nanos, Record, Write};
 
-/// A put or a delete of one item that was acknowledged, or of which nobody knows.
+/// A put or a delete of one item that was acknowledged or has an unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Event {
-    /// What it leaves; nothing for a delete.
+    /// The content after the write; `None` for a delete.
     pub content: Option<Write>,
     /// When it was sent.
     pub started: Nanos,
-    /// When it was acknowledged; [`Nanos::MAX`] where nobody knows.
+    /// When it was acknowledged; [`Nanos::MAX`] if its outcome is unknown.
     pub ended: Nanos,
 }
 
 impl Event {
-    /// The event of a call; none where it read, or certainly did nothing.
+    /// The event of a call, or `None` for a read or a call that certainly had no effect.
     pub fn of(record: &Record) -> Option<Event> {
-        let content = match record.asked {
-            Asked::Get => return None,
-            Asked::Delete => None,
-            Asked::Put(new) | Asked::PutIf { new, .. } => Some(new),
+        let content = match record.request {
+            ItemRequest::Get => return None,
+            ItemRequest::Delete => None,
+            ItemRequest::Put(new) | ItemRequest::PutIf { new, .. } => Some(new),
         };
-        let ended = match record.fate {
-            Fate::Ok => record.ended,
-            Fate::Unknown => Nanos::MAX,
-            Fate::Refused | Fate::Failed => return None,
+        let ended = match record.status {
+            CallStatus::Ok => record.ended,
+            CallStatus::Unknown => Nanos::MAX,
+            CallStatus::Refused | CallStatus::Failed => return None,
         };
         Some(Event { content, started: record.started, ended })
     }
@@ -43,18 +43,18 @@ impl Event {
     }
 }
 
-/// The events of every item of the pool, in the order in which they were told.
+/// The events of every item of the pool, in the order in which they were recorded.
 pub struct Ledger {
     items: Vec<Vec<Event>>,
 }
 
 impl Ledger {
-    /// So many items, of which none is there.
+    /// A ledger for the given number of items, none of which exists yet.
     pub fn new(items: u32) -> Ledger {
         Ledger { items: vec![Vec::new(); usize::try_from(items).unwrap_or(usize::MAX)] }
     }
 
-    /// The events of an item; none for a key that is not of the pool.
+    /// The events of an item, or `None` for a key outside the pool.
     pub fn events(&self, key: Key) -> Option<&[Event]> {
         match key {
             Key::Pool(number) => self.items.get(usize::try_from(number).ok()?).map(Vec::as_slice),
@@ -67,17 +67,18 @@ impl Ledger {
         (0..).map(Key::Pool).zip(self.items.iter().map(Vec::as_slice))
     }
 
-    /// Notes a call on an item.
-    pub fn note(&mut self, record: &Record) {
+    /// Records a call on an item.
+    pub fn record(&mut self, record: &Record) {
         if let (Key::Pool(number), Some(event)) = (record.key, Event::of(record))
-            && let Some(item) = usize::try_from(number).ok().and_then(|at| self.items.get_mut(at))
+            && let Some(item) =
+                usize::try_from(number).ok().and_then(|index| self.items.get_mut(index))
         {
             item.push(event);
         }
     }
 
-    /// Forgets what was certainly superseded; no call of an item may be under way.
-    pub fn settle(&mut self) {
+    /// Discards the writes that were certainly superseded. No call may be in flight.
+    pub fn discard_superseded(&mut self) {
         for item in &mut self.items {
             let last_began =
                 item.iter().filter(|event| event.is_acknowledged()).map(|event| event.started);

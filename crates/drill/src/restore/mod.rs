@@ -1,12 +1,12 @@
 //! `meridian drill restore`: at a known moment a faulty application overwrites and deletes half of
 //! the items, and the table is restored to the preceding second, under load.
 //!
-//! Every item of the restored table is compared with what the clients did: their acknowledged writes
-//! before that second must be there, and nothing that began after it.
+//! Every item of the restored table is compared with the clients' history. It must contain the writes that were
+//! acknowledged before that second, and no write that began after it.
 //!
 //! # Invariants
 //!
-//! - An interrupt ends the drill like any other end: the playground is stopped.
+//! - The playground is stopped however the drill ends, also after an interrupt.
 //! - Trials that were completed are reported even if a later one could not be.
 //! - Only a wrong item fails the drill, never a slow machine.
 //!
@@ -15,56 +15,53 @@
 mod args;
 pub mod backups;
 pub mod bulk;
+mod context;
+pub mod cutoff;
 pub mod judge;
-mod lateness;
 pub mod ledger;
-pub mod moment;
 mod pairs;
+mod recovery_lag;
 pub mod scan;
-mod site;
 mod trial;
 
 use std::collections::BTreeMap;
 
-use anyhow::Context as _;
-
 pub use args::RestoreArgs;
 
-use crate::calibration;
-use crate::cli::args::Shell;
 use crate::cli::progress::Progress;
-use crate::cluster::playground::Shape;
-use crate::report::{Report, TrialReport};
-use crate::safety::session::Session;
+use crate::cli::schedule::ScheduleArgs;
+use crate::cluster::playground::PlaygroundConfig;
+use crate::driver::trials::{Trials, run_trials};
+use crate::driver::{Driver, calibration};
+use crate::report::{Report, TrialReport, count_of};
+use crate::safety::session::{Session, SessionOptions, show_plan};
 use backups::Backups;
+use context::RestoreContext;
 use pairs::Pair;
-use site::{STEPS_BEFORE, STEPS_PER_TRIAL, Site};
 
+pub const SCENARIO: &str = "restore";
 /// The region of the playground.
 const REGION: &str = "us-east-1";
 
-/// What the drill found so far.
+/// The measurements that belong to no single trial.
 #[derive(Default)]
-struct Found {
-    trials: Vec<TrialReport>,
+struct Measurements {
     /// How far the latest restorable time was behind under the steady load, in milliseconds.
     behind_ms: Vec<f64>,
     pairs: Vec<Pair>,
-    /// The nodes' own measure of that: bounds of p50 and p99, in seconds.
+    /// Upper bounds on the median and the 99th percentile of the same lag in the nodes' metric, in seconds.
     metric_s: Option<(f64, f64)>,
 }
 
-/// Runs the drill, which passes only if every item of every trial is as it was.
-pub async fn run(args: RestoreArgs, shell: &Shell) -> anyhow::Result<Report> {
+/// Runs the drill, which passes only if every restored item of every trial is correct.
+pub async fn run(args: RestoreArgs, driver: &mut Driver<'_>) -> anyhow::Result<()> {
+    let is_playground = driver.cluster_file.is_none();
     anyhow::ensure!(
-        args.pairs == 0 || args.restore_bytes_per_s_max > 0 || shell.cluster.is_some(),
+        args.pairs == 0 || args.restore_bytes_per_s_max > 0 || !is_playground,
         "--pairs requires a rate limit for restores; give --restore-bytes-per-s-max"
     );
     let seed = args.seed.unwrap_or_else(rand::random);
-    let parts = u64::from(args.trials) + u64::from(args.pairs);
-    let progress = Progress::new(parts * STEPS_PER_TRIAL + STEPS_BEFORE);
-    progress.say(&format!("seed {seed}"));
-    let shape = Shape {
+    let playground = PlaygroundConfig {
         regions: vec![REGION.to_owned()],
         nodes_per_region: args.nodes_per_region,
         latency_ms: 0,
@@ -72,75 +69,111 @@ pub async fn run(args: RestoreArgs, shell: &Shell) -> anyhow::Result<Report> {
         data_dir: args.data_dir.clone(),
         partitions: Some(args.partitions),
         restore_bytes_per_s_max: args.restore_bytes_per_s_max,
-        ..Shape::default()
+        ..PlaygroundConfig::default()
     };
-    let mut report = Report {
-        scenario: "restore".to_owned(),
+    driver.report = Report {
+        scenario: SCENARIO.to_owned(),
         fault: "bad-program".to_owned(),
         seed: Some(seed),
         rate: args.rate(),
-        objectives: args.limits.over(Default::default()),
+        objectives: args.limits.with_defaults(Default::default()),
         ..Report::default()
     };
-    let mut found = Found::default();
+    let progress =
+        driver.start_progress(RestoreTrials::steps(args.trials.saturating_add(args.pairs)));
+    let mut measurements = Measurements::default();
     let drill = async |session: &Session, report: &mut Report| {
-        let mut site = Site::new(&args, session, seed, progress.clone());
+        show_plan(report, &progress, plan(&args, &session.table));
+        session.confirm(&progress).await?;
+        let mut context = RestoreContext::new(&args, session, seed, progress.clone());
         if args.rate.is_none() {
-            let (operator, table) = (&session.operator, &session.table);
             let rate =
-                calibration::on_scratch_table(operator, table, args.rate(), &progress, report);
-            site.args.rate = Some(rate.await?);
+                calibration::calibrate_on_scratch_table(session, args.rate(), &progress, report);
+            context.args.rate = Some(rate.await?);
         }
-        report.settings = settings(&site, shell);
-        perform(&mut site, &mut found).await
+        report.settings = settings(&context, is_playground);
+        perform(&mut context, &mut measurements, report).await
     };
-    let limits = (&args.access, args.limits.abort_unless.as_deref(), args.report.as_path());
-    let ground = (shell.cluster.as_deref(), &shape);
-    let recorder = Session::run(ground, limits, &progress, &mut report, drill).await?;
-    let mut report = Report { measures: measures(&found), trials: found.trials, ..report };
-    recorder.record(&mut report).await;
-    Ok(report)
-}
-
-async fn perform(site: &mut Site, found: &mut Found) -> anyhow::Result<()> {
-    site.fill().await?;
-    site.progress.step("enabling point-in-time recovery");
-    Backups::of(site)?.turn_on().await?;
-    for number in 0..site.args.trials {
-        site.progress.part(format!("trial {}/{}", number + 1, site.args.trials));
-        let trial = trial::run(site, number).await;
-        let (trial, behind) = trial.with_context(|| format!("trial {}", number + 1))?;
-        site.progress.say(&told(number, &trial));
-        site.progress.reach(u64::from(number + 1) * STEPS_PER_TRIAL + STEPS_BEFORE);
-        found.trials.push(trial);
-        found.behind_ms.extend(behind);
-    }
-    pairs::run(site, &mut found.pairs).await?;
-    let (half, most) = (lateness::metric(site, 50.0).await?, lateness::metric(site, 99.0).await?);
-    found.metric_s = half.zip(most);
+    let options = SessionOptions {
+        access: &args.access,
+        schedule: &ScheduleArgs::default(),
+        abort_unless: args.limits.abort_unless.as_deref(),
+        mode: args.mode,
+    };
+    driver.with_session(&playground, options, &progress, drill).await?;
+    driver.report.measures = measures(&measurements);
     Ok(())
 }
 
-fn told(number: u32, report: &TrialReport) -> String {
-    let measure = |name: &str| report.measures.get(name).copied().unwrap_or(0.0);
-    let mut text = format!(
-        "trial {}: first read after {:.0} ms, {:.1} MB/s; {} items lost, {} wrong, {} extra",
-        number + 1,
-        report.trial.rto_ms.unwrap_or(f64::INFINITY),
-        measure("restore_mb_per_s"),
-        report.trial.lost,
-        measure("items_wrong"),
-        measure("items_extra"),
-    );
-    for finding in &report.findings {
-        text.push_str("\n  ");
-        text.push_str(finding);
-    }
-    text
+fn plan(args: &RestoreArgs, table: &str) -> Vec<String> {
+    let items = count_of(u64::from(args.items), "item");
+    let trials = count_of(u64::from(args.trials), "trial");
+    vec![
+        format!("Create the table {table} with {items} and point-in-time recovery."),
+        format!(
+            "Run {trials}: damage half of the items under load, and restore the preceding second."
+        ),
+        "Check each restored item against the clients' history, and delete the tables.".to_owned(),
+    ]
 }
 
-fn settings(site: &Site, shell: &Shell) -> Vec<(String, String)> {
-    let args = &site.args;
+async fn perform(
+    context: &mut RestoreContext,
+    measurements: &mut Measurements,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    context.fill().await?;
+    context.progress.step("enabling point-in-time recovery");
+    Backups::of(context)?.enable_recovery().await?;
+    let count = context.args.trials;
+    run_trials(
+        &mut RestoreTrials { context, behind_ms: &mut measurements.behind_ms },
+        count,
+        report,
+    )
+    .await?;
+    pairs::run(context, &mut measurements.pairs).await?;
+    let p50 = recovery_lag::lag_metric_bound(context, 50.0).await?;
+    let p99 = recovery_lag::lag_metric_bound(context, 99.0).await?;
+    measurements.metric_s = p50.zip(p99);
+    Ok(())
+}
+
+struct RestoreTrials<'a> {
+    context: &'a mut RestoreContext,
+    /// Collects the lag samples of all trials.
+    behind_ms: &'a mut Vec<f64>,
+}
+
+impl Trials for RestoreTrials<'_> {
+    const STEPS_BEFORE: u64 = 3;
+    const STEPS_PER_TRIAL: u64 = 8;
+
+    fn progress(&mut self) -> &mut Progress {
+        &mut self.context.progress
+    }
+
+    async fn run_trial(&mut self, number: u32, _: &mut Report) -> anyhow::Result<TrialReport> {
+        let (trial, behind_ms) = trial::run(self.context, number).await?;
+        self.behind_ms.extend(behind_ms);
+        Ok(trial)
+    }
+
+    fn summary(report: &TrialReport, _: &Report) -> String {
+        let measure = |name: &str| report.measures.get(name).copied().unwrap_or(0.0);
+        format!(
+            "first read after {:.0} ms, {:.1} MB/s; {} items lost, {} wrong, {} extra",
+            report.trial.rto_ms.unwrap_or(f64::INFINITY),
+            measure("restore_mb_per_s"),
+            report.trial.lost,
+            measure("items_wrong"),
+            measure("items_extra")
+        )
+    }
+}
+
+fn settings(context: &RestoreContext, is_playground: bool) -> Vec<(String, String)> {
+    let args = &context.args;
     let limit = match args.restore_bytes_per_s_max {
         0 => "none".to_owned(),
         limit => format!("{limit} bytes/s on each node"),
@@ -150,10 +183,10 @@ fn settings(site: &Site, shell: &Shell) -> Vec<(String, String)> {
         ("items", format!("{}, {} bytes of padding each", args.items, args.item_bytes)),
         ("load", format!("{0} writes/s, a tenth deletes, and {0} reads/s, open loop", args.rate())),
         ("clients", format!("{}, 1 s timeout, no retries", args.clients)),
-        ("table", site.table.clone()),
+        ("table", context.table.clone()),
     ];
     // The flags describe only a playground that the drill starts.
-    if shell.cluster.is_none() {
+    if is_playground {
         settings.extend([
             ("partitions of a table", args.partitions.to_string()),
             ("limit of restores", limit),
@@ -162,17 +195,23 @@ fn settings(site: &Site, shell: &Shell) -> Vec<(String, String)> {
     settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-fn measures(found: &Found) -> BTreeMap<String, Vec<f64>> {
+fn measures(measurements: &Measurements) -> BTreeMap<String, Vec<f64>> {
     let mut measures = BTreeMap::new();
     let mut add = |name: &str, values: Vec<f64>| {
         if !values.is_empty() {
             measures.insert(name.to_owned(), values);
         }
     };
-    let of = |of: fn(&Pair) -> f64| found.pairs.iter().map(of).collect::<Vec<f64>>();
-    add("latest_restorable_behind_ms", found.behind_ms.clone());
-    add("metric_archive_lag_p50_s_below", found.metric_s.map(|one| one.0).into_iter().collect());
-    add("metric_archive_lag_p99_s_below", found.metric_s.map(|one| one.1).into_iter().collect());
+    let of = |of: fn(&Pair) -> f64| measurements.pairs.iter().map(of).collect::<Vec<f64>>();
+    add("latest_restorable_behind_ms", measurements.behind_ms.clone());
+    add(
+        "metric_archive_lag_p50_s_below",
+        measurements.metric_s.map(|bounds| bounds.0).into_iter().collect(),
+    );
+    add(
+        "metric_archive_lag_p99_s_below",
+        measurements.metric_s.map(|bounds| bounds.1).into_iter().collect(),
+    );
     add("pair_p99_ms_alone", of(|pair| pair.alone_ms));
     add("pair_p99_ms_beside", of(|pair| pair.beside_ms));
     add("pair_p99_ratio", of(|pair| pair.beside_ms / pair.alone_ms));

@@ -5,159 +5,168 @@
 //!
 //! - The order alternates from pair to pair, so that a drift in the machine's speed affects both
 //!   equally.
-//! - A call that is not answered counts with the time that its client waited.
+//! - A call without a response counts with the time for which its client waited.
 //!
 //! Tested below: the percentile of a span.
 
 use anyhow::Context;
 use std::time::Duration;
 
-use super::backups::{Backups, To};
-use super::site::Site;
+use super::backups::{Backups, RestoreTime};
+use super::context::RestoreContext;
 use crate::measure::rpo_rto::percentile;
 use crate::workload::record::{Key, Nanos, Record};
 
 /// Delay between two spans, so that one does not affect the measurement of the next.
-const SETTLE: Duration = Duration::from_secs(3);
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 
-/// The traffic alone and beside a backup and a restore.
+/// Two measurements of the load: one alone, and one during a backup and a restore.
 #[derive(Debug, Clone, Copy)]
 pub struct Pair {
     /// 99th percentile of the latency alone, in milliseconds.
     pub alone_ms: f64,
-    /// The same while a backup and a restore were under way.
+    /// The same percentile during the backup and the restore.
     pub beside_ms: f64,
-    /// How long they were, in seconds.
+    /// The duration of the backup and the restore, in seconds.
     pub beside_s: f64,
 }
 
-/// What the pairs made: tables, and ARNs of backups.
+/// The tables and the ARNs of the backups that the measurements created.
 #[derive(Default)]
-struct Made {
+struct Created {
     tables: Vec<String>,
     backups: Vec<String>,
 }
 
-/// Measures all pairs. What they made is deleted after the last one, as that costs the traffic as well.
-pub async fn run(site: &mut Site, pairs: &mut Vec<Pair>) -> anyhow::Result<()> {
-    let backups = Backups::of(site)?;
-    let mut made = Made::default();
-    let measured = measure(site, &backups, pairs, &mut made).await;
-    site.progress.step("deleting the restored tables");
-    for table in &made.tables {
+/// Measures all pairs. Their tables and backups are deleted only at the end, because a deletion also slows the load.
+pub async fn run(context: &mut RestoreContext, pairs: &mut Vec<Pair>) -> anyhow::Result<()> {
+    let backups = Backups::of(context)?;
+    let mut created = Created::default();
+    let measured = measure(context, &backups, pairs, &mut created).await;
+    context.progress.step("deleting the restored tables");
+    for table in &created.tables {
         backups.delete_table(table).await?;
     }
-    for backup in &made.backups {
+    for backup in &created.backups {
         backups.delete_backup(backup).await?;
     }
     measured
 }
 
 async fn measure(
-    site: &mut Site,
+    context: &mut RestoreContext,
     backups: &Backups,
     pairs: &mut Vec<Pair>,
-    made: &mut Made,
+    created: &mut Created,
 ) -> anyhow::Result<()> {
-    for number in 1..=site.args.pairs {
-        site.progress.part(format!("pair {number}/{}", site.args.pairs));
-        let pair = one(site, backups, number, made).await;
+    for number in 1..=context.args.pairs {
+        context.progress.set_prefix(format!("pair {number}/{}", context.args.pairs));
+        let pair = measure_pair(context, backups, number, created).await;
         let pair = pair.with_context(|| format!("pair {number}"))?;
-        let (alone, beside) = (pair.alone_ms, pair.beside_ms);
-        site.progress
-            .say(&format!("pair {number}: p99 {alone:.1} ms alone, {beside:.1} ms beside"));
+        let alone = pair.alone_ms;
+        let beside = pair.beside_ms;
+        context
+            .progress
+            .println(&format!("pair {number}: p99 {alone:.1} ms alone, {beside:.1} ms beside"));
         pairs.push(pair);
     }
     Ok(())
 }
 
-async fn one(
-    site: &mut Site,
+async fn measure_pair(
+    context: &mut RestoreContext,
     backups: &Backups,
     number: u32,
-    made: &mut Made,
+    created: &mut Created,
 ) -> anyhow::Result<Pair> {
-    let load = site.load(site.args.trials + number - 1)?;
+    let load = context.start_load(context.args.trials + number - 1)?;
     let (alone, beside) = if number.is_multiple_of(2) {
-        let beside = beside(site, backups, number, made).await?;
-        (alone(site).await, beside)
+        let beside = run_load_with_restore(context, backups, number, created).await?;
+        (run_load_alone(context).await, beside)
     } else {
-        let alone = alone(site).await;
-        (alone, beside(site, backups, number, made).await?)
+        let alone = run_load_alone(context).await;
+        (alone, run_load_with_restore(context, backups, number, created).await?)
     };
     let records = load.finish().await;
-    site.note(&records);
-    site.ledger.settle();
-    let p99 = |span| latency_ms(&records, span).unwrap_or(f64::INFINITY);
-    let (alone_ms, beside_ms) = (p99(alone), p99(beside));
-    let beside_s = Duration::from_nanos(beside.1 - beside.0).as_secs_f64();
+    context.record(&records);
+    context.ledger.discard_superseded();
+    let p99 = |span: &Span| latency_ms(&records, span).unwrap_or(f64::INFINITY);
+    let alone_ms = p99(&alone);
+    let beside_ms = p99(&beside);
+    let beside_s = Duration::from_nanos(beside.end - beside.start).as_secs_f64();
     Ok(Pair { alone_ms, beside_ms, beside_s })
 }
 
-type Span = (Nanos, Nanos);
+type Span = std::ops::Range<Nanos>;
 
-async fn alone(site: &Site) -> Span {
-    site.progress.step("load alone");
-    tokio::time::sleep(SETTLE).await;
-    let from = site.clock.now();
-    tokio::time::sleep(site.args.warmup).await;
-    (from, site.clock.now())
+async fn run_load_alone(context: &RestoreContext) -> Span {
+    context.progress.step("load alone");
+    tokio::time::sleep(SETTLE_TIME).await;
+    let from = context.clock.now();
+    tokio::time::sleep(context.args.warmup).await;
+    from..context.clock.now()
 }
 
-async fn beside(
-    site: &Site,
+async fn run_load_with_restore(
+    context: &RestoreContext,
     backups: &Backups,
     number: u32,
-    made: &mut Made,
+    created: &mut Created,
 ) -> anyhow::Result<Span> {
-    site.progress.step("load beside a backup and a restore");
-    tokio::time::sleep(SETTLE).await;
-    let target = format!("{}-pair-{number}", site.table);
-    let from = site.clock.now();
+    context.progress.step("load beside a backup and a restore");
+    tokio::time::sleep(SETTLE_TIME).await;
+    let target = format!("{}-pair-{number}", context.table);
+    let from = context.clock.now();
     let (restored, backup) = tokio::join!(
-        backups.restore((&site.operator, site.clock), &target, To::Latest, Key::Pool(0)),
+        backups.restore(
+            &context.operator,
+            context.clock,
+            &target,
+            RestoreTime::Latest,
+            Key::Pool(0)
+        ),
         backups.back_up(&target),
     );
-    let until = site.clock.now();
-    made.backups.push(backup?);
+    let until = context.clock.now();
+    created.backups.push(backup?);
     restored?;
-    made.tables.push(target);
-    Ok((from, until))
+    created.tables.push(target);
+    Ok(from..until)
 }
 
 /// The 99th percentile of the latency of the calls that were intended within a span, in milliseconds.
-fn latency_ms(records: &[Record], (from, until): Span) -> Option<f64> {
-    let within = records.iter().filter(|one| (from..until).contains(&one.intended));
-    let latencies: Vec<f64> = within.map(|one| one.latency() as f64 / 1e6).collect();
+fn latency_ms(records: &[Record], span: &Span) -> Option<f64> {
+    let within = records.iter().filter(|record| span.contains(&record.intended));
+    let latencies: Vec<f64> = within.map(|record| record.latency() as f64 / 1e6).collect();
     percentile(&latencies, 99.0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::record::{Asked, Fate, Seen};
+    use crate::workload::record::{CallStatus, ItemRequest, ReportedContent};
 
     #[test]
     fn only_calls_of_the_span_count_and_unanswered_ones_too() {
-        let record = |intended: Nanos, took: Nanos, fate| Record {
+        let record = |intended: Nanos, took: Nanos, status| Record {
             client: 0,
             key: Key::Pool(0),
-            asked: Asked::Get,
-            fate,
-            seen: Seen::Unreported,
+            request: ItemRequest::Get,
+            status,
+            seen: ReportedContent::Unreported,
             intended,
             started: intended,
             ended: intended + took,
             region: None,
         };
         let records = [
-            record(5, 900_000_000, Fate::Ok),
-            record(10, 2_000_000, Fate::Ok),
-            record(19, 1_000_000_000, Fate::Unknown),
-            record(20, 5_000_000_000, Fate::Ok),
+            record(5, 900_000_000, CallStatus::Ok),
+            record(10, 2_000_000, CallStatus::Ok),
+            record(19, 1_000_000_000, CallStatus::Unknown),
+            record(20, 5_000_000_000, CallStatus::Ok),
         ];
-        assert_eq!(latency_ms(&records, (10, 20)), Some(1000.0));
-        assert_eq!(latency_ms(&records, (10, 19)), Some(2.0));
-        assert_eq!(latency_ms(&records, (30, 40)), None);
+        assert_eq!(latency_ms(&records, &(10..20)), Some(1000.0));
+        assert_eq!(latency_ms(&records, &(10..19)), Some(2.0));
+        assert_eq!(latency_ms(&records, &(30..40)), None);
     }
 }

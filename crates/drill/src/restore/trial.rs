@@ -12,145 +12,175 @@ use std::collections::BTreeMap;
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 
-use super::backups::{Backups, Restored, To};
-use super::judge::{self, Verdict};
-use super::lateness::{LagSample, Lateness};
-use super::moment::{self, Chosen};
+use super::backups::{Backups, RestoreTime, RestoreTimes};
+use super::context::RestoreContext;
+use super::cutoff::{self, RestorePoint};
+use super::judge::{self, ComparisonResult};
+use super::recovery_lag::{LagSample, LagSampler};
 use super::scan::{self, Table};
-use super::site::Site;
 use crate::measure::rpo_rto::{SECOND, count, longest_gap, percentile};
 use crate::report::{Trial, TrialReport, buckets, ms};
-use crate::workload::record::{Fate, Key, Nanos, Record};
+use crate::workload::record::{CallStatus, Key, Nanos, Record};
 
-/// Odd findings of the scan that are named.
-const NAMED_MAX: usize = 5;
+/// The maximum number of the scan's anomalies that a report lists.
+const LISTED_MAX: usize = 5;
 
-/// Runs a trial; gives it with what `DescribeContinuousBackups` told under the steady load.
-pub async fn run(site: &mut Site, number: u32) -> anyhow::Result<(TrialReport, Vec<f64>)> {
-    let backups = Backups::of(site)?;
-    let target = format!("{}-{}", site.table, number + 1);
-    site.progress.step("load");
-    let load = site.load(number)?;
-    let lateness = Lateness::watch(site)?;
-    let phase = site.random.random_range(0.0..1.0);
-    tokio::time::sleep(site.args.warmup + std::time::Duration::from_secs_f64(phase)).await;
+/// Runs a trial. Also returns the lags that `DescribeContinuousBackups` reported before the damage, in milliseconds.
+pub async fn run(
+    context: &mut RestoreContext,
+    number: u32,
+) -> anyhow::Result<(TrialReport, Vec<f64>)> {
+    let backups = Backups::of(context)?;
+    let target = format!("{}-{}", context.table, number + 1);
+    context.progress.step("load");
+    let load = context.start_load(number)?;
+    let recovery_lag = LagSampler::watch(context)?;
+    let phase = context.random.random_range(0.0..1.0);
+    tokio::time::sleep(context.args.warmup + std::time::Duration::from_secs_f64(phase)).await;
 
-    let chosen = moment::next_second(site.clock).await?;
-    let keys = half(site);
-    site.progress.step("a faulty application overwrites and deletes half of the items");
-    let damage = site.damage(&keys).await?;
-    let damaged = site.clock.now();
-    site.progress.step("restoring to the second before");
+    let restore_point = cutoff::next_second(context.clock).await?;
+    let keys = random_half(context);
+    context.progress.step("a faulty application overwrites and deletes half of the items");
+    let damage = context.damage(&keys).await?;
+    let damaged = context.clock.now();
+    context.progress.step("restoring to the second before");
     let probe = keys.first().copied().unwrap_or(Key::Pool(0));
     let restored = backups
-        .restore((&site.operator, site.clock), &target, To::Second(chosen.epoch_s), probe)
+        .restore(
+            &context.operator,
+            context.clock,
+            &target,
+            RestoreTime::Second(restore_point.epoch_s),
+            probe,
+        )
         .await?;
     let records = load.finish().await;
-    let lag_samples = lateness.stop().await?;
-    site.note(&damage);
-    site.note(&records);
+    let lag_samples = recovery_lag.stop().await?;
+    context.record(&damage);
+    context.record(&records);
 
-    site.progress.step("comparing every item with the history");
-    let table = scan::read(&site.endpoints()?, &target, site.args.item_bytes).await?;
-    let verdict = judge::compare(&site.ledger, chosen.moment, &table.items);
-    site.progress.step("repairing the table");
+    context.progress.step("comparing every item with the history");
+    let table = scan::read(&context.endpoints()?, &target, context.args.item_bytes).await?;
+    let comparison = judge::compare(&context.ledger, restore_point.cutoff, &table.items);
+    context.progress.step("repairing the table");
     backups.delete_table(&target).await?;
-    if number + 1 < site.args.trials || site.args.pairs > 0 {
-        site.repair(keys.iter().copied()).await?;
+    if number + 1 < context.args.trials || context.args.pairs > 0 {
+        context.rewrite_items(keys.iter().copied()).await?;
     }
-    let steady = behind(&lag_samples, (0, chosen.moment.earliest));
-    let seen =
-        Seen { chosen, damage: &damage, damaged, restored, records: &records, table, lag_samples };
-    Ok((report(&seen, verdict), steady))
+    let steady = lags_within(&lag_samples, 0..restore_point.cutoff.earliest);
+    let observations = Observations {
+        restore_point,
+        damage: &damage,
+        damaged,
+        restored,
+        records: &records,
+        table,
+        lag_samples,
+    };
+    Ok((report(&observations, comparison), steady))
 }
 
 /// A new random half of the items.
-fn half(site: &mut Site) -> Vec<Key> {
-    let mut keys: Vec<Key> = (0..site.args.items).map(Key::Pool).collect();
-    keys.shuffle(&mut site.random);
+fn random_half(context: &mut RestoreContext) -> Vec<Key> {
+    let mut keys: Vec<Key> = (0..context.args.items).map(Key::Pool).collect();
+    keys.shuffle(&mut context.random);
     keys.truncate(keys.len().div_ceil(2));
     keys
 }
 
 /// The lag of the latest restorable time in each sample within a time span, in milliseconds.
-fn behind(lag_samples: &[LagSample], (from, until): (Nanos, Nanos)) -> Vec<f64> {
-    let within = lag_samples.iter().filter(|sample| (from..until).contains(&sample.at));
+fn lags_within(lag_samples: &[LagSample], period: std::ops::Range<Nanos>) -> Vec<f64> {
+    let within = lag_samples.iter().filter(|sample| period.contains(&sample.received));
     within.filter_map(|sample| sample.behind_ms).collect()
 }
 
-/// What a trial saw.
-struct Seen<'a> {
-    chosen: Chosen,
+/// The observations of a trial.
+struct Observations<'a> {
+    restore_point: RestorePoint,
     damage: &'a [Record],
     damaged: Nanos,
-    restored: Restored,
+    restored: RestoreTimes,
     records: &'a [Record],
     table: Table,
     lag_samples: Vec<LagSample>,
 }
 
-fn report(seen: &Seen<'_>, verdict: Verdict) -> TrialReport {
-    let Seen { chosen, restored, records, .. } = seen;
-    let line = chosen.moment.latest;
-    let at = |time: Nanos| (time as f64 - line as f64) / SECOND as f64;
-    let whole = (0, Nanos::MAX);
-    let gap = longest_gap(records, (line, restored.read), |one| Some(one.client));
-    let mut findings = verdict.findings.clone();
-    if verdict.faults() > findings.len() as u64 {
-        findings
-            .push(format!("{} items differ from their state before the damage", verdict.faults()));
+fn report(observations: &Observations<'_>, comparison: ComparisonResult) -> TrialReport {
+    let Observations { restore_point, restored, records, .. } = observations;
+    let t0 = restore_point.cutoff.latest;
+    let seconds = |time: Nanos| (time as f64 - t0 as f64) / SECOND as f64;
+
+    let gap = longest_gap(records, t0..=restored.read, |record| Some(record.client));
+    let mut findings = comparison.findings.clone();
+    if comparison.defect_count() > findings.len() as u64 {
+        findings.push(format!(
+            "{} items differ from their state before the damage",
+            comparison.defect_count()
+        ));
     }
-    findings.extend(seen.table.odd.iter().take(NAMED_MAX).map(|odd| format!("odd item: {odd}")));
+    findings.extend(
+        observations
+            .table
+            .anomalies
+            .iter()
+            .take(LISTED_MAX)
+            .map(|anomaly| format!("odd item: {anomaly}")),
+    );
     TrialReport {
         trial: Trial {
-            rto_ms: Some(ms(restored.read - restored.asked)),
+            rto_ms: Some(ms(restored.read - restored.requested)),
             rpo_ms: 0.0,
-            rpo_writes: verdict.lost,
+            rpo_writes: comparison.lost,
             stranded: 0,
             merged: 0,
             overwritten: 0,
-            lost: verdict.lost,
-            failed: count(records, Fate::Failed, whole),
-            unknown: count(records, Fate::Unknown, whole),
+            lost: comparison.lost,
+            failed: count(records, CallStatus::Failed, ..),
+            unknown: count(records, CallStatus::Unknown, ..),
             gap_ms_max: ms(gap),
-            regions_equal: verdict.faults() == 0 && seen.table.odd.is_empty(),
+            regions_equal: comparison.defect_count() == 0
+                && observations.table.anomalies.is_empty(),
         },
-        measures: measures(seen, &verdict),
-        buckets: buckets(records, &[], line),
+        measures: measures(observations, &comparison),
+        buckets: buckets(records, &[], t0),
         marks: vec![
             (0.0, "faulty program started".to_owned()),
-            (at(seen.damaged), "half of the items damaged".to_owned()),
-            (at(restored.asked), "restore requested".to_owned()),
-            (at(restored.read), "restored table read".to_owned()),
+            (seconds(observations.damaged), "half of the items damaged".to_owned()),
+            (seconds(restored.requested), "restore requested".to_owned()),
+            (seconds(restored.read), "restored table read".to_owned()),
         ],
         findings,
         ..TrialReport::default()
     }
 }
 
-fn measures(seen: &Seen<'_>, verdict: &Verdict) -> BTreeMap<String, f64> {
-    let Seen { chosen, restored, lag_samples, .. } = seen;
-    let megabytes = seen.table.bytes as f64 / 1e6;
-    let seconds = (restored.read - restored.asked) as f64 / SECOND as f64;
-    let first = seen.damage.iter().map(|call| call.started).min().unwrap_or(seen.damaged);
-    let moment = chosen.moment;
-    let late = behind(lag_samples, (moment.earliest, restored.read));
+fn measures(
+    observations: &Observations<'_>,
+    comparison: &ComparisonResult,
+) -> BTreeMap<String, f64> {
+    let Observations { restore_point, restored, lag_samples, .. } = observations;
+    let megabytes = observations.table.bytes as f64 / 1e6;
+    let seconds = (restored.read - restored.requested) as f64 / SECOND as f64;
+    let first =
+        observations.damage.iter().map(|call| call.started).min().unwrap_or(observations.damaged);
+    let cutoff = restore_point.cutoff;
+    let lags_ms = lags_within(lag_samples, cutoff.earliest..restored.read);
     let unanswered = lag_samples.iter().filter(|sample| sample.behind_ms.is_none()).count();
     let mut measures = BTreeMap::from([
-        ("active_ms".to_owned(), ms(restored.active - restored.asked)),
+        ("active_ms".to_owned(), ms(restored.active - restored.requested)),
         ("restored_mb".to_owned(), megabytes),
         ("restore_mb_per_s".to_owned(), megabytes / seconds),
-        ("items_shown".to_owned(), verdict.shown as f64),
-        ("items_wrong".to_owned(), verdict.wrong as f64),
-        ("items_extra".to_owned(), verdict.extra as f64),
-        ("items_open_at_the_second".to_owned(), verdict.open as f64),
-        ("bad_writes".to_owned(), seen.damage.len() as f64),
-        ("first_bad_write_ms_after_the_second".to_owned(), ms(first - moment.latest)),
-        ("clocks_apart_us_max".to_owned(), (moment.latest - moment.earliest) as f64 / 1e3),
+        ("items_shown".to_owned(), comparison.scanned as f64),
+        ("items_wrong".to_owned(), comparison.wrong as f64),
+        ("items_extra".to_owned(), comparison.extra as f64),
+        ("items_open_at_the_second".to_owned(), comparison.ambiguous as f64),
+        ("bad_writes".to_owned(), observations.damage.len() as f64),
+        ("first_bad_write_ms_after_the_second".to_owned(), ms(first - cutoff.latest)),
+        ("clocks_apart_us_max".to_owned(), (cutoff.latest - cutoff.earliest) as f64 / 1e3),
         ("latest_restorable_untold".to_owned(), unanswered as f64),
     ]);
-    if let Some(late) = percentile(&late, 99.0) {
-        measures.insert("behind_p99_ms_under_damage_and_restore".to_owned(), late);
+    if let Some(lags_ms) = percentile(&lags_ms, 99.0) {
+        measures.insert("behind_p99_ms_under_damage_and_restore".to_owned(), lags_ms);
     }
     measures
 }

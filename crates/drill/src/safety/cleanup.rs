@@ -1,7 +1,8 @@
 //! `meridian drill cleanup`: undoes what killed drills left in a cluster.
 //!
-//! With the drill's journal, it takes over the lease and undoes the drill at once. Without it, nothing tells a killed
-//! drill from a running one but the expiry of the lease, so it waits for that and for the cluster's undo.
+//! With the drill's journal, the command takes over the lease and undoes the drill immediately. Without the journal,
+//! only the expiry of the lease distinguishes a killed drill from a running one, so the command waits for that expiry
+//! and for the cluster's undo.
 //!
 //! Tested by `rehearsal.rs`, and by `test_killed_drill.py` and `test_unattended.py` in `tests/operations/drills`.
 
@@ -17,9 +18,10 @@ use tokio::time::Instant;
 
 use super::journal::{self, Journal, Undo};
 use super::lease;
-use super::operator::{Access, Operator, Remainder};
-use crate::cli::args::{AccessArgs, Output, Shell};
+use super::operator::{Access, Operator, UndoResult};
+use crate::cli::args::{AccessArgs, GlobalOptions, Output};
 use crate::cluster::admin;
+use crate::{errln, outln};
 use meridian_client::operator_key;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -29,8 +31,9 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
 /// The journals of killed drills of this cluster, and errors for the journals that cannot be read.
 async fn journals_of(cluster: &Cluster, directory: &Path) -> (Vec<Journal>, Vec<String>) {
     let id = admin::cluster_id(cluster).await;
-    let (mut journals, mut errors) = (Vec::new(), Vec::new());
-    for journal in Journal::abandoned(directory) {
+    let mut journals = Vec::new();
+    let mut errors = Vec::new();
+    for journal in Journal::open_abandoned(directory) {
         match journal {
             Ok(journal) => {
                 let changes = journal.changes();
@@ -49,14 +52,14 @@ async fn journals_of(cluster: &Cluster, directory: &Path) -> (Vec<Journal>, Vec<
     (journals, errors)
 }
 
-async fn undo_killed(access: &Access, journal: Journal, directory: &Path) -> Remainder {
+async fn undo_killed(access: &Access, journal: Journal, directory: &Path) -> UndoResult {
     let operator = Operator::new(access.clone(), journal, directory.join("failbacks"));
-    if let Err(error) = operator.keep_lease() {
-        return Remainder { errors: vec![format!("{error:#}")], ..Remainder::default() };
+    if let Err(error) = operator.keep_renewing_lease() {
+        return UndoResult { errors: vec![format!("{error:#}")], ..UndoResult::default() };
     }
     let mut remainder = operator.undo().await;
     if let Some(lease) = operator.lease().filter(|lease| !lease.is_revoked()) {
-        let released = lease.release(!remainder.is_empty(), true).await;
+        let released = lease.release(!remainder.is_empty(), lease::Releaser::Cleanup).await;
         remainder.warnings.extend(released.err().map(|error| format!("{error:#}")));
     }
     remainder
@@ -69,7 +72,8 @@ pub(super) async fn before_drill(
     cluster: &Cluster,
     directory: &Path,
 ) -> (Vec<String>, bool) {
-    let (mut warnings, mut is_settled) = (Vec::new(), true);
+    let mut warnings = Vec::new();
+    let mut is_settled = true;
     for journal in journals_of(cluster, directory).await.0 {
         let changes = journal.changes();
         let Some(terms) = &changes.lease else {
@@ -97,15 +101,16 @@ pub(super) async fn before_drill(
 
 /// Waits until the holder of the lease has renewed it, or has been undone. Returns its run in the latter case.
 async fn await_holder(cluster: &Cluster, first: &LeaseHolder) -> anyhow::Result<Option<Run>> {
-    let (id, duration) = (&first.id, Duration::from_millis(first.duration_ms));
-    eprintln!("{id} has the lease; waiting until it renews it or the cluster has undone it");
-    // Its faults may first have to expire, for the global group to regain its majority.
+    let id = &first.id;
+    let duration = Duration::from_millis(first.duration_ms);
+    errln!("{id} has the lease; waiting until it renews it or the cluster has undone it");
+    // The drill's faults may have to expire before the global group regains its quorum.
     let deadline = Instant::now() + duration * 2 + EXPIRY_MARGIN;
     loop {
         if let Ok(current) = lease::current(cluster).await {
             match current.holder.filter(|holder| holder.id == *id && !holder.is_undoing) {
                 Some(holder) if holder.revision > first.revision => {
-                    eprintln!(
+                    errln!(
                         "{id} is running; `meridian admin operations cancel drill/{id}` ends it"
                     );
                     return Ok(None);
@@ -124,18 +129,19 @@ async fn await_holder(cluster: &Cluster, first: &LeaseHolder) -> anyhow::Result<
     Ok(lease::await_undo(cluster, id).await?.filter(|run| run.verdict == RunVerdict::Undone))
 }
 
-pub async fn run(args: AccessArgs, shell: Shell) -> anyhow::Result<ExitCode> {
-    let file = shell
+pub async fn run(args: AccessArgs, globals: GlobalOptions) -> anyhow::Result<ExitCode> {
+    let file = globals
         .cluster
         .context("drill cleanup needs --cluster FILE; drills ignore MERIDIAN_CLUSTER")?;
     operator_key::install(args.access_key_file.as_deref())?;
     let access = Access::new(file, &args);
     let directory = journal::directory(args.state_dir.as_deref());
     let (journals, mut errors) = journals_of(&access.cluster()?, &directory).await;
-    let (mut drills, mut warnings) = (journals.len(), Vec::new());
+    let mut drills = journals.len();
+    let mut warnings = Vec::new();
     for journal in journals {
         let changes = journal.changes();
-        eprintln!(
+        errln!(
             "undoing a drill: {} faults, tables {}",
             changes.faults.len(),
             changes.tables.join(", ")
@@ -160,23 +166,23 @@ pub async fn run(args: AccessArgs, shell: Shell) -> anyhow::Result<ExitCode> {
             Err(error) => warnings.push(format!("cannot read the cluster's lease: {error:#}")),
         }
     }
-    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-    errors.iter().for_each(|error| eprintln!("error: {error}"));
-    match shell.output {
+    warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    errors.iter().for_each(|error| errln!("error: {error}"));
+    match globals.output {
         Output::Json => {
-            println!("{}", json!({ "drills": drills, "warnings": warnings, "errors": errors }))
+            outln!("{}", json!({ "drills": drills, "warnings": warnings, "errors": errors }))
         }
         Output::Text if !errors.is_empty() => {
-            println!("cleanup is incomplete; fix the errors and run it again")
+            outln!("cleanup is incomplete; fix the errors and run it again")
         }
         Output::Text if drills == 0 => {
-            println!(
+            outln!(
                 "nothing to clean up: neither the cluster nor {} has the journal of a killed drill",
                 directory.display()
             );
         }
         Output::Text => {
-            println!("cleaned up after {drills} killed drill{}", if drills == 1 { "" } else { "s" })
+            outln!("cleaned up after {drills} killed drill{}", if drills == 1 { "" } else { "s" })
         }
     }
     Ok(if errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -33,7 +33,7 @@ pub struct Changes {
     /// URL of the router, which identifies the cluster while no node responds.
     pub router: String,
     pub tables: Vec<String>,
-    /// By the id of the fault.
+    /// How each fault is undone, by the id of the fault.
     pub faults: BTreeMap<String, Undo>,
     #[serde(flatten)]
     pub claims: Claims,
@@ -68,9 +68,9 @@ impl DerefMut for Changes {
 }
 
 impl Changes {
-    /// The claims for the cluster. They cover the planned faults, because one can take away the majority that would
-    /// have to record the next.
-    pub fn published(&self) -> Claims {
+    /// The claims to store in the cluster. They include the planned faults, because a fault can break the quorum needed
+    /// to record later claims.
+    pub fn claims_to_publish(&self) -> Claims {
         let mut claims = self.claims.clone();
         for region in &self.planned {
             claims.regions.entry(region.clone()).or_default().disrupted = true;
@@ -108,7 +108,7 @@ pub struct Journal {
     file: Option<(PathBuf, File)>,
 }
 
-/// `given`, or the user's state directory.
+/// Returns the `given` directory, or else the default below the user's state directory.
 pub fn directory(given: Option<&Path>) -> PathBuf {
     let variable =
         |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
@@ -147,8 +147,8 @@ impl Journal {
         Ok(journal)
     }
 
-    /// The journals in `directory` whose drills no longer run, each locked, or why it cannot be read.
-    pub fn abandoned(directory: &Path) -> Vec<anyhow::Result<Journal>> {
+    /// Opens and locks each journal in `directory` whose drill no longer runs. An unreadable journal yields an error.
+    pub fn open_abandoned(directory: &Path) -> Vec<anyhow::Result<Journal>> {
         let paths =
             fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
         let mut paths: Vec<PathBuf> = paths.filter(|path| is_journal(path)).collect();
@@ -200,7 +200,7 @@ impl Journal {
     /// Deletes the journal when everything has been undone.
     pub fn delete(&self) {
         if let Some((path, _)) = &self.file {
-            // A journal that stays lists nothing to undo.
+            // A failure is harmless, because the journal lists nothing to undo.
             let _ = fs::remove_file(path);
             let _ = fs::remove_file(path.with_extension("lock"));
         }
@@ -212,7 +212,7 @@ pub fn new_name() -> String {
     format!("{ID_PREFIX}{:016x}", rand::random::<u64>())
 }
 
-/// Whether a file is named as a journal. The directory may contain files of others.
+/// Whether a file is named like a journal. The directory may contain unrelated files.
 fn is_journal(path: &Path) -> bool {
     path.file_name().and_then(|name| name.to_str()?.strip_suffix(".json")).is_some_and(is_drill_id)
 }
@@ -239,12 +239,12 @@ mod tests {
         let journal =
             Journal::create(Some(folder.path()), &new_name(), Changes::default()).unwrap();
         journal.record(|changes| changes.tables.push("drill-1".into())).unwrap();
-        assert!(Journal::abandoned(folder.path()).is_empty());
+        assert!(Journal::open_abandoned(folder.path()).is_empty());
         drop(journal);
         // A child that another test is starting shares the lock until it executes.
         let mut found = Vec::new();
         let unlocked = async || {
-            found = Journal::abandoned(folder.path());
+            found = Journal::open_abandoned(folder.path());
             !found.is_empty()
         };
         assert!(eventually(Duration::from_secs(30), unlocked).await);
@@ -257,8 +257,8 @@ mod tests {
     #[test]
     fn the_cluster_learns_of_a_fault_before_the_trial() {
         let changes = Changes { planned: ["a".to_owned()].into(), ..Changes::default() };
-        assert!(changes.disrupted().is_empty());
-        assert_eq!(changes.published().disrupted(), ["a"]);
+        assert!(changes.disrupted_regions().is_empty());
+        assert_eq!(changes.claims_to_publish().disrupted_regions(), ["a"]);
     }
 
     #[test]
@@ -266,7 +266,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let names = ["composer.json", "composer.lock", "drill-notes.json"];
         names.iter().for_each(|name| fs::write(folder.path().join(name), "{}").unwrap());
-        assert!(Journal::abandoned(folder.path()).is_empty());
+        assert!(Journal::open_abandoned(folder.path()).is_empty());
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), names.len());
         assert_eq!(fs::read(folder.path().join("composer.lock")).unwrap(), b"{}");
     }

@@ -4,7 +4,7 @@
 //!
 //! - A failed renewal does not end the drill, whose own fault may be the cause. Only a revocation does.
 //! - Renewals run in tasks of their own, so that a long check of a history does not delay them.
-//! - Faults are renewed on each node, so they end also where the global group cannot reach.
+//! - Faults are renewed on each node directly, so they also expire on nodes that the global group cannot reach.
 //!
 //! Tested by `tests/operations/drills/test_unattended.py`.
 
@@ -28,7 +28,7 @@ use super::journal::{Changes, LeaseTerms};
 use crate::cluster::any_node::AnyNode;
 use crate::workload::load::retry;
 
-/// Renewals within the duration of a lease.
+/// The number of renewals within the duration of a lease.
 const RENEWALS: u32 = 12;
 /// Longest wait for a node to renew its faults.
 const FAULT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -52,89 +52,102 @@ impl fmt::Display for Revoked {
 
 impl std::error::Error for Revoked {}
 
-/// Dropping it ends the renewals.
+/// The process that releases a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Releaser {
+    /// The drill that acquired the lease.
+    Holder,
+    /// Another process, which has undone that drill after it was killed.
+    Cleanup,
+}
+
+/// A held drill lease. Dropping it ends the renewals.
 pub struct Lease {
-    keeper: Arc<Keeper>,
+    renewer: Arc<Renewer>,
     _tasks: JoinSet<()>,
 }
 
-struct Keeper {
+struct Renewer {
     terms: LeaseTerms,
     nodes: AnyNode,
     changes: watch::Receiver<Changes>,
-    confirmed: watch::Sender<Confirmed>,
+    last_renewal: watch::Sender<LastRenewal>,
 }
 
 /// What the cluster has last confirmed.
 #[derive(Clone, Copy)]
-struct Confirmed {
+struct LastRenewal {
     /// When that renewal was sent.
-    at: Instant,
-    /// Of the journal.
+    sent_at: Instant,
+    /// The version of the journal that the cluster has stored.
     version: u64,
     is_revoked: bool,
 }
 
 impl Lease {
-    pub fn keep(
+    pub fn start_renewing(
         cluster: &Cluster,
         terms: LeaseTerms,
         changes: watch::Receiver<Changes>,
     ) -> anyhow::Result<Lease> {
-        let confirmed =
-            watch::Sender::new(Confirmed { at: Instant::now(), version: 0, is_revoked: false });
-        let keeper = Arc::new(Keeper { terms, nodes: AnyNode::of(cluster)?, changes, confirmed });
+        let last_renewal = watch::Sender::new(LastRenewal {
+            sent_at: Instant::now(),
+            version: 0,
+            is_revoked: false,
+        });
+        let renewer =
+            Arc::new(Renewer { terms, nodes: AnyNode::of(cluster)?, changes, last_renewal });
         let mut tasks = JoinSet::new();
-        tasks.spawn(Arc::clone(&keeper).keep_lease());
-        tasks.spawn(Arc::clone(&keeper).keep_faults());
-        Ok(Lease { keeper, _tasks: tasks })
+        tasks.spawn(Arc::clone(&renewer).keep_renewing_lease());
+        tasks.spawn(Arc::clone(&renewer).keep_renewing_faults());
+        Ok(Lease { renewer, _tasks: tasks })
     }
 
     pub fn id(&self) -> &str {
-        &self.keeper.terms.id
+        &self.renewer.terms.id
     }
 
     pub fn is_revoked(&self) -> bool {
-        self.keeper.confirmed().is_revoked
+        self.renewer.last_renewal().is_revoked
     }
 
-    pub async fn revoked(&self) {
-        let mut confirmed = self.keeper.confirmed.subscribe();
+    pub async fn await_revocation(&self) {
+        let mut last_renewal = self.renewer.last_renewal.subscribe();
         // The sender lives as long as `self`.
-        drop(confirmed.wait_for(|confirmed| confirmed.is_revoked).await);
+        drop(last_renewal.wait_for(|last_renewal| last_renewal.is_revoked).await);
     }
 
     pub async fn renew(&self) -> anyhow::Result<()> {
-        self.keeper.renew().await
+        self.renewer.renew().await
     }
 
     /// Whether the lease has at least half of its duration left.
     fn is_fresh(&self) -> bool {
-        let confirmed = self.keeper.confirmed();
-        !confirmed.is_revoked && confirmed.at.elapsed() < self.keeper.duration() / 2
+        let last_renewal = self.renewer.last_renewal();
+        !last_renewal.is_revoked && last_renewal.sent_at.elapsed() < self.renewer.duration() / 2
     }
 
     /// Returns when the cluster has the present journal, and the lease is fresh.
     pub async fn publish(&self) -> anyhow::Result<()> {
-        let version = self.keeper.changes.borrow().version;
-        let mut confirmed = self.keeper.confirmed.subscribe();
+        let version = self.renewer.changes.borrow().version;
+        let mut last_renewal = self.renewer.last_renewal.subscribe();
         // The change has already caused a renewal, which usually suffices.
         let is_stored =
-            |confirmed: &Confirmed| confirmed.version >= version || confirmed.is_revoked;
-        drop(timeout(POLL_INTERVAL, confirmed.wait_for(is_stored)).await);
-        if self.is_fresh() && self.keeper.confirmed().version >= version {
+            |last_renewal: &LastRenewal| last_renewal.version >= version || last_renewal.is_revoked;
+        drop(timeout(POLL_INTERVAL, last_renewal.wait_for(is_stored)).await);
+        if self.is_fresh() && self.renewer.last_renewal().version >= version {
             return Ok(());
         }
         self.renew().await
     }
 
-    /// Fails unless the lease is fresh, can be renewed, or the drill's earlier faults may prevent its renewal.
+    /// Succeeds if the lease is fresh or can be renewed, or if an earlier fault of the drill may prevent the renewal.
     pub async fn check(&self) -> anyhow::Result<()> {
         if self.is_fresh() {
             return Ok(());
         }
         // The journal already has the fault that is about to start.
-        let has_faults = self.keeper.changes.borrow().faults.len() > 1;
+        let has_faults = self.renewer.changes.borrow().faults.len() > 1;
         if has_faults {
             let renewed = self.renew().await;
             return if self.is_revoked() { renewed } else { Ok(()) };
@@ -144,52 +157,55 @@ impl Lease {
     }
 
     /// Ends the lease. If the undo is incomplete, the cluster continues it.
-    pub async fn release(&self, is_incomplete: bool, was_killed: bool) -> anyhow::Result<()> {
+    pub async fn release(&self, is_incomplete: bool, releaser: Releaser) -> anyhow::Result<()> {
+        let was_killed = releaser == Releaser::Cleanup;
         let request = ReleaseLeaseRequest { id: self.id().to_owned(), is_incomplete, was_killed };
         let call = calls::release_lease(&request);
         if is_incomplete {
-            // The cluster's earlier claims are safe too.
+            // A failure is harmless, because the cluster can also undo the drill from its earlier claims.
             let _ = self.publish().await;
         }
-        let released = retry(RETRY_TIMEOUT, async || self.keeper.nodes.send(&call).await).await;
+        let released = retry(RETRY_TIMEOUT, async || self.renewer.nodes.send(&call).await).await;
         released.map(drop).context("cannot release the drill's lease, which will expire instead")
     }
 }
 
-impl Keeper {
+impl Renewer {
     fn duration(&self) -> Duration {
         Duration::from_millis(self.terms.duration_ms)
     }
 
-    fn confirmed(&self) -> Confirmed {
-        *self.confirmed.borrow()
+    fn last_renewal(&self) -> LastRenewal {
+        *self.last_renewal.borrow()
     }
 
     fn request(&self) -> RenewLeaseRequest {
-        let (stored, changes) = (self.confirmed().version, self.changes.borrow());
-        let journal = (changes.version > stored).then(|| changes.published());
+        let stored = self.last_renewal().version;
+        let changes = self.changes.borrow();
+        let journal = (changes.version > stored).then(|| changes.claims_to_publish());
         RenewLeaseRequest { id: self.terms.id.clone(), version: changes.version, journal }
     }
 
     async fn renew(&self) -> anyhow::Result<()> {
-        if self.confirmed().is_revoked {
+        if self.last_renewal().is_revoked {
             return Err(Revoked.into());
         }
-        let (request, sent) = (self.request(), Instant::now());
+        let request = self.request();
+        let sent = Instant::now();
         let response = self.nodes.send(&calls::renew_lease(&request)).await;
         let response = response.context("cannot renew the drill's lease")?.context(UNSUPPORTED)?;
-        self.confirmed.send_modify(|confirmed| {
-            confirmed.is_revoked |= !response.is_granted;
-            confirmed.at = confirmed.at.max(sent);
-            confirmed.version = confirmed.version.max(request.version);
+        self.last_renewal.send_modify(|last_renewal| {
+            last_renewal.is_revoked |= !response.is_granted;
+            last_renewal.sent_at = last_renewal.sent_at.max(sent);
+            last_renewal.version = last_renewal.version.max(request.version);
         });
         if response.is_granted { Ok(()) } else { Err(Revoked.into()) }
     }
 
     /// Renews at intervals, and after each change of the journal.
-    async fn keep_lease(self: Arc<Self>) {
+    async fn keep_renewing_lease(self: Arc<Self>) {
         let mut changes = self.changes.clone();
-        while !self.confirmed().is_revoked {
+        while !self.last_renewal().is_revoked {
             changes.mark_unchanged();
             // An attempt that hangs on a faulty node must leave time for another.
             if let Ok(Err(error)) = timeout(self.duration() / 3, self.renew()).await {
@@ -199,10 +215,11 @@ impl Keeper {
         }
     }
 
-    /// The journal changes when a crash has taken effect, so the new process gets its timer at once.
-    async fn keep_faults(self: Arc<Self>) {
+    /// Renews the lease of the faults on each node, at intervals and after each change of the journal. The journal
+    /// changes when a crash has taken effect, so the restarted process gets its expiry timer immediately.
+    async fn keep_renewing_faults(self: Arc<Self>) {
         let mut changes = self.changes.clone();
-        while !self.confirmed().is_revoked {
+        while !self.last_renewal().is_revoked {
             let has_faults = !changes.borrow_and_update().planned.is_empty();
             if has_faults {
                 lease_faults(&self.nodes, &self.terms.id, self.terms.duration_ms).await;
@@ -219,7 +236,8 @@ impl Keeper {
     }
 }
 
-/// A node that misses the call still ends each fault at its deadline.
+/// Sets the expiry of a drill's faults on every node. A node that misses the call still ends each fault at its
+/// deadline.
 async fn lease_faults(nodes: &AnyNode, drill: &str, duration_ms: u64) {
     let call = calls::lease_faults(&FaultLease { drill: drill.to_owned(), duration_ms });
     let mut sent = Vec::new();
@@ -246,8 +264,12 @@ pub async fn acquire(
     scenario: &str,
     is_unattended: bool,
 ) -> anyhow::Result<DrillLease> {
-    let (id, duration_ms, scenario) = (terms.id.clone(), terms.duration_ms, scenario.to_owned());
-    let request = AcquireLeaseRequest { id, scenario, is_unattended, duration_ms };
+    let request = AcquireLeaseRequest {
+        id: terms.id.clone(),
+        scenario: scenario.to_owned(),
+        is_unattended,
+        duration_ms: terms.duration_ms,
+    };
     AnyNode::of(cluster)?.send(&calls::acquire_lease(&request)).await?.context(UNSUPPORTED)
 }
 

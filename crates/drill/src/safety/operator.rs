@@ -18,11 +18,12 @@ use std::time::Duration;
 use anyhow::{anyhow, ensure};
 use futures_util::future::join_all;
 use meridian_admin::calls::Call;
-use meridian_admin::drill_claims::{ChangedByOthers, unrestored_write_regions};
+use meridian_admin::drill_claims::{ChangedByOthers, unrestored_write_regions_warning};
 use meridian_admin::fault::StopFault;
 use meridian_client::cluster_file::Cluster;
 use tokio::sync::RwLock;
 
+use super::departures::Departures;
 use super::journal::{Journal, Undo};
 use super::lease::{self, Lease};
 use crate::cli::args::AccessArgs;
@@ -63,7 +64,7 @@ impl Access {
     }
 
     pub fn cluster(&self) -> anyhow::Result<Cluster> {
-        let mut cluster = Cluster::read_whole(&self.file, self.secret_file.as_deref())?;
+        let mut cluster = Cluster::read_validated(&self.file, self.secret_file.as_deref())?;
         cluster.regions.retain(|region| !self.witnesses.contains(&region.name));
         Ok(cluster)
     }
@@ -74,26 +75,30 @@ pub struct Operator {
     pub journal: Journal,
     /// Where the responses of failbacks are saved.
     pub(super) output: PathBuf,
+    pub(super) departures: RefCell<Departures>,
+    /// Warnings that the undo reports.
     pub(super) notices: RefCell<BTreeSet<String>>,
     /// Held for reading by each running `--stop-node`.
     stopping: Arc<RwLock<()>>,
     lease: RefCell<Option<Rc<Lease>>>,
-    /// A fault will hit a region that the cluster's journal may not cover yet.
+    /// Whether a fault will hit a region that the cluster's copy of the journal may not list yet.
     pub(super) has_unplanned_fault: Cell<bool>,
 }
 
 /// What [`Operator::undo`] did not undo.
 #[derive(Debug, Default)]
-pub struct Remainder {
+pub struct UndoResult {
     /// Faults and regions that could not be restored.
     pub errors: Vec<String>,
     /// Tables that could not be deleted.
     pub tables: Vec<String>,
     /// What the operator should know: regions that were left alone, and the results of failbacks.
     pub warnings: Vec<String>,
+    /// The regions that are out of service, and that the drill must leave to the operator.
+    pub awaiting_failback: Vec<String>,
 }
 
-impl Remainder {
+impl UndoResult {
     pub fn is_empty(&self) -> bool {
         self.errors.is_empty() && self.tables.is_empty()
     }
@@ -101,14 +106,28 @@ impl Remainder {
 
 impl Operator {
     pub fn new(access: Access, journal: Journal, output: PathBuf) -> Operator {
-        let (notices, stopping, lease, has_unplanned_fault) = Default::default();
-        Operator { access, journal, output, notices, stopping, lease, has_unplanned_fault }
+        Operator {
+            access,
+            journal,
+            output,
+            departures: RefCell::default(),
+            notices: RefCell::default(),
+            stopping: Arc::default(),
+            lease: RefCell::default(),
+            has_unplanned_fault: Cell::new(false),
+        }
+    }
+
+    /// Keeps a warning for the report, however the drill ends. Returns whether it is new.
+    pub fn add_notice(&self, warning: String) -> bool {
+        self.notices.borrow_mut().insert(warning)
     }
 
     /// Begins to renew the lease that the journal names, if any.
-    pub(super) fn keep_lease(&self) -> anyhow::Result<()> {
+    pub(super) fn keep_renewing_lease(&self) -> anyhow::Result<()> {
         if let Some(terms) = self.journal.changes().lease {
-            let lease = Lease::keep(&self.access.cluster()?, terms, self.journal.subscribe())?;
+            let lease =
+                Lease::start_renewing(&self.access.cluster()?, terms, self.journal.subscribe())?;
             self.lease.replace(Some(Rc::new(lease)));
         }
         Ok(())
@@ -124,25 +143,25 @@ impl Operator {
         lease.publish().await
     }
 
-    /// The form of a call that a node refuses once the lease is revoked.
-    pub(super) fn fenced<R>(&self, call: Call<R>) -> Call<R> {
+    /// Attaches the lease to a call, so that a node refuses the call once the lease is revoked.
+    pub(super) fn attach_lease<R>(&self, call: Call<R>) -> Call<R> {
         match self.lease() {
             Some(lease) => call.for_drill(lease.id()),
             None => call,
         }
     }
 
-    /// Journals what the steps of a trial can change, so that no fault waits for the cluster or needs its majority.
-    /// `planned` has the regions that its faults will hit.
+    /// Journals what the steps of a trial can change, so that injecting a fault needs no quorum of the global group.
+    /// `planned` has the regions that the trial's faults will hit.
     pub async fn begin_trial(&self, planned: BTreeSet<String>) -> anyhow::Result<()> {
         self.record_write_regions().await?;
         self.journal.record(|changes| changes.planned = planned)?;
         retry(NODE_TIMEOUT, async || self.publish().await).await
     }
 
-    /// Call it between journaling a fault and starting it. Fails if the lease may have expired, as after a pause of
-    /// this process.
-    pub async fn admit_fault(&self) -> anyhow::Result<()> {
+    /// Checks the lease between journaling a fault and starting it. Fails if the lease may have expired, for example
+    /// after a pause of this process.
+    pub async fn check_lease_for_fault(&self) -> anyhow::Result<()> {
         let Some(lease) = self.lease() else { return Ok(()) };
         if self.has_unplanned_fault.take() {
             retry(NODE_TIMEOUT, async || lease.publish().await).await?;
@@ -164,7 +183,8 @@ impl Operator {
                 self.journal.record(|changes| changes.claims.regions.clear())?;
                 Ok(run.reason)
             }
-            // The claims still protect the changes of others.
+            // The drill continues the undo without a lease. Its claims still prevent it from reverting changes by
+            // others.
             None => {
                 self.lease.take();
                 Ok(None)
@@ -172,13 +192,21 @@ impl Operator {
         }
     }
 
-    /// Runs `--stop-node` for all nodes at once. The commands outlive a cancellation and Ctrl-C: a remote stop would
-    /// go on anyway, and could take effect after the node was found running and left alone.
+    /// Runs `--stop-node` for all nodes concurrently. The commands survive a cancellation and Ctrl-C. A remote stop
+    /// would continue anyway, and could take effect after the undo had found the node running and not restarted it.
     pub async fn stop_nodes(&self, command: &str, nodes: &[u64]) -> anyhow::Result<()> {
         let running = Arc::clone(&self.stopping).read_owned().await;
-        let (command, nodes) = (command.to_owned(), nodes.to_vec());
+        let command = command.to_owned();
+        let nodes = nodes.to_vec();
         let stopped = tokio::spawn(async move {
-            let stop = |node| process::shell(&command, Some(node), COMMAND_TIMEOUT, true);
+            let stop = |node| {
+                process::shell(
+                    &command,
+                    Some(node),
+                    COMMAND_TIMEOUT,
+                    process::ProcessGroup::Separate,
+                )
+            };
             let ended = join_all(nodes.into_iter().map(stop)).await;
             drop(running);
             ended.into_iter().collect()
@@ -192,16 +220,17 @@ impl Operator {
         let cluster = self.access.cluster()?;
         match undo {
             Undo::StopFault { nodes } => {
-                let (client, request) =
-                    (admin::faults(&cluster)?, StopFault { id: Some(id.to_owned()) });
+                let client = admin::fault_client(&cluster)?;
+                let request = StopFault { id: Some(id.to_owned()) };
                 // A node refuses connections for a moment when it leaves a crash fault.
-                let stop = async || admin::all_accepted(client.send_stop(&nodes, &request).await);
+                let stop =
+                    async || admin::ensure_all_accepted(client.send_stop(&nodes, &request).await);
                 retry(NODE_TIMEOUT, stop).await?;
             }
             Undo::StopUntimedFault { fault, nodes } => {
                 let stop = async |node: &u64| {
                     let admin = Admin::of_node(&cluster, *node)?;
-                    retry(NODE_TIMEOUT, async || admin.untimed_fault(&fault, false).await).await
+                    retry(NODE_TIMEOUT, async || admin.stop_untimed_fault(&fault).await).await
                 };
                 join_all(nodes.iter().map(stop))
                     .await
@@ -239,14 +268,22 @@ impl Operator {
 
     async fn start_node(&self, node: u64) -> anyhow::Result<()> {
         let cluster = self.access.cluster()?;
-        if Admin::of_node(&cluster, node)?.answers("/health/live").await {
+        if Admin::of_node(&cluster, node)?.get_succeeds("/health/live").await {
             return Ok(());
         }
         match &self.access.start_node {
-            Some(command) => process::shell(command, Some(node), COMMAND_TIMEOUT, false).await,
+            Some(command) => {
+                process::shell(
+                    command,
+                    Some(node),
+                    COMMAND_TIMEOUT,
+                    process::ProcessGroup::Inherited,
+                )
+                .await
+            }
             None if cluster.control.is_some() => {
                 let words = ["admin", "node", "start", &node.to_string()];
-                process::own_command(&self.access.file, &words).await.map(drop)
+                process::run_meridian(&self.access.file, &words).await.map(drop)
             }
             None => Err(anyhow!("start it by hand, or give --start-node COMMAND")),
         }
@@ -266,7 +303,7 @@ impl Operator {
         let cluster = self.access.cluster()?;
         for node in nodes {
             let admin = Admin::of_node(&cluster, *node)?;
-            let is_healthy = eventually(timeout, async || admin.answers(path).await).await;
+            let is_healthy = eventually(timeout, async || admin.get_succeeds(path).await).await;
             ensure!(is_healthy, "node {node} did not pass {path} within {timeout:?}; see its log");
         }
         Ok(())
@@ -274,8 +311,9 @@ impl Operator {
 
     /// Ends the faults, returns the regions to service and deletes the tables. The journal is deleted if nothing
     /// remains to be done.
-    pub async fn undo(&self) -> Remainder {
-        let (changes, mut remainder) = (self.journal.changes(), Remainder::default());
+    pub async fn undo(&self) -> UndoResult {
+        let changes = self.journal.changes();
+        let mut remainder = UndoResult::default();
         let ended = join_all(changes.faults.keys().map(|id| self.end_fault(id))).await;
         for (id, ended) in changes.faults.keys().zip(ended) {
             remainder
@@ -300,14 +338,23 @@ impl Operator {
                 Err(error) if error.is::<ChangedByOthers>() => {
                     remainder.warnings.push(error.to_string());
                     let claims = self.journal.changes().claims;
-                    remainder.warnings.extend(unrestored_write_regions(&claims, region));
+                    remainder.warnings.extend(unrestored_write_regions_warning(&claims, region));
+                    if self.needs_failback(region).await.unwrap_or(true) {
+                        remainder.awaiting_failback.push(region.clone());
+                    }
                 }
                 Err(error) => remainder.errors.push(format!("{error:#}")),
             }
         }
         // Without claims, the drill has not begun, or the cluster has undone it.
         if !changes.regions.is_empty() {
-            remainder.warnings.extend(self.abandoned_without_cause().await);
+            for name in self.unexplained_failovers().await {
+                remainder.warnings.push(format!(
+                    "the router has left {name}, which the drill did not disrupt; when it is healthy, \
+                     `meridian failback {name}` returns it to service"
+                ));
+                remainder.awaiting_failback.push(name);
+            }
         }
         remainder.warnings.extend(self.notices.take());
         for name in &changes.tables {
@@ -333,6 +380,11 @@ impl Operator {
             tracing::debug!(table = name, %error, "cannot remove the table's route");
         }
         table::delete(&self.access.cluster()?, name).await?;
+        self.forget_table(name)
+    }
+
+    /// Records that a table does not exist.
+    pub(super) fn forget_table(&self, name: &str) -> anyhow::Result<()> {
         self.journal.record(|changes| changes.tables.retain(|table| table != name))
     }
 }

@@ -22,7 +22,7 @@ use crate::cluster::process::Process;
 use crate::workload::load::retry;
 use meridian_client::operator_key;
 
-/// A node that has relapsed is regarded as slow for up to 10 minutes.
+/// A node that becomes slow repeatedly is regarded as slow for up to 10 minutes.
 const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(11 * 60);
 
 /// A healthy cluster as a drill found it.
@@ -32,12 +32,29 @@ pub struct Survey {
     /// In the order of the cluster file.
     pub nodes: Vec<Location>,
     pub epochs: BTreeMap<String, u64>,
-    /// The nodes with `allow_faults = true`.
-    pub allow_faults: BTreeSet<u64>,
+    /// The setting `allow_faults` of each node, which is `None` if its configuration does not state it. A node before
+    /// release 0.6.0 is listed only if it allows faults, because it does not distinguish the other two cases.
+    pub allow_faults: BTreeMap<u64, Option<bool>>,
     /// The nodes whose pid in the cluster file is their own process, on this host.
     pub local: BTreeSet<u64>,
     /// The region that the router sends clients to, if it has an admin URL in the cluster file.
     pub routed: Option<String>,
+}
+
+/// Fails if every node refuses the drill's credentials, which no wait would correct.
+pub async fn check_credentials(cluster: &Cluster) -> anyhow::Result<()> {
+    let mut refusal = None;
+    for (_, node) in cluster.nodes() {
+        refusal = Admin::of_node(cluster, node.id)?.refusal_of_credentials().await;
+        if refusal.is_none() {
+            break;
+        }
+    }
+    let Some(refusal) = refusal else { return Ok(()) };
+    bail!(
+        "every node refuses the drill's credentials ({refusal}); give the cluster's secret with \
+         --cluster-secret-file FILE, or an operator's key with --access-key-file FILE"
+    )
 }
 
 /// Waits for the cluster to be healthy.
@@ -46,25 +63,28 @@ pub async fn survey(cluster: &Cluster, timeout: Duration) -> anyhow::Result<Surv
     surveyed.context("the cluster is not healthy (see `meridian admin status`)")
 }
 
-/// Waits until neither the nodes nor the router avoid a node as slow. They avoid only a third of a region's nodes, so
-/// a fault on another node would otherwise not be handled, and one on the same node would not need to be detected.
+/// Waits until neither the nodes nor the router avoid a node as slow. At most a third of a region's nodes are avoided,
+/// so a node that is still avoided could prevent the handling of the next fault, or make its detection unnecessary.
 pub async fn await_no_slow_node(cluster: &Cluster, progress: &Progress) -> anyhow::Result<()> {
     let check = async || {
         let mut slow = Vec::new();
         for (_, node) in cluster.nodes() {
             let health = Admin::of_node(cluster, node.id)?.status().await?.health;
-            if health.iter().any(|one| one.node == node.id && one.verdict != Verdict::Healthy) {
+            if health
+                .iter()
+                .any(|report| report.node == node.id && report.verdict != Verdict::Healthy)
+            {
                 slow.push(format!("node {}", node.id));
             }
         }
-        if let Some(router) = admin::router(cluster)? {
+        if let Some(router) = admin::router_admin(cluster)? {
             slow.extend(router.router_status().await?.ejected);
         }
         ensure!(slow.is_empty(), "still regarded as slow: {}", slow.join(", "));
         Ok(())
     };
-    if let Err(why) = check().await {
-        progress.say(&format!("waiting before the trial; {why:#}"));
+    if let Err(reason) = check().await {
+        progress.println(&format!("waiting before the trial; {reason:#}"));
         let recovered = retry(SLOW_NODE_TIMEOUT, check).await;
         recovered.context("the cluster is not healthy (see `meridian admin status`)")?;
     }
@@ -73,7 +93,7 @@ pub async fn await_no_slow_node(cluster: &Cluster, progress: &Progress) -> anyho
 
 async fn survey_once(cluster: &Cluster) -> anyhow::Result<Survey> {
     let mut survey = Survey::default();
-    for (node, listed) in admin::faults(cluster)?.list().await {
+    for (node, listed) in admin::fault_client(cluster)?.list().await {
         match listed {
             Ok(listed) => {
                 if let Some(active) = listed.faults.first().map(|active| &active.fault) {
@@ -82,9 +102,13 @@ async fn survey_once(cluster: &Cluster) -> anyhow::Result<Survey> {
                         active.kind
                     );
                 }
-                survey.allow_faults.extend(listed.allow_faults.then_some(node));
+                if listed.allow_faults || listed.is_allow_faults_set == Some(true) {
+                    survey.allow_faults.insert(node, Some(listed.allow_faults));
+                } else if listed.is_allow_faults_set == Some(false) {
+                    survey.allow_faults.insert(node, None);
+                }
             }
-            // A version without timed faults.
+            // The node's release has no timed faults.
             Err(CallError::Refused { status: 404, .. }) => {}
             Err(error) => return Err(error).with_context(|| format!("node {node}")),
         }
@@ -103,12 +127,10 @@ async fn survey_once(cluster: &Cluster) -> anyhow::Result<Survey> {
         }
         survey.cluster_id = status.cluster_id;
     }
-    if let Some(router) = admin::router(cluster)? {
+    if let Some(router) = admin::router_admin(cluster)? {
         let status = router.router_status().await.context("the router")?;
         if let Some(region) = status.abandoned.first() {
-            bail!(
-                "the router has left {region}; `meridian admin region failback {region}` returns it"
-            );
+            bail!("the router has left {region}; `meridian failback {region}` returns it");
         }
         survey.routed = Some(status.region);
     }
@@ -126,7 +148,8 @@ async fn healthy_status(
     region: &str,
     node: &Node,
 ) -> anyhow::Result<StatusView> {
-    let (id, admin) = (node.id, Admin::of_node(cluster, node.id)?);
+    let id = node.id;
+    let admin = Admin::of_node(cluster, node.id)?;
     admin.text("/health/ready").await.with_context(|| format!("node {id} is not ready"))?;
     let status = admin.status().await?;
     ensure!(status.node == Some(id), "{} is not node {id}; correct the cluster file", node.admin);
@@ -135,7 +158,7 @@ async fn healthy_status(
     }
     for member in status.nodes.iter().filter(|member| member.location.region == region) {
         let other = member.location.node;
-        // A fault would miss it.
+        // A fault would not reach a node that the cluster file omits.
         let is_listed = cluster.region(region)?.nodes.iter().any(|node| node.id == other);
         ensure!(is_listed, "node {other} of {region} is missing from the cluster file; add it");
         if let Some(problem) = &member.problem {

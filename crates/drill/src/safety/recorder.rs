@@ -1,11 +1,10 @@
 //! Records a drill's run in the history of its cluster.
 
-use meridian_admin::types::{Run, RunKind};
-use meridian_control::drills::lease::Claims;
+use meridian_admin::types::{Run, RunKind, RunVerdict};
 
 use super::operator::Access;
-use crate::report::Report;
 use crate::report::record::{now_ms, store};
+use crate::report::{Effect, Report};
 
 /// What a session knows about its run, apart from the report.
 pub struct Recorder {
@@ -14,33 +13,29 @@ pub struct Recorder {
     id: String,
     began_ms: u64,
     is_unattended: bool,
-    region: Option<String>,
-    is_planned: bool,
 }
 
 impl Recorder {
     pub(super) fn new(id: &str, is_unattended: bool) -> Recorder {
-        let (id, began_ms) = (id.to_owned(), now_ms());
-        Recorder { access: None, id, began_ms, is_unattended, region: None, is_planned: false }
+        Recorder { access: None, id: id.to_owned(), began_ms: now_ms(), is_unattended }
     }
 
     pub(super) fn enable(&mut self, access: Access) {
         self.access = Some(access);
     }
 
-    pub(super) fn describe(&mut self, claims: &Claims) {
-        (self.region, self.is_planned) = (claims.subject.clone(), claims.is_planned);
-    }
-
-    /// Call it when the report is complete. A failure becomes a warning in the report.
-    pub async fn record(self, report: &mut Report) {
-        let Recorder { access, id, began_ms, is_unattended, region, is_planned } = self;
-        let Some(access) = access else { return };
-        let run = report.record(&id, RunKind::Drill);
+    /// Call it when the report is complete.
+    pub async fn record(self, report: &Report) -> anyhow::Result<()> {
+        let Recorder { access, id, began_ms, is_unattended } = self;
+        let Some(access) = access else { return Ok(()) };
+        let Effect { changed_nothing, region, is_planned } =
+            report.effect.clone().unwrap_or_else(Effect::nothing);
+        let mut run = report.record(&id, RunKind::Drill);
+        if changed_nothing {
+            run.verdict = RunVerdict::Skipped;
+        }
         let ended_ms = run.ended_ms.max(began_ms);
         let run = Run { region, is_planned, began_ms, ended_ms, is_unattended, ..run };
-        if let Err(error) = async { store(&access.cluster()?, &run).await }.await {
-            report.warnings.push(format!("{error:#}"));
-        }
+        store(&access.cluster()?, &run).await
     }
 }

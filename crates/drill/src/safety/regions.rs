@@ -1,6 +1,7 @@
 //! A drill's changes to the states of regions.
 //!
-//! `meridian_admin::drill_claims` decides which states are the drill's own. It leaves a region in any other alone.
+//! `meridian_admin::drill_claims` decides which states the drill has caused. The drill does not change a region that
+//! is in any other state.
 //!
 //! Tested by `rehearsal.rs`.
 
@@ -14,6 +15,7 @@ use meridian_admin::types::{
 use meridian_admin::{Body, calls};
 use meridian_control::drills::lease::RegionClaim;
 
+use super::departures::Departure;
 use super::lease::Revoked;
 use super::operator::Operator;
 use crate::cluster::admin::{self, StrandedWrite};
@@ -37,9 +39,21 @@ impl Operator {
         })
     }
 
-    /// Records that a region was seen to stop serving. Not in advance: a failback takes a healthy region out of service.
+    /// Records that a region was observed to stop serving. This is not journaled in advance, because the resulting
+    /// failback would take a healthy region out of service.
     pub fn record_outage(&self, region: &str) -> anyhow::Result<()> {
-        self.edit_claim(region, |claim| claim.had_outage = true)
+        self.edit_claim(region, |claim| claim.had_outage = true)?;
+        self.record_departure(region, Departure::Loss)
+    }
+
+    /// Journals the region that the run is about, so that the cluster also knows it if the drill is killed.
+    pub fn record_departure(&self, region: &str, departure: Departure) -> anyhow::Result<()> {
+        let mut departures = self.departures.borrow_mut();
+        departures.add(region, departure);
+        self.journal.record(|changes| {
+            changes.claims.subject = departures.subject().map(str::to_owned);
+            changes.claims.is_planned = departures.is_planned();
+        })
     }
 
     fn edit_claim(&self, region: &str, edit: impl FnOnce(&mut RegionClaim)) -> anyhow::Result<()> {
@@ -47,7 +61,7 @@ impl Operator {
     }
 
     /// The region's present state, if the drill caused it.
-    async fn own_state(&self, name: &str) -> anyhow::Result<(RegionSummary, RegionClaim)> {
+    async fn drill_caused_state(&self, name: &str) -> anyhow::Result<(RegionSummary, RegionClaim)> {
         let regions = admin::regions(&self.access.cluster()?).await?;
         self.record_moves(&regions)?;
         let region = regions.regions.into_iter().find(|region| region.name == name);
@@ -60,14 +74,15 @@ impl Operator {
     }
 
     /// Makes one attempt at an operation, if possible through a node of another region. Returns the stranded writes that a
-    /// failback lists.
+    /// failback lists. Only an evacuation uses `evacuation`.
     pub async fn operate(
         &self,
         name: &str,
         operation: Operation,
+        evacuation: &EvacuateRequest,
     ) -> anyhow::Result<Vec<StrandedWrite>> {
         let cluster = self.access.cluster()?;
-        let (region, _) = self.own_state(name).await?;
+        let (region, _) = self.drill_caused_state(name).await?;
         let node = admin::ready_node(&cluster, name).await?;
         let change = match operation {
             Operation::Evacuate => RegionChange::Evacuate,
@@ -75,6 +90,9 @@ impl Operator {
             Operation::Failback if self.lease().is_some() => RegionChange::Failback,
             Operation::Failback => RegionChange::UnfencedFailback,
         };
+        if operation == Operation::Evacuate {
+            self.record_departure(name, Departure::Evacuation)?;
+        }
         self.edit_claim(name, |claim| {
             claim.expected = outcomes(&region, change);
             claim.disrupted = true;
@@ -82,9 +100,9 @@ impl Operator {
         self.publish().await?;
         match operation {
             Operation::Evacuate => {
-                let call = calls::evacuate_region(name, &EvacuateRequest::default());
-                let done = node.send(&self.fenced(call)).await?;
-                self.confirm(name, done.epoch, &done.state)?;
+                let call = calls::evacuate_region(name, evacuation);
+                let done = node.send(&self.attach_lease(call)).await?;
+                self.narrow_claim(name, done.epoch, &done.state)?;
             }
             Operation::Fail => {
                 let request = FailRequest {
@@ -92,33 +110,34 @@ impl Operator {
                     override_epoch: Some(region.epoch),
                     without_majority: false,
                 };
-                let done = node.send(&self.fenced(calls::fail_region(name, &request))).await?;
-                self.confirm(name, done.epoch, &done.state)?;
+                let done =
+                    node.send(&self.attach_lease(calls::fail_region(name, &request))).await?;
+                self.narrow_claim(name, done.epoch, &done.state)?;
             }
             Operation::Failback if region.state == RegionState::Draining => {
                 let request = EvacuateRequest { abort: true, ..EvacuateRequest::default() };
-                node.send(&self.fenced(calls::evacuate_region(name, &request))).await?;
+                node.send(&self.attach_lease(calls::evacuate_region(name, &request))).await?;
             }
             Operation::Failback => {
                 let call = calls::fail_back_region(name, &FailbackRequest::default());
-                let done = node.send(&self.fenced(call)).await?;
-                self.confirm(name, done.epoch, &done.state)?;
+                let done = node.send(&self.attach_lease(call)).await?;
+                self.narrow_claim(name, done.epoch, &done.state)?;
                 // The writes of an earlier failback do not belong to this outage.
                 let done = if done.unchanged { Failback::default() } else { done };
-                // First, so that a router that cannot be reached never causes a second failback.
+                // The claim is cleared first, so that an unreachable router never causes a second failback.
                 self.edit_claim(name, |claim| claim.had_outage = false)?;
-                self.keep_failback(name, &done);
-                if let Some(router) = admin::router(&cluster)? {
+                self.save_failback(name, &done);
+                if let Some(router) = admin::router_admin(&cluster)? {
                     retry(ROUTER_TIMEOUT, async || router.return_to(name).await).await?;
                 }
-                return Ok(admin::stranded(&done.stranded));
+                return Ok(admin::stranded_writes(&done.stranded));
             }
         }
         Ok(Vec::new())
     }
 
     /// Saves a failback's response if it concerns the user's tables: no later command lists these writes again.
-    fn keep_failback(&self, region: &str, response: &Failback) {
+    fn save_failback(&self, region: &str, response: &Failback) {
         let own = self.journal.changes().tables;
         let has_stranded = response.stranded.iter().any(|write| !own.contains(&write.table));
         if !has_stranded && response.made_meanwhile.is_empty() {
@@ -137,9 +156,9 @@ impl Operator {
         });
     }
 
-    /// Moves tables back to the regions that are in service again, and gives up the claim on those regions: what
-    /// happens to them next is not the drill's doing.
-    pub async fn release_regions(&self) -> anyhow::Result<()> {
+    /// Moves tables back to the regions that are in service again, and releases the claims on those regions, so that
+    /// their later changes are not attributed to the drill.
+    pub async fn release_region_claims(&self) -> anyhow::Result<()> {
         for (name, _) in self.journal.changes().regions.iter().filter(|(_, claim)| claim.disrupted)
         {
             if !self.needs_failback(name).await? {
@@ -151,7 +170,7 @@ impl Operator {
     }
 
     /// Narrows the claim to the outcome that the response names.
-    fn confirm(&self, name: &str, epoch: u64, state: &RegionState) -> anyhow::Result<()> {
+    fn narrow_claim(&self, name: &str, epoch: u64, state: &RegionState) -> anyhow::Result<()> {
         self.edit_claim(name, |claim| claim.expected = vec![(epoch, state.to_string())])
     }
 
@@ -161,11 +180,11 @@ impl Operator {
         if cluster.regions.len() < 2 {
             return Ok(false);
         }
-        let (region, claim) = self.own_state(name).await?;
+        let (region, claim) = self.drill_caused_state(name).await?;
         if region.state != RegionState::Active || claim.had_outage {
             return Ok(true);
         }
-        match admin::router(&cluster)? {
+        match admin::router_admin(&cluster)? {
             Some(router) => {
                 Ok(router.router_status().await?.abandoned.iter().any(|left| left == name))
             }
@@ -173,30 +192,24 @@ impl Operator {
         }
     }
 
-    /// Warnings about regions that the router has left although the drill did not disrupt them.
-    pub(super) async fn abandoned_without_cause(&self) -> Vec<String> {
-        let status =
-            async { admin::router(&self.access.cluster().ok()?).ok()??.router_status().await.ok() };
-        let (abandoned, claims) =
-            (status.await.map(|status| status.abandoned), self.journal.changes().claims.regions);
-        let others = abandoned
-            .into_iter()
-            .flatten()
-            .filter(|name| claims.get(name).is_none_or(|claim| !claim.disrupted));
-        let warning = |name| {
-            format!(
-                "the router has left {name}, which the drill did not disrupt; when it is healthy, \
-                 `meridian admin region failback {name}` returns it to service"
-            )
+    /// The regions that the router has left although the drill did not disrupt them.
+    pub(super) async fn unexplained_failovers(&self) -> Vec<String> {
+        let status = async {
+            admin::router_admin(&self.access.cluster().ok()?).ok()??.router_status().await.ok()
         };
-        others.map(warning).collect()
+        let abandoned = status.await.map(|status| status.abandoned);
+        let claims = self.journal.changes().claims.regions;
+        let is_other = |name: &String| claims.get(name).is_none_or(|claim| !claim.disrupted);
+        abandoned.into_iter().flatten().filter(is_other).collect()
     }
 
     /// Fails a region back if it needs that, with retries. Returns the stranded writes if it did.
     pub async fn restore_region(&self, name: &str) -> anyhow::Result<Option<Vec<StrandedWrite>>> {
         let deadline = tokio::time::Instant::now() + FAILBACK_TIMEOUT;
         let attempt = async || match self.needs_failback(name).await? {
-            true => self.operate(name, Operation::Failback).await.map(Some),
+            true => {
+                self.operate(name, Operation::Failback, &EvacuateRequest::default()).await.map(Some)
+            }
             false => Ok(None),
         };
         loop {

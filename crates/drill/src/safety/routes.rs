@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use meridian_admin::calls;
-use meridian_admin::drill_claims::{moved_from, note_moves};
+use meridian_admin::drill_claims::{moved_from, record_moves};
 use meridian_admin::types::{MoveRequest, ReadShare, ShareReadsRequest, TableRoute};
 use meridian_control::drills::lease::{Claims, SeenRoute};
 
@@ -54,21 +54,23 @@ impl Operator {
         region: &str,
         routing: Routing,
     ) -> anyhow::Result<Option<u64>> {
-        let (nodes, mut turn) = (admin::of_region(&self.access.cluster()?, region)?, 0);
+        let nodes = admin::region_admins(&self.access.cluster()?, region)?;
+        let mut turn = 0;
         ensure!(!nodes.is_empty(), "region {region} has no node");
         let attempt = async || {
             turn += 1;
-            let (node, tables, region) =
-                (&nodes[turn % nodes.len()], tables.clone(), region.to_owned());
+            let node = &nodes[turn % nodes.len()];
+            let tables = tables.clone();
+            let region = region.to_owned();
             if let Routing::ShareReads { percent } = routing {
                 let read_share = (percent > 0).then_some(ReadShare { region, percent });
                 let call = calls::share_reads(&ShareReadsRequest { tables, read_share });
-                node.send(&self.fenced(call)).await?;
+                node.send(&self.attach_lease(call)).await?;
                 return Ok(None);
             }
             let write_region = (routing == Routing::Move).then_some(region);
             let call = calls::move_tables(&MoveRequest { tables, write_region });
-            Ok(node.send(&self.fenced(call)).await?.took_ms)
+            Ok(node.send(&self.attach_lease(call)).await?.took_ms)
         };
         retry(ROUTE_TIMEOUT, attempt).await
     }
@@ -92,18 +94,19 @@ impl Operator {
         self.journal.record(|changes| changes.note_write_regions(routes))
     }
 
-    /// Journals the moves that a view shows. It must precede each change of a region, which hides their cause.
+    /// Journals the table moves that `view` shows. Call this before each change of a region's status, which would hide
+    /// the cause of the moves.
     pub(super) fn record_moves(&self, view: &RegionsView) -> anyhow::Result<()> {
         let mut noted = self.journal.changes();
-        note_moves(&mut noted.claims, &view.regions, &view.table_routes);
+        record_moves(&mut noted.claims, &view.regions, &view.table_routes);
         if noted == self.journal.changes() {
             return Ok(());
         }
         self.journal.record(|changes| *changes = noted)
     }
 
-    /// Journals moves as they happen, so that one by the operator is not taken for part of a failover. Ends only if the
-    /// journal cannot be written.
+    /// Journals moves as they happen, so that an operator's move is not mistaken for part of a failover. Returns only
+    /// if the journal cannot be written.
     pub async fn watch_moves(&self) -> anyhow::Result<()> {
         if self.journal.changes().write_regions.is_empty() {
             return std::future::pending().await;
@@ -149,7 +152,8 @@ mod tests {
 
     #[test]
     fn only_application_tables_that_left_the_region_are_moved_back() {
-        let (a, b) = (Some("a"), Some("b"));
+        let a = Some("a");
+        let b = Some("b");
         let mut changes = Changes { tables: vec!["own".into()], ..Changes::default() };
         changes.note_write_regions(routes(&[
             ("own", a),
@@ -181,7 +185,7 @@ mod tests {
                 newest = (epoch, table_routes.clone());
             }
             let regions = [RegionSummary { name: lost.into(), state: RegionState::Lost, epoch }];
-            note_moves(&mut changes.claims, &regions, &table_routes);
+            record_moves(&mut changes.claims, &regions, &table_routes);
         }
         !moved_from(&changes.claims, "a", &newest.1).is_empty()
     }

@@ -1,36 +1,40 @@
-//! Runs a drill until it ends, fails, is interrupted or meets its stop condition, and then undoes its changes.
+//! The safeguards around a drill: its journal, its lease, its stop condition, and the undoing of its changes.
 //!
 //! # Invariants
 //!
 //! - Every way in which a drill can end, except SIGKILL and a second interrupt, leads to [`undo`].
 //! - On a cluster that keeps leases, a drill changes nothing before it holds the lease, and ends when it loses it.
+//! - A dry run takes no lease, keeps its journal in memory, cleans up after no other drill, and records no run.
 //!
 //! Tested by `rehearsal.rs`, and with real signals by `tests/operations/drills/test_killed_drill.py`.
 
 use std::fmt;
+use std::io::IsTerminal as _;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use futures_util::FutureExt as _;
+use meridian_admin::types::LeaseHolder;
 use meridian_control::drills::lease::RegionClaim;
 
 use super::cleanup;
 use super::journal::{self, Changes, Journal, LeaseTerms};
-use super::lease::{self, Revoked};
+use super::lease::{self, Releaser, Revoked};
 use super::operator::{Access, Operator};
 use super::preflight::{self, Survey};
 use super::recorder::Recorder;
-use crate::cli::args::AccessArgs;
+use crate::cli::args::{AccessArgs, ModeArgs};
 use crate::cli::interrupts::Interrupts;
 use crate::cli::progress::Progress;
 use crate::cli::schedule::ScheduleArgs;
-use crate::cluster::playground::{Ground, Shape};
+use crate::cluster::playground::TargetCluster;
 use crate::cluster::{admin, process};
-use crate::report::{Ending, Environment, Report};
+use crate::report::{Effect, Ending, Environment, Report};
 use crate::workload::load::retry;
-use meridian_client::operator_key;
+use crate::workload::table::{KeyRefused, check_key};
 
 /// Time between two runs of the stop condition.
 const CONDITION_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,92 +50,163 @@ pub struct Session {
     pub survey: Survey,
     /// The name for the drill's table, which no other drill has.
     pub table: String,
+    consent: Consent,
 }
 
-/// An error that gives the run another ending than `Ending::Error`.
-#[derive(Debug)]
-pub struct Halt(pub Ending);
+/// Whether a drill may change its cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Consent {
+    Given,
+    /// The user decides, if there is a terminal.
+    Required,
+    DryRun,
+}
 
-impl fmt::Display for Halt {
+/// An error that ends the run with an ending other than `Ending::Error`.
+#[derive(Debug)]
+pub struct EarlyEnding(pub Ending);
+
+impl fmt::Display for EarlyEnding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", self.0)
     }
 }
 
-impl std::error::Error for Halt {}
+impl std::error::Error for EarlyEnding {}
 
-impl Session {
-    /// Runs `drill` on the cluster of a file, or on a new playground of a shape, and sets the report's ending.
-    pub async fn run(
-        ground: (Option<&Path>, &Shape),
-        limits: (&AccessArgs, Option<&str>, &Path),
-        progress: &Progress,
-        report: &mut Report,
-        drill: impl AsyncFnOnce(&Session, &mut Report) -> anyhow::Result<()>,
-    ) -> anyhow::Result<Recorder> {
-        Session::run_with(&ScheduleArgs::default(), ground, limits, progress, report, drill).await
+/// The ending of a run that `error` has stopped.
+pub fn ending_of(error: &anyhow::Error) -> Ending {
+    match error.downcast_ref::<EarlyEnding>() {
+        Some(EarlyEnding(ending)) => ending.clone(),
+        None => Ending::Error(format!("{error:#}")),
+    }
+}
+
+/// The command-line options that govern a session.
+#[derive(Clone, Copy)]
+pub struct SessionOptions<'a> {
+    pub access: &'a AccessArgs,
+    pub schedule: &'a ScheduleArgs,
+    /// The shell command of `--abort-unless`.
+    pub abort_unless: Option<&'a str>,
+    pub mode: ModeArgs,
+}
+
+/// The part of a session that outlives the cancellation of its drill, and is needed to undo the drill's changes.
+pub struct Safeguards<'a> {
+    options: SessionOptions<'a>,
+    /// The file of `--cluster`.
+    cluster_file: Option<&'a Path>,
+    report_directory: &'a Path,
+    /// The name of the drill's table, journal and lease.
+    id: String,
+    /// Present once the journal exists.
+    operator: Option<Rc<Operator>>,
+    recorder: Recorder,
+}
+
+impl<'a> Safeguards<'a> {
+    pub fn new(
+        options: SessionOptions<'a>,
+        cluster_file: Option<&'a Path>,
+        report_directory: &'a Path,
+    ) -> Self {
+        let id = journal::new_name();
+        let recorder = Recorder::new(&id, options.schedule.unattended);
+        Safeguards { options, cluster_file, report_directory, id, operator: None, recorder }
     }
 
-    /// The same for a drill that can be unattended.
-    pub async fn run_with(
-        schedule: &ScheduleArgs,
-        (file, shape): (Option<&Path>, &Shape),
-        (access, abort_unless, output): (&AccessArgs, Option<&str>, &Path),
+    /// Creates the journal, takes the lease, checks the cluster's health, and runs `drill` while the lease lasts.
+    pub async fn run(
+        &mut self,
+        target: &TargetCluster,
         progress: &Progress,
         report: &mut Report,
         drill: impl AsyncFnOnce(&Session, &mut Report) -> anyhow::Result<()>,
-    ) -> anyhow::Result<Recorder> {
-        operator_key::install(access.access_key_file.as_deref())?;
-        let mut interrupts = Interrupts::install()?;
-        let table = journal::new_name();
-        let mut recorder = Recorder::new(&table, schedule.unattended);
-        let (mut ground, mut operator) = (None, None);
-        progress.step("checking the cluster");
-        let work = async {
-            let ground = ground.insert(Ground::open(file, shape).await?);
-            let created = new_operator(ground, (access, output), &table, progress, report).await?;
-            let operator: Rc<Operator> = Rc::clone(operator.insert(Rc::new(created)));
-            if !ground.owned() {
-                acquire(&operator, schedule, &table, &report.scenario).await?;
-            }
-            let lease = operator.lease();
-            let session = Session::open(operator, &table, schedule, report).await?;
-            let Some(lease) = lease else { return drill(&session, report).await };
+    ) -> anyhow::Result<()> {
+        let SessionOptions { access, schedule, mode, .. } = self.options;
+        let cluster = Access::new(target.file.clone(), access).cluster()?;
+        let accepted = preflight::check_credentials(&cluster).await;
+        accepted.map_err(|error| not_ready_error(schedule, error))?;
+        let operator = Rc::new(
+            new_operator(target, self.options, self.report_directory, &self.id, progress, report)
+                .await?,
+        );
+        self.operator = Some(Rc::clone(&operator));
+        if !target.is_playground() {
+            acquire(&operator, self.options, &self.id, &report.scenario).await?;
+        }
+        let lease = operator.lease();
+        let mut session = Session::open(operator, &self.id, schedule, report).await?;
+        if mode.dry_run {
+            session.consent = Consent::DryRun;
+        } else if target.is_playground() || mode.yes || schedule.unattended {
+            session.consent = Consent::Given;
+        }
+        let ended = if let Some(lease) = lease {
             tokio::select! {
                 biased;
-                () = lease.revoked() => Err(Revoked.into()),
+                () = lease.await_revocation() => Err(Revoked.into()),
                 ended = drill(&session, report) => ended,
             }
+        } else {
+            drill(&session, report).await
         };
-        let ending = supervise(Box::pin(work), abort_unless, &mut interrupts).await;
-        let has_begun = operator.as_ref().is_some_and(|it| !it.journal.changes().tables.is_empty());
-        report.ending = match ending {
-            Ending::Aborted(why) if schedule.unattended && !has_begun => Ending::Skipped(why),
-            ending => ending,
-        };
-        if let (Some(file), Ending::Skipped(_)) = (file, &report.ending) {
-            recorder.enable(Access::new(file.to_owned(), access));
+        if let Err(error) = &ended
+            && let Some(refused) = error.downcast_ref::<KeyRefused>()
+        {
+            session.operator.forget_table(&refused.table)?;
         }
-        if let Some(ground) = ground {
-            if let (Ending::Error(_), Some(words)) = (&report.ending, ground.last_words()) {
-                progress.say(&words);
-            }
-            // Ctrl-C also stops a playground that the drill started.
-            let is_gone =
-                ground.is_temporary() || (ground.owned() && report.ending == Ending::Interrupted);
-            if let Some(operator) = operator.filter(|_| !is_gone) {
-                recorder.describe(&operator.journal.changes().claims);
-                let held_lease = undo(&operator, report, progress, &mut interrupts).await;
-                if held_lease && (has_begun || schedule.unattended) {
-                    recorder.enable(operator.access.clone());
-                }
-            }
-            ground.stop().await;
-        }
-        progress.end();
-        Ok(recorder)
+        ended
     }
 
+    /// Undoes the drill's changes after [`Self::run`] has ended or was cancelled. The report must have its ending.
+    /// `target` is absent if the drill ended before it had a cluster.
+    pub async fn finish(
+        self,
+        target: Option<&TargetCluster>,
+        progress: &Progress,
+        report: &mut Report,
+        interrupts: &mut Interrupts,
+    ) -> Recorder {
+        let Safeguards { options, cluster_file, operator, mut recorder, .. } = self;
+        let is_unattended = options.schedule.unattended;
+        let has_begun =
+            operator.as_ref().is_some_and(|operator| !operator.journal.changes().tables.is_empty());
+        let claims = operator.as_ref().map(|operator| operator.journal.changes().claims);
+        let claims = claims.unwrap_or_default();
+        report.effect = Some(Effect {
+            changed_nothing: !has_begun,
+            region: claims.subject,
+            is_planned: claims.is_planned,
+        });
+        if is_unattended
+            && !has_begun
+            && let Ending::Aborted(reason) = &report.ending
+        {
+            report.ending = Ending::Skipped(reason.clone());
+        }
+        if options.mode.dry_run {
+            return recorder;
+        }
+        if let (Some(file), Ending::Skipped(_)) = (cluster_file, &report.ending) {
+            recorder.enable(Access::new(file.to_owned(), options.access));
+        }
+        let (Some(target), Some(operator)) = (target, operator) else { return recorder };
+        // Ctrl-C also stops a playground that the drill started.
+        let is_gone = target.is_temporary()
+            || (target.is_playground() && report.ending == Ending::Interrupted);
+        if !is_gone {
+            let held_lease = undo(&operator, report, progress, interrupts).await;
+            if held_lease && (has_begun || is_unattended) {
+                recorder.enable(operator.access.clone());
+            }
+        }
+        recorder
+    }
+}
+
+impl Session {
     async fn open(
         operator: Rc<Operator>,
         table: &str,
@@ -141,7 +216,9 @@ impl Session {
         let cluster = operator.access.cluster()?;
         let surveyed = preflight::survey(&cluster, HEALTH_TIMEOUT).await;
         report.environment = Environment::survey(&cluster).await;
-        let survey = surveyed.map_err(|error| refusal(schedule, error))?;
+        let survey = surveyed.map_err(|error| not_ready_error(schedule, error))?;
+        // Waiting does not correct a key, so even an unattended drill fails.
+        check_key(&cluster, table).await.context("the drill changed nothing")?;
         let claim = |(region, epoch): (&String, &u64)| {
             let expected = vec![(*epoch, "Active".to_owned())];
             (region.clone(), RegionClaim { expected, ..RegionClaim::default() })
@@ -150,30 +227,52 @@ impl Session {
             changes.cluster_id.clone_from(&survey.cluster_id);
             changes.claims.regions = survey.epochs.iter().map(claim).collect();
         })?;
-        Ok(Session { operator, survey, table: table.to_owned() })
+        Ok(Session { operator, survey, table: table.to_owned(), consent: Consent::Required })
+    }
+
+    /// On a terminal, asks for permission to change a cluster that the drill has not started itself. Every drill calls
+    /// this between [`show_plan`] and its first change. A dry run ends here, with [`Ending::Completed`].
+    pub async fn confirm(&self, progress: &Progress) -> anyhow::Result<()> {
+        if self.consent == Consent::DryRun {
+            return Err(EarlyEnding(Ending::Completed).into());
+        }
+        if self.consent == Consent::Given || !std::io::stdin().is_terminal() {
+            return Ok(());
+        }
+        let router = self.operator.access.cluster()?.router;
+        let question = format!("Run this drill on the cluster behind {router}? [y/N] ");
+        let reply = progress.ask(question).await?;
+        anyhow::ensure!(
+            matches!(reply.trim().to_lowercase().as_str(), "y" | "yes"),
+            "not confirmed, so the drill changed nothing"
+        );
+        Ok(())
     }
 }
 
-/// The state of the cluster keeps a drill from beginning: an unattended one is skipped, and any other fails.
-fn refusal(schedule: &ScheduleArgs, error: anyhow::Error) -> anyhow::Error {
+/// The error for a cluster whose state keeps a drill from beginning. An unattended drill is skipped, and any other fails.
+fn not_ready_error(schedule: &ScheduleArgs, error: anyhow::Error) -> anyhow::Error {
     if schedule.unattended {
-        return Halt(Ending::Skipped(format!("{error:#}"))).into();
+        return EarlyEnding(Ending::Skipped(format!("{error:#}"))).into();
     }
     error.context("the drill changed nothing")
 }
 
-/// Settles the killed drills of the state directory, and creates the journal.
+/// Cleans up after the killed drills of the state directory, and creates the journal.
 async fn new_operator(
-    ground: &Ground,
-    (args, output): (&AccessArgs, &Path),
+    target: &TargetCluster,
+    options: SessionOptions<'_>,
+    report_directory: &Path,
     name: &str,
     progress: &Progress,
     report: &mut Report,
 ) -> anyhow::Result<Operator> {
-    let mut access = Access::new(ground.file.clone(), args);
+    let args = options.access;
+    let mut access = Access::new(target.file.clone(), args);
     access.witnesses = crate::cluster::admin::witnesses(&access.cluster()?).await;
     let cluster = access.cluster()?;
-    let directory = (!ground.is_temporary()).then(|| journal::directory(args.state_dir.as_deref()));
+    let has_journal_file = !target.is_temporary() && !options.mode.dry_run;
+    let directory = has_journal_file.then(|| journal::directory(args.state_dir.as_deref()));
     if let Some(directory) = &directory {
         let (warnings, is_settled) = cleanup::before_drill(&access, &cluster, directory).await;
         let unsettled = format!("an earlier drill did not undo its changes; {CLEANUP_HINT}");
@@ -184,22 +283,27 @@ async fn new_operator(
     let cluster_id = admin::cluster_id(&cluster).await;
     let changes = Changes { cluster_id, router: cluster.router, ..Changes::default() };
     let journal = Journal::create(directory.as_deref(), name, changes)?;
-    Ok(Operator::new(access, journal, output.to_owned()))
+    Ok(Operator::new(access, journal, report_directory.to_owned()))
 }
 
-/// Takes the cluster's lease. An attended drill does without one if the cluster keeps none.
+/// Takes the cluster's lease. An attended drill runs without a lease if the cluster does not support leases.
 async fn acquire(
     operator: &Operator,
-    schedule: &ScheduleArgs,
+    options: SessionOptions<'_>,
     id: &str,
     scenario: &str,
 ) -> anyhow::Result<()> {
+    let schedule = options.schedule;
     let cluster = operator.access.cluster()?;
     let unhealthy = |error: anyhow::Error| {
-        refusal(schedule, error.context("the cluster is not healthy (see `meridian admin status`)"))
+        not_ready_error(
+            schedule,
+            error.context("the cluster is not healthy (see `meridian admin status`)"),
+        )
     };
     let current = retry(HEALTH_TIMEOUT, async || lease::current(&cluster).await).await;
-    if !current.map_err(unhealthy)?.is_supported {
+    let current = current.map_err(unhealthy)?;
+    if !current.is_supported {
         anyhow::ensure!(
             !schedule.unattended,
             "--unattended needs feature level 4, because the cluster must be able to undo the drill: upgrade every \
@@ -207,19 +311,29 @@ async fn acquire(
         );
         return Ok(());
     }
+    if options.mode.dry_run {
+        return match current.holder {
+            None => Ok(()),
+            holder => Err(lease_taken_error(schedule, holder)),
+        };
+    }
     let terms = LeaseTerms { id: id.to_owned(), duration_ms: schedule.lease_ms() };
     operator.journal.record(|changes| changes.lease = Some(terms.clone()))?;
     let attempt = async || lease::acquire(&cluster, &terms, scenario, schedule.unattended).await;
     let response = retry(HEALTH_TIMEOUT, attempt).await.map_err(unhealthy)?;
     if response.is_granted {
-        return operator.keep_lease();
+        return operator.keep_renewing_lease();
     }
-    let why = match response.holder {
+    Err(lease_taken_error(schedule, response.holder))
+}
+
+fn lease_taken_error(schedule: &ScheduleArgs, holder: Option<LeaseHolder>) -> anyhow::Error {
+    let reason = match holder {
         Some(holder) if holder.is_undoing => format!("the cluster is still undoing {}", holder.id),
         Some(holder) => format!("another drill is running: {} ({})", holder.id, holder.scenario),
         None => "another drill was running".to_owned(),
     };
-    Err(refusal(schedule, anyhow::anyhow!("{why}; see `meridian admin operations`")))
+    not_ready_error(schedule, anyhow::anyhow!("{reason}; see `meridian admin operations`"))
 }
 
 /// Runs `work`. It is not begun, or is cancelled, when the shell command `abort_unless` fails.
@@ -229,42 +343,39 @@ pub async fn supervise(
     interrupts: &mut Interrupts,
 ) -> Ending {
     let guarded = async {
-        if let Err(why) = check(abort_unless).await {
-            return Ending::Aborted(why);
+        if let Err(reason) = check_stop_condition(abort_unless).await {
+            return Ending::Aborted(reason);
         }
         tokio::select! {
             ended = AssertUnwindSafe(work).catch_unwind() => match ended {
                 Ok(Ok(())) => Ending::Completed,
-                Ok(Err(error)) => match error.downcast_ref::<Halt>() {
-                    Some(Halt(ending)) => ending.clone(),
-                    None => Ending::Error(format!("{error:#}")),
-                },
+                Ok(Err(error)) => ending_of(&error),
                 Err(_) => Ending::Error("the drill panicked".to_owned()),
             },
-            why = poll(abort_unless) => Ending::Aborted(why),
+            reason = await_stop_condition(abort_unless) => Ending::Aborted(reason),
         }
     };
     tokio::select! {
-        // Ctrl-C also ends the drill's children; their failure is no error.
+        // Ctrl-C also ends the drill's child processes, whose failure must not be reported as an error.
         biased;
         () = interrupts.next() => Ending::Interrupted,
         ending = guarded => ending,
     }
 }
 
-async fn check(condition: Option<&str>) -> Result<(), String> {
+async fn check_stop_condition(condition: Option<&str>) -> Result<(), String> {
     let Some(command) = condition else { return Ok(()) };
-    process::shell(command, None, CONDITION_TIMEOUT, false)
+    process::shell(command, None, CONDITION_TIMEOUT, process::ProcessGroup::Inherited)
         .await
         .map_err(|error| format!("{error:#}"))
 }
 
-/// Returns why the condition failed, when it does.
-async fn poll(condition: Option<&str>) -> String {
+/// Runs the stop condition repeatedly, and returns its error once it fails.
+async fn await_stop_condition(condition: Option<&str>) -> String {
     loop {
         tokio::time::sleep(CONDITION_INTERVAL).await;
-        if let Err(why) = check(condition).await {
-            return why;
+        if let Err(reason) = check_stop_condition(condition).await {
+            return reason;
         }
     }
 }
@@ -278,9 +389,12 @@ async fn undo(
     interrupts: &mut Interrupts,
 ) -> bool {
     if report.ending == Ending::Interrupted {
-        progress.say("interrupted: undoing the drill's changes; interrupt again to stop at once");
+        progress
+            .println("interrupted: undoing the drill's changes; interrupt again to stop at once");
     }
-    progress.step("undoing the drill's changes");
+    if report.effect.as_ref().is_some_and(|effect| !effect.changed_nothing) {
+        progress.step("undoing the drill's changes");
+    }
     let remainder = tokio::select! {
         remainder = operator.undo() => remainder,
         () = interrupts.next() => {
@@ -291,28 +405,35 @@ async fn undo(
     };
     let lease = operator.lease().filter(|lease| !lease.is_revoked());
     if let Some(lease) = &lease
-        && let Err(error) = lease.release(!remainder.is_empty(), false).await
+        && let Err(error) = lease.release(!remainder.is_empty(), Releaser::Holder).await
     {
         warn(report, progress, format!("{error:#}"));
     }
     if report.ending == Ending::Completed && !remainder.errors.is_empty() {
         report.ending = Ending::Error("the drill could not undo its changes".to_owned());
     }
+    report.awaiting_failback = remainder.awaiting_failback;
     let unfinished = remainder
         .errors
         .iter()
         .chain(&remainder.tables)
-        .map(|why| format!("{why}; {CLEANUP_HINT}"));
+        .map(|reason| format!("{reason}; {CLEANUP_HINT}"));
     for warning in unfinished.chain(remainder.warnings) {
         warn(report, progress, warning);
     }
     lease.is_some()
 }
 
+/// Prints what the drill will do, and adds it to the report.
+pub fn show_plan(report: &mut Report, progress: &Progress, steps: Vec<String>) {
+    progress.plan(&report.title(), &steps);
+    report.plan = steps;
+}
+
 /// Prints a warning and adds it to the report.
 pub fn warn(report: &mut Report, progress: &Progress, warning: String) {
     if !report.warnings.contains(&warning) {
-        progress.say(&format!("warning: {warning}"));
+        progress.warn(&warning);
         report.warnings.push(warning);
     }
 }

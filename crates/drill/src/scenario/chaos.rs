@@ -45,19 +45,21 @@ pub fn scenario(length: Duration) -> Scenario {
 
 pub fn draw(seed: u64, length: Duration, nodes: &[Location]) -> Vec<Step> {
     let mut random = StdRng::seed_from_u64(seed);
-    let regions = nodes.iter().map(|at| &at.region).collect::<BTreeSet<_>>().len();
-    let (mut steps, mut at) = (Vec::new(), Duration::ZERO);
-    // From when on a region, or a clock, may be disrupted again.
-    let (mut region_free, mut clock_free) = (Duration::ZERO, Duration::ZERO);
+    let regions = nodes.iter().map(|location| &location.region).collect::<BTreeSet<_>>().len();
+    let mut steps = Vec::new();
+    let mut at = Duration::ZERO;
+    // The earliest times at which a region, and a clock, may be disrupted again.
+    let mut region_free = Duration::ZERO;
+    let mut clock_free = Duration::ZERO;
     while at + Duration::from_millis(DURATION_MS.start) <= length {
         let duration = Duration::from_millis(random.random_range(DURATION_MS)).min(length - at);
         // Routers start in the first region, so half of the draws go there.
-        let among = if random.random() {
-            nodes.iter().filter(|one| one.region == nodes[0].region).count()
+        let candidates = if random.random() {
+            nodes.iter().filter(|node| node.region == nodes[0].region).count()
         } else {
             nodes.len()
         };
-        let node = &nodes[random.random_range(0..among)];
+        let node = &nodes[random.random_range(0..candidates)];
         let region = Some(node.region.clone());
         let fault = |kind, scope| Action::Fault {
             disruption: Disruption::Admin(kind),
@@ -155,8 +157,8 @@ mod tests {
             let all = periods(&steps, |_, _| true);
             assert!(overlap(&all) && all.iter().all(|period| period.end <= LENGTH), "seed {seed}");
             assert!(!overlap(&periods(&steps, |_, scope| *scope == Scope::Region)), "seed {seed}");
-            let is_clock = |one: &Disruption, _: &Scope| {
-                matches!(one, Disruption::Admin(FaultKind::Clock { .. }))
+            let is_clock = |node: &Disruption, _: &Scope| {
+                matches!(node, Disruption::Admin(FaultKind::Clock { .. }))
             };
             assert!(!overlap(&periods(&steps, is_clock)), "seed {seed}");
             seen.extend(steps.iter().map(|step| match &step.action {

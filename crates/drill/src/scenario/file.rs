@@ -15,7 +15,7 @@ use serde::Deserialize;
 
 use super::{Action, Disruption, OTHER_REGION, Operation, Routing, Scenario, Scope, Step};
 use crate::cli::args::LoadArgs;
-use crate::cli::durations::span;
+use crate::cli::durations::parse_duration;
 use crate::report::Objectives;
 
 /// Shortest fault whose effect can be observed: a peer counts as silent after 2 s.
@@ -91,7 +91,7 @@ impl TryFrom<String> for Span {
     type Error = String;
 
     fn try_from(text: String) -> Result<Span, String> {
-        span(&text).map(Span)
+        parse_duration(&text).map(Span)
     }
 }
 
@@ -107,13 +107,13 @@ pub fn description(text: &str) -> anyhow::Result<String> {
     Ok(parse(text, "scenario")?.description)
 }
 
-fn parse(text: &str, default_name: &str) -> anyhow::Result<Scenario> {
+pub(super) fn parse(text: &str, default_name: &str) -> anyhow::Result<Scenario> {
     let file: File = toml::from_str(text)?;
     file.load.check().context("[load]")?;
     ensure!(!file.step.is_empty(), "it has no [[step]]");
     let numbered = (1..).zip(file.step);
     let mut steps: Vec<Step> = numbered
-        .map(|(number, step): (u32, _)| step.checked().with_context(|| format!("step {number}")))
+        .map(|(number, step): (u32, _)| step.into_step().with_context(|| format!("step {number}")))
         .collect::<Result<_, _>>()?;
     steps.sort_by_key(|step| step.at);
     let mut labels: Vec<String> = Vec::new();
@@ -135,7 +135,8 @@ fn parse(text: &str, default_name: &str) -> anyhow::Result<Scenario> {
         }
     }
     let FileObjectives { rto_max, rpo_max, failed_requests_max, p99_limit } = file.objectives;
-    let (rto_max, rpo_max) = (rto_max.map(|span| span.0), rpo_max.map(|span| span.0));
+    let rto_max = rto_max.map(|span| span.0);
+    let rpo_max = rpo_max.map(|span| span.0);
     let name = file.name.unwrap_or_else(|| default_name.to_owned());
     ensure!(
         !RESERVED_NAMES.contains(&name.as_str()),
@@ -154,8 +155,8 @@ fn parse(text: &str, default_name: &str) -> anyhow::Result<Scenario> {
 }
 
 impl FileStep {
-    /// Each key is taken when it is used, so that any that remain are mistakes.
-    fn checked(mut self) -> anyhow::Result<Step> {
+    /// Validates the step. Each key is removed when it is used, so any remaining key does not apply and is an error.
+    fn into_step(mut self) -> anyhow::Result<Step> {
         let (action, what) = match (self.fault.take(), self.action) {
             (Some(fault), None) => (self.take_fault(&fault)?, format!("the fault {fault}")),
             (None, Some(action)) => (self.take_action(action)?, "this action".to_owned()),
@@ -261,9 +262,10 @@ impl FileStep {
                     .offset
                     .take()
                     .context("give the clock's offset, such as offset = \"-5m\"")?;
-                let size = span(offset.strip_prefix(['+', '-']).unwrap_or(&offset));
-                let ms =
-                    i64::try_from(size.map_err(|why| anyhow!("`offset`: {why}"))?.as_millis())?;
+                let size = parse_duration(offset.strip_prefix(['+', '-']).unwrap_or(&offset));
+                let ms = i64::try_from(
+                    size.map_err(|reason| anyhow!("`offset`: {reason}"))?.as_millis(),
+                )?;
                 FaultKind::Clock { offset_ms: if offset.starts_with('-') { -ms } else { ms } }
             }
             _ => bail!(

@@ -1,6 +1,6 @@
 //! What a drill does to a cluster: timed steps under a workload.
 //!
-//! A scenario comes from a file (`file`), from one of the fixed subcommands (`presets`) or from a seed (`chaos`).
+//! A scenario comes from a file (`file`, `shipped`), from one of the fixed subcommands (`presets`) or from a seed (`chaos`).
 //! `crate::faults::timeline` runs all of them.
 //!
 //! Tested below and in each source.
@@ -8,6 +8,7 @@
 pub mod chaos;
 pub mod file;
 pub mod presets;
+pub mod shipped;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -33,7 +34,7 @@ pub struct Scenario {
     pub variants: Vec<Vec<Step>>,
     /// The length of a chaos run, whose steps are drawn when the topology is known.
     pub chaos: Option<Duration>,
-    /// Presets never prompt, and fall back to the fault routes that need no `allow_faults`.
+    /// Presets may use the faults that need no `allow_faults`.
     pub is_preset: bool,
     pub load: LoadArgs,
     pub objectives: Objectives,
@@ -151,7 +152,8 @@ impl Scenario {
     }
 
     pub fn has_clock_fault(&self) -> bool {
-        self.disruptions().any(|one| matches!(one, Disruption::Admin(FaultKind::Clock { .. })))
+        self.disruptions()
+            .any(|disruption| matches!(disruption, Disruption::Admin(FaultKind::Clock { .. })))
     }
 }
 
@@ -230,12 +232,13 @@ impl Scope {
         nodes: &[Location],
         turn: usize,
     ) -> anyhow::Result<Vec<Target>> {
-        let nodes: Vec<&Location> = nodes.iter().filter(|at| at.region == region).collect();
+        let nodes: Vec<&Location> =
+            nodes.iter().filter(|location| location.region == region).collect();
         ensure!(!nodes.is_empty(), "the cluster has no region {region}");
-        let zones: BTreeSet<&str> = nodes.iter().map(|at| at.zone.as_str()).collect();
+        let zones: BTreeSet<&str> = nodes.iter().map(|location| location.zone.as_str()).collect();
         let zones: Vec<&str> = zones.into_iter().collect();
         let zone = |zone: &str| Target::Zone { region: region.to_owned(), zone: zone.to_owned() };
-        let node = |at: &&Location| Target::Node { node: at.node };
+        let node = |location: &&Location| Target::Node { node: location.node };
         Ok(match self {
             Scope::Region => vec![Target::Region { region: region.to_owned() }],
             Scope::Majority => nodes.iter().take(nodes.len() / 2 + 1).map(node).collect(),
@@ -248,7 +251,7 @@ impl Scope {
                 vec![zone(name)]
             }
             Scope::Node(id) => {
-                let found = nodes.iter().find(|at| at.node == *id);
+                let found = nodes.iter().find(|location| location.node == *id);
                 vec![node(found.with_context(|| format!("{region} has no node {id}"))?)]
             }
             Scope::AnyZone => vec![zone(zones[turn % zones.len()])],
@@ -260,12 +263,12 @@ impl Scope {
 /// Three regions `r0` to `r2`, of three nodes in the zones `z0` to `z2`.
 #[cfg(test)]
 fn nine_nodes() -> Vec<Location> {
-    let at = |n: u64| Location {
+    let location = |n: u64| Location {
         node: n + 1,
         region: format!("r{}", n / 3),
         zone: format!("z{}", n % 3),
     };
-    (0..9).map(at).collect()
+    (0..9).map(location).collect()
 }
 
 #[cfg(test)]

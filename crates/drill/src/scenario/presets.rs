@@ -8,7 +8,7 @@ use meridian_admin::fault::{CLOCK_OFFSET_MS_MAX, FaultKind};
 use super::{Action, Disruption, Operation, Scenario, Scope, Step, Workload};
 use crate::cli::args::{NodeFault, RegionFault, TransactionFault};
 
-/// How long a wrong clock or a full disk lasts: long enough for every periodic task to meet it.
+/// The duration of a wrong clock or a full disk. Every periodic task runs at least once within it.
 const SLOW_FAULT_DURATION: Duration = Duration::from_secs(20);
 /// How long a node is down while transactions run.
 const TRANSACTION_FAULT_DURATION: Duration = Duration::from_secs(4);

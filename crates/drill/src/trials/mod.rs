@@ -2,10 +2,10 @@
 
 mod across_regions;
 mod application_tables;
+pub(crate) mod context;
 pub(crate) mod node_loss;
 mod pool;
 pub(crate) mod region_trial;
-pub(crate) mod stage;
 pub(crate) mod transactions;
 mod updates;
 pub(crate) mod user_workload;

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - The load runs through the router from before the first step until after the last failback, so that the way
-//!   back is measured too.
+//! - The load runs through the router from before the first step until after the last failback, so that the
+//!   failback is measured too.
 //!
 //! Tested by `rehearsal.rs` on a cluster in memory; the measures by `rpo_rto/tests.rs`.
 
@@ -15,8 +15,8 @@ use anyhow::Context as _;
 use futures_util::future::OptionFuture;
 
 use crate::cluster::admin;
-use crate::faults::timeline::{Course, EventKind, Timeline};
-use crate::measure::exposure::{Observed, Observer};
+use crate::faults::timeline::{EventKind, Timeline, TrialLog};
+use crate::measure::exposure::{FailoverObservations, Observer};
 use crate::measure::lag::{self, LagProbe};
 use crate::measure::rpo_rto::{
     Contents, Evidence, Losses, SECOND, count, longest_gap, losses, percentile,
@@ -24,170 +24,181 @@ use crate::measure::rpo_rto::{
 use crate::measure::user_tables::add_user_tables;
 use crate::report::{LagSample, Trial, TrialReport, buckets, ms};
 use crate::scenario::Operation;
-use crate::trials::across_regions::Contenders;
+use crate::trials::across_regions::CrossRegionClients;
 use crate::trials::application_tables::ApplicationTables;
-use crate::trials::stage::Stage;
+use crate::trials::context::TrialContext;
 use crate::trials::updates;
 use crate::verify;
 use crate::workload::counters::CounterLoad;
 use crate::workload::items;
 use crate::workload::load::Mix;
-use crate::workload::record::{Fate, Key, Nanos, Record, Write};
+use crate::workload::record::{CallStatus, Key, Record, Write};
 use meridian_client::dynamo::Client;
 
-/// Longest wait for the regions to show the same.
+/// Longest wait for the regions to return the same data.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Findings of one kind that are named.
-const NAMED_MAX: usize = 5;
+/// The maximum number of findings of one kind that a report lists.
+const LISTED_MAX: usize = 5;
 
 /// What a trial recorded.
-struct Recorded {
+struct TrialRecording {
     records: Vec<Record>,
-    course: Course,
-    observed: Observed,
+    log: TrialLog,
+    observed: FailoverObservations,
     lags: Vec<LagSample>,
 }
 
-pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> {
-    let tables = ApplicationTables::start(stage).await?;
-    let load = stage.start_load(Mix::Own { hot_percent: stage.load.hot_percent }, number).await?;
+pub async fn run(context: &mut TrialContext, number: u32) -> anyhow::Result<TrialReport> {
+    let tables = ApplicationTables::start(context).await?;
+    let load =
+        context.start_load(Mix::OwnKeys { hot_percent: context.load.hot_percent }, number).await?;
     let markers = u64::from(number) * 1_000_000 + 1;
-    let probe = LagProbe::start(stage.clock, &stage.cluster()?, &stage.table, markers)?;
-    let contenders = Contenders::start(stage, number).await?;
-    let timeline = Timeline::new(stage);
-    let counters = updates::start(stage, &timeline)?;
-    stage.warm_up(number).await;
-    stage.ensure_carried(&load).await?;
+    let probe = LagProbe::start(context.clock, &context.cluster()?, &context.table, markers)?;
+    let cross_region_clients = CrossRegionClients::start(context, number).await?;
+    let timeline = Timeline::new(context);
+    let counters = updates::start(context, &timeline)?;
+    context.warm_up(number).await;
+    context.ensure_load_sustained(&load).await?;
     let steps = async {
         timeline.play(number, usize::try_from(number)?).await?;
-        let rule = stage.rule(1.0);
-        let own = timeline.await_recovery(|| load.records(), &rule);
-        tables.await_recovery(stage, &timeline, own).await;
+        let rule = context.recovery_rule(1.0);
+        let load_recovery = timeline.await_recovery(|| load.records(), &rule);
+        tables.await_recovery(context, &timeline, load_recovery).await;
         Ok(())
     };
-    let observed = Observer::new(stage, &load, &timeline)?.during(steps).await?;
-    let course = timeline.heal().await?;
-    tokio::time::sleep(stage.common.cooldown).await;
-    let tables = tables.finish(stage, &course);
+    let observed = Observer::new(context, &load, &timeline)?.during(steps).await?;
+    let log = timeline.heal().await?;
+    tokio::time::sleep(context.args.cooldown).await;
+    let tables = tables.finish(context, &log).await;
     let updates = OptionFuture::from(counters.map(CounterLoad::finish));
-    let (records, contended, updates) = tokio::join!(load.finish(), contenders.finish(), updates);
-    stage.progress.step("comparing the regions");
-    let recorded = Recorded { records, course, observed, lags: probe.finish() };
-    let finals = updates::converged(stage, updates.as_deref().unwrap_or_default()).await;
-    let mut report = conclude(stage, &recorded).await?;
-    add_user_tables(&recorded.course, &stage.table, &mut report);
-    (report.tables, report.warnings) = tables;
+    let (records, cross_region_result, updates) =
+        tokio::join!(load.finish(), cross_region_clients.finish(), updates);
+    context.progress.step("comparing the regions");
+    let recorded = TrialRecording { records, log, observed, lags: probe.finish() };
+    let finals =
+        updates::await_converged_values(context, updates.as_deref().unwrap_or_default()).await;
+    let mut report = evaluate_trial(context, &recorded).await?;
+    add_user_tables(&recorded.log, &context.table, &mut report);
+    tables.add_to(&mut report);
     match (updates, finals) {
         (Some(updates), Ok(finals)) => {
-            updates::judge(stage, &updates, &finals, &recorded.course, &mut report)
+            updates::judge(context, &updates, &finals, &recorded.log, &mut report)
         }
         (_, Err(error)) => report.findings.push(format!("{error:#}")),
         (None, Ok(_)) => {}
     }
-    if let Some(contended) = contended {
-        contended.judge(stage, &mut report).await?;
+    if let Some(cross_region_result) = cross_region_result {
+        cross_region_result.judge(context, &mut report).await?;
     }
     Ok(report)
 }
 
-/// Everything that is found out when the load has ended.
-async fn conclude(stage: &mut Stage, recorded: &Recorded) -> anyhow::Result<TrialReport> {
-    let Recorded { records, course, observed, lags } = recorded;
-    let mut findings = course.findings.clone();
-    let (finals, equal) = await_convergence(stage, records).await?;
+/// Runs the checks that follow the load, and builds the trial's report.
+async fn evaluate_trial(
+    context: &mut TrialContext,
+    recorded: &TrialRecording,
+) -> anyhow::Result<TrialReport> {
+    let TrialRecording { records, log, observed, lags } = recorded;
+    let mut findings = log.findings.clone();
+    let (finals, equal) = await_convergence(context, records).await?;
     if !equal {
         findings.push("the regions return different data to clients".to_owned());
     }
-    let cluster = stage.cluster()?;
-    let comparison = verify::compare(&cluster, &stage.table).await?;
-    findings.extend(comparison.differences.iter().take(NAMED_MAX).cloned());
-    let mut listed = stage.conflicting_keys().await?;
-    let ours = course.stranded().filter(|one| one.table == stage.table);
-    listed.extend(ours.filter_map(|one| one.key.parse::<Key>().ok()));
-    // Not stranded in the lost region: another survivor had it all the time.
+    let cluster = context.cluster()?;
+    let comparison = verify::compare(&cluster, &context.table).await?;
+    findings.extend(comparison.differences.iter().take(LISTED_MAX).cloned());
+    let mut listed = context.conflicting_keys().await?;
+    let ours = log.stranded().filter(|write| write.table == context.table);
+    listed.extend(ours.filter_map(|write| write.key.parse::<Key>().ok()));
+    // Another surviving region had these writes all along, so they were not stranded.
     listed.extend(&observed.elsewhere);
     let exposures = &observed.exposures;
-    if stage.scenario.chaos.is_none()
-        && exposures.iter().any(|one| !one.failed_over && one.shown.is_empty())
-    {
-        findings.push(
-            "the RPO is unknown: no other region could be read while replication was cut"
-                .to_owned(),
-        );
+    let mut unmeasured = Vec::new();
+    if exposures.iter().any(|exposure| !exposure.failed_over && exposure.visible.is_empty()) {
+        let reason = "no other region could be read while replication was cut";
+        // The other faults of a chaos run can prevent those reads.
+        match context.scenario.chaos {
+            Some(_) => unmeasured.push(format!("the RPO of a fault: {reason}")),
+            None => findings.push(format!("the RPO is unknown: {reason}")),
+        }
     }
     let mut losses = losses(&Evidence {
         records,
-        past: &stage.past,
+        past: &context.past,
         exposures,
         finals: &finals,
         listed: &listed,
     });
-    // The cluster lists what a silent region stranded. Writes that were only in flight when the router moved, as
-    // they can be under overlapping faults or while the region still replicates, arrive unlisted.
-    let mut faults = course.events.iter().filter(|event| event.kind == EventKind::Fault);
+    // The cluster lists the stranded writes of an unreachable region. It does not list writes that were only in flight
+    // when the router moved, which happens under overlapping faults or while the region still replicates.
+    let mut faults = log.events.iter().filter(|event| event.kind == EventKind::Fault);
     let is_listed = match (faults.next(), faults.next()) {
         (None, _) => {
-            course.events.iter().all(|event| event.kind != EventKind::Operation(Operation::Fail))
+            log.events.iter().all(|event| event.kind != EventKind::Operation(Operation::Fail))
         }
         (Some(first), second) => first.is_outage && second.is_none(),
     };
     if !is_listed {
         losses.unlisted.clear();
     }
-    findings.extend(explain(&losses));
-    let partitions = partitions_of(stage, &stage.home).await?;
-    let measured = (course.began(), course.returning);
-    let by_client = longest_gap(records, measured, |record| Some(record.client));
+    findings.extend(loss_findings(&losses));
+    let partitions = partitions_of(context, &context.home).await?;
+    let measured = log.began()..=log.healing_began;
+    let by_client = longest_gap(records, measured.clone(), |record| Some(record.client));
     let by_partition =
         longest_gap(records, measured, |record| partitions.get(&record.key).copied());
     let trial = Trial {
-        rto_ms: course.rto(records, course.returning, &stage.rule(1.0)).map(ms),
+        rto_ms: log.rto(records, log.healing_began, &context.recovery_rule(1.0)).map(ms),
         rpo_ms: ms(losses.rpo),
         rpo_writes: losses.missing,
         stranded: losses.stranded,
         merged: losses.merged,
         overwritten: losses.overwritten,
         lost: u64::try_from(losses.lost.len())?,
-        failed: count(records, Fate::Failed, (0, Nanos::MAX)),
-        unknown: count(records, Fate::Unknown, (0, Nanos::MAX)),
+        failed: count(records, CallStatus::Failed, ..),
+        unknown: count(records, CallStatus::Unknown, ..),
         gap_ms_max: ms(by_client.max(by_partition)),
         regions_equal: equal && comparison.differences.is_empty(),
     };
-    // What is lost already is not counted again after the last trial.
+    // Writes that this trial reports as lost must not be counted again by the final check.
     let lost: BTreeSet<Write> = losses.lost.iter().map(|(_, write)| *write).collect();
-    stage.history.extend(
+    context.history.extend(
         records.iter().filter(|record| record.write().is_some_and(|write| !lost.contains(&write))),
     );
-    // Where the regions differ the trial has failed, and any of them will do.
+    // If the regions differ, the trial has already failed, so any region's contents can be used.
     if let Some(contents) = finals.first() {
-        stage.past.add(records, contents);
+        context.past.add(records, contents);
     }
     Ok(TrialReport {
         trial,
         measures: measures(recorded),
-        buckets: buckets(records, lags, course.began()),
-        marks: course.marks(),
+        buckets: buckets(records, lags, log.began()),
+        marks: log.marks(),
         findings,
-        region: losses.region.map(|at| cluster.regions[usize::from(at)].name.clone()),
+        unmeasured,
+        region: losses.region.map(|index| cluster.regions[usize::from(index)].name.clone()),
         ..TrialReport::default()
     })
 }
 
-fn measures(Recorded { records, course, observed, lags }: &Recorded) -> BTreeMap<String, f64> {
-    // The first seconds are those of a cold start; the steady state is what lies before the fault.
-    let begin = records.iter().map(|one| one.intended).min().unwrap_or(0) + 2 * SECOND;
+fn measures(recorded: &TrialRecording) -> BTreeMap<String, f64> {
+    let TrialRecording { records, log, observed, lags } = recorded;
+    // The first seconds are a cold start. The steady state lasts from then until the fault.
+    let begin = records.iter().map(|record| record.intended).min().unwrap_or(0) + 2 * SECOND;
     let lags: Vec<f64> =
-        lag::steady(lags, (begin.min(course.began().saturating_sub(SECOND)), course.began()))
+        lag::steady_state_samples(lags, begin.min(log.began().saturating_sub(SECOND)), log.began())
             .map(|sample| ms(sample.lag))
             .collect();
-    let back = (course.returning, Nanos::MAX);
-    let not_served = count(records, Fate::Failed, back) + count(records, Fate::Unknown, back);
-    let departure = course.events.first().and_then(|first| Some(first.done? - first.began));
-    let faults = course.events.iter().filter(|event| event.kind == EventKind::Fault).count();
+
+    let not_served = count(records, CallStatus::Failed, log.healing_began..)
+        + count(records, CallStatus::Unknown, log.healing_began..);
+    let departure = log.events.first().and_then(|first| Some(first.done? - first.began));
+    let faults = log.events.iter().filter(|event| event.kind == EventKind::Fault).count();
     let median_ms = |of_writes: bool| {
-        let steady = records.iter().filter(|one| one.served() && one.ended < course.began());
-        let calls = steady.filter(|one| one.write().is_some() == of_writes);
-        percentile(&calls.map(|one| ms(one.latency())).collect::<Vec<_>>(), 50.0)
+        let steady =
+            records.iter().filter(|record| record.is_served() && record.ended < log.began());
+        let calls = steady.filter(|record| record.write().is_some() == of_writes);
+        percentile(&calls.map(|record| ms(record.latency())).collect::<Vec<_>>(), 50.0)
     };
     let measures = [
         ("write_ms_p50", median_ms(true)),
@@ -196,24 +207,24 @@ fn measures(Recorded { records, course, observed, lags }: &Recorded) -> BTreeMap
         ("lag_ms_p99", percentile(&lags, 99.0)),
         ("failback_not_served", Some(not_served as f64)),
         ("departure_ms", departure.map(ms)),
-        ("return_ms", Some(ms(course.returned - course.returning))),
+        ("return_ms", Some(ms(log.returned - log.healing_began))),
         ("failover_ms", observed.failover.map(ms)),
-        ("failback_ms", course.failback.map(ms)),
-        ("table_move_ms", course.table_move_ms.map(|held| held as f64)),
+        ("failback_ms", log.failback.map(ms)),
+        ("table_move_ms", log.table_move_ms.map(|held| held as f64)),
         (
             "acknowledged_writes",
-            Some(records.iter().filter_map(Record::acknowledged).count() as f64),
+            Some(records.iter().filter_map(Record::acknowledged_write).count() as f64),
         ),
         ("faults", Some(faults as f64)),
     ];
     measures.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
 }
 
-fn explain(losses: &Losses) -> Vec<String> {
+fn loss_findings(losses: &Losses) -> Vec<String> {
     let mut findings = Vec::new();
     let mut name = |what: &str, entries: Vec<String>| {
         if !entries.is_empty() {
-            let named: Vec<&str> = entries.iter().take(NAMED_MAX).map(String::as_str).collect();
+            let named: Vec<&str> = entries.iter().take(LISTED_MAX).map(String::as_str).collect();
             findings.push(format!("{} {what}: {}", entries.len(), named.join(", ")));
         }
     };
@@ -233,19 +244,19 @@ fn explain(losses: &Losses) -> Vec<String> {
 
 /// What every region returns for the trial's keys, once they agree or the timeout expires.
 async fn await_convergence(
-    stage: &Stage,
+    context: &TrialContext,
     records: &[Record],
 ) -> anyhow::Result<(Vec<Contents>, bool)> {
     let written = records.iter().filter(|record| record.write().is_some());
     let keys: BTreeSet<Key> = written.map(|record| record.key).collect();
-    let cluster = stage.cluster()?;
+    let cluster = context.cluster()?;
     let deadline = tokio::time::Instant::now() + CONVERGENCE_TIMEOUT;
     loop {
         let mut finals = Vec::new();
         for region in &cluster.regions {
             let url = region.endpoints.first().context("the region has no endpoint")?;
             let client = Arc::new(Client::with_timeout(url, Duration::from_secs(5))?);
-            finals.push(items::read(&client, &stage.table, &keys).await?);
+            finals.push(items::read(&client, &context.table, &keys).await?);
         }
         let equal = finals.windows(2).all(|pair| pair[0] == pair[1]);
         if equal || tokio::time::Instant::now() >= deadline {
@@ -256,28 +267,31 @@ async fn await_convergence(
 }
 
 /// Which partition of a region holds which key.
-pub async fn partitions_of(stage: &Stage, region: &str) -> anyhow::Result<BTreeMap<Key, u64>> {
-    let cluster = stage.cluster()?;
-    let partitions = admin::partitions(&cluster, region, &stage.table).await?;
-    let dump = verify::dump_region(&cluster, region, &stage.table, &partitions).await?;
-    let of_key = dump.items.iter().filter_map(|(key, item)| {
+pub async fn partitions_of(
+    context: &TrialContext,
+    region: &str,
+) -> anyhow::Result<BTreeMap<Key, u64>> {
+    let cluster = context.cluster()?;
+    let partitions = admin::partitions(&cluster, region, &context.table).await?;
+    let dump = verify::dump_region(&cluster, region, &context.table, &partitions).await?;
+    let partition_of_key = dump.items.iter().filter_map(|(key, item)| {
         let key = serde_json::from_str(key).ok().and_then(|key| admin::key_text(&key))?;
         Some((key.parse().ok()?, item.partition))
     });
-    Ok(of_key.collect())
+    Ok(partition_of_key.collect())
 }
 
-/// After the last trial: every write of the drill to a key of its own is still in every region.
-/// Returns what is lost.
-pub async fn final_check(stage: &Stage) -> anyhow::Result<Vec<String>> {
+/// Checks after the last trial that every region still has every acknowledged write of a cold key.
+/// Returns descriptions of the lost writes.
+pub async fn final_check(context: &TrialContext) -> anyhow::Result<Vec<String>> {
     let mut lost = BTreeMap::new();
-    for region in &stage.cluster()?.regions {
+    for region in &context.cluster()?.regions {
         let url = region.endpoints.first().context("the region has no endpoint")?;
         let client = Client::with_timeout(url, Duration::from_secs(10))?;
-        let contents = items::scan(&client, &stage.table).await;
+        let contents = items::scan(&client, &context.table).await;
         let contents = contents.with_context(|| format!("cannot scan {}", region.name))?;
-        for record in &stage.history {
-            if let (Key::Cold(_), Some(write)) = (record.key, record.acknowledged())
+        for record in &context.history {
+            if let (Key::Cold(_), Some(write)) = (record.key, record.acknowledged_write())
                 && contents.get(&record.key).copied().flatten() != Some(write)
             {
                 lost.insert(write, format!("{write} of key {} in {}", record.key, region.name));

@@ -10,7 +10,7 @@
 //! - A history is never truncated, because unknown transactions of earlier trials may still take
 //!   effect.
 //!
-//! Tested by running it; the verdict on lists in `meridian-checker`.
+//! Tested by running the drill. The check of the lists is tested in `meridian-checker`.
 
 mod load;
 
@@ -20,71 +20,82 @@ use std::time::Duration;
 use anyhow::Context as _;
 use meridian_checker::{Anomaly, check_append};
 
-use crate::faults::timeline::{Course, Timeline};
+use crate::faults::timeline::{Timeline, TrialLog};
 use crate::measure::user_tables::add_user_tables;
 use crate::report::{Trial, TrialReport, ms};
 use crate::trials::application_tables::ApplicationTables;
-use crate::trials::stage::Stage;
+use crate::trials::context::TrialContext;
 use crate::verify;
-use load::{ACCOUNTS, EACH, Load, Tally};
+use load::{ACCOUNTS, INITIAL_BALANCE, Load, Tally};
 pub use load::{History, seed};
 use meridian_client::dynamo::Client;
 
 /// Longest wait for the node to serve again.
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long something may be held after the node is back.
-const STUCK_MS_MAX: f64 = 5_000.0;
-/// When waiting for what is held is given up.
-const STUCK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Anomalies that are named.
-const NAMED_MAX: usize = 5;
+/// How long an item may remain locked after the node has returned.
+const LOCKED_MS_MAX: f64 = 5_000.0;
+/// Longest wait for locked items.
+const LOCKED_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum number of anomalies that a report lists.
+const LISTED_MAX: usize = 5;
 
-/// Runs one trial; the history of all trials grows.
-pub async fn run(stage: &Stage, number: u32, history: &mut History) -> anyhow::Result<TrialReport> {
-    let endpoints = stage.cluster()?.region(&stage.home)?.endpoints.clone();
-    let tables = ApplicationTables::start(stage).await?;
-    let load = Load::start(stage, &endpoints, stage.trial_seed(number), history.next_element())?;
-    stage.warm_up(number).await;
-    let timeline = Timeline::new(stage);
+/// Runs one trial, and appends its transactions to the history of all trials.
+pub async fn run(
+    context: &TrialContext,
+    number: u32,
+    history: &mut History,
+) -> anyhow::Result<TrialReport> {
+    let endpoints = context.cluster()?.region(&context.home)?.endpoints.clone();
+    let tables = ApplicationTables::start(context).await?;
+    let load =
+        Load::start(context, &endpoints, context.trial_seed(number), history.next_element())?;
+    context.warm_up(number).await;
+    let timeline = Timeline::new(context);
     timeline.play(number, usize::try_from(number)?).await?;
-    tables.await_recovery(stage, &timeline, std::future::ready(())).await;
-    let course = timeline.heal().await?;
-    tokio::time::sleep(stage.common.cooldown).await;
-    let tables = tables.finish(stage, &course);
+    tables.await_recovery(context, &timeline, std::future::ready(())).await;
+    let log = timeline.heal().await?;
+    tokio::time::sleep(context.args.cooldown).await;
+    let tables = tables.finish(context, &log).await;
     let tally = load.finish(history).await;
 
-    stage.progress.step("waiting until all intents are resolved");
+    context.progress.step("waiting until all intents are resolved");
     let client = Client::with_timeout(endpoints.first().context("no endpoint")?, NODE_TIMEOUT)?;
-    let (total, free_after_ms) = read_all(stage, &client, course.returned, history).await?;
-    stage.progress.step("checking the history");
-    let mut findings = judge(total, free_after_ms, history);
-    let comparison = verify::compare(&stage.cluster()?, &stage.table).await?;
-    findings.extend(comparison.differences.iter().take(NAMED_MAX).cloned());
+    let (total, locked_ms) = read_all(context, &client, log.returned, history).await?;
+    context.progress.step("checking the history");
+    let mut findings = judge(total, locked_ms, history);
+    let comparison = verify::compare(&context.cluster()?, &context.table).await?;
+    findings.extend(comparison.differences.iter().take(LISTED_MAX).cloned());
     let equal = comparison.differences.is_empty();
-    let mut report = report(&tally, &course, free_after_ms, equal, findings);
-    add_user_tables(&course, &stage.table, &mut report);
-    (report.tables, report.warnings) = tables;
+    let mut report = report(&tally, &log, locked_ms, equal, findings);
+    add_user_tables(&log, &context.table, &mut report);
+    tables.add_to(&mut report);
+    if tally.done == 0 {
+        report
+            .findings
+            .push("no transaction was committed, so the history proves nothing".to_owned());
+    }
     Ok(report)
 }
 
-/// Reads all accounts and lists, each kind in one transaction, as soon as none is held; gives the
-/// total and how long that took after the return, ms.
+/// Reads all accounts in one transaction and all lists in another, as soon as no item is locked. Returns the total
+/// balance, and the milliseconds for which items were locked after the node's return.
 async fn read_all(
-    stage: &Stage,
+    context: &TrialContext,
     client: &Client,
     returned: u64,
     history: &mut History,
 ) -> anyhow::Result<(Option<u64>, f64)> {
-    let deadline = tokio::time::Instant::now() + STUCK_TIMEOUT;
+    let deadline = tokio::time::Instant::now() + LOCKED_TIMEOUT;
     loop {
-        let total = load::read_total(client, &stage.table).await;
-        let lists = load::read_lists(stage.clock, client, &stage.table, &load::all_lists()).await;
-        let after = ms(stage.clock.now().saturating_sub(returned));
+        let total = load::read_total(client, &context.table).await;
+        let lists =
+            load::read_lists(context.clock, client, &context.table, &load::all_lists()).await;
+        let after = ms(context.clock.now().saturating_sub(returned));
         match (total, lists) {
             (Some(total), Some(read)) => {
                 history.push(read);
-                // What was watched before the load ended counts as free.
-                let waited = after - stage.common.cooldown.as_secs_f64() * 1000.0;
+                // No reads were attempted during the cooldown, so that time does not count as locked.
+                let waited = after - context.args.cooldown.as_secs_f64() * 1000.0;
                 return Ok((Some(total), waited.max(0.0)));
             }
             _ if tokio::time::Instant::now() >= deadline => return Ok((None, after)),
@@ -93,45 +104,44 @@ async fn read_all(
     }
 }
 
-fn judge(total: Option<u64>, free_after_ms: f64, history: &History) -> Vec<String> {
+fn judge(total: Option<u64>, locked_ms: f64, history: &History) -> Vec<String> {
     let mut findings = Vec::new();
     match total {
-        Some(total) if total == ACCOUNTS * EACH => {}
-        Some(total) => findings.push(format!("the total is {total}, not {}", ACCOUNTS * EACH)),
+        Some(total) if total == ACCOUNTS * INITIAL_BALANCE => {}
+        Some(total) => {
+            findings.push(format!("the total is {total}, not {}", ACCOUNTS * INITIAL_BALANCE))
+        }
         None => findings.push("items were held until the end".to_owned()),
     }
-    if free_after_ms > STUCK_MS_MAX {
-        findings.push(format!("items were held for {free_after_ms:.0} ms after the return"));
+    if locked_ms > LOCKED_MS_MAX {
+        findings.push(format!("items were held for {locked_ms:.0} ms after the return"));
     }
-    findings.extend(
-        history
-            .wrong_totals()
-            .take(NAMED_MAX)
-            .map(|total| format!("a read returned the total {total}, not {}", ACCOUNTS * EACH)),
-    );
+    findings.extend(history.wrong_totals().take(LISTED_MAX).map(|total| {
+        format!("a read returned the total {total}, not {}", ACCOUNTS * INITIAL_BALANCE)
+    }));
     let anomalies = check_append(history.transactions());
-    findings.extend(anomalies.iter().take(NAMED_MAX).map(told));
-    if anomalies.len() > NAMED_MAX {
-        findings.push(format!("and {} more anomalies", anomalies.len() - NAMED_MAX));
+    findings.extend(anomalies.iter().take(LISTED_MAX).map(describe));
+    if anomalies.len() > LISTED_MAX {
+        findings.push(format!("and {} more anomalies", anomalies.len() - LISTED_MAX));
     }
     findings
 }
 
-fn told(anomaly: &Anomaly) -> String {
+fn describe(anomaly: &Anomaly) -> String {
     match anomaly {
-        Anomaly::Circle(circle) => format!("no serial order: transactions {circle:?} form a cycle"),
+        Anomaly::Cycle(circle) => format!("no serial order: transactions {circle:?} form a cycle"),
         other => format!("{other:?}"),
     }
 }
 
 fn report(
     tally: &Tally,
-    course: &Course,
-    free_after_ms: f64,
+    log: &TrialLog,
+    locked_ms: f64,
     regions_equal: bool,
     findings: Vec<String>,
 ) -> TrialReport {
-    let gap = tally.longest_gap(course.began(), course.returned);
+    let gap = tally.longest_gap(log.began(), log.returned);
     let lost = u64::try_from(findings.len()).unwrap_or(u64::MAX);
     TrialReport {
         trial: Trial {
@@ -148,13 +158,13 @@ fn report(
             regions_equal,
         },
         measures: BTreeMap::from([
-            ("held_ms".to_owned(), free_after_ms),
+            ("held_ms".to_owned(), locked_ms),
             ("transactions_done".to_owned(), tally.done as f64),
             ("transactions_cancelled".to_owned(), tally.cancelled as f64),
         ]),
         buckets: Vec::new(),
-        marks: course.marks(),
-        findings: [course.findings.clone(), findings].concat(),
+        marks: log.marks(),
+        findings: [log.findings.clone(), findings].concat(),
         ..TrialReport::default()
     }
 }

@@ -8,13 +8,13 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
 
-use crate::faults::timeline::{Course, Timeline};
+use crate::faults::timeline::{Timeline, TrialLog};
 use crate::measure::lost_updates::{LostUpdates, lost_updates};
 use crate::report::{TrialReport, count_of};
-use crate::trials::stage::Stage;
+use crate::trials::context::TrialContext;
 use crate::workload::counters::{Counter, CounterLoad, KEY_PREFIX, Update, Updater};
 use crate::workload::load::retry;
-use crate::workload::record::Fate;
+use crate::workload::record::CallStatus;
 use crate::workload::table::client_of;
 use meridian_client::dynamo::Client;
 
@@ -22,30 +22,33 @@ use meridian_client::dynamo::Client;
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts the load through the router, unless its rate is zero.
-pub fn start(stage: &Stage, timeline: &Timeline<'_>) -> anyhow::Result<Option<CounterLoad>> {
+pub fn start(
+    context: &TrialContext,
+    timeline: &Timeline<'_>,
+) -> anyhow::Result<Option<CounterLoad>> {
     let updater = Updater {
-        clock: stage.clock,
-        client: Client::new(&stage.cluster()?.router)?,
-        table: stage.table.clone(),
+        clock: context.clock,
+        client: Client::new(&context.cluster()?.router)?,
+        table: context.table.clone(),
         periods: timeline.periods.clone(),
-        has_transactions: !stage.common.consistency.is_strong(),
+        has_transactions: !context.args.consistency.is_strong(),
     };
-    let rate = stage.load.update_rate;
+    let rate = context.load.update_rate;
     Ok((rate > 0.0).then(|| CounterLoad::start(updater, rate)))
 }
 
 /// The values at which all regions have converged.
-pub async fn converged(
-    stage: &Stage,
+pub async fn await_converged_values(
+    context: &TrialContext,
     updates: &[Update],
 ) -> anyhow::Result<BTreeMap<Counter, u64>> {
-    let cluster = stage.cluster()?;
+    let cluster = context.cluster()?;
     let clients = cluster.regions.iter().map(|region| client_of(&cluster, &region.name));
     let clients = clients.collect::<anyhow::Result<Vec<_>>>()?;
     let mut finals = BTreeMap::new();
     for counter in updates.iter().map(|update| update.counter).collect::<BTreeSet<_>>() {
         let read = async || {
-            let reads = clients.iter().map(|client| counter.read(client, &stage.table));
+            let reads = clients.iter().map(|client| counter.read(client, &context.table));
             let values = try_join_all(reads).await?;
             ensure!(values.iter().all(|value| *value == values[0]), "they return {values:?}");
             Ok(values[0])
@@ -59,29 +62,29 @@ pub async fn converged(
 
 /// Adds the figures of the counters to a report, and a finding for each planned move that lost updates.
 pub fn judge(
-    stage: &Stage,
+    context: &TrialContext,
     updates: &[Update],
     finals: &BTreeMap<Counter, u64>,
-    course: &Course,
+    log: &TrialLog,
     report: &mut TrialReport,
 ) {
     let LostUpdates { failover, evacuation, failback, excessive } =
-        lost_updates(updates, finals, course);
-    let count = |fate| updates.iter().filter(|update| update.fate == fate).count() as u64;
-    let is_counter = |table: &str, key: &str| table == stage.table && key.starts_with(KEY_PREFIX);
-    let stranded = course.stranded().filter(|write| is_counter(&write.table, &write.key));
+        lost_updates(updates, finals, log);
+    let count = |status| updates.iter().filter(|update| update.status == status).count() as u64;
+    let is_counter = |table: &str, key: &str| table == context.table && key.starts_with(KEY_PREFIX);
+    let stranded = log.stranded().filter(|write| is_counter(&write.table, &write.key));
     let measures = [
         ("lost_updates", failover + evacuation + failback),
         ("lost_updates_failover", failover),
         ("lost_updates_evacuation", evacuation),
         ("lost_updates_failback", failback),
-        ("updates_acknowledged", count(Fate::Ok)),
-        ("updates_not_served", count(Fate::Failed) + count(Fate::Unknown)),
+        ("updates_acknowledged", count(CallStatus::Ok)),
+        ("updates_not_served", count(CallStatus::Failed) + count(CallStatus::Unknown)),
         ("updates_stranded", stranded.count() as u64),
     ];
     report.measures.extend(measures.map(|(name, value)| (name.to_owned(), value as f64)));
     let departure =
-        if stage.scenario.routes_table() { "table move or evacuation" } else { "evacuation" };
+        if context.scenario.routes_table() { "table move or evacuation" } else { "evacuation" };
     for (lost, name) in [(evacuation, departure), (failback, "failback")] {
         if lost > 0 {
             report.findings.push(format!(
@@ -96,7 +99,7 @@ pub fn judge(
         let name = counter.name();
         report.findings.push(format!("{name} is higher than the number of its updates"));
     }
-    if count(Fate::Ok) == 0 {
+    if count(CallStatus::Ok) == 0 {
         report.findings.push("no update of a counter was acknowledged".to_owned());
     }
 }

@@ -16,9 +16,9 @@ use crate::cluster::admin::{Admin, PartitionView};
 pub struct StoredItem {
     /// The partition that holds it; partitions differ between regions.
     pub partition: u64,
-    /// Its version, as text.
+    /// The version of the write that produced the item.
     pub version: String,
-    /// A hash of its content: whole tables are compared, and the items may be large.
+    /// A hash of the content, because whole tables are compared and the items may be large.
     content: u64,
 }
 
@@ -43,7 +43,7 @@ pub async fn dump_region(
         let id = partition.partition;
         let pages = pages(cluster, partition, |query| calls::dump(table, query)).await;
         let pages = pages.with_context(|| format!("cannot dump table {table} in {region}"))?;
-        dump.items.extend(pages.iter().filter_map(|item| stored(item, id)));
+        dump.items.extend(pages.iter().filter_map(|item| stored_item(item, id)));
     }
     Ok(dump)
 }
@@ -72,7 +72,7 @@ impl Page for EntryPage {
     }
 }
 
-/// All that a call lists of a partition, from its leader or else from a replica.
+/// Reads all pages of a call for one partition, from its leader or else from a replica.
 pub(super) async fn pages<P: Page>(
     cluster: &Cluster,
     partition: &PartitionView,
@@ -110,8 +110,8 @@ pub(super) async fn pages_of<P: Page>(
     }
 }
 
-/// An entry of a dump; tombstones are no items.
-fn stored(entry: &VersionedItem, partition: u64) -> Option<(String, StoredItem)> {
+/// Converts an entry of a dump. Returns `None` for a tombstone.
+fn stored_item(entry: &VersionedItem, partition: u64) -> Option<(String, StoredItem)> {
     entry.item.as_object().filter(|attributes| !attributes.is_empty())?;
     let mut hasher = DefaultHasher::new();
     entry.item.to_string().hash(&mut hasher);
@@ -120,29 +120,29 @@ fn stored(entry: &VersionedItem, partition: u64) -> Option<(String, StoredItem)>
 }
 
 /// What differs between two regions, key by key.
-pub(super) fn differences(one: &RegionDump, other: &RegionDump) -> Vec<String> {
+pub(super) fn differences(first: &RegionDump, other: &RegionDump) -> Vec<String> {
     let mut found = Vec::new();
-    for (key, item) in &one.items {
+    for (key, item) in &first.items {
         match other.items.get(key) {
             None => found.push(format!(
                 "key {key}: {} has version {}, {} has nothing",
-                one.region, item.version, other.region
+                first.region, item.version, other.region
             )),
             Some(theirs) if theirs.version != item.version => found.push(format!(
                 "key {key}: {} has version {}, {} has version {}",
-                one.region, item.version, other.region, theirs.version
+                first.region, item.version, other.region, theirs.version
             )),
             Some(theirs) if theirs.content != item.content => found.push(format!(
                 "key {key}: {} and {} have the same version {} with different content",
-                one.region, other.region, item.version
+                first.region, other.region, item.version
             )),
             Some(_) => {}
         }
     }
-    for (key, item) in other.items.iter().filter(|(key, _)| !one.items.contains_key(*key)) {
+    for (key, item) in other.items.iter().filter(|(key, _)| !first.items.contains_key(*key)) {
         found.push(format!(
             "key {key}: {} has version {}, {} has nothing",
-            other.region, item.version, one.region
+            other.region, item.version, first.region
         ));
     }
     found
@@ -154,7 +154,7 @@ mod tests {
     use serde_json::json;
 
     fn dump(region: &str, entries: &[VersionedItem]) -> RegionDump {
-        let items = entries.iter().filter_map(|entry| stored(entry, 1)).collect();
+        let items = entries.iter().filter_map(|entry| stored_item(entry, 1)).collect();
         RegionDump { region: region.to_owned(), items }
     }
 
@@ -187,10 +187,11 @@ mod tests {
 
     #[test]
     fn each_kind_of_difference_is_named() {
-        let one = dump("one", &[entry("a", "1", "5"), entry("b", "1", "5"), entry("c", "1", "5")]);
+        let first =
+            dump("one", &[entry("a", "1", "5"), entry("b", "1", "5"), entry("c", "1", "5")]);
         let other =
             dump("two", &[entry("a", "1", "6"), entry("b", "2", "5"), entry("d", "1", "5")]);
-        let found = differences(&one, &other);
+        let found = differences(&first, &other);
         assert_eq!(found.len(), 4);
         assert!(found[0].contains("one has version 5, two has version 6"));
         assert!(found[1].contains("same version 5 with different content"));

@@ -9,8 +9,8 @@
 //!
 //! # Invariants
 //!
-//! - A replica that does not answer is a difference, not an exception.
-//! - Two regions are compared only where the table says that it is replicated.
+//! - A replica that does not respond is reported as a difference, and does not end the comparison.
+//! - Two regions are compared only if the table's description lists replicas.
 //!
 //! Tested below, in `verify/dump.rs` and `verify/replicas.rs`, and as a whole by `rehearsal.rs`.
 
@@ -33,15 +33,16 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 pub use dump::{RegionDump, StoredItem, dump_region};
-use work::Work;
+use work::PartitionProgress;
 
-use crate::cli::args::{Output, Shell};
+use crate::cli::args::{GlobalOptions, Output};
 use crate::cli::progress::Progress;
 use crate::cluster::admin;
+use crate::outln;
 use meridian_client::dynamo::{Client, Operation, Outcome};
 
-/// Differences that are named; the rest is counted.
-const NAMED_MAX: usize = 20;
+/// The maximum number of differences that are listed. The others are only counted.
+const LISTED_MAX: usize = 20;
 /// How long differences may persist before they count.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a comparison is retried while it fails with a different error each time, as it does while partitions split.
@@ -49,7 +50,7 @@ const CHANGING_ERROR_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between comparisons.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for a response about a table.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Arguments of `meridian verify`.
 #[derive(Debug, Clone, Args)]
@@ -75,15 +76,15 @@ pub struct Comparison {
     pub items: usize,
     /// Entries of global indexes, over all regions.
     pub entries: usize,
-    /// What differs, for people.
+    /// Descriptions of the differences.
     pub differences: Vec<String>,
 }
 
-/// Compares and prints; success only if everything is equal.
-pub async fn run(args: VerifyArgs, shell: Shell) -> anyhow::Result<ExitCode> {
-    let file = shell.cluster.context("verify needs --cluster FILE or MERIDIAN_CLUSTER")?;
-    let cluster = Cluster::read_whole(&file, args.cluster_secret_file.as_deref())?;
-    let cluster = meridian_admin::members::refreshed(cluster).await;
+/// Compares the tables and prints the results. The exit status is 0 only if there are no differences.
+pub async fn run(args: VerifyArgs, globals: GlobalOptions) -> anyhow::Result<ExitCode> {
+    let file = globals.cluster.context("verify needs --cluster FILE or MERIDIAN_CLUSTER")?;
+    let cluster = Cluster::read_validated(&file, args.cluster_secret_file.as_deref())?;
+    let cluster = meridian_admin::members::refresh_members(cluster).await;
     let (tables, scope) = match args.table.as_slice() {
         [] => (table_names(&cluster).await?, Scope::All),
         [table] => (vec![table.clone()], Scope::All),
@@ -93,63 +94,65 @@ pub async fn run(args: VerifyArgs, shell: Shell) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new(u64::try_from(tables.len())?);
     let mut comparisons = Vec::new();
     for (done, table) in (0..).zip(&tables) {
-        progress.reach(done);
+        progress.advance_to(done);
         let name = format!("{table} (table {} of {})", done + 1, tables.len());
-        progress.part(name);
-        let work = Work::default();
-        let compared =
-            work.show_during(repeat(|| compare_once(&cluster, table, scope, &work)), &progress);
+        progress.set_prefix(name);
+        let work = PartitionProgress::default();
+        let compared = work.show_during(
+            compare_until_stable(|| compare_once(&cluster, table, scope, &work)),
+            &progress,
+        );
         comparisons.push(compared.await.inspect_err(|_| progress.end())?);
     }
     progress.end();
-    let equal = comparisons.iter().all(|one| one.differences.is_empty());
-    match shell.output {
+    let equal = comparisons.iter().all(|comparison| comparison.differences.is_empty());
+    match globals.output {
         Output::Json => {
             let tables: Vec<Value> = comparisons.iter().map(json_of).collect();
-            println!("{}", json!({ "equal": equal, "tables": tables }));
+            outln!("{}", json!({ "equal": equal, "tables": tables }));
         }
         Output::Text => comparisons.iter().for_each(print),
     }
     Ok(if equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn json_of(one: &Comparison) -> Value {
+fn json_of(comparison: &Comparison) -> Value {
     json!({
-        "table": one.table,
-        "regions": one.regions,
-        "partitions": one.partitions,
-        "items": one.items,
-        "index_entries": one.entries,
-        "difference_count": one.differences.len(),
-        "differences": one.differences.iter().take(NAMED_MAX).collect::<Vec<_>>(),
+        "table": comparison.table,
+        "regions": comparison.regions,
+        "partitions": comparison.partitions,
+        "items": comparison.items,
+        "index_entries": comparison.entries,
+        "difference_count": comparison.differences.len(),
+        "differences": comparison.differences.iter().take(LISTED_MAX).collect::<Vec<_>>(),
     })
 }
 
-fn print(one: &Comparison) {
-    let verdict = match one.differences.len() {
+fn print(comparison: &Comparison) {
+    let verdict = match comparison.differences.len() {
         0 => "equal".to_owned(),
         count => format!("{count} differences"),
     };
-    println!(
+    outln!(
         "{}: {verdict} ({} items, {} index entries, {} partitions in {})",
-        one.table,
-        one.items,
-        one.entries,
-        one.partitions,
-        one.regions.join(", ")
+        comparison.table,
+        comparison.items,
+        comparison.entries,
+        comparison.partitions,
+        comparison.regions.join(", ")
     );
-    for difference in one.differences.iter().take(NAMED_MAX) {
-        println!("  {difference}");
+    for difference in comparison.differences.iter().take(LISTED_MAX) {
+        outln!("  {difference}");
     }
-    if one.differences.len() > NAMED_MAX {
-        println!("  and {} more", one.differences.len() - NAMED_MAX);
+    if comparison.differences.len() > LISTED_MAX {
+        outln!("  and {} more", comparison.differences.len() - LISTED_MAX);
     }
 }
 
 /// Compares a table's replicas and regions until they are equal or the timeout expires.
 pub async fn compare(cluster: &Cluster, table: &str) -> anyhow::Result<Comparison> {
-    let work = Work::default();
-    repeat(|| compare_once(cluster, table, Scope::All, &work)).await
+    let work = PartitionProgress::default();
+    compare_until_stable(|| compare_once(cluster, table, Scope::All, &work)).await
 }
 
 /// What is compared.
@@ -159,7 +162,7 @@ enum Scope {
     Indexes,
 }
 
-async fn repeat<F: Future<Output = anyhow::Result<Comparison>>>(
+async fn compare_until_stable<F: Future<Output = anyhow::Result<Comparison>>>(
     mut compare: impl FnMut() -> F,
 ) -> anyhow::Result<Comparison> {
     let began = Instant::now();
@@ -172,7 +175,7 @@ async fn repeat<F: Future<Output = anyhow::Result<Comparison>>>(
             Ok(mut comparison) => {
                 let is_first = before.is_none();
                 if let Some(before) = &before {
-                    comparison.differences = persisting(before, comparison.differences);
+                    comparison.differences = persistent_differences(before, comparison.differences);
                 }
                 if comparison.differences.is_empty() || (is_late && !is_first) {
                     return Ok(comparison);
@@ -190,9 +193,9 @@ async fn repeat<F: Future<Output = anyhow::Result<Comparison>>>(
     }
 }
 
-/// The differences that are just what they were. Each names the versions or contents that differ, so that one
-/// which a write has changed since is another.
-fn persisting(before: &[String], now: Vec<String>) -> Vec<String> {
+/// Returns the differences that are unchanged since the previous pass. Each description includes the differing
+/// versions or contents, so a write in between changes it.
+fn persistent_differences(before: &[String], now: Vec<String>) -> Vec<String> {
     let before: BTreeSet<&String> = before.iter().collect();
     now.into_iter().filter(|difference| before.contains(difference)).collect()
 }
@@ -201,7 +204,7 @@ async fn compare_once(
     cluster: &Cluster,
     table: &str,
     scope: Scope,
-    work: &Work,
+    work: &PartitionProgress,
 ) -> anyhow::Result<Comparison> {
     work.begin_pass();
     let regions = regions_of(cluster, table).await?;
@@ -229,7 +232,7 @@ async fn compare_region(
     region: &Region,
     table: &str,
     scope: Scope,
-    work: &Work,
+    work: &PartitionProgress,
 ) -> anyhow::Result<(Comparison, Option<RegionDump>)> {
     let mut comparison = indexes::compare(cluster, region, table, work).await?;
     if scope == Scope::Indexes {
@@ -260,19 +263,20 @@ async fn regions_of<'c>(cluster: &'c Cluster, table: &str) -> anyhow::Result<Vec
     let requests = cluster
         .regions
         .iter()
-        .map(|region| ask(&region.endpoints, Operation::DescribeTable, &body));
+        .map(|region| call_any_endpoint(&region.endpoints, Operation::DescribeTable, &body));
     for (region, outcome) in cluster.regions.iter().zip(join_all(requests).await) {
         match outcome? {
-            Outcome::Ok(answer) => {
-                let listed = answer["Table"]["Replicas"].as_array();
-                let names = listed.into_iter().flatten().map(|one| one["RegionName"].clone());
+            Outcome::Ok(response) => {
+                let listed = response["Table"]["Replicas"].as_array();
+                let names =
+                    listed.into_iter().flatten().map(|replica| replica["RegionName"].clone());
                 replicas.extend(names.filter_map(|name| name.as_str().map(str::to_owned)));
                 holding.push(region);
             }
             Outcome::Failed { code, .. } if code == "ResourceNotFoundException" => {}
             Outcome::Failed { code, body } => anyhow::bail!("DescribeTable: {code}: {body}"),
             Outcome::NotSent(error) => anyhow::bail!("DescribeTable: NotSent: {error:?}"),
-            Outcome::Unknown(why) => anyhow::bail!("DescribeTable: {why}"),
+            Outcome::Unknown(reason) => anyhow::bail!("DescribeTable: {reason}"),
         }
     }
     anyhow::ensure!(!holding.is_empty(), "no region has a table {table}");
@@ -289,17 +293,18 @@ async fn table_names(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     for region in &cluster.regions {
         let mut body = json!({});
         loop {
-            let answer = match ask(&region.endpoints, Operation::ListTables, &body).await? {
-                Outcome::Ok(answer) => answer,
-                Outcome::NotSent(error)
-                | Outcome::Unknown(error)
-                | Outcome::Failed { code: error, .. } => {
-                    anyhow::bail!("region {} does not list its tables: {error}", region.name)
-                }
-            };
-            let listed = answer["TableNames"].as_array().into_iter().flatten();
+            let response =
+                match call_any_endpoint(&region.endpoints, Operation::ListTables, &body).await? {
+                    Outcome::Ok(response) => response,
+                    Outcome::NotSent(error)
+                    | Outcome::Unknown(error)
+                    | Outcome::Failed { code: error, .. } => {
+                        anyhow::bail!("region {} does not list its tables: {error}", region.name)
+                    }
+                };
+            let listed = response["TableNames"].as_array().into_iter().flatten();
             names.extend(listed.filter_map(|name| name.as_str().map(str::to_owned)));
-            match answer.get("LastEvaluatedTableName") {
+            match response.get("LastEvaluatedTableName") {
                 Some(last) if !last.is_null() => {
                     body = json!({ "ExclusiveStartTableName": last });
                 }
@@ -310,11 +315,15 @@ async fn table_names(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     Ok(names.into_iter().collect())
 }
 
-/// The first clear answer of any of these endpoints.
-async fn ask(endpoints: &[String], operation: Operation, body: &Value) -> anyhow::Result<Outcome> {
+/// Calls the endpoints in turn until one succeeds or reports that the table does not exist.
+async fn call_any_endpoint(
+    endpoints: &[String],
+    operation: Operation,
+    body: &Value,
+) -> anyhow::Result<Outcome> {
     let mut last = Outcome::Unknown("the region has no endpoint".to_owned());
     for url in endpoints {
-        last = Client::with_timeout(url, ANSWER_TIMEOUT)?.call(operation, body).await;
+        last = Client::with_timeout(url, RESPONSE_TIMEOUT)?.call(operation, body).await;
         match &last {
             Outcome::Ok(_) => return Ok(last),
             Outcome::Failed { code, .. } if code == "ResourceNotFoundException" => return Ok(last),
@@ -330,12 +339,14 @@ mod tests {
 
     #[test]
     fn only_what_stays_as_it_was_is_a_difference() {
-        let text = |list: &[&str]| list.iter().map(|one| (*one).to_owned()).collect::<Vec<_>>();
+        let text = |list: &[&str]| {
+            list.iter().map(|comparison| (*comparison).to_owned()).collect::<Vec<_>>()
+        };
         let before = text(&["key a: one has version 5", "key b: one has version 5"]);
         let now = text(&["key b: one has version 6", "key c: one has version 5"]);
-        assert_eq!(persisting(&before, now), Vec::<String>::new());
+        assert_eq!(persistent_differences(&before, now), Vec::<String>::new());
         let now = text(&["key a: one has version 5", "key b: one has version 6"]);
-        assert_eq!(persisting(&before, now), text(&["key a: one has version 5"]));
+        assert_eq!(persistent_differences(&before, now), text(&["key a: one has version 5"]));
     }
 
     #[tokio::test(start_paused = true)]
@@ -351,7 +362,7 @@ mod tests {
                     Ok(Comparison::default())
                 }
             };
-            assert_eq!(repeat(compare).await.is_ok(), succeeds, "{missing:?}");
+            assert_eq!(compare_until_stable(compare).await.is_ok(), succeeds, "{missing:?}");
         }
     }
 }

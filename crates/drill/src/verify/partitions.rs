@@ -1,4 +1,4 @@
-//! Decides how many partitions are read at once.
+//! Decides how many partitions are read concurrently.
 
 use futures_util::future::try_join_all;
 
@@ -14,11 +14,12 @@ pub async fn read_all<'p, T, F: Future<Output = anyhow::Result<T>>>(
     partitions: &'p [PartitionView],
     read: impl Fn(&'p PartitionView) -> F,
 ) -> anyhow::Result<Vec<T>> {
-    let are_small =
-        partitions.iter().all(|one| one.bytes.is_some_and(|bytes| bytes <= SMALL_BYTES_MAX));
+    let are_small = partitions
+        .iter()
+        .all(|partition| partition.bytes.is_some_and(|bytes| bytes <= SMALL_BYTES_MAX));
     let mut results = Vec::new();
-    for some in partitions.chunks(if are_small { CONCURRENT_MAX } else { 1 }) {
-        results.extend(try_join_all(some.iter().map(&read)).await?);
+    for batch in partitions.chunks(if are_small { CONCURRENT_MAX } else { 1 }) {
+        results.extend(try_join_all(batch.iter().map(&read)).await?);
     }
     Ok(results)
 }
@@ -40,10 +41,11 @@ mod tests {
                 is_available: true,
                 bytes,
             };
-            let (partitions, began) = (Vec::from_iter((0..9).map(view)), Instant::now());
-            let read = read_all(&partitions, |one| async move {
+            let partitions = Vec::from_iter((0..9).map(view));
+            let began = Instant::now();
+            let read = read_all(&partitions, |partition| async move {
                 sleep(Duration::from_secs(1)).await;
-                Ok(one.partition)
+                Ok(partition.partition)
             });
             assert_eq!(read.await.unwrap(), Vec::from_iter(0..9));
             assert_eq!(began.elapsed().as_secs(), seconds);

@@ -37,24 +37,24 @@ pub(super) async fn compare(
     let mut found = Vec::new();
     for attempt in 1..=ATTEMPTS {
         let digests = digests(cluster, partition).await?;
-        match verdict(&digests) {
-            Verdict::Equal => return Ok(Vec::new()),
-            Verdict::Different(what) => found = vec![what],
-            Verdict::NotComparable(what) => found = vec![what],
-            Verdict::Moving => found.clear(),
+        match compare_digests(&digests) {
+            DigestComparison::Equal => return Ok(Vec::new()),
+            DigestComparison::Different(description) => found = vec![description],
+            DigestComparison::NotComparable(description) => found = vec![description],
+            DigestComparison::Applying => found.clear(),
         }
         tokio::time::sleep(BACKOFF_STEP * attempt).await;
     }
     if found.is_empty() {
-        found = by_key(cluster, partition).await?;
+        found = compare_by_key(cluster, partition).await?;
     }
     let name = format!("{} partition {}", partition.region, partition.partition);
-    Ok(found.into_iter().map(|what| format!("{name}: {what}")).collect())
+    Ok(found.into_iter().map(|description| format!("{name}: {description}")).collect())
 }
 
 type Digests = BTreeMap<u64, Result<Digest, String>>;
 
-/// Requests all digests at once, which makes it likely that the replicas are at the same log index.
+/// Requests all digests concurrently, which makes it likely that the replicas are at the same log index.
 async fn digests(cluster: &Cluster, partition: &PartitionView) -> anyhow::Result<Digests> {
     let requests = partition.replicas.iter().map(|node| async move {
         let admin = Admin::of_node(cluster, *node)?;
@@ -64,7 +64,9 @@ async fn digests(cluster: &Cluster, partition: &PartitionView) -> anyhow::Result
             None => calls::digest(&partition.table, &query),
         };
         let digest = match admin.send(&call).await {
-            Ok(answer) => select(&answer, partition.partition).map_err(|error| error.to_string()),
+            Ok(response) => {
+                find_digest(&response, partition.partition).map_err(|error| error.to_string())
+            }
             Err(error) => Err(format!("{error:#}")),
         };
         anyhow::Ok((*node, digest))
@@ -72,20 +74,23 @@ async fn digests(cluster: &Cluster, partition: &PartitionView) -> anyhow::Result
     Ok(try_join_all(requests).await?.into_iter().collect())
 }
 
-/// What replicas hold, key by key. A change that is under way is a difference here too.
-async fn by_key(cluster: &Cluster, partition: &PartitionView) -> anyhow::Result<Vec<String>> {
+/// Compares the replicas key by key. A change in flight also appears as a difference.
+async fn compare_by_key(
+    cluster: &Cluster,
+    partition: &PartitionView,
+) -> anyhow::Result<Vec<String>> {
     let mut replicas = Vec::new();
     for node in &partition.replicas {
         replicas.push((*node, content(cluster, *node, partition).await?));
     }
-    let Some(((first, theirs), others)) = replicas.split_first() else { return Ok(Vec::new()) };
+    let Some(((first, reference), others)) = replicas.split_first() else { return Ok(Vec::new()) };
     Ok(others
         .iter()
-        .flat_map(|(node, ours)| differences((*first, theirs), (*node, ours)))
+        .flat_map(|(node, compared)| differences(*first, reference, *node, compared))
         .collect())
 }
 
-/// Versions, or hashes of what an index shows, by key.
+/// The version of each item, or the hash of each index entry, by key.
 type Content = BTreeMap<String, String>;
 
 async fn content(
@@ -94,74 +99,80 @@ async fn content(
     partition: &PartitionView,
 ) -> anyhow::Result<Content> {
     let admin = Admin::of_node(cluster, node)?;
-    // The partitions of an index are those of a table of both names.
-    let (name, id) = (&partition.table, partition.partition);
+    // An index is stored as a table named TABLE/INDEX.
+    let name = &partition.table;
+    let id = partition.partition;
     if let Some((table, index)) = name.split_once('/') {
         let entries = pages_of(&admin, id, |query| calls::entries(table, index, query)).await?;
-        return Ok(entries.into_iter().map(|one| (one.key, one.hash)).collect());
+        return Ok(entries.into_iter().map(|entry| (entry.key, entry.hash)).collect());
     }
     let items = pages_of(&admin, id, |query| calls::dump(name, query)).await?;
-    Ok(items.into_iter().map(|one| (one.key.to_string(), one.version)).collect())
+    Ok(items.into_iter().map(|item| (item.key.to_string(), item.version)).collect())
 }
 
-fn differences((first, theirs): (u64, &Content), (node, ours): (u64, &Content)) -> Vec<String> {
-    let keys: BTreeSet<&String> = theirs.keys().chain(ours.keys()).collect();
-    let differing = keys.into_iter().filter(|key| theirs.get(*key) != ours.get(*key));
+fn differences(first: u64, reference: &Content, node: u64, compared: &Content) -> Vec<String> {
+    let keys: BTreeSet<&String> = reference.keys().chain(compared.keys()).collect();
+    let differing = keys.into_iter().filter(|key| reference.get(*key) != compared.get(*key));
     let text = |content: &Content, key: &String| {
         content.get(key).map_or_else(|| "nothing".to_owned(), Clone::clone)
     };
-    let told = differing.map(|key| {
-        let (theirs, ours) = (text(theirs, key), text(ours, key));
-        format!("key {key}: node {first} has {theirs}, node {node} has {ours}")
+    let descriptions = differing.map(|key| {
+        let reference = text(reference, key);
+        let compared = text(compared, key);
+        format!("key {key}: node {first} has {reference}, node {node} has {compared}")
     });
-    told.collect()
+    descriptions.collect()
 }
 
-enum Verdict {
-    /// They apply changes, and stand at different ones.
-    Moving,
+enum DigestComparison {
+    /// The replicas are still applying changes, and are at different log indexes.
+    Applying,
     Equal,
     Different(String),
+    /// A replica's digest is unavailable, for the given reason.
     NotComparable(String),
 }
 
-fn verdict(digests: &Digests) -> Verdict {
+fn compare_digests(digests: &Digests) -> DigestComparison {
     let mut known: BTreeMap<u64, &Digest> = BTreeMap::new();
     for (node, digest) in digests {
         match digest {
             Ok(digest) => known.insert(*node, digest),
-            Err(error) => return Verdict::NotComparable(format!("node {node}: {error}")),
+            Err(error) => return DigestComparison::NotComparable(format!("node {node}: {error}")),
         };
     }
-    let Some((first, theirs)) = known.first_key_value() else {
-        return Verdict::NotComparable("no replica is known".to_owned());
+    let Some((first, reference)) = known.first_key_value() else {
+        return DigestComparison::NotComparable("no replica is known".to_owned());
     };
     for (node, digest) in &known {
         if !digest.indexes.is_empty() {
-            return Verdict::Different(format!("node {node}: {}", digest.indexes.join(", ")));
+            return DigestComparison::Different(format!(
+                "node {node}: {}",
+                digest.indexes.join(", ")
+            ));
         }
-        if digest.applied != theirs.applied {
-            return Verdict::Moving;
+        if digest.applied != reference.applied {
+            return DigestComparison::Applying;
         }
-        if digest != theirs {
-            return Verdict::Different(format!(
+        if digest != reference {
+            return DigestComparison::Different(format!(
                 "at applied index {} node {first} has {} items with hash {}, node {node} {} with {}",
-                digest.applied, theirs.items, theirs.hash, digest.items, digest.hash
+                digest.applied, reference.items, reference.hash, digest.items, digest.hash
             ));
         }
     }
-    Verdict::Equal
+    DigestComparison::Equal
 }
 
 /// The digest of one partition among those of a node.
-fn select(digests: &[types::Digest], partition: u64) -> anyhow::Result<Digest> {
-    let one = digests.iter().find(|one| one.partition == partition);
-    let one = one.context("the node holds no such replica")?;
+fn find_digest(digests: &[types::Digest], partition: u64) -> anyhow::Result<Digest> {
+    let digest = digests.iter().find(|digest| digest.partition == partition);
+    let digest = digest.context("the node holds no such replica")?;
     Ok(Digest {
-        applied: one.applied,
-        hash: one.hash.clone(),
-        items: one.items,
-        indexes: one.index_differences.iter().map(index_difference).collect(),
+        applied: digest.applied,
+        hash: digest.hash.clone(),
+        items: digest.items,
+        indexes: digest.index_differences.iter().map(index_difference).collect(),
     })
 }
 
@@ -180,14 +191,14 @@ mod tests {
     #[test]
     fn replicas_are_compared_at_one_index_only() {
         let equal = Digests::from([(1, digest(5, "a")), (2, digest(5, "a"))]);
-        assert!(matches!(verdict(&equal), Verdict::Equal));
+        assert!(matches!(compare_digests(&equal), DigestComparison::Equal));
         let different = Digests::from([(1, digest(5, "a")), (2, digest(5, "b"))]);
-        assert!(matches!(verdict(&different), Verdict::Different(_)));
+        assert!(matches!(compare_digests(&different), DigestComparison::Different(_)));
         let behind = Digests::from([(1, digest(5, "a")), (2, digest(6, "b"))]);
-        assert!(matches!(verdict(&behind), Verdict::Moving));
+        assert!(matches!(compare_digests(&behind), DigestComparison::Applying));
         let silent = Digests::from([(1, digest(5, "a")), (2, Err("refused".to_owned()))]);
-        assert!(matches!(verdict(&silent), Verdict::NotComparable(_)));
-        assert!(matches!(verdict(&Digests::new()), Verdict::NotComparable(_)));
+        assert!(matches!(compare_digests(&silent), DigestComparison::NotComparable(_)));
+        assert!(matches!(compare_digests(&Digests::new()), DigestComparison::NotComparable(_)));
     }
 
     #[test]
@@ -195,9 +206,9 @@ mod tests {
         let content = |list: &[(&str, &str)]| -> Content {
             list.iter().map(|(key, shown)| ((*key).to_owned(), (*shown).to_owned())).collect()
         };
-        let one = content(&[("a", "1"), ("b", "1")]);
-        assert_eq!(differences((1, &one), (2, &one)), Vec::<String>::new());
-        let found = differences((1, &one), (2, &content(&[("a", "2"), ("c", "1")])));
+        let digest = content(&[("a", "1"), ("b", "1")]);
+        assert_eq!(differences(1, &digest, 2, &digest), Vec::<String>::new());
+        let found = differences(1, &digest, 2, &content(&[("a", "2"), ("c", "1")]));
         let expected = [
             "key a: node 1 has 1, node 2 has 2",
             "key b: node 1 has 1, node 2 has nothing",
@@ -212,9 +223,11 @@ mod tests {
             vec![IndexDifference { index: "by-size".into(), missing: 2, stale: 1 }];
         let odd = types::Digest { partition: 3, index_differences, ..Default::default() };
         let digests =
-            Digests::from([(1, Ok(select(&[types::Digest::default(), odd], 3).unwrap()))]);
-        let Verdict::Different(what) = verdict(&digests) else { panic!("an index differs") };
-        assert!(what.contains("index by-size lacks 2 entries and has 1"), "{what}");
-        assert!(select(&[], 3).is_err());
+            Digests::from([(1, Ok(find_digest(&[types::Digest::default(), odd], 3).unwrap()))]);
+        let DigestComparison::Different(description) = compare_digests(&digests) else {
+            panic!("an index differs")
+        };
+        assert!(description.contains("index by-size lacks 2 entries and has 1"), "{description}");
+        assert!(find_digest(&[], 3).is_err());
     }
 }

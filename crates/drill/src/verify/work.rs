@@ -12,13 +12,13 @@ const BAR_INTERVAL: Duration = Duration::from_millis(200);
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
-pub struct Work {
+pub struct PartitionProgress {
     passes: AtomicUsize,
     found: AtomicUsize,
     completed: AtomicUsize,
 }
 
-impl Work {
+impl PartitionProgress {
     pub fn begin_pass(&self) {
         self.passes.fetch_add(1, Relaxed);
         self.found.store(0, Relaxed);
@@ -52,7 +52,7 @@ impl Work {
     }
 }
 
-impl fmt::Display for Work {
+impl fmt::Display for PartitionProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn each_pass_counts_from_zero() {
-        let work = Work::default();
+        let work = PartitionProgress::default();
         for expected in ["1 of 4 partitions compared", "1 of 4 partitions compared in pass 2"] {
             work.begin_pass();
             work.add(4);

@@ -12,16 +12,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use crate::workload::record::{Clock, Fate, Nanos, nanos};
+use crate::workload::pacer::Pacer;
+use crate::workload::record::{CallStatus, Clock, Nanos};
 use meridian_client::dynamo::{Client, Operation, Outcome};
 
-/// Begins the key of every counter.
+/// The prefix of every counter's key.
 pub const KEY_PREFIX: &str = "counter-";
 /// A move loses an update only if a counter is written on both sides of it within the replication lag. There are
 /// therefore few counters. The conditional writes have their own, because they would rarely succeed on a shared one.
@@ -69,7 +69,7 @@ impl Counter {
     pub async fn read(self, client: &Client, table: &str) -> anyhow::Result<u64> {
         let mut body = self.request(table);
         body["ConsistentRead"] = json!(true);
-        Ok(value_of(&client.must(Operation::GetItem, &body).await?["Item"]).unwrap_or(0))
+        Ok(value_of(&client.call_checked(Operation::GetItem, &body).await?["Item"]).unwrap_or(0))
     }
 }
 
@@ -78,7 +78,7 @@ impl Counter {
 pub struct Update {
     pub counter: Counter,
     /// A failed condition and a conflict with a transaction are `Refused`.
-    pub fate: Fate,
+    pub status: CallStatus,
     /// The value that an acknowledged update produced. Transactions do not return it.
     pub value: Option<u64>,
     pub ended: Nanos,
@@ -94,10 +94,10 @@ impl Periods {
     }
 
     /// Begins a period at a present or future time, and cancels those that would begin later.
-    pub fn begin(&self, at: Nanos) {
+    pub fn begin(&self, start: Nanos) {
         let mut starts = lock(&self.0);
-        starts.retain(|start| *start < at);
-        starts.push(at);
+        starts.retain(|earlier| *earlier < start);
+        starts.push(start);
     }
 
     fn current(&self, now: Nanos) -> Nanos {
@@ -111,12 +111,12 @@ pub struct Updater {
     pub client: Client,
     pub table: String,
     pub periods: Periods,
-    /// False for a strong table, which does not support transactions.
+    /// False for a strong table, whose transactions need feature level 5.
     pub has_transactions: bool,
 }
 
 /// The last value that a response showed for each counter of the conditional writes.
-type Known = Mutex<BTreeMap<Counter, u64>>;
+type LastValues = Mutex<BTreeMap<Counter, u64>>;
 
 /// A running load. Dropping it cancels its requests.
 pub struct CounterLoad {
@@ -141,17 +141,19 @@ impl CounterLoad {
 }
 
 async fn run(updater: Arc<Updater>, rate: f64, mut stopped: oneshot::Receiver<()>) -> Vec<Update> {
-    let (began, known) = (updater.clock.now(), Arc::new(Known::default()));
-    let (mut requests, mut updates) = (JoinSet::new(), Vec::new());
-    for (number, request) in PATTERN.into_iter().cycle().enumerate() {
-        let due = began + nanos(Duration::from_secs_f64(number as f64 / rate));
+    let mut pacer = Pacer::new(updater.clock, rate);
+    let last_values = Arc::new(LastValues::default());
+    let mut requests = JoinSet::new();
+    let mut updates = Vec::new();
+    for request in PATTERN.into_iter().cycle() {
         tokio::select! {
             biased;
             _ = &mut stopped => break,
-            () = tokio::time::sleep_until(updater.clock.instant(due).into()) => {}
+            _ = pacer.tick() => {}
         }
-        let (updater, known) = (Arc::clone(&updater), Arc::clone(&known));
-        requests.spawn(async move { updater.perform(request, &known).await });
+        let updater = Arc::clone(&updater);
+        let last_values = Arc::clone(&last_values);
+        requests.spawn(async move { updater.perform(request, &last_values).await });
         while let Some(ended) = requests.try_join_next() {
             updates.extend(ended.into_iter().flatten());
         }
@@ -161,30 +163,31 @@ async fn run(updater: Arc<Updater>, rate: f64, mut stopped: oneshot::Receiver<()
 }
 
 impl Updater {
-    async fn perform(&self, request: Request, known: &Known) -> Vec<Update> {
+    async fn perform(&self, request: Request, last_values: &LastValues) -> Vec<Update> {
         let period = self.periods.current(self.clock.now());
         let counter = |slot| Counter { period, slot };
         match request {
             Request::Transaction(slots) if self.has_transactions => {
                 let counters = slots.map(counter);
-                let items = counters.map(|one| json!({ "Update": one.increment(&self.table) }));
+                let items =
+                    counters.map(|counter| json!({ "Update": counter.increment(&self.table) }));
                 let body = json!({ "TransactItems": items });
                 let outcome = self.client.call(Operation::TransactWriteItems, &body).await;
-                counters.map(|one| self.recorded(one, &outcome)).to_vec()
+                counters.map(|counter| self.update_from_outcome(counter, &outcome)).to_vec()
             }
             Request::Increment(slot) | Request::Transaction([slot, _]) => {
                 vec![self.update(counter(slot), None).await.0]
             }
             Request::CompareAndSet(slot) => {
-                let expected = lock(known).get(&counter(slot)).copied().unwrap_or(0);
+                let expected = lock(last_values).get(&counter(slot)).copied().unwrap_or(0);
                 let (update, outcome) = self.update(counter(slot), Some(expected)).await;
-                let found = match (update.fate, &outcome) {
-                    (Fate::Refused, Outcome::Failed { body, .. }) => {
+                let found = match (update.status, &outcome) {
+                    (CallStatus::Refused, Outcome::Failed { body, .. }) => {
                         Some(value_of(&body["Item"]).unwrap_or(0))
                     }
                     _ => update.value,
                 };
-                lock(known).extend(found.map(|value| (counter(slot), value)));
+                lock(last_values).extend(found.map(|value| (counter(slot), value)));
                 vec![update]
             }
         }
@@ -205,24 +208,24 @@ impl Updater {
             }
         }
         let outcome = self.client.call(Operation::UpdateItem, &body).await;
-        (self.recorded(counter, &outcome), outcome)
+        (self.update_from_outcome(counter, &outcome), outcome)
     }
 
-    fn recorded(&self, counter: Counter, outcome: &Outcome) -> Update {
+    fn update_from_outcome(&self, counter: Counter, outcome: &Outcome) -> Update {
         const REFUSALS: [&str; 3] = [
             "ConditionalCheckFailedException",
             "TransactionCanceledException",
             "TransactionConflictException",
         ];
-        let (fate, value) = match outcome {
-            Outcome::Ok(response) => (Fate::Ok, value_of(&response["Attributes"])),
+        let (status, value) = match outcome {
+            Outcome::Ok(response) => (CallStatus::Ok, value_of(&response["Attributes"])),
             Outcome::Failed { code, .. } if REFUSALS.contains(&code.as_str()) => {
-                (Fate::Refused, None)
+                (CallStatus::Refused, None)
             }
-            Outcome::NotSent(_) | Outcome::Failed { .. } => (Fate::Failed, None),
-            Outcome::Unknown(_) => (Fate::Unknown, None),
+            Outcome::NotSent(_) | Outcome::Failed { .. } => (CallStatus::Failed, None),
+            Outcome::Unknown(_) => (CallStatus::Unknown, None),
         };
-        Update { counter, fate, value, ended: self.clock.now() }
+        Update { counter, status, value, ended: self.clock.now() }
     }
 }
 

@@ -14,7 +14,7 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 
 use crate::measure::rpo_rto::Contents;
-use crate::workload::record::{Asked, Fate, Key, Seen, Write};
+use crate::workload::record::{CallResult, CallStatus, ItemRequest, Key, ReportedContent, Write};
 use meridian_client::dynamo::{Client, Operation, Outcome};
 
 /// Keys of one BatchGetItem; DynamoDB's limit.
@@ -24,10 +24,10 @@ const READ_ATTEMPTS: u32 = 100;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A read also fails once its timeout has been doubled beyond this.
 const READ_TIMEOUT_MAX: Duration = Duration::from_secs(64);
-/// Batches under way at once.
+/// The number of concurrent batches.
 const BATCHES_PARALLEL: usize = 8;
 
-/// Where a call goes.
+/// The item that a call addresses.
 pub struct Call<'a> {
     pub table: &'a str,
     pub key: Key,
@@ -35,29 +35,35 @@ pub struct Call<'a> {
     pub item_bytes: usize,
 }
 
-/// Performs one call. Returns its outcome, the content that it revealed, and the region that responded.
+/// Performs one call. `regions` has the names of the cluster's regions, in the order of the cluster file.
 pub async fn perform(
     client: &Client,
     call: &Call<'_>,
-    asked: Asked,
-) -> (Fate, Seen, Option<String>) {
-    let (operation, body) = match asked {
-        Asked::Get => (Operation::GetItem, get(call)),
-        Asked::Put(new) => (Operation::PutItem, put(call, new)),
-        Asked::Delete => (Operation::DeleteItem, delete(call)),
-        Asked::PutIf { expected, new } => (Operation::PutItem, expecting(put(call, new), expected)),
+    request: ItemRequest,
+    regions: &[String],
+) -> CallResult {
+    let (operation, body) = match request {
+        ItemRequest::Get => (Operation::GetItem, get(call)),
+        ItemRequest::Put(new) => (Operation::PutItem, put(call, new)),
+        ItemRequest::Delete => (Operation::DeleteItem, delete(call)),
+        ItemRequest::PutIf { expected, new } => {
+            (Operation::PutItem, with_expected_content(put(call, new), expected))
+        }
     };
     let (outcome, region) = client.call_with_region(operation, &body).await;
-    let (fate, seen) = match outcome {
-        Outcome::Ok(answer) => (Fate::Ok, seen(call.key, asked, &answer)),
+    let (status, seen) = match outcome {
+        Outcome::Ok(response) => (CallStatus::Ok, reported_content(call.key, request, &response)),
         Outcome::Failed { code, body } if code == "ConditionalCheckFailedException" => {
-            let content = body.get("Item").map(|item| Seen::Content(write_of(item)));
-            (Fate::Refused, content.unwrap_or(Seen::Unreported))
+            let content = body.get("Item").map(|item| ReportedContent::Content(write_of(item)));
+            (CallStatus::Refused, content.unwrap_or(ReportedContent::Unreported))
         }
-        Outcome::NotSent(_) | Outcome::Failed { .. } => (Fate::Failed, Seen::Unreported),
-        Outcome::Unknown(_) => (Fate::Unknown, Seen::Unreported),
+        Outcome::NotSent(_) | Outcome::Failed { .. } => {
+            (CallStatus::Failed, ReportedContent::Unreported)
+        }
+        Outcome::Unknown(_) => (CallStatus::Unknown, ReportedContent::Unreported),
     };
-    (fate, seen, region)
+    let region = regions.iter().position(|name| Some(name) == region.as_ref());
+    CallResult { status, seen, region: region.and_then(|index| u8::try_from(index).ok()) }
 }
 
 pub fn get(call: &Call<'_>) -> Value {
@@ -72,7 +78,7 @@ pub fn delete(call: &Call<'_>) -> Value {
     json!({ "TableName": call.table, "Key": { "pk": { "S": call.key.to_string() } } })
 }
 
-/// The item that a write leaves.
+/// The item that a put stores.
 pub fn item(key: Key, new: Write, item_bytes: usize) -> Value {
     json!({
         "pk": { "S": key.to_string() },
@@ -84,7 +90,7 @@ pub fn item(key: Key, new: Write, item_bytes: usize) -> Value {
 pub fn put(call: &Call<'_>, new: Write) -> Value {
     let item = item(call.key, new, call.item_bytes);
     let mut body = json!({ "TableName": call.table, "Item": item });
-    // A hot key tells what the region knew when it was written there.
+    // The old item of a hot key shows which earlier write the region had received.
     if matches!(call.key, Key::Hot { .. }) {
         body["ReturnValues"] = json!("ALL_OLD");
     }
@@ -92,7 +98,7 @@ pub fn put(call: &Call<'_>, new: Write) -> Value {
 }
 
 /// Makes a write conditional on the item's content.
-pub fn expecting(mut body: Value, expected: Option<Write>) -> Value {
+pub fn with_expected_content(mut body: Value, expected: Option<Write>) -> Value {
     body["ReturnValuesOnConditionCheckFailure"] = json!("ALL_OLD");
     match expected {
         Some(expected) => {
@@ -105,13 +111,15 @@ pub fn expecting(mut body: Value, expected: Option<Write>) -> Value {
     body
 }
 
-fn seen(key: Key, asked: Asked, answer: &Value) -> Seen {
-    match (asked, key) {
-        (Asked::Get, _) => Seen::Content(answer.get("Item").and_then(write_of)),
-        (Asked::Put(_), Key::Hot { .. }) => {
-            Seen::Content(answer.get("Attributes").and_then(write_of))
+fn reported_content(key: Key, request: ItemRequest, response: &Value) -> ReportedContent {
+    match (request, key) {
+        (ItemRequest::Get, _) => ReportedContent::Content(response.get("Item").and_then(write_of)),
+        (ItemRequest::Put(_), Key::Hot { .. }) => {
+            ReportedContent::Content(response.get("Attributes").and_then(write_of))
         }
-        (Asked::Put(_) | Asked::Delete | Asked::PutIf { .. }, _) => Seen::Unreported,
+        (ItemRequest::Put(_) | ItemRequest::Delete | ItemRequest::PutIf { .. }, _) => {
+            ReportedContent::Unreported
+        }
     }
 }
 
@@ -136,20 +144,20 @@ pub async fn read(
     let mut tasks = tokio::task::JoinSet::new();
     for batch in keys.chunks(BATCH_KEYS_MAX) {
         if tasks.len() >= BATCHES_PARALLEL {
-            take(&mut tasks, &mut contents).await?;
+            collect_next_batch(&mut tasks, &mut contents).await?;
         }
         tasks.spawn(read_batch(client.clone(), table.to_owned(), batch.to_vec()));
     }
     while !tasks.is_empty() {
-        take(&mut tasks, &mut contents).await?;
+        collect_next_batch(&mut tasks, &mut contents).await?;
     }
     Ok(contents)
 }
 
-type Found = anyhow::Result<Vec<(Key, Write)>>;
+type BatchResult = anyhow::Result<Vec<(Key, Write)>>;
 
-async fn take(
-    tasks: &mut tokio::task::JoinSet<Found>,
+async fn collect_next_batch(
+    tasks: &mut tokio::task::JoinSet<BatchResult>,
     contents: &mut Contents,
 ) -> anyhow::Result<()> {
     if let Some(found) = tasks.join_next().await {
@@ -158,22 +166,22 @@ async fn take(
     Ok(())
 }
 
-async fn read_batch(client: std::sync::Arc<Client>, table: String, keys: Vec<Key>) -> Found {
+async fn read_batch(client: std::sync::Arc<Client>, table: String, keys: Vec<Key>) -> BatchResult {
     let texts: Vec<Value> = keys.iter().map(|key| json!({"pk": {"S": key.to_string()}})).collect();
     let mut request = json!({ table.as_str(): { "Keys": texts, "ConsistentRead": true } });
     let mut found = Vec::new();
     for _ in 0..READ_ATTEMPTS {
-        let answer = read_with_retries(
+        let response = read_with_retries(
             &client,
             Operation::BatchGetItem,
             &json!({ "RequestItems": request }),
         )
         .await
         .with_context(|| format!("cannot read {} keys of {table}", keys.len()))?;
-        let items = answer.get("Responses").and_then(|tables| tables.get(&table));
+        let items = response.get("Responses").and_then(|tables| tables.get(&table));
         let items = items.and_then(Value::as_array).into_iter().flatten();
         found.extend(items.filter_map(|item| Some((key_of(item)?, write_of(item)?))));
-        match answer.get("UnprocessedKeys") {
+        match response.get("UnprocessedKeys") {
             Some(Value::Object(rest)) if !rest.is_empty() => request = Value::Object(rest.clone()),
             Some(_) | None => return Ok(found),
         }

@@ -8,7 +8,7 @@
 //! - Every write has a unique value, even across the trials of a drill.
 //! - No call is repeated.
 //!
-//! Tested below against a scripted endpoint; the bookkeeping by `rpo_rto/tests.rs`.
+//! Tested below against a scripted endpoint. The evaluation of the records is tested by `rpo_rto/tests.rs`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -21,7 +21,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::workload::items::{self, Call};
-use crate::workload::record::{Asked, Clock, Fate, Key, Nanos, Record, Seen, Write};
+use crate::workload::pacer::Pacer;
+use crate::workload::record::{
+    CallStatus, Clock, ItemRequest, Key, Nanos, PendingCall, Record, ReportedContent, Write,
+};
 use meridian_client::dynamo::Client;
 
 /// Hot keys of each client.
@@ -35,30 +38,30 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// Which keys the load touches.
 #[derive(Debug, Clone, Copy)]
 pub enum Mix {
-    /// Each client writes keys of its own: new ones, and this share of hot ones again and again.
-    Own {
-        /// Share of hot writes, in hundredths.
+    /// Each client writes its own keys. Most are written once, and a few hot keys repeatedly.
+    OwnKeys {
+        /// The percentage of writes that go to hot keys.
         hot_percent: u8,
     },
     /// All clients write and read the same keys.
     Pool {
         keys: u32,
-        /// Share of conditional writes, in hundredths.
+        /// The percentage of writes that are conditional.
         conditional_percent: u8,
     },
     /// All clients write, delete and read the same keys, without conditions.
-    Items {
+    PoolWithDeletes {
         keys: u32,
-        /// Share of deletes among the writes, in hundredths.
+        /// The percentage of writes that are deletes.
         delete_percent: u8,
     },
 }
 
-/// What the load does.
+/// The parameters of a load.
 #[derive(Debug, Clone)]
 pub struct Profile {
     pub table: String,
-    /// Writes a second and reads a second, each.
+    /// The rate of writes per second, which is also the rate of reads.
     pub rate: f64,
     /// Clients that share the rate.
     pub clients: u16,
@@ -69,14 +72,14 @@ pub struct Profile {
     pub regions: Vec<String>,
 }
 
-/// What lives on from one trial to the next: the sequences, and what is known of the pool.
+/// The client state that persists between trials: the sequence numbers, and the last known content of each pool key.
 pub struct Writers {
     next: Vec<AtomicU32>,
     pool: Vec<Mutex<Option<Write>>>,
 }
 
 impl Writers {
-    /// Sequences for so many clients and contents for so many pool keys.
+    /// Creates the state for the given numbers of clients and pool keys.
     pub fn new(clients: u16, pool_keys: u32) -> Writers {
         Writers {
             next: (0..clients).map(|_| AtomicU32::new(1)).collect(),
@@ -90,12 +93,12 @@ impl Writers {
         Write { client, sequence }
     }
 
-    fn known(&self, key: Key) -> Option<Write> {
+    fn last_known_content(&self, key: Key) -> Option<Write> {
         self.slot(key).and_then(|slot| *slot.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Notes what a pool key holds, for conditions to come.
-    pub fn note(&self, key: Key, content: Option<Write>) {
+    /// Records the content of a pool key, which later conditional writes will expect.
+    pub fn record_content(&self, key: Key, content: Option<Write>) {
         if let Some(slot) = self.slot(key) {
             *slot.lock().unwrap_or_else(PoisonError::into_inner) = content;
         }
@@ -129,25 +132,26 @@ impl Load {
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
         let mut records = Vec::new();
-        let began = clock.now();
-        // One write and one read in each period of two calls.
-        let period = f64::from(profile.clients) / (2.0 * profile.rate) * 1e9;
+        // The rate applies to writes and to reads.
+        let pacer = Pacer::new(clock, 2.0 * profile.rate);
         for number in 0..profile.clients {
-            let mine = Records::default();
-            records.push(mine.clone());
-            let shift = period * f64::from(number) / f64::from(profile.clients);
+            let client_records = Records::default();
+            records.push(client_records.clone());
             let client = LoadClient {
                 number,
                 clock,
                 profile: profile.clone(),
                 dynamo: Arc::new(Client::new(url)?),
                 writers: writers.clone(),
-                records: mine,
+                records: client_records,
                 recent: Arc::default(),
             };
             let random = StdRng::seed_from_u64(seed ^ u64::from(number));
-            let schedule = Schedule { began, shift, period };
-            clients.spawn(client.run(schedule, random, stopped.clone()));
+            clients.spawn(client.run(
+                pacer.share(number, profile.clients),
+                random,
+                stopped.clone(),
+            ));
         }
         Ok(Load { records, stop, clients })
     }
@@ -171,23 +175,11 @@ impl Load {
         all
     }
 
-    /// Stops beginning calls, waits for those under way, and returns everything.
+    /// Stops starting calls, waits for those in flight, and returns all records.
     pub async fn finish(mut self) -> Vec<Record> {
         self.stop.send_replace(true);
         while self.clients.join_next().await.is_some() {}
         self.records()
-    }
-}
-
-struct Schedule {
-    began: Nanos,
-    shift: f64,
-    period: f64,
-}
-
-impl Schedule {
-    fn at(&self, call: u64) -> Nanos {
-        self.began + (self.shift + self.period * call as f64) as Nanos
     }
 }
 
@@ -204,51 +196,52 @@ struct LoadClient {
 }
 
 impl LoadClient {
-    async fn run(self, schedule: Schedule, mut random: StdRng, mut stopped: watch::Receiver<bool>) {
-        let me = Arc::new(self);
+    async fn run(self, mut pacer: Pacer, mut random: StdRng, mut stopped: watch::Receiver<bool>) {
+        let client = Arc::new(self);
         let mut calls = JoinSet::new();
-        for number in 0.. {
-            let intended = schedule.at(number);
-            let wait = tokio::time::sleep_until(me.clock.instant(intended).into());
-            tokio::select! {
-                () = wait => {}
-                _ = stopped.wait_for(|stopped| *stopped) => break,
-            }
-            let (key, asked) = me.next_call(number % 2 == 0, &mut random);
-            calls.spawn(me.clone().perform(key, asked, intended));
+        for is_write in [true, false].into_iter().cycle() {
+            let intended = tokio::select! {
+            intended = pacer.tick() => intended,
+            _ = stopped.wait_for(|stopped| *stopped) => break,
+            };
+            let (key, request) = client.next_call(is_write, &mut random);
+            calls.spawn(client.clone().perform(key, request, intended));
             while calls.try_join_next().is_some() {}
         }
         while calls.join_next().await.is_some() {}
     }
 
-    fn next_call(&self, writes: bool, random: &mut StdRng) -> (Key, Asked) {
-        match (self.profile.mix, writes) {
-            (Mix::Own { hot_percent }, true) => {
+    fn next_call(&self, is_write: bool, random: &mut StdRng) -> (Key, ItemRequest) {
+        match (self.profile.mix, is_write) {
+            (Mix::OwnKeys { hot_percent }, true) => {
                 let new = self.writers.next(self.number);
                 let hot = random.random_range(0..100) < hot_percent;
                 let slot = u16::try_from(new.sequence % u32::from(HOT_SLOTS)).unwrap_or(0);
                 let own = Key::Hot { client: self.number, slot };
-                (if hot { own } else { Key::Cold(new) }, Asked::Put(new))
+                (if hot { own } else { Key::Cold(new) }, ItemRequest::Put(new))
             }
-            (Mix::Own { .. }, false) => (self.recent_key(random), Asked::Get),
-            (Mix::Pool { keys, .. } | Mix::Items { keys, .. }, false) => {
-                (Key::Pool(random.random_range(0..keys.max(1))), Asked::Get)
+            (Mix::OwnKeys { .. }, false) => (self.recent_key(random), ItemRequest::Get),
+            (Mix::Pool { keys, .. } | Mix::PoolWithDeletes { keys, .. }, false) => {
+                (Key::Pool(random.random_range(0..keys.max(1))), ItemRequest::Get)
             }
             (Mix::Pool { keys, conditional_percent }, true) => {
                 let key = Key::Pool(random.random_range(0..keys.max(1)));
                 let new = self.writers.next(self.number);
                 if random.random_range(0..100) < conditional_percent {
-                    (key, Asked::PutIf { expected: self.writers.known(key), new })
+                    (
+                        key,
+                        ItemRequest::PutIf { expected: self.writers.last_known_content(key), new },
+                    )
                 } else {
-                    (key, Asked::Put(new))
+                    (key, ItemRequest::Put(new))
                 }
             }
-            (Mix::Items { keys, delete_percent }, true) => {
+            (Mix::PoolWithDeletes { keys, delete_percent }, true) => {
                 let key = Key::Pool(random.random_range(0..keys.max(1)));
                 if random.random_range(0..100) < delete_percent {
-                    (key, Asked::Delete)
+                    (key, ItemRequest::Delete)
                 } else {
-                    (key, Asked::Put(self.writers.next(self.number)))
+                    (key, ItemRequest::Put(self.writers.next(self.number)))
                 }
             }
         }
@@ -262,45 +255,38 @@ impl LoadClient {
         }
     }
 
-    async fn perform(self: Arc<Self>, key: Key, asked: Asked, intended: Nanos) {
-        let started = self.clock.now();
+    async fn perform(self: Arc<Self>, key: Key, request: ItemRequest, intended: Nanos) {
+        let pending =
+            PendingCall { client: self.number, key, request, intended, started: self.clock.now() };
         let call = Call { table: &self.profile.table, key, item_bytes: self.profile.item_bytes };
-        let (fate, seen, region) = items::perform(&self.dynamo, &call, asked).await;
-        let region = self.profile.regions.iter().position(|name| Some(name) == region.as_ref());
-        let record = Record {
-            client: self.number,
-            key,
-            asked,
-            fate,
-            seen,
-            intended,
-            started,
-            ended: self.clock.now(),
-            region: region.and_then(|at| u8::try_from(at).ok()),
-        };
-        self.learn(&record);
+        let result = items::perform(&self.dynamo, &call, request, &self.profile.regions).await;
+        let record = pending.complete(result, self.clock.now());
+        self.update_known_content(&record);
         self.records.lock().unwrap_or_else(PoisonError::into_inner).push(record);
     }
 
-    fn learn(&self, record: &Record) {
-        match (record.fate, record.asked, record.seen) {
-            (Fate::Ok, Asked::Put(new) | Asked::PutIf { new, .. }, _) => {
-                self.writers.note(record.key, Some(new));
+    fn update_known_content(&self, record: &Record) {
+        match (record.status, record.request, record.seen) {
+            (CallStatus::Ok, ItemRequest::Put(new) | ItemRequest::PutIf { new, .. }, _) => {
+                self.writers.record_content(record.key, Some(new));
                 let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
                 recent.push_back(record.key);
                 if recent.len() > RECENT_KEYS_MAX {
                     recent.pop_front();
                 }
             }
-            (Fate::Ok | Fate::Refused, _, Seen::Content(content)) => {
-                self.writers.note(record.key, content);
+            (CallStatus::Ok | CallStatus::Refused, _, ReportedContent::Content(content)) => {
+                self.writers.record_content(record.key, content);
             }
-            (Fate::Ok | Fate::Refused | Fate::Failed | Fate::Unknown, ..) => {}
+            (
+                CallStatus::Ok | CallStatus::Refused | CallStatus::Failed | CallStatus::Unknown,
+                ..,
+            ) => {}
         }
     }
 }
 
-/// Waits until `check` holds, asking every few milliseconds; false at the deadline.
+/// Polls `check` every few milliseconds until it is true. Returns false if the timeout expires first.
 pub async fn eventually(timeout: Duration, mut check: impl AsyncFnMut() -> bool) -> bool {
     let deadline = tokio::time::Instant::now() + timeout;
     loop {
@@ -359,7 +345,7 @@ mod tests {
 
     #[tokio::test]
     async fn every_write_has_a_value_of_its_own() {
-        let records = records(Mix::Own { hot_percent: 30 }, Script::Remembers, 200).await;
+        let records = records(Mix::OwnKeys { hot_percent: 30 }, Script::InMemoryStore, 200).await;
         let mut writes: Vec<Write> = records.iter().filter_map(Record::write).collect();
         let all = writes.len();
         assert!(all >= 90);
@@ -368,16 +354,16 @@ mod tests {
         assert_eq!(writes.len(), all);
         // On a busy machine a call can time out, but none fails sooner.
         let timed_out = |one: &Record| one.ended - one.started >= nanos(CALL_TIMEOUT);
-        assert!(records.iter().all(|one| one.fate == Fate::Ok || timed_out(one)));
+        assert!(records.iter().all(|one| one.status == CallStatus::Ok || timed_out(one)));
         assert!(records.iter().all(|one| one.started >= one.intended));
     }
 
     #[tokio::test]
     async fn a_silent_endpoint_does_not_slow_the_schedule() {
-        let records = records(Mix::Own { hot_percent: 0 }, Script::Silent, 100).await;
+        let records = records(Mix::OwnKeys { hot_percent: 0 }, Script::Silent, 100).await;
         // On a busy machine a call can time out before it is sent.
-        assert!(records.iter().all(|one| !one.served()));
-        assert!(records.iter().any(|one| one.fate == Fate::Unknown));
+        assert!(records.iter().all(|one| !one.is_served()));
+        assert!(records.iter().any(|one| one.status == CallStatus::Unknown));
         let mut intended: Vec<Nanos> = records.iter().map(|one| one.intended).collect();
         intended.sort_unstable();
         // 400 calls a second: a hundred of them span a quarter of a second although none answered.
@@ -387,9 +373,9 @@ mod tests {
     #[tokio::test]
     async fn a_pool_is_read_and_written_with_conditions() {
         let mix = Mix::Pool { keys: 8, conditional_percent: 50 };
-        let records = records(mix, Script::Remembers, 300).await;
-        let conditional = |one: &&Record| matches!(one.asked, Asked::PutIf { .. });
-        assert!(records.iter().filter(conditional).any(|one| one.fate == Fate::Ok));
+        let records = records(mix, Script::InMemoryStore, 300).await;
+        let conditional = |one: &&Record| matches!(one.request, ItemRequest::PutIf { .. });
+        assert!(records.iter().filter(conditional).any(|one| one.status == CallStatus::Ok));
         let mut keys = std::collections::BTreeMap::new();
         for record in &records {
             keys.entry(record.key).or_insert((None, Vec::new())).1.push(record.operation());

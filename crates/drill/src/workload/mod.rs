@@ -3,9 +3,11 @@
 pub(crate) mod counters;
 pub mod items;
 pub mod load;
+pub(crate) mod pacer;
 pub mod record;
 pub mod rpo_limit;
+pub mod sample;
 pub mod strong;
-pub(crate) mod succession;
 pub mod table;
 pub(crate) mod user_command;
+pub(crate) mod write_chains;

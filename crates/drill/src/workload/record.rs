@@ -1,9 +1,9 @@
-//! What the load did: one compact record a call, on one monotonic clock.
+//! The records of a load: one compact record for each call, timed on one monotonic clock.
 //!
 //! # Invariants
 //!
-//! - A value is written at most once, ever: client and sequence name the write.
-//! - A cold key is written once; a hot key by one client only; a pool key by everybody.
+//! - Each value is written at most once, and its client and sequence number identify the write.
+//! - A cold key is written once, a hot key by only one client, and a pool key by all clients.
 //!
 //! Tested below: keys and values round-trip through their texts.
 
@@ -16,12 +16,12 @@ use meridian_checker::{Call, Operation, Reply, Value};
 /// Nanoseconds since the drill began.
 pub type Nanos = u64;
 
-/// A duration on that clock.
+/// Converts a duration to nanoseconds, saturating at the maximum.
 pub fn nanos(duration: std::time::Duration) -> Nanos {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The one clock of a drill.
+/// The monotonic clock on which all times of a drill are measured.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock(Instant);
 
@@ -36,18 +36,18 @@ impl Clock {
     }
 
     /// A past time on this clock, in milliseconds since the Unix epoch on this host's wall clock.
-    pub fn unix_ms(&self, at: Nanos) -> u64 {
+    pub fn unix_ms(&self, time: Nanos) -> u64 {
         let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-        nanos(now).saturating_sub(self.now().saturating_sub(at)) / 1_000_000
+        nanos(now).saturating_sub(self.now().saturating_sub(time)) / 1_000_000
     }
 
     /// The instant of a time on this clock.
-    pub fn instant(&self, at: Nanos) -> Instant {
-        self.0 + std::time::Duration::from_nanos(at)
+    pub fn instant(&self, time: Nanos) -> Instant {
+        self.0 + std::time::Duration::from_nanos(time)
     }
 }
 
-/// One write: who wrote, and which of its writes it was.
+/// The identity of a write, which is also the value that it stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Write {
     pub client: u16,
@@ -83,10 +83,10 @@ impl FromStr for Write {
 pub enum Key {
     /// Written once, by this write.
     Cold(Write),
-    /// Written again and again by one client.
+    /// Written repeatedly by one client.
     Hot {
         client: u16,
-        /// Which of its hot keys.
+        /// The index among that client's hot keys.
         slot: u16,
     },
     /// Written by every client.
@@ -120,64 +120,101 @@ impl FromStr for Key {
     }
 }
 
-/// What a call asked.
+/// The operation that a call requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asked {
+pub enum ItemRequest {
     /// A strongly consistent read.
     Get,
     Put(Write),
     Delete,
-    /// A write on the condition that the key holds what was last known of it.
+    /// A put on the condition that the key still has its last known content.
     PutIf {
-        /// What it must hold.
+        /// The content that the condition requires.
         expected: Option<Write>,
-        /// What it then holds.
+        /// The content after the put.
         new: Write,
     },
 }
 
 /// How a call ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum CallStatus {
     Ok,
-    /// The condition did not hold: an answer like any other.
+    /// The condition failed. The call still counts as served.
     Refused,
-    /// Certainly not done.
+    /// The call certainly had no effect.
     Failed,
     Unknown,
 }
 
-/// What an answer told of the key's content: of a read, or of the content before a write.
+/// The content that a response reported: the result of a read, or the old content before a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seen {
-    /// Nothing.
+pub enum ReportedContent {
+    /// The response did not include the content.
     Unreported,
     Content(Option<Write>),
 }
 
-/// One call.
+/// The result of a call.
+#[derive(Debug, Clone, Copy)]
+pub struct CallResult {
+    pub status: CallStatus,
+    pub seen: ReportedContent,
+    /// See [`Record::region`].
+    pub region: Option<u8>,
+}
+
+impl From<CallStatus> for CallResult {
+    fn from(status: CallStatus) -> CallResult {
+        CallResult { status, seen: ReportedContent::Unreported, region: None }
+    }
+}
+
+/// A call that has started. The fields are those of its [`Record`].
+#[derive(Debug, Clone, Copy)]
+pub struct PendingCall {
+    pub client: u16,
+    pub key: Key,
+    pub request: ItemRequest,
+    pub intended: Nanos,
+    pub started: Nanos,
+}
+
+impl PendingCall {
+    /// A call that follows no schedule, so that its latency counts from `started`.
+    pub fn unscheduled(client: u16, key: Key, request: ItemRequest, started: Nanos) -> PendingCall {
+        PendingCall { client, key, request, intended: started, started }
+    }
+
+    pub fn complete(self, result: CallResult, ended: Nanos) -> Record {
+        let PendingCall { client, key, request, intended, started } = self;
+        let CallResult { status, seen, region } = result;
+        Record { client, key, request, status, seen, intended, started, ended, region }
+    }
+}
+
+/// A completed call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Record {
     pub client: u16,
     pub key: Key,
-    pub asked: Asked,
-    pub fate: Fate,
-    /// What the answer told.
-    pub seen: Seen,
-    /// When it should have begun.
+    pub request: ItemRequest,
+    pub status: CallStatus,
+    pub seen: ReportedContent,
+    /// The time at which the call was scheduled to start.
     pub intended: Nanos,
     pub started: Nanos,
     pub ended: Nanos,
-    /// Position in the cluster file of the region that responded, if the response names it.
+    /// The index in the cluster file of the region that responded, if the response names it.
     pub region: Option<u8>,
 }
 
 impl Record {
-    /// True if the client got the answer that it waited for.
-    pub fn served(&self) -> bool {
-        match self.fate {
-            Fate::Ok | Fate::Refused => true,
-            Fate::Failed | Fate::Unknown => false,
+    /// True if the call succeeded or failed only its condition.
+    pub fn is_served(&self) -> bool {
+        match self.status {
+            CallStatus::Ok | CallStatus::Refused => true,
+            CallStatus::Failed | CallStatus::Unknown => false,
         }
     }
 
@@ -186,42 +223,46 @@ impl Record {
         self.ended.saturating_sub(self.intended)
     }
 
-    /// The write that was asked for.
+    /// The write that the call attempted, if it was a put.
     pub fn write(&self) -> Option<Write> {
-        match self.asked {
-            Asked::Get | Asked::Delete => None,
-            Asked::Put(new) | Asked::PutIf { new, .. } => Some(new),
+        match self.request {
+            ItemRequest::Get | ItemRequest::Delete => None,
+            ItemRequest::Put(new) | ItemRequest::PutIf { new, .. } => Some(new),
         }
     }
 
     /// The write, if it was acknowledged.
-    pub fn acknowledged(&self) -> Option<Write> {
-        match self.fate {
-            Fate::Ok => self.write(),
-            Fate::Refused | Fate::Failed | Fate::Unknown => None,
+    pub fn acknowledged_write(&self) -> Option<Write> {
+        match self.status {
+            CallStatus::Ok => self.write(),
+            CallStatus::Refused | CallStatus::Failed | CallStatus::Unknown => None,
         }
     }
 
     /// The call as the checker sees it.
     pub fn operation(&self) -> Operation {
-        let call = match self.asked {
-            Asked::Get => Call::Get,
-            Asked::Put(new) => Call::Put(Some(new.value())),
-            Asked::Delete => Call::Put(None),
-            Asked::PutIf { expected, new } => {
+        let call = match self.request {
+            ItemRequest::Get => Call::Get,
+            ItemRequest::Put(new) => Call::Put(Some(new.value())),
+            ItemRequest::Delete => Call::Put(None),
+            ItemRequest::PutIf { expected, new } => {
                 Call::PutIf { expected: expected.map(Write::value), new: Some(new.value()) }
             }
         };
         let content = match self.seen {
-            Seen::Unreported => None,
-            Seen::Content(content) => Some(content.map(Write::value)),
+            ReportedContent::Unreported => None,
+            ReportedContent::Content(content) => Some(content.map(Write::value)),
         };
-        let reply = match (self.fate, self.asked, content) {
-            (Fate::Ok, Asked::Get, Some(content)) => Reply::Got(content),
-            (Fate::Ok, Asked::Get, None) | (Fate::Unknown, ..) => Reply::Unknown,
-            (Fate::Ok, Asked::Put(_) | Asked::Delete | Asked::PutIf { .. }, _) => Reply::Done,
-            (Fate::Refused, _, content) => Reply::Refused(content),
-            (Fate::Failed, ..) => Reply::Failed,
+        let reply = match (self.status, self.request, content) {
+            (CallStatus::Ok, ItemRequest::Get, Some(content)) => Reply::Got(content),
+            (CallStatus::Ok, ItemRequest::Get, None) | (CallStatus::Unknown, ..) => Reply::Unknown,
+            (
+                CallStatus::Ok,
+                ItemRequest::Put(_) | ItemRequest::Delete | ItemRequest::PutIf { .. },
+                _,
+            ) => Reply::Done,
+            (CallStatus::Refused, _, content) => Reply::Refused(content),
+            (CallStatus::Failed, ..) => Reply::Failed,
         };
         Operation {
             client: u32::from(self.client),

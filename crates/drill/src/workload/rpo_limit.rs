@@ -23,7 +23,8 @@ pub async fn set(cluster: &Cluster, table: &str, limit: Option<RpoLimit>) -> any
     let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
     let failed = || format!("cannot set the RPO limit of table {table}");
     ensure!(!nodes.is_empty(), "{}: the cluster file lists no admin URL of a node", failed());
-    let (limit_ms, list) = (limit.map(RpoLimit::ms), calls::tables());
+    let limit_ms = limit.map(RpoLimit::ms);
+    let list = calls::tables();
     let is_applied = async || {
         let lists = join_all(nodes.iter().map(|node| node.send(&list))).await;
         let rows = lists.iter().flatten().flat_map(|tables| &tables.tables);
@@ -33,7 +34,8 @@ pub async fn set(cluster: &Cluster, table: &str, limit: Option<RpoLimit>) -> any
     if is_applied().await {
         return Ok(());
     }
-    let (mut turn, body) = (0, SetRpoRequest { table: table.to_owned(), rpo_limit_ms: limit_ms });
+    let mut turn = 0;
+    let body = SetRpoRequest { table: table.to_owned(), rpo_limit_ms: limit_ms };
     let propose = async || {
         turn += 1;
         nodes[turn % nodes.len()].send(&calls::set_rpo_limit(&body)).await

@@ -8,7 +8,7 @@ pub fn is_strong(description: &Value) -> bool {
     description["MultiRegionConsistency"] == "STRONG"
 }
 
-/// `replicas` excludes the region that gets the request.
+/// The request that makes a table strong. `replicas` omits the region that receives the request.
 pub fn conversion(table: &str, replicas: &[&str], witness: Option<&str>) -> Value {
     let mut body = update(table, "Create", replicas, witness);
     body["MultiRegionConsistency"] = json!("STRONG");

@@ -1,4 +1,4 @@
-//! The drill's table: made through the API, global in every region that takes part.
+//! Creates and deletes the drill's table, which has a replica in every participating region.
 //!
 //! # Invariants
 //!
@@ -7,6 +7,7 @@
 //!
 //! Tested by `rehearsal.rs` on a cluster in memory.
 
+use std::fmt;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -24,11 +25,57 @@ use meridian_client::json::{list, text};
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Longest wait for one answer about the table.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of one request about the table.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Makes the table, with so many global indexes, in the `home` region and global in the others;
-/// returns when every region serves it.
+/// The cluster has refused the access key for a table, and the table was not created.
+#[derive(Debug)]
+pub struct KeyRefused {
+    pub table: String,
+    /// The error code, and the cluster's message if it gave one.
+    reason: String,
+}
+
+impl KeyRefused {
+    fn new(table: &str, code: &str, body: &Value) -> KeyRefused {
+        let reason = error_message(body)
+            .map_or_else(|| code.to_owned(), |message| format!("{code}: {message}"));
+        KeyRefused { table: table.to_owned(), reason }
+    }
+}
+
+impl fmt::Display for KeyRefused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the cluster requires an access key that may manage the table {} ({}).\n\
+             Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to such a key. This command creates one:\n  \
+             meridian key create owner --tables '*' --manage-tables",
+            self.table, self.reason
+        )
+    }
+}
+
+impl std::error::Error for KeyRefused {}
+
+/// Fails with [`KeyRefused`] unless the access key may describe and delete `table`. The table must not exist, so that
+/// the requests change nothing. The permission to create it cannot be tested in this way.
+pub async fn check_key(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
+    let region = cluster.regions.first().context("the cluster has no region")?;
+    let client = client_of(cluster, &region.name)?;
+    let name = json!({ "TableName": table });
+    for operation in [Operation::DescribeTable, Operation::DeleteTable] {
+        if let Outcome::Failed { code, body } = client.call(operation, &name).await
+            && is_refusal(&code)
+        {
+            return Err(KeyRefused::new(table, &code, &body).into());
+        }
+    }
+    Ok(())
+}
+
+/// Creates the table with `indexes` global indexes in the `home` region, and adds replicas in the other regions.
+/// Returns when every region serves the table.
 pub async fn prepare(
     cluster: &Cluster,
     home: &str,
@@ -53,10 +100,11 @@ pub async fn prepare(
     }
     create_table(&client, &create).await?;
     if consistency.is_strong() {
-        let others: Vec<&str> = cluster.others(home).iter().map(|one| one.name.as_str()).collect();
+        let others: Vec<&str> =
+            cluster.others(home).iter().map(|region| region.name.as_str()).collect();
         let update = strong::conversion(table, &others, consistency.witness.as_deref());
         let is_converted = |description: &Value| is_active(description) && is_strong(description);
-        change(&client, Operation::UpdateTable, &update, is_converted).await?;
+        apply_change(&client, Operation::UpdateTable, &update, is_converted).await?;
         for region in cluster.others(home) {
             await_table(&client_of(cluster, &region.name)?, table, is_converted).await?;
         }
@@ -79,14 +127,14 @@ pub async fn add_replica(
         "TableName": table,
         "ReplicaUpdates": [{ "Create": { "RegionName": region } }],
     });
-    change(&client_of(cluster, home)?, Operation::UpdateTable, &update, |description| {
+    apply_change(&client_of(cluster, home)?, Operation::UpdateTable, &update, |description| {
         is_active(description) && replica_is_active(description, region)
     })
     .await?;
     await_table(&client_of(cluster, region)?, table, is_active).await
 }
 
-/// Both are keyed by what every write changes.
+/// The partition key of both indexes is `v`, which every write changes.
 fn indexes_of_drill() -> [Value; 2] {
     let value = json!({ "AttributeName": "v", "KeyType": "HASH" });
     let key = json!({ "AttributeName": "pk", "KeyType": "RANGE" });
@@ -104,19 +152,19 @@ fn indexes_of_drill() -> [Value; 2] {
     ]
 }
 
-/// Makes a table unless it is there, and waits until it is active.
+/// Creates a table unless it exists, and waits until it is active.
 pub async fn create_table(client: &Client, create: &Value) -> anyhow::Result<()> {
-    change(client, Operation::CreateTable, create, is_active).await
+    apply_change(client, Operation::CreateTable, create, is_active).await
 }
 
 /// A client for the first node of a region, with a long timeout.
 pub fn client_of(cluster: &Cluster, region: &str) -> anyhow::Result<Client> {
     let url = cluster.region(region)?.endpoints.first().context("the region has no endpoint")?;
-    Client::with_timeout(url, ANSWER_TIMEOUT)
+    Client::with_timeout(url, RESPONSE_TIMEOUT)
 }
 
-/// Asks for a change until it is accepted, or already so, and waits until it is done.
-async fn change(
+/// Repeats a request until it is accepted or has already been applied, and waits until the change is complete.
+async fn apply_change(
     client: &Client,
     operation: Operation,
     body: &Value,
@@ -125,21 +173,28 @@ async fn change(
     let table = body["TableName"].as_str().unwrap_or_default().to_owned();
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     let name = operation.name();
+    // An earlier attempt may have taken effect.
+    let mut is_repeated = false;
     loop {
         match client.call(operation, body).await {
             Outcome::Ok(_) => break,
-            Outcome::Failed { code, .. } if is_there_already(operation, &code) => break,
+            Outcome::Failed { code, body }
+                if operation == Operation::CreateTable && is_refusal(&code) && !is_repeated =>
+            {
+                return Err(KeyRefused::new(&table, &code, &body).into());
+            }
+            Outcome::Failed { code, .. } if already_exists(operation, &code) => break,
             Outcome::Failed { code, body } if is_refusal(&code) || Instant::now() >= deadline => {
                 anyhow::bail!("{name} of {table}: {code}: {body}")
             }
             Outcome::NotSent(error) if Instant::now() >= deadline => {
                 anyhow::bail!("{name} of {table}: NotSent: {error:?}")
             }
-            Outcome::Unknown(why) if Instant::now() >= deadline => {
-                anyhow::bail!("{name} of {table}: {why}")
+            Outcome::Unknown(reason) if Instant::now() >= deadline => {
+                anyhow::bail!("{name} of {table}: {reason}")
             }
             Outcome::Failed { code, body } if code == "ValidationException" => {
-                // A repeated request for a replica that is there is refused like this.
+                // A repeated request to add an existing replica gets this error.
                 let described = describe(client, &table).await;
                 anyhow::ensure!(
                     described.is_some_and(|description| done(&description)),
@@ -148,20 +203,21 @@ async fn change(
                 return Ok(());
             }
             Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => {
-                tokio::time::sleep(POLL_INTERVAL).await
+                is_repeated = true;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
     await_table(client, &table, done).await
 }
 
-fn is_there_already(operation: Operation, code: &str) -> bool {
+fn already_exists(operation: Operation, code: &str) -> bool {
     operation == Operation::CreateTable && code == "ResourceInUseException"
 }
 
 pub async fn describe(client: &Client, table: &str) -> Option<Value> {
     match client.call(Operation::DescribeTable, &json!({ "TableName": table })).await {
-        Outcome::Ok(answer) => answer.get("Table").cloned(),
+        Outcome::Ok(response) => response.get("Table").cloned(),
         Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => None,
     }
 }
@@ -188,13 +244,14 @@ pub async fn delete(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
     let name = json!({ "TableName": table });
     for region in &cluster.regions {
         let client = client_of(cluster, &region.name)?;
-        forget_history(&client, table).await;
+        delete_backups(&client, table).await;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         loop {
             // A strong table must become regional first. If this request fails, so does the next one.
             if let Some(description) = describe(&client, table).await.filter(is_strong) {
-                let regions =
-                    |member| list(&description, member).iter().map(|one| text(one, "RegionName"));
+                let regions = |member| {
+                    list(&description, member).iter().map(|region| text(region, "RegionName"))
+                };
                 let replicas: Vec<&str> = regions("Replicas").collect();
                 let update =
                     strong::reversal(table, &replicas, regions("GlobalTableWitnesses").next());
@@ -219,8 +276,9 @@ pub async fn delete(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Deleting a table with recovery on would leave a backup. Most drill tables have neither, so errors mean nothing.
-async fn forget_history(client: &Client, table: &str) {
+/// Deletes the table's backups and disables point-in-time recovery, which would otherwise leave a backup when the
+/// table is deleted. Most drill tables have neither, so errors are ignored.
+async fn delete_backups(client: &Client, table: &str) {
     if let Outcome::Ok(listed) =
         client.call(Operation::ListBackups, &json!({ "TableName": table })).await
     {

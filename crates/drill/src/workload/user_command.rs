@@ -26,7 +26,8 @@ use crate::cluster::process::command_without_cluster;
 /// Time between SIGTERM and SIGKILL.
 const TERMINATION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Its standard input closes when the drill dies. The arguments are the process group and the timeout in seconds.
+/// The watchdog's script. Its standard input closes when the drill dies. Its arguments are the process group and the
+/// timeout in seconds.
 const WATCHDOG: &str = "read -r _; kill -s TERM -- -$1 && sleep $2 && kill -s KILL -- -$1";
 /// A shell reports death by a signal as this number plus that of the signal.
 const SIGNAL_STATUS_BASE: i32 = 128;
@@ -34,22 +35,22 @@ const SIGNAL_STATUS_BASE: i32 = 128;
 /// How the command ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// With its exit status, after it had run for this long.
+    /// The command's exit status and its running time.
     Status(i32, Duration),
     /// The drill's SIGTERM ended it, so it reported no result.
     Terminated,
 }
 
-/// Runs the command, once at a time.
+/// Runs at most one instance of the command at a time.
 #[derive(Default)]
 pub struct UserCommand {
     running: Option<JoinHandle<std::io::Result<Exit>>>,
 }
 
 /// Dropping this terminates the command, as when a drill is interrupted.
-pub struct Lease(oneshot::Sender<()>);
+pub struct CommandGuard(oneshot::Sender<()>);
 
-impl Lease {
+impl CommandGuard {
     /// Terminates the command unless it ends within `wait`.
     pub async fn end_after(mut self, wait: Duration) {
         let _ = timeout(wait, self.0.closed()).await;
@@ -63,7 +64,7 @@ impl UserCommand {
         command: &str,
         variables: &[(&str, String)],
         log: &Path,
-    ) -> anyhow::Result<Lease> {
+    ) -> anyhow::Result<CommandGuard> {
         let output =
             log.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| File::create(log));
         let output = output.with_context(|| format!("cannot write {}", log.display()))?;
@@ -88,12 +89,12 @@ impl UserCommand {
             .process_group(0)
             .spawn()
             .context("cannot start the watchdog of --workload")?;
-        let (lease, released) = oneshot::channel();
-        self.running = Some(tokio::spawn(supervise(child, group, watchdog, released)));
-        Ok(Lease(lease))
+        let (guard, guard_dropped) = oneshot::channel();
+        self.running = Some(tokio::spawn(supervise(child, group, watchdog, guard_dropped)));
+        Ok(CommandGuard(guard))
     }
 
-    /// Waits until the command has ended, which it does once its lease has. `None` if it is not running.
+    /// Waits until the command has ended, which dropping its guard enforces. Returns `None` if it is not running.
     pub async fn ended(&mut self) -> anyhow::Result<Option<Exit>> {
         let Some(running) = &mut self.running else { return Ok(None) };
         let exit = running.await;
@@ -106,13 +107,13 @@ async fn supervise(
     mut child: Child,
     group: Pid,
     mut watchdog: Child,
-    released: oneshot::Receiver<()>,
+    guard_dropped: oneshot::Receiver<()>,
 ) -> std::io::Result<Exit> {
     let began = Instant::now();
-    let by_itself = tokio::select! {
+    let natural_exit = tokio::select! {
         biased;
-        status = child.wait() => Some(Exit::Status(code(status?), began.elapsed())),
-        _ = released => None,
+        status = child.wait() => Some(Exit::Status(status_code(status?), began.elapsed())),
+        _ = guard_dropped => None,
     };
     // This also ends what the command has left in the background. Signals fail only if the group is empty.
     let _ = kill_process_group(group, Signal::TERM);
@@ -124,15 +125,15 @@ async fn supervise(
         }
         sleep(POLL_INTERVAL).await;
     }
-    let status = code(child.wait().await?);
+    let status = status_code(child.wait().await?);
     watchdog.kill().await?;
     let is_terminated = status == SIGNAL_STATUS_BASE + Signal::TERM.as_raw();
     let after_signal =
         if is_terminated { Exit::Terminated } else { Exit::Status(status, began.elapsed()) };
-    Ok(by_itself.unwrap_or(after_signal))
+    Ok(natural_exit.unwrap_or(after_signal))
 }
 
-fn code(status: ExitStatus) -> i32 {
+fn status_code(status: ExitStatus) -> i32 {
     status.code().unwrap_or_else(|| SIGNAL_STATUS_BASE + status.signal().unwrap_or(0))
 }
 
@@ -144,11 +145,12 @@ mod tests {
     /// Runs a command until it has printed something, and then for at most `wait`. Returns its status and output.
     async fn run(command: &str, wait: Duration) -> (Option<i32>, String) {
         let folder = tempfile::tempdir().unwrap();
-        let (log, mut user) = (folder.path().join("new/log"), UserCommand::default());
-        let lease = user.start(command, &[("WORD", "ready".to_owned())], &log).unwrap();
+        let log = folder.path().join("new/log");
+        let mut user = UserCommand::default();
+        let guard = user.start(command, &[("WORD", "ready".to_owned())], &log).unwrap();
         let output = || std::fs::read_to_string(&log).unwrap();
         assert!(eventually(Duration::from_secs(60), async || !output().is_empty()).await);
-        lease.end_after(wait).await;
+        guard.end_after(wait).await;
         match user.ended().await.unwrap().unwrap() {
             Exit::Status(status, _) => (Some(status), output()),
             Exit::Terminated => (None, output()),
@@ -157,7 +159,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_drills_own_signal_is_no_result() {
-        let (long, none) = (Duration::from_secs(60), Duration::ZERO);
+        let long = Duration::from_secs(60);
+        let none = Duration::ZERO;
         for (command, wait, status) in [
             ("echo $WORD; sleep 0.2; exit 7", long, Some(7)),
             ("echo $WORD >&2; kill $$", long, Some(143)),

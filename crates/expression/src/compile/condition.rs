@@ -5,19 +5,19 @@ use meridian_model::AttributeValue;
 
 use super::{Resolver, check_path};
 use crate::ast::{Comparator, Operand, Predicate};
-use crate::condition::order;
+use crate::condition::compare_scalars;
 use crate::error::Problem;
 use crate::grammar::parser::Origin;
 use crate::grammar::syntax::{Call, WrittenCondition, WrittenOperand};
 use crate::path::Path;
 use crate::placeholders::Placeholders;
 
-/// The types that `attribute_type` knows.
+/// The type names that `attribute_type` accepts.
 const TYPE_NAMES: [&str; 10] = ["S", "N", "B", "SS", "NS", "BS", "L", "M", "BOOL", "NULL"];
-/// What the service prints where the second operand of `attribute_type` is a path.
+/// The type that DynamoDB's error message shows if the second operand of `attribute_type` is a path.
 const ANY_TYPE: &str = "{NS,SS,L,BS,N,M,B,BOOL,NULL,S}";
 
-/// A function of conditions.
+/// A function that is allowed in conditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Function {
     Exists,
@@ -65,7 +65,7 @@ pub(crate) fn compile_condition(
     Resolver { placeholders, origin }.condition(written)
 }
 
-/// The checks that need no placeholder, over the whole condition in the order of its text.
+/// Runs the checks that do not depend on placeholders, over the whole condition in the order of its text.
 fn check_form(condition: &WrittenCondition) -> Result<(), Problem> {
     match condition {
         WrittenCondition::Compare { left, right, comparator: _ } => {
@@ -131,9 +131,9 @@ impl Resolver<'_> {
         &mut self,
         written: [&WrittenOperand; N],
     ) -> Result<[Operand; N], Problem> {
-        written.iter().try_for_each(|operand| self.define(operand))?;
+        written.iter().try_for_each(|operand| self.check_defined(operand))?;
         let operands: Result<Vec<_>, _> = written.iter().map(|o| self.operand(o)).collect();
-        Ok(operands?.try_into().expect("as many operands as were written"))
+        Ok(operands?.try_into().expect("each of the N inputs yields one operand"))
     }
 
     fn operand(&mut self, written: &WrittenOperand) -> Result<Operand, Problem> {
@@ -141,10 +141,10 @@ impl Resolver<'_> {
             WrittenOperand::Path(path) => self.path(path).map(Operand::Path),
             WrittenOperand::Value(placeholder) => self.value(placeholder).map(Operand::Value),
             WrittenOperand::Call(call) => {
-                let [inner] = exactly(call)?;
+                let [inner] = exact_operands(call)?;
                 let inner = self.operand(inner)?;
-                let fits = |type_name: &str| !matches!(type_name, "N" | "BOOL" | "NULL");
-                self.check_type("size", &inner, fits)?;
+                let is_allowed = |type_name: &str| !matches!(type_name, "N" | "BOOL" | "NULL");
+                self.check_type("size", &inner, is_allowed)?;
                 Ok(Operand::Size(Box::new(inner)))
             }
         }
@@ -188,8 +188,8 @@ impl Resolver<'_> {
         operand: &WrittenOperand,
         list: &[WrittenOperand],
     ) -> Result<Predicate, Problem> {
-        self.define(operand)?;
-        list.iter().try_for_each(|part| self.define(part))?;
+        self.check_defined(operand)?;
+        list.iter().try_for_each(|part| self.check_defined(part))?;
         // Legacy conditions have no such limit, and come from peers as text.
         if self.origin == Origin::Client && list.len() > IN_OPERANDS_MAX {
             return Err(Problem::TooManyInOperands(list.len()));
@@ -201,7 +201,7 @@ impl Resolver<'_> {
     }
 
     fn call(&mut self, call: &Call) -> Result<Predicate, Problem> {
-        call.operands.iter().try_for_each(|operand| self.define(operand))?;
+        call.operands.iter().try_for_each(|operand| self.check_defined(operand))?;
         let function = Function::of(call)?;
         match function {
             Function::Exists => self.only_path(function, call).map(Predicate::Exists),
@@ -209,9 +209,9 @@ impl Resolver<'_> {
             Function::Type => self.has_type(call),
             Function::BeginsWith => {
                 let (operand, prefix) = self.pair(function, call)?;
-                let fits = |type_name: &str| matches!(type_name, "S" | "B");
-                self.check_type(function.name(), &operand, fits)?;
-                self.check_type(function.name(), &prefix, fits)?;
+                let is_allowed = |type_name: &str| matches!(type_name, "S" | "B");
+                self.check_type(function.name(), &operand, is_allowed)?;
+                self.check_type(function.name(), &prefix, is_allowed)?;
                 Ok(Predicate::BeginsWith(operand, prefix))
             }
             Function::Contains => {
@@ -223,7 +223,7 @@ impl Resolver<'_> {
     }
 
     fn only_path(&mut self, function: Function, call: &Call) -> Result<Path, Problem> {
-        let [operand] = exactly(call)?;
+        let [operand] = exact_operands(call)?;
         match self.operand(operand)? {
             Operand::Path(path) => Ok(path),
             Operand::Value(_) | Operand::Size(_) => Err(Problem::PathRequired(function.name())),
@@ -231,39 +231,41 @@ impl Resolver<'_> {
     }
 
     fn pair(&mut self, function: Function, call: &Call) -> Result<(Operand, Operand), Problem> {
-        let [first, second] = exactly(call)?;
-        let (first, second) = (self.operand(first)?, self.operand(second)?);
+        let [first, second] = exact_operands(call)?;
+        let first = self.operand(first)?;
+        let second = self.operand(second)?;
         self.check_distinct(function.name(), &first, [&second])?;
         Ok((first, second))
     }
 
     fn has_type(&mut self, call: &Call) -> Result<Predicate, Problem> {
         let (operand, type_name) = self.pair(Function::Type, call)?;
-        let refused = |operand| Problem::OperandType { operator: Function::Type.name(), operand };
+        let operand_type_error =
+            |operand| Problem::OperandType { operator: Function::Type.name(), operand };
         let Some(name) = type_name.as_text() else {
-            return Err(refused(static_type(&type_name).unwrap_or(ANY_TYPE)));
+            return Err(operand_type_error(static_type(&type_name).unwrap_or(ANY_TYPE)));
         };
         let known = TYPE_NAMES.into_iter().find(|known| *known == name);
         let type_name = known.ok_or_else(|| Problem::UnknownType(name.to_owned()))?;
         Ok(Predicate::HasType(operand, type_name))
     }
 
-    /// Refuses an operand whose type is known and does not fit.
+    /// Rejects an operand whose type is known and is not allowed.
     fn check_type(
         &self,
         operator: &'static str,
         operand: &Operand,
-        fits: fn(&str) -> bool,
+        is_allowed: fn(&str) -> bool,
     ) -> Result<(), Problem> {
         match static_type(operand) {
-            Some(operand) if self.origin == Origin::Client && !fits(operand) => {
+            Some(operand) if self.origin == Origin::Client && !is_allowed(operand) => {
                 Err(Problem::OperandType { operator, operand })
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Refuses a path that stands again among the other operands.
+    /// Rejects a first operand that is a path and is repeated among the other operands.
     fn check_distinct<'a>(
         &self,
         operator: &'static str,
@@ -294,29 +296,29 @@ fn static_type(operand: &Operand) -> Option<&'static str> {
     }
 }
 
-/// The operands of a call, if they are as many as the function takes.
-pub(super) fn exactly<const N: usize>(call: &Call) -> Result<&[WrittenOperand; N], Problem> {
+/// The operands of a call, which must number exactly `N`.
+pub(super) fn exact_operands<const N: usize>(call: &Call) -> Result<&[WrittenOperand; N], Problem> {
     call.operands.as_slice().try_into().map_err(|_| Problem::OperandCount {
         function: call.function.clone(),
         count: call.operands.len(),
     })
 }
 
-/// Refuses the bounds of a `BETWEEN` that have two types or the wrong order.
+/// Rejects `BETWEEN` bounds that have different types or are in descending order.
 pub(crate) fn check_bounds(low: &AttributeValue, high: &AttributeValue) -> Result<(), Problem> {
     let texts = || (bound_text(low), bound_text(high));
     if low.type_name() != high.type_name() {
         let (low, high) = texts();
         return Err(Problem::BoundTypes { low, high });
     }
-    if order(low, high).is_some_and(std::cmp::Ordering::is_gt) {
+    if compare_scalars(low, high).is_some_and(std::cmp::Ordering::is_gt) {
         let (low, high) = texts();
         return Err(Problem::BoundOrder { low, high });
     }
     Ok(())
 }
 
-/// A bound as the service prints it.
+/// Formats a bound as DynamoDB's error messages do.
 fn bound_text(value: &AttributeValue) -> String {
     match value {
         AttributeValue::S(text) => format!("AttributeValue: {{S:{text}}}"),

@@ -1,8 +1,7 @@
-//! Checks written expressions and resolves their names and values.
+//! Validates parsed expressions and resolves their names and values.
 //!
-//! The order of the checks is the service's: first functions and reserved words over the whole
-//! expression, then, comparison by comparison, placeholders, operand counts, repeated operands and
-//! operand types.
+//! The checks run in DynamoDB's order: first functions and reserved words over the whole expression, then, comparison
+//! by comparison, placeholders, operand counts, repeated operands and operand types.
 //!
 //! # Invariants
 //!
@@ -28,11 +27,13 @@ use crate::grammar::syntax::{WrittenOperand, WrittenPath, WrittenStep};
 use crate::path::{Path, Step};
 use crate::placeholders::Placeholders;
 
-/// Largest list index (the service keeps it in 31 bits).
+/// The largest list index, which DynamoDB stores in 31 bits.
 const INDEX_MAX: u32 = i32::MAX.unsigned_abs();
 
-/// Puts the name of the expression before a problem.
-pub(crate) fn invalid(kind: ExpressionKind) -> impl Fn(Problem) -> ExpressionError {
+/// Returns a function that attributes a problem to the expression parameter `kind`.
+pub(crate) fn invalid_expression_error(
+    kind: ExpressionKind,
+) -> impl Fn(Problem) -> ExpressionError {
     move |problem| ExpressionError::Invalid { kind, problem }
 }
 
@@ -77,15 +78,17 @@ struct Resolver<'a> {
 }
 
 impl Resolver<'_> {
-    /// Refuses undefined placeholders of an operand and of all operands in it.
-    fn define(&mut self, operand: &WrittenOperand) -> Result<(), Problem> {
+    /// Checks that all placeholders in an operand and its nested operands are defined.
+    fn check_defined(&mut self, operand: &WrittenOperand) -> Result<(), Problem> {
         match operand {
             WrittenOperand::Path(path) => self.path(path).map(|_| ()),
             WrittenOperand::Value(placeholder) => match self.placeholders.value(placeholder) {
                 Some(_) => Ok(()),
                 None => Err(Problem::UndefinedValue(placeholder.clone())),
             },
-            WrittenOperand::Call(call) => call.operands.iter().try_for_each(|o| self.define(o)),
+            WrittenOperand::Call(call) => {
+                call.operands.iter().try_for_each(|o| self.check_defined(o))
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 
 use meridian_model::AttributeValue;
 
-use super::condition::exactly;
+use super::condition::exact_operands;
 use super::{Resolver, check_path};
 use crate::ast::{SetOperand, SetValue, UpdateAction};
 use crate::error::Problem;
@@ -11,7 +11,7 @@ use crate::grammar::syntax::{Call, WrittenAction, WrittenOperand, WrittenSection
 use crate::path_tree::build_tree;
 use crate::placeholders::Placeholders;
 
-/// A function of updates.
+/// A function that is allowed in updates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Function {
     IfNotExists,
@@ -45,7 +45,7 @@ pub(crate) fn compile_update(
     check_sections(sections)?;
     let mut resolver = Resolver { placeholders, origin };
     actions().try_for_each(|action| resolver.path(action.path()).map(|_| ()))?;
-    actions().try_for_each(|action| resolver.define_values(action))?;
+    actions().try_for_each(|action| resolver.check_values_defined(action))?;
     let paths =
         actions().map(|action| resolver.path(action.path())).collect::<Result<Vec<_>, _>>()?;
     build_tree(&paths.iter().collect::<Vec<_>>())?;
@@ -61,40 +61,49 @@ fn check_sections(sections: &[WrittenSection]) -> Result<(), Problem> {
     Ok(())
 }
 
-/// The checks that need no placeholder.
+/// Runs the checks that do not depend on placeholders.
 fn check_form(action: &WrittenAction) -> Result<(), Problem> {
     check_path(action.path())?;
     match action {
-        WrittenAction::Set(_, WrittenSet::Operand(operand)) => check_operand(operand, true),
+        WrittenAction::Set(_, WrittenSet::Operand(operand)) => {
+            check_operand(operand, Nesting::TopLevel)
+        }
         WrittenAction::Set(_, WrittenSet::Plus(left, right) | WrittenSet::Minus(left, right)) => {
-            check_operand(left, true)?;
-            check_operand(right, true)
+            check_operand(left, Nesting::TopLevel)?;
+            check_operand(right, Nesting::TopLevel)
         }
         WrittenAction::Remove(_) | WrittenAction::Add(..) | WrittenAction::Delete(..) => Ok(()),
     }
 }
 
-/// `list_append` stands only where the value of an assignment does, not within a function.
-fn check_operand(operand: &WrittenOperand, outermost: bool) -> Result<(), Problem> {
+/// The position of an operand in an assignment's value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Nesting {
+    TopLevel,
+    InFunction,
+}
+
+/// `list_append` is allowed only at the top level of an assignment's value, not within a function.
+fn check_operand(operand: &WrittenOperand, nesting: Nesting) -> Result<(), Problem> {
     match operand {
         WrittenOperand::Path(path) => check_path(path),
         WrittenOperand::Value(_) => Ok(()),
         WrittenOperand::Call(call) => {
-            if Function::of(call)? == Function::ListAppend && !outermost {
+            if Function::of(call)? == Function::ListAppend && nesting == Nesting::InFunction {
                 return Err(Problem::MisusedFunction(call.function.clone()));
             }
-            call.operands.iter().try_for_each(|operand| check_operand(operand, false))
+            call.operands.iter().try_for_each(|operand| check_operand(operand, Nesting::InFunction))
         }
     }
 }
 
 impl Resolver<'_> {
-    fn define_values(&mut self, action: &WrittenAction) -> Result<(), Problem> {
+    fn check_values_defined(&mut self, action: &WrittenAction) -> Result<(), Problem> {
         match action {
-            WrittenAction::Set(_, WrittenSet::Operand(operand)) => self.define(operand),
+            WrittenAction::Set(_, WrittenSet::Operand(operand)) => self.check_defined(operand),
             WrittenAction::Set(_, WrittenSet::Plus(l, r) | WrittenSet::Minus(l, r)) => {
-                self.define(l)?;
-                self.define(r)
+                self.check_defined(l)?;
+                self.check_defined(r)
             }
             WrittenAction::Remove(_) => Ok(()),
             WrittenAction::Add(_, value) | WrittenAction::Delete(_, value) => {
@@ -110,8 +119,8 @@ impl Resolver<'_> {
             WrittenAction::Remove(_) => Ok(UpdateAction::Remove(path)),
             WrittenAction::Add(_, value) => {
                 let value = self.value(value)?;
-                let fits = value.is_set() || matches!(*value, AttributeValue::N(_));
-                self.check_section("ADD", fits, &value)?;
+                let is_allowed = value.is_set() || matches!(*value, AttributeValue::N(_));
+                self.check_section("ADD", is_allowed, &value)?;
                 Ok(UpdateAction::Add(path, value))
             }
             WrittenAction::Delete(_, value) => {
@@ -125,10 +134,10 @@ impl Resolver<'_> {
     fn check_section(
         &self,
         operator: &'static str,
-        fits: bool,
+        is_allowed: bool,
         value: &AttributeValue,
     ) -> Result<(), Problem> {
-        if fits || self.origin == Origin::Peer {
+        if is_allowed || self.origin == Origin::Peer {
             return Ok(());
         }
         Err(Problem::SectionOperandType { operator, operand: type_in_words(value) })
@@ -162,8 +171,9 @@ impl Resolver<'_> {
             WrittenOperand::Value(value) => return self.value(value).map(SetOperand::Value),
             WrittenOperand::Call(call) => call,
         };
-        let [first, second] = exactly(call)?;
-        let (first, second) = (self.set_operand(first)?, Box::new(self.set_operand(second)?));
+        let [first, second] = exact_operands(call)?;
+        let first = self.set_operand(first)?;
+        let second = Box::new(self.set_operand(second)?);
         match (Function::of(call)?, first) {
             (Function::IfNotExists, SetOperand::Path(path)) => {
                 Ok(SetOperand::IfNotExists(path, second))
@@ -177,7 +187,7 @@ impl Resolver<'_> {
         }
     }
 
-    /// Refuses an operand whose type is known and is another.
+    /// Rejects an operand whose type is known and differs from `wanted`.
     fn check_set_type(
         &self,
         operator: &'static str,

@@ -17,10 +17,10 @@ use crate::ast::{Comparator, Operand, Predicate};
 
 /// Comparing or searching this many bytes counts as one step.
 const BYTES_PER_STEP: usize = 16;
-/// The result of a test is remembered if it took this many steps.
-const REMEMBERED_STEPS_MIN: usize = 1024;
+/// The result of a test is cached if it took at least this many steps.
+const CACHED_STEPS_MIN: usize = 1024;
 
-/// Work of evaluations. A step takes a few nanoseconds.
+/// Counts the work of evaluations. A step takes a few nanoseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct Steps {
     pub taken: usize,
@@ -46,7 +46,7 @@ pub(super) struct Evaluation<'a> {
     steps_max: usize,
     /// The sizes of long strings, by their addresses.
     sizes: BTreeMap<*const AttributeValue, usize>,
-    /// By the addresses of the operands. Only borrowed values are large enough to be entered.
+    /// Cached results, keyed by the addresses of the operands. Only borrowed values are large enough to be cached.
     results: BTreeMap<(Test, *const AttributeValue, *const AttributeValue), bool>,
 }
 
@@ -113,7 +113,7 @@ impl<'a> Evaluation<'a> {
         }
         self.count_bytes(value, value);
         let size = size(value)?;
-        if bytes_of(value).len() >= REMEMBERED_STEPS_MIN * BYTES_PER_STEP {
+        if bytes_of(value).len() >= CACHED_STEPS_MIN * BYTES_PER_STEP {
             self.sizes.insert(value, size);
         }
         Some(size)
@@ -145,13 +145,13 @@ impl<'a> Evaluation<'a> {
         };
         self.both(left, right, |this, left, right| {
             this.count_bytes(left, right);
-            order(left, right).is_some_and(is_true)
+            compare_scalars(left, right).is_some_and(is_true)
         })
     }
 
     fn test(&mut self, test: Test, left: &AttributeValue, right: &AttributeValue) -> bool {
-        let (key, before) =
-            ((test, std::ptr::from_ref(left), std::ptr::from_ref(right)), self.steps);
+        let key = (test, std::ptr::from_ref(left), std::ptr::from_ref(right));
+        let before = self.steps;
         if let Some(result) = self.results.get(&key) {
             return *result;
         }
@@ -161,7 +161,7 @@ impl<'a> Evaluation<'a> {
         };
         // The result of `size` is a temporary, whose address is used again.
         let has_number = [left, right].iter().any(|it| matches!(it, AttributeValue::N(_)));
-        if self.steps - before >= REMEMBERED_STEPS_MIN && !has_number {
+        if self.steps - before >= CACHED_STEPS_MIN && !has_number {
             self.results.insert(key, result);
         }
         result
@@ -195,13 +195,14 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// A part of a string or binary, a member of a set, or an element of a list.
+    /// Whether `part` is a substring of a string or binary, a member of a set, or an element of a list.
     fn contains(&mut self, value: &AttributeValue, part: &AttributeValue) -> bool {
         use AttributeValue::{B, Bs, L, N, Ns, S, Ss};
         match (value, part) {
             (S(_), S(_)) | (B(_), B(_)) => {
                 self.count_bytes(value, value);
-                let (value, part) = (bytes_of(value), bytes_of(part));
+                let value = bytes_of(value);
+                let part = bytes_of(part);
                 part.len() <= value.len() && memchr::memmem::find(value, part).is_some()
             }
             (Ss(set), S(member)) => set.contains(member),
@@ -222,8 +223,8 @@ fn bytes_of(value: &AttributeValue) -> &[u8] {
     }
 }
 
-/// The order of two strings, numbers or binaries; none for other types and for two types.
-pub(crate) fn order(left: &AttributeValue, right: &AttributeValue) -> Option<Ordering> {
+/// Compares two strings, numbers or binaries; `None` for other types, or if the types differ.
+pub(crate) fn compare_scalars(left: &AttributeValue, right: &AttributeValue) -> Option<Ordering> {
     match (left, right) {
         (AttributeValue::S(left), AttributeValue::S(right)) => Some(left.cmp(right)),
         (AttributeValue::N(left), AttributeValue::N(right)) => Some(left.cmp(right)),

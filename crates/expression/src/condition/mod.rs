@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - Evaluation never fails: a missing attribute or an unfit type makes a comparison false (and
-//!   `<>` true), as the service does; values of the request were checked when it was compiled.
+//! - Evaluation never fails. As in DynamoDB, a missing attribute or a mismatched type makes a comparison false (and
+//!   `<>` true). The request's values were checked during compilation.
 //!
 //! Tested by `condition/tests.rs`.
 
@@ -11,7 +11,7 @@ mod evaluation;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use evaluation::order;
+pub(crate) use evaluation::compare_scalars;
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ use meridian_model::{Item, KeyNames};
 
 use crate::ast::Predicate;
 use crate::compile::condition::compile_condition;
-use crate::compile::invalid;
+use crate::compile::invalid_expression_error;
 use crate::error::{ExpressionError, ExpressionKind, KeyUseError};
 use crate::grammar::parser::{Origin, parse_condition};
 use crate::path::Path;
@@ -41,13 +41,14 @@ impl Condition {
         text: &str,
         placeholders: &mut Placeholders,
     ) -> Result<Self, ExpressionError> {
-        let written = parse_condition(text, Origin::Client).map_err(invalid(kind))?;
-        let predicate =
-            compile_condition(&written, placeholders, Origin::Client).map_err(invalid(kind))?;
+        let written =
+            parse_condition(text, Origin::Client).map_err(invalid_expression_error(kind))?;
+        let predicate = compile_condition(&written, placeholders, Origin::Client)
+            .map_err(invalid_expression_error(kind))?;
         Ok(Condition { predicate })
     }
 
-    /// Takes a predicate that was built without a text.
+    /// Wraps a predicate that was built directly instead of parsed.
     pub fn new(predicate: Predicate) -> Self {
         Condition { predicate }
     }
@@ -55,9 +56,10 @@ impl Condition {
     /// Compiles what [`Condition::source`] printed.
     pub fn from_source(source: &ExpressionSource) -> Result<Self, ExpressionError> {
         let kind = ExpressionKind::Condition;
-        let written = parse_condition(&source.text, Origin::Peer).map_err(invalid(kind))?;
+        let written =
+            parse_condition(&source.text, Origin::Peer).map_err(invalid_expression_error(kind))?;
         let predicate = compile_condition(&written, &mut source.placeholders(), Origin::Peer)
-            .map_err(invalid(kind))?;
+            .map_err(invalid_expression_error(kind))?;
         Ok(Condition { predicate })
     }
 
@@ -72,9 +74,10 @@ impl Condition {
         &self.predicate
     }
 
-    /// The attributes that it names, in order of their first use.
+    /// The attributes that the condition names, in the order of their first use.
     pub fn attributes(&self) -> Vec<String> {
-        let (mut names, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut names = Vec::new();
+        let mut seen = BTreeSet::new();
         self.predicate.for_each_path(&mut |path| {
             if seen.insert(&path.attribute) {
                 names.push(path.attribute.to_string());
@@ -83,12 +86,13 @@ impl Condition {
         names
     }
 
-    /// Tells whether `item` satisfies the condition. An item that does not exist is an empty one.
+    /// Whether `item` satisfies the condition. An item that does not exist is an empty one.
     pub fn matches(&self, item: &Item) -> bool {
         self.predicate.matches(item)
     }
 
-    /// As [`Condition::matches`], and adds the work to `steps`. The result is meaningless if that exceeds their limit.
+    /// Like [`Condition::matches`], but adds the work to `steps`. The result is meaningless if the work exceeds
+    /// `steps.limit`.
     pub fn matches_counting(&self, item: &Item, steps: &mut Steps) -> bool {
         let mut evaluation = Evaluation::new(item, steps.limit.saturating_sub(steps.taken));
         let matches = evaluation.matches(&self.predicate);
@@ -96,11 +100,11 @@ impl Condition {
         matches
     }
 
-    /// The condition as it is where items lack the attributes that `is_hidden` names.
-    pub fn blind_to(mut self, is_hidden: impl Fn(&str) -> bool) -> Self {
+    /// Rewrites the condition so that it treats the attributes for which `is_hidden` returns true as missing.
+    pub fn with_hidden_attributes(mut self, is_hidden: impl Fn(&str) -> bool) -> Self {
         self.predicate.for_each_path_mut(&mut |path| {
             if is_hidden(&path.attribute) {
-                // No attribute has an empty name, so no item has anything there.
+                // No attribute has an empty name, so this path never resolves.
                 *path = Path::new("");
             }
         });
@@ -137,7 +141,7 @@ impl std::fmt::Display for Condition {
 }
 
 impl Predicate {
-    /// Tells whether `item` satisfies the predicate.
+    /// Whether `item` satisfies the predicate.
     pub fn matches(&self, item: &Item) -> bool {
         Evaluation::new(item, usize::MAX).matches(self)
     }

@@ -1,13 +1,13 @@
 //! Splits the text of an expression into tokens.
 //!
-//! Attribute names start with a letter; `#` and `:` placeholders go on with letters, digits and
-//! underscores; a list index has no leading zero. A character outside the grammar is a token of its
-//! own, so that the syntax error can name it.
+//! Attribute names start with a letter. In a placeholder, `#` or `:` is followed by letters, digits and underscores. A
+//! list index has no leading zero. A character outside the grammar is a token of its own, so that the syntax error can
+//! name it.
 //!
 //! # Invariants
 //!
-//! - Any text gives tokens; the last one is the end.
-//! - Spans lie on character boundaries and grow.
+//! - Tokenizing never fails, and the last token is always `End`.
+//! - Spans lie on character boundaries and are in ascending order.
 //!
 //! Tested here and through the parser.
 
@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use crate::error::Problem;
 
-/// What a token is. Keywords are words: each grammar knows its own.
+/// The kind of a token. Keywords are lexed as words, because each grammar has its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TokenKind {
     /// A letter, then letters, digits and underscores.
@@ -25,15 +25,15 @@ pub(crate) enum TokenKind {
     /// A `:` placeholder.
     Value,
     Integer,
-    /// A comparator, bracket or other sign of the grammar.
-    Sign,
-    /// A character that no expression has.
-    Bad,
+    /// A comparator, bracket or other punctuation.
+    Symbol,
+    /// A character that is not valid in any expression.
+    Invalid,
     /// The end of the text.
     End,
 }
 
-/// A token and where it stands.
+/// A token and its byte range in the text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) kind: TokenKind,
@@ -50,29 +50,29 @@ pub(crate) struct Tokens<'a> {
 impl<'a> Tokens<'a> {
     pub(crate) fn read(text: &'a str) -> Self {
         let mut tokens = Vec::new();
-        let mut at = 0;
-        while let Some(rest) = text.get(at..).filter(|rest| !rest.is_empty()) {
+        let mut position = 0;
+        while let Some(rest) = text.get(position..).filter(|rest| !rest.is_empty()) {
             let (kind, len) = match read_one(rest) {
                 Some(token) => token,
                 None => {
-                    at += 1;
+                    position += 1;
                     continue;
                 }
             };
-            tokens.push(Token { kind, span: at..at + len });
-            at += len;
+            tokens.push(Token { kind, span: position..position + len });
+            position += len;
         }
         tokens.push(Token { kind: TokenKind::End, span: text.len()..text.len() });
         Tokens { text, tokens }
     }
 
-    /// The token at `position`; beyond the last one, the end.
+    /// The token at `position`, or the `End` token if `position` is past it.
     pub(crate) fn get(&self, position: usize) -> &Token {
         let last = self.tokens.len() - 1;
         &self.tokens[position.min(last)]
     }
 
-    /// The number of tokens with the end.
+    /// The number of tokens, including `End`.
     pub(crate) fn len(&self) -> usize {
         self.tokens.len()
     }
@@ -82,8 +82,8 @@ impl<'a> Tokens<'a> {
         &self.text[self.get(position).span.clone()]
     }
 
-    /// The syntax error of a token that the grammar does not have at `position`.
-    pub(crate) fn unexpected(&self, position: usize) -> Problem {
+    /// The syntax error for an unexpected token at `position`.
+    pub(crate) fn syntax_error_at(&self, position: usize) -> Problem {
         let position = position.min(self.tokens.len() - 1);
         let start = self.get(position.saturating_sub(1)).span.start;
         let end = self.get(position + 1).span.end;
@@ -93,14 +93,14 @@ impl<'a> Tokens<'a> {
             | TokenKind::Name
             | TokenKind::Value
             | TokenKind::Integer
-            | TokenKind::Sign
-            | TokenKind::Bad => self.text(position),
+            | TokenKind::Symbol
+            | TokenKind::Invalid => self.text(position),
         };
         Problem::Syntax { token: token.to_owned(), near: self.text[start..end].to_owned() }
     }
 }
 
-/// Reads one token off the front; none for white space.
+/// Reads the first token of `rest`, and returns its kind and length; `None` for white space.
 fn read_one(rest: &str) -> Option<(TokenKind, usize)> {
     let bytes = rest.as_bytes();
     let first = *bytes.first()?;
@@ -111,7 +111,7 @@ fn read_one(rest: &str) -> Option<(TokenKind, usize)> {
         b' ' | b'\t' | b'\r' | b'\n' => return None,
         b'a'..=b'z' | b'A'..=b'Z' => (TokenKind::Word, word(0)),
         b'#' | b':' => match word(1) {
-            0 => (TokenKind::Bad, 1),
+            0 => (TokenKind::Invalid, 1),
             len if first == b'#' => (TokenKind::Name, 1 + len),
             len => (TokenKind::Value, 1 + len),
         },
@@ -119,12 +119,12 @@ fn read_one(rest: &str) -> Option<(TokenKind, usize)> {
         b'1'..=b'9' => {
             (TokenKind::Integer, bytes.iter().take_while(|b| b.is_ascii_digit()).count())
         }
-        b'<' if matches!(bytes.get(1), Some(b'>' | b'=')) => (TokenKind::Sign, 2),
-        b'>' if bytes.get(1) == Some(&b'=') => (TokenKind::Sign, 2),
+        b'<' if matches!(bytes.get(1), Some(b'>' | b'=')) => (TokenKind::Symbol, 2),
+        b'>' if bytes.get(1) == Some(&b'=') => (TokenKind::Symbol, 2),
         b'<' | b'>' | b'=' | b'(' | b')' | b'[' | b']' | b',' | b'.' | b'+' | b'-' => {
-            (TokenKind::Sign, 1)
+            (TokenKind::Symbol, 1)
         }
-        _ => (TokenKind::Bad, rest.chars().next().map_or(1, char::len_utf8)),
+        _ => (TokenKind::Invalid, rest.chars().next().map_or(1, char::len_utf8)),
     })
 }
 
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn errors_show_adjacent_tokens() {
-        let near = |text: &str, position| Tokens::read(text).unexpected(position).to_string();
+        let near = |text: &str, position| Tokens::read(text).syntax_error_at(position).to_string();
         assert_eq!(near("ADD hits : incr", 2), "Syntax error; token: \":\", near: \"hits : incr\"");
         assert_eq!(
             near("INVALID SYNTAX HERE", 0),
@@ -164,7 +164,7 @@ mod tests {
         fn any_text_splits(text: String) {
             let tokens = Tokens::read(&text);
             for position in 0..tokens.len() + 2 {
-                prop_assert!(!tokens.unexpected(position).to_string().is_empty());
+                prop_assert!(!tokens.syntax_error_at(position).to_string().is_empty());
             }
         }
     }

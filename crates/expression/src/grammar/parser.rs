@@ -1,12 +1,12 @@
-//! Recursive descent over the tokens of an expression; only conditions keep their own stack.
+//! A recursive descent parser for expressions. Only conditions use an explicit stack.
 //!
 //! The parser needs no backtracking: the contents of parentheses are parsed as an operand or a
 //! condition, whichever they turn out to be.
 //!
 //! # Invariants
 //!
-//! - Nothing recurses deeper than [`OPERAND_DEPTH_MAX`] levels, and what is read nests no deeper
-//!   than [`DEPTH_MAX`], so no text overflows the stack here or later.
+//! - No function recurses deeper than [`OPERAND_DEPTH_MAX`] levels, and the syntax tree nests no deeper than
+//!   [`DEPTH_MAX`], so no text overflows the stack, during or after parsing.
 //! - As in DynamoDB, redundant double parentheses are rejected.
 //!
 //! Tested by `parser/tests.rs`.
@@ -24,17 +24,17 @@ use crate::grammar::syntax::{
     Call, WrittenCondition, WrittenOperand, WrittenPath, WrittenSection, WrittenStep,
 };
 
-/// Deepest nesting of conditions by parentheses and `NOT`, levels: as many as there may be operators.
+/// The maximum nesting depth of conditions by parentheses and `NOT`. It equals the limit on operators.
 pub const DEPTH_MAX: usize = EXPRESSION_OPERATORS_MAX;
-/// Deepest nesting of functions and parentheses within an operand, levels.
+/// The maximum nesting depth of functions and parentheses within an operand.
 pub const OPERAND_DEPTH_MAX: usize = 64;
 
-/// Where a text comes from, and so which limits hold.
+/// The origin of a text, which determines the limits that apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// From a client: all limits.
+    /// The text comes from a client, so all limits apply.
     Client,
-    /// Printed by a node from a checked expression: depth and grammar only.
+    /// A node printed the text from a validated expression, so only depth and grammar are checked.
     Peer,
 }
 
@@ -64,15 +64,15 @@ pub(crate) fn parse_projection(text: &str, origin: Origin) -> Result<Vec<Written
 /// A position in the tokens.
 struct Parser<'a> {
     tokens: Tokens<'a>,
-    at: usize,
+    position: usize,
     depth: usize,
     keywords: &'static [&'static str],
 }
 
-/// Something that may have stood in parentheses.
+/// A syntax node, and whether it was enclosed in parentheses.
 struct Parenthesized<T> {
     inner: T,
-    parentheses: bool,
+    has_parentheses: bool,
 }
 
 impl<'a> Parser<'a> {
@@ -95,41 +95,41 @@ impl<'a> Parser<'a> {
             ExpressionKind::Update => &["SET", "REMOVE", "ADD", "DELETE"],
             ExpressionKind::Projection => &[],
         };
-        Ok(Parser { tokens, at: 0, depth: 0, keywords })
+        Ok(Parser { tokens, position: 0, depth: 0, keywords })
     }
 
     fn kind(&self) -> TokenKind {
-        self.tokens.get(self.at).kind
+        self.tokens.get(self.position).kind
     }
 
     fn text(&self) -> &'a str {
-        self.tokens.text(self.at)
+        self.tokens.text(self.position)
     }
 
     fn fail<T>(&self) -> Result<T, Problem> {
-        Err(self.tokens.unexpected(self.at))
+        Err(self.tokens.syntax_error_at(self.position))
     }
 
-    /// Tells whether a sign or keyword stands here. Keywords come in any case.
-    fn is(&self, what: &str) -> bool {
+    /// Whether the current token is this symbol or keyword. Keywords are case-insensitive.
+    fn is_at(&self, what: &str) -> bool {
         match self.kind() {
-            TokenKind::Sign => self.text() == what,
+            TokenKind::Symbol => self.text() == what,
             TokenKind::Word => {
                 self.keywords.contains(&what) && self.text().eq_ignore_ascii_case(what)
             }
             TokenKind::Name
             | TokenKind::Value
             | TokenKind::Integer
-            | TokenKind::Bad
+            | TokenKind::Invalid
             | TokenKind::End => false,
         }
     }
 
-    /// Steps over a sign or keyword if it stands here.
+    /// Consumes this symbol or keyword if it is the current token.
     fn take(&mut self, what: &str) -> bool {
-        let is = self.is(what);
-        self.at += usize::from(is);
-        is
+        let is_at = self.is_at(what);
+        self.position += usize::from(is_at);
+        is_at
     }
 
     fn expect(&mut self, what: &str) -> Result<(), Problem> {
@@ -140,18 +140,18 @@ impl<'a> Parser<'a> {
         if self.kind() == TokenKind::End { Ok(()) } else { self.fail() }
     }
 
-    /// Steps over a token of `kind` and gives its text.
+    /// Consumes a token of `kind` and returns its text.
     fn token(&mut self, kind: TokenKind) -> Result<String, Problem> {
         if self.kind() != kind {
             return self.fail();
         }
         let text = self.text().to_owned();
-        self.at += 1;
+        self.position += 1;
         Ok(text)
     }
 
     /// Runs `read` one level deeper.
-    fn deeper<T>(&mut self, read: fn(&mut Self) -> Result<T, Problem>) -> Result<T, Problem> {
+    fn parse_nested<T>(&mut self, read: fn(&mut Self) -> Result<T, Problem>) -> Result<T, Problem> {
         self.depth += 1;
         if self.depth > OPERAND_DEPTH_MAX {
             return Err(Problem::TooDeep(self.depth));
@@ -171,8 +171,8 @@ impl<'a> Parser<'a> {
             TokenKind::Word
             | TokenKind::Value
             | TokenKind::Integer
-            | TokenKind::Sign
-            | TokenKind::Bad
+            | TokenKind::Symbol
+            | TokenKind::Invalid
             | TokenKind::End => self.fail(),
         }
     }
@@ -186,7 +186,7 @@ impl<'a> Parser<'a> {
         self.path_after(vec![first])
     }
 
-    /// Reads the steps that follow.
+    /// Parses the remaining steps of a path.
     fn path_after(&mut self, mut path: WrittenPath) -> Result<WrittenPath, Problem> {
         loop {
             if self.take(".") {
@@ -204,27 +204,27 @@ impl<'a> Parser<'a> {
     fn operand(&mut self) -> Result<Parenthesized<WrittenOperand>, Problem> {
         if !self.take("(") {
             let inner = self.bare_operand()?;
-            return Ok(Parenthesized { inner, parentheses: false });
+            return Ok(Parenthesized { inner, has_parentheses: false });
         }
-        let inner = self.deeper(Self::operand)?;
+        let inner = self.parse_nested(Self::operand)?;
         self.close(inner)
     }
 
-    /// Ends a pair of parentheses around an operand. A path may go on behind them.
+    /// Consumes the closing parenthesis after an operand. A path may continue after it.
     fn close(
         &mut self,
         operand: Parenthesized<WrittenOperand>,
     ) -> Result<Parenthesized<WrittenOperand>, Problem> {
         self.expect(")")?;
-        if operand.parentheses {
+        if operand.has_parentheses {
             return Err(Problem::RedundantParentheses);
         }
         match operand.inner {
-            WrittenOperand::Path(path) if self.is(".") || self.is("[") => {
+            WrittenOperand::Path(path) if self.is_at(".") || self.is_at("[") => {
                 let inner = WrittenOperand::Path(self.path_after(path)?);
-                Ok(Parenthesized { inner, parentheses: false })
+                Ok(Parenthesized { inner, has_parentheses: false })
             }
-            inner => Ok(Parenthesized { inner, parentheses: true }),
+            inner => Ok(Parenthesized { inner, has_parentheses: true }),
         }
     }
 
@@ -232,10 +232,10 @@ impl<'a> Parser<'a> {
         if self.kind() == TokenKind::Value {
             return Ok(WrittenOperand::Value(self.token(TokenKind::Value)?));
         }
-        let opens = self.tokens.get(self.at + 1).kind == TokenKind::Sign
-            && self.tokens.text(self.at + 1) == "(";
-        if self.kind() == TokenKind::Word && opens && !self.at_keyword() {
-            return Ok(WrittenOperand::Call(self.deeper(Self::call)?));
+        let is_call = self.tokens.get(self.position + 1).kind == TokenKind::Symbol
+            && self.tokens.text(self.position + 1) == "(";
+        if self.kind() == TokenKind::Word && is_call && !self.at_keyword() {
+            return Ok(WrittenOperand::Call(self.parse_nested(Self::call)?));
         }
         Ok(WrittenOperand::Path(self.path()?))
     }
@@ -248,7 +248,7 @@ impl<'a> Parser<'a> {
         Ok(Call { function, operands })
     }
 
-    /// Reads one operand or more, with commas between.
+    /// Parses one or more comma-separated operands.
     fn operands(&mut self) -> Result<Vec<WrittenOperand>, Problem> {
         let mut operands = vec![self.operand()?.inner];
         while self.take(",") {
@@ -267,23 +267,24 @@ fn operator_count(tokens: &Tokens<'_>, kind: ExpressionKind) -> usize {
     for position in 0..tokens.len() {
         let text = tokens.text(position);
         let operator = match tokens.get(position).kind {
-            TokenKind::Sign if text == "=" => kind != ExpressionKind::Update,
-            TokenKind::Sign => matches!(text, "<" | ">" | "<=" | ">=" | "<>" | "+" | "-"),
+            TokenKind::Symbol if text == "=" => kind != ExpressionKind::Update,
+            TokenKind::Symbol => matches!(text, "<" | ">" | "<=" | ">=" | "<>" | "+" | "-"),
             TokenKind::Word => {
-                let is = |word: &str| text.eq_ignore_ascii_case(word);
-                if is("BETWEEN") {
+                let is_at = |word: &str| text.eq_ignore_ascii_case(word);
+                if is_at("BETWEEN") {
                     betweens += 1;
                 }
-                let ends_between = is("AND") && betweens > 0;
+                let ends_between = is_at("AND") && betweens > 0;
                 betweens -= usize::from(ends_between);
-                let opens = tokens.text(position + 1) == "(";
-                let known = is("AND") || is("OR") || is("NOT") || is("BETWEEN") || is("IN");
-                !ends_between && (known || opens)
+                let is_call = tokens.text(position + 1) == "(";
+                let known =
+                    is_at("AND") || is_at("OR") || is_at("NOT") || is_at("BETWEEN") || is_at("IN");
+                !ends_between && (known || is_call)
             }
             TokenKind::Name
             | TokenKind::Value
             | TokenKind::Integer
-            | TokenKind::Bad
+            | TokenKind::Invalid
             | TokenKind::End => false,
         };
         count += usize::from(operator);

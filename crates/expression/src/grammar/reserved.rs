@@ -1,13 +1,13 @@
 //! DynamoDB's reserved words (AWS developer guide, "Reserved words in DynamoDB").
 //!
-//! An attribute of such a name is written in an expression through a `#` placeholder only. The two
-//! odd spellings are the service's.
+//! An expression can refer to an attribute with such a name only through a `#` placeholder. The two misspelled words
+//! are also misspelled in DynamoDB's list.
 //!
 //! # Invariants
 //!
 //! - The list is sorted and has 573 words.
 
-/// Tells whether `word` is reserved, in any case.
+/// Whether `word` is reserved, in any case.
 pub fn is_reserved(word: &str) -> bool {
     RESERVED.binary_search(&word.to_ascii_uppercase().as_str()).is_ok()
 }

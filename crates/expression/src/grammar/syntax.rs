@@ -1,6 +1,6 @@
-//! Expressions as they are written: placeholders unresolved, nothing checked but the grammar.
+//! Syntax trees of expressions, in which placeholders are unresolved and only the grammar has been checked.
 //!
-//! The parser makes these; `compile` resolves and checks them and gives the trees of `ast`.
+//! The parser produces these trees. `compile` resolves and validates them, and returns the trees of `ast`.
 
 /// One step of a written path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -8,11 +8,11 @@ pub(crate) enum WrittenStep {
     Name(String),
     /// A `#` placeholder.
     Placeholder(String),
-    /// A list index, its digits.
+    /// The digits of a list index.
     Index(String),
 }
 
-/// A written path: first step a name or a placeholder.
+/// A parsed path, whose first step is a name or a placeholder.
 pub(crate) type WrittenPath = Vec<WrittenStep>;
 
 /// A written operand.

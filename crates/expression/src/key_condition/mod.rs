@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - A [`KeyCondition`] fits its key schema: types, lengths and operators are checked.
+//! - A [`KeyCondition`] matches its key schema: types, lengths and operators are checked.
 //!
 //! Tested by `key_condition/tests.rs`.
 
@@ -13,7 +13,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use meridian_model::global_index::entry_prefix;
-use meridian_model::local_index::{index_end, index_start};
+use meridian_model::local_index::{sort_value_prefix, terminated_sort_value_prefix};
 use meridian_model::schema::check_sort_value;
 use meridian_model::{
     AttributeValue, KeyAttribute, KeyAttributes, KeyKind, KeySchema, prefix_end, sort_bound,
@@ -21,7 +21,7 @@ use meridian_model::{
 
 use crate::ast::{Comparator, Operand, Predicate};
 use crate::compile::condition::compile_condition;
-use crate::compile::invalid;
+use crate::compile::invalid_expression_error;
 use crate::error::{ExpressionError, ExpressionKind, KeyConditionError};
 use crate::grammar::parser::{Origin, parse_condition};
 use crate::path::Path;
@@ -32,7 +32,7 @@ use crate::placeholders::Placeholders;
 pub struct KeyCondition {
     /// The values of the partition attributes.
     pub partition: Vec<AttributeValue>,
-    /// The values of sort attributes before the one that `sort` is about.
+    /// The values of the sort attributes that precede the one to which `sort` applies.
     pub leading: Vec<AttributeValue>,
     /// The condition on the last sort attribute that is named.
     pub sort: Option<SortCondition>,
@@ -91,26 +91,28 @@ impl KeyCondition {
     pub fn bounds(&self) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
         let prefix = entry_prefix(&self.partition);
         let after = |prefix: &[u8]| prefix_end(prefix).map_or(Bound::Unbounded, Bound::Excluded);
-        let all = after(&prefix);
-        let at = |value| sort_bound(&prefix, value);
-        let Some(sort) = &self.sort else { return (Bound::Included(prefix), all) };
+        let partition_end = after(&prefix);
+        let key_of = |value| sort_bound(&prefix, value);
+        let Some(sort) = &self.sort else { return (Bound::Included(prefix), partition_end) };
         match sort {
-            SortCondition::Equal(value) => (Bound::Included(at(value)), Bound::Included(at(value))),
+            SortCondition::Equal(value) => {
+                (Bound::Included(key_of(value)), Bound::Included(key_of(value)))
+            }
             SortCondition::Less(value) => {
-                let end = Bound::Excluded(at(value));
+                let end = Bound::Excluded(key_of(value));
                 (Bound::Included(prefix), end)
             }
             SortCondition::LessOrEqual(value) => {
-                let end = Bound::Included(at(value));
+                let end = Bound::Included(key_of(value));
                 (Bound::Included(prefix), end)
             }
-            SortCondition::Greater(value) => (Bound::Excluded(at(value)), all),
-            SortCondition::GreaterOrEqual(value) => (Bound::Included(at(value)), all),
+            SortCondition::Greater(value) => (Bound::Excluded(key_of(value)), partition_end),
+            SortCondition::GreaterOrEqual(value) => (Bound::Included(key_of(value)), partition_end),
             SortCondition::Between(low, high) => {
-                (Bound::Included(at(low)), Bound::Included(at(high)))
+                (Bound::Included(key_of(low)), Bound::Included(key_of(high)))
             }
             SortCondition::BeginsWith(value) => {
-                let start = at(value);
+                let start = key_of(value);
                 let end = after(&start);
                 (Bound::Included(start), end)
             }
@@ -119,65 +121,68 @@ impl KeyCondition {
 }
 
 impl KeyCondition {
-    /// The entries of an index whose keys satisfy the condition: start and end of a scan of it.
+    /// The start and end of the index scan that reads the entries whose keys satisfy the condition.
     pub fn index_bounds(&self) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
-        let ended = |prefix: Vec<u8>, value| index_end(&prefix, value);
-        let prefix = self.leading.iter().fold(entry_prefix(&self.partition), ended);
-        let from = Bound::Included;
+        let append_value = |prefix: Vec<u8>, value| terminated_sort_value_prefix(&prefix, value);
+        let prefix = self.leading.iter().fold(entry_prefix(&self.partition), append_value);
+        let included = Bound::Included;
         let after = |prefix: &[u8]| prefix_end(prefix).map_or(Bound::Unbounded, Bound::Excluded);
-        let all = after(&prefix);
-        let Some(sort) = &self.sort else { return (from(prefix), all) };
-        let of = |value| index_end(&prefix, value);
+        let partition_end = after(&prefix);
+        let Some(sort) = &self.sort else { return (included(prefix), partition_end) };
+        let prefix_of = |value| terminated_sort_value_prefix(&prefix, value);
         match sort {
-            SortCondition::Equal(value) => (from(of(value)), after(&of(value))),
+            SortCondition::Equal(value) => (included(prefix_of(value)), after(&prefix_of(value))),
             SortCondition::Less(value) => {
-                let end = Bound::Excluded(of(value));
-                (from(prefix), end)
+                let end = Bound::Excluded(prefix_of(value));
+                (included(prefix), end)
             }
             SortCondition::LessOrEqual(value) => {
-                let end = after(&of(value));
-                (from(prefix), end)
+                let end = after(&prefix_of(value));
+                (included(prefix), end)
             }
-            SortCondition::Greater(value) => match prefix_end(&of(value)) {
-                Some(start) => (from(start), all),
-                // No prefix that ends in zeros is without a successor.
-                None => (Bound::Excluded(of(value)), all),
+            SortCondition::Greater(value) => match prefix_end(&prefix_of(value)) {
+                Some(start) => (included(start), partition_end),
+                // Unreachable in practice: a prefix that ends in zero bytes always has a successor.
+                None => (Bound::Excluded(prefix_of(value)), partition_end),
             },
-            SortCondition::GreaterOrEqual(value) => (from(of(value)), all),
-            SortCondition::Between(low, high) => (from(of(low)), after(&of(high))),
+            SortCondition::GreaterOrEqual(value) => (included(prefix_of(value)), partition_end),
+            SortCondition::Between(low, high) => {
+                (included(prefix_of(low)), after(&prefix_of(high)))
+            }
             SortCondition::BeginsWith(value) => {
-                let start = index_start(&prefix, value);
+                let start = sort_value_prefix(&prefix, value);
                 let end = after(&start);
-                (from(start), end)
+                (included(start), end)
             }
         }
     }
 }
 
 impl KeyConditionTerms {
-    /// Compiles the text of a request as far as no key schema is needed.
+    /// Compiles the text of a request, with the checks that do not need the key schema.
     pub fn parse(text: &str, placeholders: &mut Placeholders) -> Result<Self, ExpressionError> {
         let kind = ExpressionKind::KeyCondition;
-        let written = parse_condition(text, Origin::Client).map_err(invalid(kind))?;
-        let predicate =
-            compile_condition(&written, placeholders, Origin::Client).map_err(invalid(kind))?;
+        let written =
+            parse_condition(text, Origin::Client).map_err(invalid_expression_error(kind))?;
+        let predicate = compile_condition(&written, placeholders, Origin::Client)
+            .map_err(invalid_expression_error(kind))?;
         let mut terms = Vec::new();
         collect(predicate, &mut terms)?;
         Ok(KeyConditionTerms { terms })
     }
 
-    /// Takes terms that were built without a text: an attribute and its condition each.
+    /// Wraps terms that were built directly instead of parsed. Each is an attribute and its condition.
     pub fn new(terms: Vec<(String, SortCondition)>) -> Self {
         KeyConditionTerms { terms }
     }
 
-    /// The attributes that the terms are about.
+    /// The attributes that the terms constrain.
     pub fn attributes(&self) -> impl Iterator<Item = &str> {
         self.terms.iter().map(|(name, _)| name.as_str())
     }
 
-    /// Fits the terms to key attributes: every one of the partition with `=`, and of the sort
-    /// attributes as many as are named, from the first one on, all but the last with `=`.
+    /// Matches the terms to the key attributes. Every partition attribute needs `=`. The remaining terms must constrain
+    /// a prefix of the sort attributes, all but the last with `=`.
     pub fn bind(mut self, keys: &KeyAttributes) -> Result<KeyCondition, ExpressionError> {
         if self.terms.len() > keys.all().count().max(2) {
             return Err(KeyConditionError::TooMany.into());
@@ -205,7 +210,7 @@ impl KeyConditionTerms {
         Ok(KeyCondition { partition: values, leading: equal_values(before)?, sort: last })
     }
 
-    /// Takes the terms of these attributes, one each.
+    /// Removes and returns the term of each of these attributes.
     fn take_all<'k>(
         &mut self,
         attributes: &'k [KeyAttribute],
@@ -243,7 +248,7 @@ fn check_kind(attribute: &KeyAttribute, term: &SortCondition) -> Result<(), KeyC
     }
 }
 
-/// Takes the terms out of a predicate of `AND`s.
+/// Collects the terms of a conjunction.
 fn collect(
     predicate: Predicate,
     terms: &mut Vec<(String, SortCondition)>,
@@ -312,7 +317,7 @@ fn compare(
     Ok((top_level(path)?, term))
 }
 
-/// Takes an operator's first operand as an attribute and the others as values.
+/// Requires an operator's first operand to be an attribute and the others to be values.
 fn attribute_first<const N: usize>(
     operator: &'static str,
     first: Operand,
@@ -332,7 +337,7 @@ fn attribute_first<const N: usize>(
             Operand::Size(_) => return Err(KeyConditionError::NestedOperation),
         }
     }
-    Ok((name, values.try_into().expect("as many values as operands")))
+    Ok((name, values.try_into().expect("each of the N operands yields one value")))
 }
 
 fn top_level(path: Path) -> Result<String, KeyConditionError> {

@@ -97,9 +97,9 @@ fn conditions_are_read_from_either_side_and_in_either_order() {
 }
 
 fn holds(sort: &SortCondition, value: &AttributeValue) -> bool {
-    use crate::condition::order;
+    use crate::condition::compare_scalars;
     let is = |other: &AttributeValue, test: fn(std::cmp::Ordering) -> bool| {
-        order(value, other).is_some_and(test)
+        compare_scalars(value, other).is_some_and(test)
     };
     match sort {
         SortCondition::Equal(other) => value == other,

@@ -20,50 +20,50 @@ use crate::condition::Condition;
 use crate::error::ExpressionKind;
 use crate::path::Path;
 
-/// What may stand in parentheses.
+/// The contents of a pair of parentheses.
 enum Part {
     Operand(Operand),
     Condition(Predicate),
 }
 
 impl Cursor<'_> {
-    /// Reads the condition behind `WHERE`.
+    /// Parses the condition after `WHERE`.
     pub(super) fn condition(&mut self) -> Result<Condition, StatementError> {
-        let predicate = self.any()?.condition()?;
+        let predicate = self.disjunction()?.condition()?;
         let source = Condition::new(predicate).source();
         Ok(Condition::parse(ExpressionKind::Condition, &source.text, &mut source.placeholders())?)
     }
 
-    /// Conditions joined by `OR`, or what is less.
-    fn any(&mut self) -> Result<Part, StatementError> {
-        let first = self.all()?;
+    /// Parses one or more conjunctions joined by `OR`.
+    fn disjunction(&mut self) -> Result<Part, StatementError> {
+        let first = self.conjunction()?;
         if !self.is_word(0, "OR") {
             return Ok(first);
         }
         let mut parts = vec![first.condition()?];
         while self.take_word("OR") {
-            parts.push(self.all()?.condition()?);
+            parts.push(self.conjunction()?.condition()?);
         }
         Ok(Part::Condition(Predicate::Or(parts)))
     }
 
-    /// Conditions joined by `AND`, or what is less.
-    fn all(&mut self) -> Result<Part, StatementError> {
-        let first = self.one()?;
+    /// Parses one or more terms joined by `AND`.
+    fn conjunction(&mut self) -> Result<Part, StatementError> {
+        let first = self.term()?;
         if !self.is_word(0, "AND") {
             return Ok(first);
         }
         let mut parts = vec![first.condition()?];
         while self.take_word("AND") {
-            parts.push(self.one()?.condition()?);
+            parts.push(self.term()?.condition()?);
         }
         Ok(Part::Condition(Predicate::And(parts)))
     }
 
-    /// One condition or operand.
-    fn one(&mut self) -> Result<Part, StatementError> {
+    /// Parses one condition or operand.
+    fn term(&mut self) -> Result<Part, StatementError> {
         if self.take_word("NOT") {
-            let inner = self.deeper(Self::one)?.condition()?;
+            let inner = self.parse_nested(Self::term)?.condition()?;
             return Ok(Part::Condition(Predicate::Not(Box::new(inner))));
         }
         let left = self.primary()?;
@@ -75,7 +75,7 @@ impl Cursor<'_> {
         let Part::Operand(operand) = left else { return Ok(left) };
         if self.take_word("IS") {
             let not = self.take_word("NOT");
-            let predicate = self.is_what(operand)?;
+            let predicate = self.parse_type_test(operand)?;
             return Ok(Part::Condition(negated(not, predicate)));
         }
         if self.is_word(0, "NOT") && self.is_word(1, "MISSING") {
@@ -101,8 +101,8 @@ impl Cursor<'_> {
 
     fn comparator(&mut self) -> Option<Comparator> {
         let comparator = match self.peek(0) {
-            Token::Sign("!=") => Comparator::NotEqual,
-            Token::Sign(sign) => Comparator::ALL.into_iter().find(|one| one.sign() == *sign)?,
+            Token::Symbol("!=") => Comparator::NotEqual,
+            Token::Symbol(sign) => Comparator::ALL.into_iter().find(|it| it.sign() == *sign)?,
             Token::Word(_)
             | Token::Quoted(_)
             | Token::Text(_)
@@ -114,18 +114,18 @@ impl Cursor<'_> {
         Some(comparator)
     }
 
-    /// Names the operators that statements of DynamoDB lack.
+    /// Rejects, by name, the operators that DynamoDB's statements do not support.
     fn refuse_operators(&self) -> Result<(), StatementError> {
-        let refused = |what: &str| Err(StatementError::Unsupported(what.to_owned()));
+        let unsupported_error = |what: &str| Err(StatementError::Unsupported(what.to_owned()));
         match self.peek(0) {
-            Token::Sign("+" | "-" | "*") => refused("arithmetic in a condition"),
-            Token::Word(word) if word.eq_ignore_ascii_case("LIKE") => refused("LIKE"),
+            Token::Symbol("+" | "-" | "*") => unsupported_error("arithmetic in a condition"),
+            Token::Word(word) if word.eq_ignore_ascii_case("LIKE") => unsupported_error("LIKE"),
             _ => Ok(()),
         }
     }
 
-    /// Reads what `IS` asks for.
-    fn is_what(&mut self, operand: Operand) -> Result<Predicate, StatementError> {
+    /// Parses the type name or `MISSING` after `IS`.
+    fn parse_type_test(&mut self, operand: Operand) -> Result<Predicate, StatementError> {
         let Token::Word(word) = self.peek(0).clone() else {
             return Err(Malformed::Expected("a type name").into());
         };
@@ -149,9 +149,9 @@ impl Cursor<'_> {
     /// Reads the right operand of `IN`: values in brackets or parentheses, or a list or set given
     /// as a parameter.
     fn in_list(&mut self) -> Result<Vec<Operand>, StatementError> {
-        let close = if self.take_sign("[") {
+        let close = if self.take_symbol("[") {
             "]"
-        } else if self.take_sign("(") {
+        } else if self.take_symbol("(") {
             ")"
         } else {
             return match self.value()? {
@@ -171,10 +171,10 @@ impl Cursor<'_> {
             };
         };
         let mut list = vec![self.operand()?];
-        while self.take_sign(",") {
+        while self.take_symbol(",") {
             list.push(self.operand()?);
         }
-        self.expect_sign(close)?;
+        self.expect_symbol(close)?;
         Ok(list)
     }
 
@@ -186,31 +186,33 @@ impl Cursor<'_> {
 
     /// A value, a path, a function, or anything in parentheses.
     fn primary(&mut self) -> Result<Part, StatementError> {
-        if self.take_sign("(") {
-            let inner = self.deeper(Self::any)?;
-            self.expect_sign(")")?;
+        if self.take_symbol("(") {
+            let inner = self.parse_nested(Self::disjunction)?;
+            self.expect_symbol(")")?;
             return Ok(inner);
         }
         if self.is_value() {
             return self.value().map(|value| Part::Operand(value.into()));
         }
         match self.peek(0).clone() {
-            Token::Word(word) if *self.peek(1) == Token::Sign("(") => {
+            Token::Word(word) if *self.peek(1) == Token::Symbol("(") => {
                 self.step();
                 self.step();
-                self.deeper(|cursor| cursor.call(&word))
+                self.parse_nested(|cursor| cursor.call(&word))
             }
             Token::Word(word) if is_keyword(&word) => Err(Malformed::Keyword.into()),
             Token::Word(_) | Token::Quoted(_) => {
                 self.path().map(|path| Part::Operand(Operand::Path(path)))
             }
-            Token::Text(_) | Token::Number(_) | Token::Sign(_) | Token::Parameter | Token::End => {
-                Err(Malformed::Term.into())
-            }
+            Token::Text(_)
+            | Token::Number(_)
+            | Token::Symbol(_)
+            | Token::Parameter
+            | Token::End => Err(Malformed::Term.into()),
         }
     }
 
-    /// Reads the operands of a function behind its parenthesis.
+    /// Parses the operands of a function after its opening parenthesis.
     fn call(&mut self, function: &str) -> Result<Part, StatementError> {
         let part = match function.to_ascii_lowercase().as_str() {
             "size" => Part::Operand(Operand::Size(Box::new(self.operand()?))),
@@ -237,13 +239,13 @@ impl Cursor<'_> {
                 )));
             }
         };
-        self.expect_sign(")")?;
+        self.expect_symbol(")")?;
         Ok(part)
     }
 
     fn pair(&mut self) -> Result<(Operand, Operand), StatementError> {
         let first = self.operand()?;
-        self.expect_sign(",")?;
+        self.expect_symbol(",")?;
         Ok((first, self.operand()?))
     }
 }

@@ -1,4 +1,4 @@
-//! A position in the tokens of a statement, and the parameters that are left.
+//! A position in the tokens of a statement, and in its parameters.
 //!
 //! # Invariants
 //!
@@ -9,10 +9,10 @@ use meridian_model::AttributeValue;
 use super::error::{Malformed, StatementError};
 use super::lexer::{Token, tokens};
 
-/// Deepest nesting of parentheses, `NOT`s and functions, levels. Ours; DynamoDB's is not published.
+/// The maximum nesting depth of parentheses, `NOT`s and functions. DynamoDB's own limit is not published.
 pub(super) const DEPTH_MAX: usize = 64;
 
-/// The words that are no names unless they are quoted.
+/// The words that can be used as names only in quotes.
 const KEYWORDS: [&str; 33] = [
     "ALL", "AND", "AS", "ASC", "BETWEEN", "BY", "DELETE", "DESC", "DISTINCT", "EXISTS", "FALSE",
     "FROM", "GROUP", "HAVING", "IN", "INSERT", "INTO", "IS", "JOIN", "LIKE", "LIMIT", "MISSING",
@@ -22,7 +22,7 @@ const KEYWORDS: [&str; 33] = [
 /// Reads tokens one by one.
 pub(super) struct Cursor<'a> {
     tokens: Vec<Token>,
-    at: usize,
+    position: usize,
     depth: usize,
     parameters: &'a [AttributeValue],
     used: usize,
@@ -30,60 +30,64 @@ pub(super) struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     pub(super) fn new(text: &str, parameters: &'a [AttributeValue]) -> Result<Self, Malformed> {
-        Ok(Cursor { tokens: tokens(text)?, at: 0, depth: 0, parameters, used: 0 })
+        Ok(Cursor { tokens: tokens(text)?, position: 0, depth: 0, parameters, used: 0 })
     }
 
-    /// The token `ahead` of the position; beyond the last one, the end.
+    /// The token `ahead` of the current one, or `End` if that is past the last token.
     pub(super) fn peek(&self, ahead: usize) -> &Token {
-        self.tokens.get(self.at + ahead).unwrap_or(&Token::End)
+        self.tokens.get(self.position + ahead).unwrap_or(&Token::End)
     }
 
-    /// Steps over a token.
+    /// Consumes the current token.
     pub(super) fn step(&mut self) {
-        self.at += 1;
+        self.position += 1;
     }
 
-    /// Tells whether a sign stands here.
-    pub(super) fn is_sign(&self, sign: &str) -> bool {
-        matches!(self.peek(0), Token::Sign(here) if *here == sign)
+    /// Whether the current token is this symbol.
+    pub(super) fn is_symbol(&self, sign: &str) -> bool {
+        matches!(self.peek(0), Token::Symbol(token) if *token == sign)
     }
 
-    /// Steps over a sign if it stands here.
-    pub(super) fn take_sign(&mut self, sign: &str) -> bool {
-        let is = self.is_sign(sign);
-        self.at += usize::from(is);
-        is
+    /// Consumes this symbol if it is the current token.
+    pub(super) fn take_symbol(&mut self, sign: &str) -> bool {
+        let is_next = self.is_symbol(sign);
+        self.position += usize::from(is_next);
+        is_next
     }
 
-    /// Steps over a sign that must stand here.
-    pub(super) fn expect_sign(&mut self, sign: &'static str) -> Result<(), Malformed> {
-        if self.take_sign(sign) { Ok(()) } else { Err(Malformed::Expected(sign)) }
+    /// Consumes this symbol, or fails.
+    pub(super) fn expect_symbol(&mut self, sign: &'static str) -> Result<(), Malformed> {
+        if self.take_symbol(sign) { Ok(()) } else { Err(Malformed::Expected(sign)) }
     }
 
-    /// Tells whether a keyword stands `ahead` of the position.
+    /// Whether the token `ahead` of the current one is this keyword.
     pub(super) fn is_word(&self, ahead: usize, word: &str) -> bool {
-        matches!(self.peek(ahead), Token::Word(here) if here.eq_ignore_ascii_case(word))
+        matches!(self.peek(ahead), Token::Word(token) if token.eq_ignore_ascii_case(word))
     }
 
-    /// Steps over a keyword if it stands here.
+    /// Consumes this keyword if it is the current token.
     pub(super) fn take_word(&mut self, word: &str) -> bool {
-        let is = self.is_word(0, word);
-        self.at += usize::from(is);
-        is
+        let is_next = self.is_word(0, word);
+        self.position += usize::from(is_next);
+        is_next
     }
 
-    /// Steps over a keyword that must stand here.
+    /// Consumes this keyword, or fails.
     pub(super) fn expect_word(&mut self, word: &'static str) -> Result<(), Malformed> {
         if self.take_word(word) { Ok(()) } else { Err(Malformed::Expected(word)) }
     }
 
-    /// Takes a name: a word that is no keyword, or anything in double quotes.
+    /// Consumes a name: a word that is not a keyword, or any text in double quotes.
     pub(super) fn name(&mut self) -> Result<String, Malformed> {
         let name = match self.peek(0) {
             Token::Quoted(name) => name.clone(),
             Token::Word(word) if !is_keyword(word) => word.clone(),
             Token::Word(_) => return Err(Malformed::Keyword),
-            Token::Text(_) | Token::Number(_) | Token::Sign(_) | Token::Parameter | Token::End => {
+            Token::Text(_)
+            | Token::Number(_)
+            | Token::Symbol(_)
+            | Token::Parameter
+            | Token::End => {
                 return Err(Malformed::Expected("identifier for simple path"));
             }
         };
@@ -91,16 +95,16 @@ impl<'a> Cursor<'a> {
         Ok(name)
     }
 
-    /// The value of the next question mark. Where there is none left, the count is told at the end,
-    /// behind anything that is wrong with the text.
+    /// The value of the next question mark. If no parameter remains, [`Cursor::end`] reports the wrong count, so that
+    /// syntax errors take precedence.
     pub(super) fn parameter(&mut self) -> AttributeValue {
         let value = self.parameters.get(self.used).cloned().unwrap_or(AttributeValue::Null);
         self.used += 1;
         value
     }
 
-    /// Goes one level deeper for as long as `read` runs.
-    pub(super) fn deeper<T>(
+    /// Runs `read` one nesting level deeper.
+    pub(super) fn parse_nested<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, StatementError>,
     ) -> Result<T, StatementError> {
@@ -113,10 +117,9 @@ impl<'a> Cursor<'a> {
         read
     }
 
-    /// Checks that nothing is left, neither of the text nor of the parameters. One semicolon may
-    /// stand at the end.
+    /// Checks that no tokens and no parameters remain. The statement may end with one semicolon.
     pub(super) fn end(&mut self) -> Result<(), StatementError> {
-        self.take_sign(";");
+        self.take_symbol(";");
         if *self.peek(0) != Token::End {
             return Err(Malformed::Trailing.into());
         }

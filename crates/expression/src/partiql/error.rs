@@ -1,8 +1,7 @@
-//! Every way a statement is refused before a table is known.
+//! The errors of a statement that do not depend on its table.
 //!
-//! The frame of [`StatementError::Malformed`] and the texts `Expected data manipulation`,
-//! `Unexpected keyword` and the one about the number of parameters are the service's as its clients
-//! report them; the other texts are ours.
+//! The prefix of [`StatementError::Malformed`], the texts `Expected data manipulation` and `Unexpected keyword`, and
+//! the message about the number of parameters are DynamoDB's, as its clients report them. The other texts are ours.
 
 use meridian_model::NumberError;
 
@@ -14,19 +13,19 @@ pub enum StatementError {
     /// The text is not a statement.
     #[error("Statement wasn't well formed, can't be processed: {0}")]
     Malformed(#[from] Malformed),
-    /// PartiQL has it, or a client may expect it, and DynamoDB's statements do not.
+    /// DynamoDB's statements do not support a feature that PartiQL has, or that a client may expect.
     #[error("Unsupported in a statement: {0}")]
     Unsupported(String),
     /// There are more or fewer parameters than question marks.
     #[error("Number of parameters in request and statement don't match.")]
     ParameterCount,
-    /// The service's frame for a set without members.
+    /// A set has no members. The spelling of the message is DynamoDB's.
     #[error("One or more parameter values were invalid: An string set  may not be empty")]
     EmptySet,
     /// A set names a member twice.
     #[error("One or more parameter values were invalid: Input collection contains duplicates.")]
     DuplicateMember,
-    /// A set has members of two types, or of one that no set has.
+    /// A set has members of different types, or of a type that sets do not allow.
     #[error(
         "One or more parameter values were invalid: The members of a set must be all strings, all numbers or all binaries"
     )]
@@ -45,7 +44,7 @@ pub enum StatementError {
     /// A number is out of range or too precise.
     #[error(transparent)]
     Number(#[from] NumberError),
-    /// A condition or an update is refused as that of a client's expression would be.
+    /// A condition or an update fails the validation that applies to a client's expression.
     #[error(transparent)]
     Expression(#[from] ExpressionError),
 }
@@ -53,28 +52,28 @@ pub enum StatementError {
 /// What is wrong with the text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// Neither a statement, nor a clause that changes something.
+    /// The text is not a known statement, or an `UPDATE` has no `SET` or `REMOVE` clause.
     #[error("Expected data manipulation")]
     Manipulation,
-    /// A keyword stands where a name or a value should.
+    /// A keyword appears where a name or a value is expected.
     #[error("Unexpected keyword")]
     Keyword,
-    /// The statement goes on where it should end.
+    /// Tokens follow the end of the statement.
     #[error("Unexpected token after expression")]
     Trailing,
-    /// A sign stands where a name or a value should.
+    /// A symbol appears where a name or a value is expected.
     #[error("Unexpected term")]
     Term,
-    /// Something else should stand here.
+    /// The grammar requires the named element here.
     #[error("Expected {0}")]
     Expected(&'static str),
-    /// A character that no statement has.
+    /// A character that is not valid in any statement.
     #[error("Unexpected character: {0}")]
     Character(char),
-    /// A quotation has no end.
+    /// A quoted string or name is not closed.
     #[error("Unexpected end of a quoted text")]
     Unclosed,
-    /// A comment has no end.
+    /// A comment is not closed.
     #[error("Unexpected end of a comment")]
     UnclosedComment,
     /// A list index beyond 31 bits or with a fraction.

@@ -1,55 +1,54 @@
 //! Splits the text of a statement into tokens.
 //!
-//! Names are words, or any text in double quotes; strings stand in single quotes. A quote within a
-//! quotation is written twice. Keywords are words: the grammar knows them, in any case. A comment is
-//! `-- to the end of its line` or `/* to its end */`, and counts as a space.
+//! A name is a word, or any text in double quotes. A string is enclosed in single quotes. A quote within quoted text is
+//! doubled. Keywords are lexed as words, and the grammar recognizes them case-insensitively. A comment is `-- to the
+//! end of its line` or `/* to its end */`, and counts as a space.
 //!
 //! # Invariants
 //!
-//! - The last token is the end.
+//! - The last token is always `End`.
 //!
 //! Tested here and by `partiql/tests.rs`.
 
 use super::error::Malformed;
 
-/// A token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Token {
     /// A keyword, or a name without quotes.
     Word(String),
-    /// A name in double quotes, without them.
+    /// A name that was in double quotes, without the quotes.
     Quoted(String),
     /// A string, without its quotes.
     Text(String),
     Number(String),
-    /// A sign of the grammar.
-    Sign(&'static str),
+    /// An operator or punctuation.
+    Symbol(&'static str),
     /// `?`
     Parameter,
     /// The end of the text.
     End,
 }
 
-/// Longer signs stand before those that they begin with.
-const SIGNS: [&str; 22] = [
+/// Each symbol precedes the symbols that are its prefixes, so the longest one matches.
+const SYMBOLS: [&str; 22] = [
     "<<", ">>", "<>", "<=", ">=", "!=", "<", ">", "=", "(", ")", "[", "]", "{", "}", ",", ".", ":",
     "+", "-", "*", ";",
 ];
 
 pub(super) fn tokens(text: &str) -> Result<Vec<Token>, Malformed> {
     let mut tokens = Vec::new();
-    let mut rest = after_blanks(text)?;
+    let mut rest = skip_whitespace(text)?;
     while !rest.is_empty() {
         let (token, after) = token(rest)?;
         tokens.push(token);
-        rest = after_blanks(after)?;
+        rest = skip_whitespace(after)?;
     }
     tokens.push(Token::End);
     Ok(tokens)
 }
 
-/// Steps over spaces and comments.
-fn after_blanks(text: &str) -> Result<&str, Malformed> {
+/// Skips white space and comments.
+fn skip_whitespace(text: &str) -> Result<&str, Malformed> {
     let mut rest = text.trim_start();
     loop {
         rest = if let Some(comment) = rest.strip_prefix("--") {
@@ -63,7 +62,7 @@ fn after_blanks(text: &str) -> Result<&str, Malformed> {
     }
 }
 
-/// Reads one token off the front of a text that is not empty and does not begin with a space.
+/// Reads the first token of a text that is not empty and does not begin with a space.
 fn token(text: &str) -> Result<(Token, &str), Malformed> {
     let first = text.chars().next().ok_or(Malformed::Unclosed)?;
     let rest = &text[first.len_utf8()..];
@@ -77,14 +76,14 @@ fn token(text: &str) -> Result<(Token, &str), Malformed> {
         }
         '.' if rest.starts_with(|c: char| c.is_ascii_digit()) => Ok(number(text)),
         _ if first.is_ascii_digit() => Ok(number(text)),
-        _ => match SIGNS.into_iter().find(|sign| text.starts_with(sign)) {
-            Some(sign) => Ok((Token::Sign(sign), &text[sign.len()..])),
+        _ => match SYMBOLS.into_iter().find(|sign| text.starts_with(sign)) {
+            Some(sign) => Ok((Token::Symbol(sign), &text[sign.len()..])),
             None => Err(Malformed::Character(first)),
         },
     }
 }
 
-/// Reads up to the closing quote; two quotes stand for one.
+/// Reads up to the closing quote. A doubled quote represents one quote.
 fn quoted(mut text: &str, quote: char) -> Result<(String, &str), Malformed> {
     let mut out = String::new();
     loop {
@@ -152,7 +151,7 @@ mod tests {
         let word = |text: &str| Token::Word(text.to_owned());
         assert_eq!(signs("1.5e-3"), [number("1.5e-3"), Token::End]);
         assert_eq!(signs(".5 1e"), [number(".5"), number("1"), word("e"), Token::End]);
-        assert_eq!(signs("1.b"), [number("1"), Token::Sign("."), word("b"), Token::End]);
+        assert_eq!(signs("1.b"), [number("1"), Token::Symbol("."), word("b"), Token::End]);
     }
 
     #[test]
@@ -174,7 +173,7 @@ mod tests {
 
     #[test]
     fn the_longest_sign_wins() {
-        let sign = Token::Sign;
+        let sign = Token::Symbol;
         assert_eq!(signs("<<<>!=>>"), [sign("<<"), sign("<>"), sign("!="), sign(">>"), Token::End]);
         assert_eq!(tokens("a # b"), Err(Malformed::Character('#')));
         assert_eq!(tokens("a ! b"), Err(Malformed::Character('!')));

@@ -14,11 +14,11 @@ use super::error::{Malformed, StatementError};
 use super::lexer::Token;
 
 impl Cursor<'_> {
-    /// Tells whether a value begins here, rather than a path or a function.
+    /// Whether a value begins here, rather than a path or a function.
     pub(super) fn is_value(&self) -> bool {
         match self.peek(0) {
             Token::Text(_) | Token::Number(_) | Token::Parameter => true,
-            Token::Sign(sign) => matches!(*sign, "[" | "{" | "<<" | "-" | "+"),
+            Token::Symbol(sign) => matches!(*sign, "[" | "{" | "<<" | "-" | "+"),
             Token::Word(_) => {
                 ["TRUE", "FALSE", "NULL", "MISSING"].iter().any(|word| self.is_word(0, word))
             }
@@ -34,7 +34,7 @@ impl Cursor<'_> {
         Ok(value)
     }
 
-    /// Reads the value of an item as a whole, which may be a level deeper than an attribute.
+    /// Parses a whole item, which may nest one level deeper than an attribute.
     pub(super) fn item(&mut self) -> Result<AttributeValue, StatementError> {
         self.nested_value()
     }
@@ -46,10 +46,10 @@ impl Cursor<'_> {
             Token::Text(text) => Ok(AttributeValue::S(text)),
             Token::Number(text) => Ok(AttributeValue::N(Number::parse(&text)?)),
             Token::Parameter => Ok(self.parameter()),
-            Token::Sign("[") => self.deeper(Self::list),
-            Token::Sign("{") => self.deeper(Self::tuple).map(AttributeValue::M),
-            Token::Sign("<<") => self.deeper(Self::set),
-            Token::Sign(sign @ ("-" | "+")) => self.signed(sign),
+            Token::Symbol("[") => self.parse_nested(Self::list),
+            Token::Symbol("{") => self.parse_nested(Self::tuple).map(AttributeValue::M),
+            Token::Symbol("<<") => self.parse_nested(Self::set),
+            Token::Symbol(sign @ ("-" | "+")) => self.signed(sign),
             Token::Word(word) => match word.to_ascii_uppercase().as_str() {
                 "TRUE" => Ok(AttributeValue::Bool(true)),
                 "FALSE" => Ok(AttributeValue::Bool(false)),
@@ -60,7 +60,7 @@ impl Cursor<'_> {
                 _ if is_keyword(&word) => Err(Malformed::Keyword.into()),
                 _ => Err(Malformed::Term.into()),
             },
-            Token::Quoted(_) | Token::Sign(_) | Token::End => Err(Malformed::Term.into()),
+            Token::Quoted(_) | Token::Symbol(_) | Token::End => Err(Malformed::Term.into()),
         }
     }
 
@@ -74,23 +74,23 @@ impl Cursor<'_> {
 
     fn list(&mut self) -> Result<AttributeValue, StatementError> {
         let mut list = Vec::new();
-        if self.take_sign("]") {
+        if self.take_symbol("]") {
             return Ok(AttributeValue::L(list));
         }
         loop {
             list.push(self.nested_value()?);
-            if !self.take_sign(",") {
+            if !self.take_symbol(",") {
                 break;
             }
         }
-        self.expect_sign("]")?;
+        self.expect_symbol("]")?;
         Ok(AttributeValue::L(list))
     }
 
-    /// Reads the entries of a tuple behind its brace. Names are strings.
+    /// Parses the entries of a tuple after its opening brace. The names are string literals.
     fn tuple(&mut self) -> Result<BTreeMap<String, AttributeValue>, StatementError> {
         let mut map = BTreeMap::new();
-        if self.take_sign("}") {
+        if self.take_symbol("}") {
             return Ok(map);
         }
         loop {
@@ -102,35 +102,35 @@ impl Cursor<'_> {
                 return Err(StatementError::EmptyName);
             }
             self.step();
-            self.expect_sign(":")?;
+            self.expect_symbol(":")?;
             let value = self.nested_value()?;
             if map.insert(name.clone(), value).is_some() {
                 return Err(StatementError::DuplicateName(name));
             }
-            if !self.take_sign(",") {
+            if !self.take_symbol(",") {
                 break;
             }
         }
-        self.expect_sign("}")?;
+        self.expect_symbol("}")?;
         Ok(map)
     }
 
     fn set(&mut self) -> Result<AttributeValue, StatementError> {
         let mut members = Vec::new();
-        if !self.take_sign(">>") {
+        if !self.take_symbol(">>") {
             loop {
                 members.push(self.nested_value()?);
-                if !self.take_sign(",") {
+                if !self.take_symbol(",") {
                     break;
                 }
             }
-            self.expect_sign(">>")?;
+            self.expect_symbol(">>")?;
         }
         set_of(members)
     }
 }
 
-/// Makes the set of members of one type.
+/// Builds a set from members that must all have the same type.
 fn set_of(members: Vec<AttributeValue>) -> Result<AttributeValue, StatementError> {
     match members.first() {
         None => Err(StatementError::EmptySet),

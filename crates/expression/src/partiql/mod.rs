@@ -1,8 +1,7 @@
-//! PartiQL statements: `SELECT`, `INSERT`, `UPDATE` and `DELETE` as DynamoDB takes them.
+//! PartiQL statements: `SELECT`, `INSERT`, `UPDATE` and `DELETE` as DynamoDB accepts them.
 //!
-//! A statement becomes the same trees that expressions become: paths, predicates and update
-//! actions. Nothing here knows a table; which operation a statement is, the planner decides by the
-//! key schema.
+//! A statement is parsed into the same trees as expressions: paths, predicates and update actions. This module does not
+//! know the table. The statement planner chooses the operation from the key schema.
 //!
 //! # Invariants
 //!
@@ -32,7 +31,7 @@ use meridian_model::{AttributeValue, Item};
 use crate::condition::Condition;
 use crate::path::Path;
 
-/// One statement, with its parameters put in.
+/// One statement, with its parameters substituted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Statement {
     /// `SELECT`
@@ -43,18 +42,18 @@ pub enum Statement {
     Update(Update),
     /// `DELETE`
     Delete(Delete),
-    /// `EXISTS(SELECT ...)`, in transactions alone.
+    /// `EXISTS(SELECT ...)`, which is allowed only in transactions.
     Exists(Exists),
 }
 
 /// `SELECT columns FROM table.index WHERE condition ORDER BY order`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Select {
-    /// What to show of each item; all of it when there are none (`*`).
+    /// The paths to return of each item; empty for the whole item (`*`).
     pub columns: Vec<Path>,
     pub table: String,
     pub index: Option<String>,
-    /// What items must satisfy.
+    /// The condition that items must satisfy.
     pub condition: Option<Condition>,
     pub order: Vec<Order>,
 }
@@ -75,15 +74,14 @@ pub struct Insert {
     pub item: Item,
 }
 
-/// `UPDATE table SET ... REMOVE ... WHERE condition RETURNING returning`, or with clauses behind the
-/// condition.
+/// `UPDATE table SET ... REMOVE ... WHERE condition RETURNING returning`. The clauses may also follow the condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Update {
     pub table: String,
     pub update: crate::update::Update,
-    /// Which item, and what it must satisfy.
+    /// Identifies the item, and may add conditions that it must satisfy.
     pub condition: Condition,
-    /// What to answer with.
+    /// The attributes to return.
     pub returning: Option<Returning>,
 }
 
@@ -91,9 +89,9 @@ pub struct Update {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delete {
     pub table: String,
-    /// Which item, and what it must satisfy.
+    /// Identifies the item, and may add conditions that it must satisfy.
     pub condition: Condition,
-    /// Whether to answer with the item.
+    /// Whether to return the deleted item.
     pub returning_old: bool,
 }
 
@@ -101,11 +99,11 @@ pub struct Delete {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exists {
     pub table: String,
-    /// Which item, and what it must satisfy.
+    /// Identifies the item, and may add conditions that it must satisfy.
     pub condition: Condition,
 }
 
-/// What of an item an `UPDATE` answers with.
+/// The attributes that an `UPDATE` returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Returning {
     /// `ALL OLD *`
@@ -119,7 +117,7 @@ pub enum Returning {
 }
 
 impl Statement {
-    /// Reads a statement; `parameters` stand for its question marks, one each, in order.
+    /// Parses a statement; `parameters` replace its question marks, in order.
     pub fn parse(text: &str, parameters: &[AttributeValue]) -> Result<Self, StatementError> {
         statement::parse(text, parameters)
     }
@@ -135,7 +133,7 @@ impl Statement {
         }
     }
 
-    /// Tells whether the statement only reads; what `EXISTS` asks goes with writes.
+    /// Whether the statement is a read. `EXISTS` is not, because it belongs to write transactions.
     pub fn reads(&self) -> bool {
         match self {
             Statement::Select(_) => true,

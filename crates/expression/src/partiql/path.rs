@@ -8,18 +8,18 @@ use super::lexer::Token;
 use crate::error::{ExpressionError, ExpressionKind, Problem};
 use crate::path::Path;
 
-/// Largest list index (the service keeps it in 31 bits).
+/// The largest list index, which DynamoDB stores in 31 bits.
 const INDEX_MAX: u32 = i32::MAX.unsigned_abs();
 
 impl Cursor<'_> {
     pub(super) fn path(&mut self) -> Result<Path, StatementError> {
-        let mut path = Path::new(self.named()?);
+        let mut path = Path::new(self.nonempty_name()?);
         loop {
-            if self.take_sign(".") {
-                path = path.key(self.named()?);
-            } else if self.take_sign("[") {
+            if self.take_symbol(".") {
+                path = path.key(self.nonempty_name()?);
+            } else if self.take_symbol("[") {
                 path = self.subscript(path)?;
-                self.expect_sign("]")?;
+                self.expect_symbol("]")?;
             } else {
                 break;
             }
@@ -33,7 +33,7 @@ impl Cursor<'_> {
         Ok(path)
     }
 
-    fn named(&mut self) -> Result<String, StatementError> {
+    fn nonempty_name(&mut self) -> Result<String, StatementError> {
         let name = self.name()?;
         if name.is_empty() { Err(StatementError::EmptyName) } else { Ok(name) }
     }
@@ -46,7 +46,11 @@ impl Cursor<'_> {
                 let index = digits.parse().ok().filter(|index| *index <= INDEX_MAX);
                 path.index(index.ok_or_else(|| Malformed::Index(digits.clone()))?)
             }
-            Token::Word(_) | Token::Quoted(_) | Token::Sign(_) | Token::Parameter | Token::End => {
+            Token::Word(_)
+            | Token::Quoted(_)
+            | Token::Symbol(_)
+            | Token::Parameter
+            | Token::End => {
                 return Err(Malformed::Expected("list index").into());
             }
         };

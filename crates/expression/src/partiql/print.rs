@@ -2,8 +2,8 @@
 
 use meridian_model::AttributeValue;
 
-/// Prints a value as a literal that reads as the same value; none where it holds bytes, which
-/// statements can only have as parameters.
+/// Prints a value as a literal that parses to the same value; `None` if it contains binary data, which a statement can
+/// supply only as a parameter.
 pub(super) fn literal(value: &AttributeValue) -> Option<String> {
     let joined = |parts: Option<Vec<String>>| parts.map(|parts| parts.join(", "));
     match value {

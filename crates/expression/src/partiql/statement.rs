@@ -7,7 +7,7 @@ use meridian_model::{AttributeValue, depth};
 
 use super::cursor::Cursor;
 use super::error::{Malformed, StatementError};
-use super::update::joined;
+use super::update::compile_actions;
 use super::{Delete, Exists, Insert, Order, Returning, Select, Statement, Update};
 use crate::ast::UpdateAction;
 use crate::path::Path;
@@ -38,20 +38,20 @@ pub(super) fn parse(
 
 impl Cursor<'_> {
     fn select(&mut self) -> Result<Select, StatementError> {
-        let columns = if self.take_sign("*") { Vec::new() } else { self.columns()? };
+        let columns = if self.take_symbol("*") { Vec::new() } else { self.columns()? };
         self.expect_word("FROM")?;
         let table = self.name()?;
-        let index = if self.take_sign(".") { Some(self.name()?) } else { None };
+        let index = if self.take_symbol(".") { Some(self.name()?) } else { None };
         let condition = if self.take_word("WHERE") { Some(self.condition()?) } else { None };
         let order = if self.take_word("ORDER") { self.order()? } else { Vec::new() };
         Ok(Select { columns, table, index, condition, order })
     }
 
     fn exists(&mut self) -> Result<Exists, StatementError> {
-        self.expect_sign("(")?;
+        self.expect_symbol("(")?;
         self.expect_word("SELECT")?;
         let Select { table, index, condition, order, .. } = self.select()?;
-        self.expect_sign(")")?;
+        self.expect_symbol(")")?;
         if index.is_some() || !order.is_empty() {
             return Err(StatementError::Unsupported(
                 "an index, or ORDER BY, within EXISTS".to_owned(),
@@ -66,7 +66,7 @@ impl Cursor<'_> {
             return Err(StatementError::Unsupported("SELECT VALUE and SELECT DISTINCT".to_owned()));
         }
         let mut columns = vec![self.column()?];
-        while self.take_sign(",") {
+        while self.take_symbol(",") {
             columns.push(self.column()?);
         }
         Ok(columns)
@@ -74,7 +74,7 @@ impl Cursor<'_> {
 
     fn column(&mut self) -> Result<Path, StatementError> {
         let path = self.path()?;
-        if self.is_sign("(") {
+        if self.is_symbol("(") {
             return Err(StatementError::Unsupported("a function in a list of columns".to_owned()));
         }
         Ok(path)
@@ -90,7 +90,7 @@ impl Cursor<'_> {
                 self.take_word("ASC");
             }
             order.push(Order { attribute, descending });
-            if !self.take_sign(",") {
+            if !self.take_symbol(",") {
                 return Ok(order);
             }
         }
@@ -101,7 +101,7 @@ impl Cursor<'_> {
         let table = self.name()?;
         self.expect_word("VALUE")?;
         match self.item()? {
-            AttributeValue::M(item) if depth_within(&item) => Ok(Insert { table, item }),
+            AttributeValue::M(item) if is_within_depth_limit(&item) => Ok(Insert { table, item }),
             AttributeValue::M(_) => Err(StatementError::TooDeep),
             _ => Err(Malformed::Expected("a tuple behind VALUE").into()),
         }
@@ -129,9 +129,9 @@ impl Cursor<'_> {
         }
         self.expect_word("WHERE")?;
         let condition = self.condition()?;
-        // Clauses may stand on either side of the condition.
+        // Clauses may appear on either side of the condition.
         actions.extend(self.clauses()?);
-        let update = joined(actions)?;
+        let update = compile_actions(actions)?;
         let returning = self.returning()?;
         Ok(Update { table, update, condition, returning })
     }
@@ -165,7 +165,7 @@ impl Cursor<'_> {
         if !old {
             self.expect_word("NEW")?;
         }
-        self.expect_sign("*")?;
+        self.expect_symbol("*")?;
         Ok(Some(match (all, old) {
             (true, true) => Returning::AllOld,
             (true, false) => Returning::AllNew,
@@ -175,6 +175,6 @@ impl Cursor<'_> {
     }
 }
 
-fn depth_within(item: &meridian_model::Item) -> bool {
+fn is_within_depth_limit(item: &meridian_model::Item) -> bool {
     item.values().all(|value| depth(value) < NESTING_LEVELS_MAX)
 }

@@ -14,8 +14,8 @@ use crate::ast::{SetOperand, SetValue, UpdateAction};
 use crate::path::Path;
 use crate::update::Update;
 
-/// Joins the actions of all clauses; there must be one.
-pub(super) fn joined(actions: Vec<UpdateAction>) -> Result<Update, StatementError> {
+/// Compiles the actions of all clauses, of which there must be at least one.
+pub(super) fn compile_actions(actions: Vec<UpdateAction>) -> Result<Update, StatementError> {
     if actions.is_empty() {
         return Err(Malformed::Manipulation.into());
     }
@@ -24,18 +24,18 @@ pub(super) fn joined(actions: Vec<UpdateAction>) -> Result<Update, StatementErro
 }
 
 impl Cursor<'_> {
-    /// Reads the clauses that stand here, if any.
+    /// Parses zero or more `SET` and `REMOVE` clauses.
     pub(super) fn clauses(&mut self) -> Result<Vec<UpdateAction>, StatementError> {
         let mut actions = Vec::new();
         loop {
             if self.take_word("SET") {
                 actions.push(self.assignment()?);
-                while self.take_sign(",") {
+                while self.take_symbol(",") {
                     actions.push(self.assignment()?);
                 }
             } else if self.take_word("REMOVE") {
                 actions.push(UpdateAction::Remove(self.path()?));
-                while self.take_sign(",") {
+                while self.take_symbol(",") {
                     actions.push(UpdateAction::Remove(self.path()?));
                 }
             } else {
@@ -46,7 +46,7 @@ impl Cursor<'_> {
 
     fn assignment(&mut self) -> Result<UpdateAction, StatementError> {
         let path = self.path()?;
-        self.expect_sign("=")?;
+        self.expect_symbol("=")?;
         for (function, action) in [
             ("set_add", UpdateAction::Add as fn(Path, _) -> UpdateAction),
             ("set_delete", UpdateAction::Delete),
@@ -56,9 +56,9 @@ impl Cursor<'_> {
             }
         }
         let left = self.set_operand()?;
-        let value = if self.take_sign("+") {
+        let value = if self.take_symbol("+") {
             SetValue::Plus(left, self.set_operand()?)
-        } else if self.take_sign("-") {
+        } else if self.take_symbol("-") {
             SetValue::Minus(left, self.set_operand()?)
         } else {
             SetValue::Operand(left)
@@ -66,18 +66,18 @@ impl Cursor<'_> {
         Ok(UpdateAction::Set(path, value))
     }
 
-    /// Steps over the name of a function and its parenthesis if they stand here.
+    /// Consumes the name of a function and its opening parenthesis if they are next.
     fn take_call(&mut self, function: &str) -> bool {
-        let is = self.is_word(0, function) && *self.peek(1) == Token::Sign("(");
-        if is {
+        let is_next = self.is_word(0, function) && *self.peek(1) == Token::Symbol("(");
+        if is_next {
             self.step();
             self.step();
         }
-        is
+        is_next
     }
 
-    /// Reads the operands of `set_add` and `set_delete`. The set that they change must be the one
-    /// that is assigned: that is what ADD and DELETE of an update do.
+    /// Parses the operands of `set_add` or `set_delete`. The set that they change must be the assigned one, because
+    /// they are translated to the actions ADD and DELETE.
     fn set_change(
         &mut self,
         function: &str,
@@ -88,12 +88,12 @@ impl Cursor<'_> {
                 "{function} of another attribute than the one that is set"
             )));
         }
-        self.expect_sign(",")?;
+        self.expect_symbol(",")?;
         let value = self.value()?;
         if !value.is_set() {
             return Err(Malformed::Expected("a set").into());
         }
-        self.expect_sign(")")?;
+        self.expect_symbol(")")?;
         Ok(value)
     }
 
@@ -102,19 +102,19 @@ impl Cursor<'_> {
             return self.value().map(SetOperand::from);
         }
         if self.take_call("list_append") {
-            return self.deeper(|cursor| {
+            return self.parse_nested(|cursor| {
                 let first = Box::new(cursor.set_operand()?);
-                cursor.expect_sign(",")?;
+                cursor.expect_symbol(",")?;
                 let second = Box::new(cursor.set_operand()?);
-                cursor.expect_sign(")")?;
+                cursor.expect_symbol(")")?;
                 Ok(SetOperand::ListAppend(first, second))
             });
         }
         match (self.peek(0), self.peek(1)) {
-            (Token::Word(function), Token::Sign("(")) => Err(StatementError::Unsupported(format!(
-                "the function {function} in an assignment"
-            ))),
-            (Token::Sign(_) | Token::End, _) => Err(Malformed::Term.into()),
+            (Token::Word(function), Token::Symbol("(")) => Err(StatementError::Unsupported(
+                format!("the function {function} in an assignment"),
+            )),
+            (Token::Symbol(_) | Token::End, _) => Err(Malformed::Term.into()),
             _ => self.path().map(SetOperand::Path),
         }
     }

@@ -16,7 +16,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
+use meridian_base::codec::{DecodeError, Reader, put_bytes, put_varint};
 use meridian_model::{AttributeValue, decode_item, encode_item};
 
 use crate::ast::{Operand, Predicate, SetOperand, SetValue, UpdateAction};
@@ -34,10 +34,10 @@ pub struct ExpressionSource {
 }
 
 impl ExpressionSource {
-    /// Appends the source; whoever sends it writes a format version before it.
+    /// Appends the encoded source. The caller writes a format version before it.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.text.as_bytes());
-        put_var(out, u64::try_from(self.names.len()).expect("a count fits 64 bits"));
+        put_varint(out, u64::try_from(self.names.len()).expect("a count fits 64 bits"));
         for (placeholder, name) in &self.names {
             put_bytes(out, placeholder.as_bytes());
             put_bytes(out, name.as_bytes());
@@ -49,7 +49,7 @@ impl ExpressionSource {
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let text = reader.str()?.to_owned();
         let mut names = BTreeMap::new();
-        for _ in 0..reader.len()? {
+        for _ in 0..reader.length_prefix()? {
             let placeholder = reader.str()?.to_owned();
             names.insert(placeholder, reader.str()?.to_owned());
         }
@@ -75,7 +75,7 @@ enum Binding {
 pub(crate) struct Printer {
     text: String,
     names: BTreeMap<Arc<str>, String>,
-    /// By address, so that a shared value is printed once.
+    /// The values and their placeholders, keyed by address, so that a shared value is printed once.
     values: BTreeMap<*const AttributeValue, (String, Arc<AttributeValue>)>,
 }
 
@@ -172,7 +172,7 @@ impl Printer {
         }
     }
 
-    /// Prints a part, in parentheses if it binds looser than `least`.
+    /// Prints a part, in parentheses if it binds less tightly than `least`.
     fn nested(&mut self, part: &Predicate, least: Binding) {
         if binding(part) >= least {
             return self.predicate(part);
@@ -208,7 +208,7 @@ impl Printer {
         }
     }
 
-    /// Prints the sections in the order in which their first actions stand.
+    /// Prints the sections in the order of their first actions.
     pub(crate) fn update(&mut self, actions: &[UpdateAction]) {
         let mut keywords: Vec<&str> = Vec::new();
         for action in actions {

@@ -10,12 +10,19 @@ use crate::error::{ExpressionError, UpdateError};
 use crate::path::Step;
 use crate::path_tree::{PathNode, PathTree};
 
+/// Whether an update changes an existing item or creates one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Target {
+    ExistingItem,
+    NewItem,
+}
+
 /// What an action does at its path.
 enum Write {
     Put(AttributeValue),
     /// A put that is omitted, because the item is too large already.
     Excess,
-    /// Also where there is nothing.
+    /// Removes the value, if there is one.
     Remove,
 }
 
@@ -23,22 +30,23 @@ pub(super) fn apply(
     actions: &[UpdateAction],
     tree: &PathTree<usize>,
     item: &Item,
-    exists: bool,
+    target: Target,
 ) -> Result<Item, ExpressionError> {
-    let (mut writes, mut bytes) = (Vec::with_capacity(actions.len()), 0);
+    let mut writes = Vec::with_capacity(actions.len());
+    let mut bytes = 0;
     for action in actions {
         let planned = plan(action, item)?;
-        let is_put = !matches!(planned, Planned::Remove);
+        let is_put = !matches!(planned, PlannedValue::Remove);
         // Paths do not overlap, so the new item contains every written value and its name.
         if is_put && bytes <= ITEM_BYTES_MAX {
             bytes += name_bytes(action) + planned.bytes_min();
         }
-        // The rest is still checked, because errors in operands and paths take precedence.
+        // The remaining actions are still checked, because errors in operands and paths take precedence.
         let is_excess = is_put && bytes > ITEM_BYTES_MAX;
         writes.push(Some(if is_excess { Write::Excess } else { planned.into_write() }));
     }
     let mut new = item.clone();
-    Writer { writes, exists }.map(&mut new, tree)?;
+    Writer { writes, target }.map(&mut new, tree)?;
     if bytes > ITEM_BYTES_MAX {
         return Err(UpdateError::TooLarge.into());
     }
@@ -58,7 +66,7 @@ fn name_bytes(action: &UpdateAction) -> usize {
 }
 
 /// A value that has been type-checked, but not copied yet.
-enum Planned<'a> {
+enum PlannedValue<'a> {
     Copy(&'a AttributeValue),
     /// Two lists, or two sets of one type.
     Join(&'a AttributeValue, &'a AttributeValue),
@@ -66,54 +74,57 @@ enum Planned<'a> {
     Remove,
 }
 
-impl Planned<'_> {
+impl PlannedValue<'_> {
     /// A lower bound on the size of the value.
     fn bytes_min(&self) -> usize {
         match self {
-            Planned::Copy(value) => value_bytes(value),
-            Planned::Join(one, other) => value_bytes(one).max(value_bytes(other)),
-            Planned::Computed(value) => value_bytes(value),
-            Planned::Remove => 0,
+            PlannedValue::Copy(value) => value_bytes(value),
+            PlannedValue::Join(one, other) => value_bytes(one).max(value_bytes(other)),
+            PlannedValue::Computed(value) => value_bytes(value),
+            PlannedValue::Remove => 0,
         }
     }
 
     fn into_write(self) -> Write {
         use AttributeValue::{Bs, L, Ns, Ss};
         Write::Put(match self {
-            Planned::Copy(value) => value.clone(),
-            Planned::Join(Ss(one), Ss(other)) => Ss(one | other),
-            Planned::Join(Ns(one), Ns(other)) => Ns(one | other),
-            Planned::Join(Bs(one), Bs(other)) => Bs(one | other),
-            Planned::Join(L(one), L(other)) => L([one.as_slice(), other].concat()),
-            Planned::Join(..) => unreachable!("the types were checked"),
-            Planned::Computed(value) => value,
-            Planned::Remove => return Write::Remove,
+            PlannedValue::Copy(value) => value.clone(),
+            PlannedValue::Join(Ss(one), Ss(other)) => Ss(one | other),
+            PlannedValue::Join(Ns(one), Ns(other)) => Ns(one | other),
+            PlannedValue::Join(Bs(one), Bs(other)) => Bs(one | other),
+            PlannedValue::Join(L(one), L(other)) => L([one.as_slice(), other].concat()),
+            PlannedValue::Join(..) => unreachable!("the types were checked"),
+            PlannedValue::Computed(value) => value,
+            PlannedValue::Remove => return Write::Remove,
         })
     }
 }
 
-fn plan<'a>(action: &'a UpdateAction, item: &'a Item) -> Result<Planned<'a>, ExpressionError> {
+fn plan<'a>(action: &'a UpdateAction, item: &'a Item) -> Result<PlannedValue<'a>, ExpressionError> {
     match action {
         UpdateAction::Set(_, value) => set_value(value, item),
-        UpdateAction::Remove(_) => Ok(Planned::Remove),
+        UpdateAction::Remove(_) => Ok(PlannedValue::Remove),
         UpdateAction::Add(path, value) => add(path.resolve(item), value),
         UpdateAction::Delete(path, value) => match path.resolve(item) {
             Some(stored) => Ok(delete(stored, value)?),
-            None => Ok(Planned::Remove),
+            None => Ok(PlannedValue::Remove),
         },
     }
 }
 
-fn set_value<'a>(value: &'a SetValue, item: &'a Item) -> Result<Planned<'a>, ExpressionError> {
-    let (left, right, sum) = match value {
+fn set_value<'a>(value: &'a SetValue, item: &'a Item) -> Result<PlannedValue<'a>, ExpressionError> {
+    let (left, right, is_addition) = match value {
         SetValue::Operand(operand) => return set_operand(operand, item),
         SetValue::Plus(left, right) => (left, right, true),
         SetValue::Minus(left, right) => (left, right, false),
     };
     match (set_operand(left, item)?, set_operand(right, item)?) {
-        (Planned::Copy(AttributeValue::N(left)), Planned::Copy(AttributeValue::N(right))) => {
-            let result = if sum { left.add(right) } else { left.sub(right) };
-            Ok(Planned::Computed(AttributeValue::N(result?)))
+        (
+            PlannedValue::Copy(AttributeValue::N(left)),
+            PlannedValue::Copy(AttributeValue::N(right)),
+        ) => {
+            let result = if is_addition { left.add(right) } else { left.sub(right) };
+            Ok(PlannedValue::Computed(AttributeValue::N(result?)))
         }
         _ => Err(UpdateError::OperandType.into()),
     }
@@ -122,22 +133,22 @@ fn set_value<'a>(value: &'a SetValue, item: &'a Item) -> Result<Planned<'a>, Exp
 fn set_operand<'a>(
     operand: &'a SetOperand,
     item: &'a Item,
-) -> Result<Planned<'a>, ExpressionError> {
+) -> Result<PlannedValue<'a>, ExpressionError> {
     use AttributeValue::L;
     match operand {
         SetOperand::Path(path) => {
-            path.resolve(item).map(Planned::Copy).ok_or(UpdateError::MissingAttribute.into())
+            path.resolve(item).map(PlannedValue::Copy).ok_or(UpdateError::MissingAttribute.into())
         }
-        SetOperand::Value(value) => Ok(Planned::Copy(value)),
+        SetOperand::Value(value) => Ok(PlannedValue::Copy(value)),
         SetOperand::IfNotExists(path, otherwise) => match path.resolve(item) {
-            Some(stored) => Ok(Planned::Copy(stored)),
+            Some(stored) => Ok(PlannedValue::Copy(stored)),
             None => set_operand(otherwise, item),
         },
         // Compilation refuses a `list_append` within a function.
         SetOperand::ListAppend(first, second) => {
             match (set_operand(first, item)?, set_operand(second, item)?) {
-                (Planned::Copy(first @ L(_)), Planned::Copy(second @ L(_))) => {
-                    Ok(Planned::Join(first, second))
+                (PlannedValue::Copy(first @ L(_)), PlannedValue::Copy(second @ L(_))) => {
+                    Ok(PlannedValue::Join(first, second))
                 }
                 _ => Err(UpdateError::OperandType.into()),
             }
@@ -149,23 +160,23 @@ fn set_operand<'a>(
 fn add<'a>(
     stored: Option<&'a AttributeValue>,
     value: &'a AttributeValue,
-) -> Result<Planned<'a>, ExpressionError> {
+) -> Result<PlannedValue<'a>, ExpressionError> {
     use AttributeValue::{Bs, L, N, Ns, Ss};
-    let Some(stored) = stored else { return Ok(Planned::Copy(value)) };
+    let Some(stored) = stored else { return Ok(PlannedValue::Copy(value)) };
     match (stored, value) {
-        (N(stored), N(value)) => Ok(Planned::Computed(N(stored.add(value)?))),
+        (N(stored), N(value)) => Ok(PlannedValue::Computed(N(stored.add(value)?))),
         (Ss(_), Ss(_)) | (Ns(_), Ns(_)) | (Bs(_), Bs(_)) | (L(_), L(_)) => {
-            Ok(Planned::Join(stored, value))
+            Ok(PlannedValue::Join(stored, value))
         }
         _ => Err(UpdateError::OperandType.into()),
     }
 }
 
-/// Takes members out of a set of their type; an attribute does not keep an empty set.
+/// Removes members from a set of the same type. A set that becomes empty is removed.
 fn delete(
     stored: &AttributeValue,
     value: &AttributeValue,
-) -> Result<Planned<'static>, UpdateError> {
+) -> Result<PlannedValue<'static>, UpdateError> {
     use AttributeValue::{Bs, Ns, Ss};
     let (rest, is_empty) = match (stored, value) {
         (Ss(stored), Ss(value)) => (Ss(stored - value), stored.is_subset(value)),
@@ -173,15 +184,14 @@ fn delete(
         (Bs(stored), Bs(value)) => (Bs(stored - value), stored.is_subset(value)),
         _ => return Err(UpdateError::OperandType),
     };
-    Ok(if is_empty { Planned::Remove } else { Planned::Computed(rest) })
+    Ok(if is_empty { PlannedValue::Remove } else { PlannedValue::Computed(rest) })
 }
 
-/// Writes along the tree.
+/// Applies the writes to an item by walking the tree of paths.
 struct Writer {
-    /// By position of the action; each is taken once.
+    /// Indexed by the position of the action. Each write is taken once.
     writes: Vec<Option<Write>>,
-    /// Whether the item existed before.
-    exists: bool,
+    target: Target,
 }
 
 impl Writer {
@@ -205,7 +215,9 @@ impl Writer {
                     }
                     Write::Excess => {}
                 },
-                PathNode::Map(_) | PathNode::List(_) => self.below(map.get_mut(&**key), node)?,
+                PathNode::Map(_) | PathNode::List(_) => {
+                    self.apply_below(map.get_mut(&**key), node)?
+                }
             }
         }
         Ok(())
@@ -228,11 +240,12 @@ impl Writer {
                     (Write::Remove, Some(_)) => removed.push(position),
                     (Write::Remove, None) | (Write::Excess, _) => {}
                 },
-                PathNode::Map(_) | PathNode::List(_) => self.below(element, node)?,
+                PathNode::Map(_) | PathNode::List(_) => self.apply_below(element, node)?,
             }
         }
         if !removed.is_empty() {
-            let (mut removed, mut positions) = (removed.into_iter().peekable(), 0..);
+            let mut removed = removed.into_iter().peekable();
+            let mut positions = 0..;
             list.retain(|_| {
                 let position = positions.next();
                 removed.next_if(|next| Some(*next) == position).is_none()
@@ -242,8 +255,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Goes on below a map entry or list element.
-    fn below(
+    /// Applies the writes within a map entry or list element.
+    fn apply_below(
         &mut self,
         value: Option<&mut AttributeValue>,
         node: &PathNode<usize>,
@@ -251,21 +264,21 @@ impl Writer {
         match (value, node) {
             (Some(AttributeValue::M(map)), PathNode::Map(children)) => self.map(map, children),
             (Some(AttributeValue::L(list)), PathNode::List(children)) => self.list(list, children),
-            (None, node) if !self.exists && !self.puts(node) => Ok(()),
+            (None, node) if self.target == Target::NewItem && !self.has_put_below(node) => Ok(()),
             (_, PathNode::Leaf(_) | PathNode::Map(_) | PathNode::List(_)) => {
                 Err(UpdateError::InvalidPath)
             }
         }
     }
 
-    /// Tells whether anything is put at or below `node`.
-    fn puts(&self, node: &PathNode<usize>) -> bool {
+    /// Whether any action puts a value at or below `node`.
+    fn has_put_below(&self, node: &PathNode<usize>) -> bool {
         match node {
             PathNode::Leaf(position) => {
                 matches!(self.writes.get(*position), Some(Some(Write::Put(_) | Write::Excess)))
             }
-            PathNode::Map(children) => children.values().any(|child| self.puts(child)),
-            PathNode::List(children) => children.values().any(|child| self.puts(child)),
+            PathNode::Map(children) => children.values().any(|child| self.has_put_below(child)),
+            PathNode::List(children) => children.values().any(|child| self.has_put_below(child)),
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Updates: a new item from an old one.
+//! Update expressions, which compute a new item from an old one.
 //!
 //! # Invariants
 //!
-//! - Every value is computed from the item as it was before the update; list indexes mean its
-//!   positions, removals close up afterwards and elements past the end are appended by index.
+//! - Every value is computed from the item as it was before the update, and list indexes refer to the positions in that
+//!   item. Lists are compacted after removals, and elements past the end are appended in the order of their indexes.
 //! - An update that fails changes nothing.
-//! - No more is copied than fits into an item.
+//! - An update copies no more data than fits into an item.
 //!
 //! Tested by `update/tests.rs`, also against a naive model.
 
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use meridian_model::{AttributeValue, Item, KeyNames};
 
 use crate::ast::{SetOperand, SetValue, UpdateAction};
-use crate::compile::invalid;
+use crate::compile::invalid_expression_error;
 use crate::compile::update::compile_update;
 use crate::error::{ExpressionError, ExpressionKind, KeyUseError};
 use crate::grammar::parser::{Origin, parse_update};
@@ -36,7 +36,7 @@ pub struct Update {
     tree: PathTree<usize>,
 }
 
-/// What an update gave.
+/// The result of applying an update.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Updated {
     /// The item after the update.
@@ -51,11 +51,11 @@ impl Update {
         Update::read(text, placeholders, Origin::Client)
     }
 
-    /// Takes actions that were built without a text; refuses overlapping paths. No action at all is
-    /// an update that only makes the item exist.
+    /// Creates an update from actions that were built directly instead of parsed. Fails if their paths overlap. An
+    /// update without actions only creates the item if it is missing.
     pub fn new(actions: Vec<UpdateAction>) -> Result<Self, ExpressionError> {
         let tree = build_tree(&actions.iter().map(UpdateAction::path).collect::<Vec<_>>())
-            .map_err(invalid(ExpressionKind::Update))?;
+            .map_err(invalid_expression_error(ExpressionKind::Update))?;
         Ok(Update { actions, tree })
     }
 
@@ -74,7 +74,7 @@ impl Update {
     ) -> Result<Self, ExpressionError> {
         let actions = parse_update(text, origin)
             .and_then(|sections| compile_update(&sections, placeholders, origin))
-            .map_err(invalid(ExpressionKind::Update))?;
+            .map_err(invalid_expression_error(ExpressionKind::Update))?;
         Update::new(actions)
     }
 
@@ -139,7 +139,7 @@ impl Update {
         values
     }
 
-    /// Tells whether every action takes something away.
+    /// Whether there are actions, and all of them are `REMOVE` or `DELETE`.
     pub fn only_removes(&self) -> bool {
         !self.actions.is_empty()
             && self.actions.iter().all(|action| match action {
@@ -156,18 +156,17 @@ impl Update {
 
     /// Applies the update to an item that exists.
     pub fn apply(&self, item: &Item) -> Result<Updated, ExpressionError> {
-        self.applied(item, true)
+        self.apply_to(item, apply::Target::ExistingItem)
     }
 
-    /// Applies the update where no item exists: `key` holds the key attributes, with which the new
-    /// item starts. Removals below attributes that are not there are passed over, as the service
-    /// does.
+    /// Applies the update to a new item that starts with the key attributes in `key`. As in DynamoDB, removals within
+    /// missing attributes are ignored.
     pub fn create(&self, key: &Item) -> Result<Updated, ExpressionError> {
-        self.applied(key, false)
+        self.apply_to(key, apply::Target::NewItem)
     }
 
-    fn applied(&self, item: &Item, exists: bool) -> Result<Updated, ExpressionError> {
-        let item = apply::apply(&self.actions, &self.tree, item, exists)?;
+    fn apply_to(&self, item: &Item, target: apply::Target) -> Result<Updated, ExpressionError> {
+        let item = apply::apply(&self.actions, &self.tree, item, target)?;
         Ok(Updated { item, touched: self.paths().cloned().collect() })
     }
 

@@ -222,7 +222,8 @@ fn documents_change_within() {
         entries.extend(x.map(|x| ("x", x)));
         Some(m(&entries))
     };
-    let (three, seven) = (n("3"), n("7"));
+    let three = n("3");
+    let seven = n("7");
     check("SET tree.l[1].y[0] = :n", &[("tree", tree(Some(n("1")), &[n("5"), seven.clone()]))]);
     check("REMOVE tree.x, tree.l[1].y[1]", &[("tree", tree(None, std::slice::from_ref(&three)))]);
     check("REMOVE tree.gone, nums[7], other1, tree.l[1].y[9]", &[]);

@@ -53,14 +53,14 @@ impl BinaryStream {
         let step = self.row(input).map_err(|reason| malformed(&reason))?;
         if let Step::Parsed { bytes, .. } = step {
             self.offset += bytes;
-            self.symbols.note_input(bytes);
+            self.symbols.record_input_bytes(bytes);
         } else if is_last && (!input.is_empty() || offset < self.list_end) {
             return Err(malformed(TRUNCATED));
         }
         Ok(step)
     }
 
-    /// Parses a row, or one thing between two rows.
+    /// Parses a row, or one element that is not a row, such as a version marker or the header of a top-level list.
     fn row(&mut self, input: &[u8]) -> Result<Step, String> {
         let is_top_level = self.offset >= self.list_end;
         if is_top_level && input.first() == Some(&MARKER_START) {
@@ -118,7 +118,8 @@ struct Header {
 impl Header {
     fn read(input: &mut &[u8]) -> Result<Header, String> {
         let descriptor = input.split_off_first().ok_or(OVERRUN)?;
-        let (kind, low) = (descriptor >> 4, descriptor & 0x0f);
+        let kind = descriptor >> 4;
+        let low = descriptor & 0x0f;
         let length = match (kind, low) {
             (BOOL, _) | (_, NULL) => 0,
             (STRUCT, SORTED) | (_, LENGTH_FOLLOWS) => variable_unsigned(input)?,
@@ -134,7 +135,7 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    /// Returns none for padding.
+    /// Parses one value; `None` if it is padding.
     fn value(&mut self, input: &mut &[u8], depth: usize) -> Result<Option<Value>, String> {
         check_depth(depth)?;
         let mut header = Header::read(input)?;
@@ -219,10 +220,12 @@ fn variable_unsigned(input: &mut &[u8]) -> Result<usize, String> {
 
 /// Reads seven bits from each byte, up to the one whose high bit is set.
 fn variable(input: &mut &[u8], first_mask: u8) -> Result<i64, String> {
-    let (mut value, mut mask) = (0, first_mask);
+    let mut value = 0;
+    let mut mask = first_mask;
     for _ in 0..VARIABLE_BYTES_MAX {
         let byte = input.split_off_first().ok_or(OVERRUN)?;
-        (value, mask) = (value << 7 | i64::from(byte & mask), 0x7f);
+        value = value << 7 | i64::from(byte & mask);
+        mask = 0x7f;
         if byte & 0x80 != 0 {
             return Ok(value);
         }

@@ -52,10 +52,10 @@ impl<'a> Cursor<'a> {
     }
 
     pub fn require(&mut self, token: &str) -> Result<(), String> {
-        if self.accept(token) { Ok(()) } else { Err(self.expected(&format!("'{token}'"))) }
+        if self.accept(token) { Ok(()) } else { Err(self.expected_error(&format!("'{token}'"))) }
     }
 
-    pub fn expected(&mut self, what: &str) -> String {
+    pub fn expected_error(&mut self, what: &str) -> String {
         match self.peek(0) {
             Some(byte) => format!("expected {what}, found '{}'", byte.escape_ascii()),
             None => TRUNCATED.to_owned(),

@@ -146,12 +146,12 @@ fn number(token: &str) -> Option<Data> {
         }
     }
     // Ion forbids leading zeros, which suggest an identifier that has lost its quotes.
-    let starts_well = match unsigned.as_bytes() {
+    let has_valid_start = match unsigned.as_bytes() {
         [b'0', b'0'..=b'9', ..] => false,
         digits => digits.first()?.is_ascii_digit(),
     };
     let decimal = token.replace('d', "e");
-    let float: f64 = decimal.parse().ok().filter(|_| starts_well)?;
+    let float: f64 = decimal.parse().ok().filter(|_| has_valid_start)?;
     // `amazon.ion` writes the float 0.1 as 0.10000000000000000555e+0. An underflow must not become zero.
     let is_float = token.contains('e') && float.is_normal();
     Some(if is_float { Data::float(float) } else { Data::decimal(&decimal) })

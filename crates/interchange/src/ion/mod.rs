@@ -22,7 +22,7 @@ mod text;
 mod value;
 pub mod write;
 
-use crate::rows::{ROW_BYTES_MAX, RowError, RowResult, too_long, unconditional};
+use crate::rows::{ROW_BYTES_MAX, RowError, RowResult, row_too_long_message, without_condition};
 use binary::BinaryStream;
 use text::TextStream;
 use value::Step;
@@ -44,23 +44,23 @@ pub struct IonRows {
 }
 
 impl IonRows {
-    pub fn push(&mut self, plain: &[u8], found: &mut dyn FnMut(RowResult)) {
+    pub fn push(&mut self, plain: &[u8], emit: &mut dyn FnMut(RowResult)) {
         self.unparsed.extend_from_slice(plain);
         if self.unparsed.len() >= self.retry_bytes {
-            self.flush(found);
+            self.flush(emit);
         }
     }
 
     /// Reports the complete rows that are still buffered.
-    pub fn flush(&mut self, found: &mut dyn FnMut(RowResult)) {
-        self.parse(false, found).unwrap_or_else(|reason| found(Err(RowError::Malformed(reason))));
+    pub fn flush(&mut self, emit: &mut dyn FnMut(RowResult)) {
+        self.parse(false, emit).unwrap_or_else(|reason| emit(Err(RowError::Malformed(reason))));
     }
 
-    pub fn finish(&mut self, found: &mut dyn FnMut(RowResult)) {
-        self.parse(true, found).unwrap_or_else(|reason| found(Err(RowError::Malformed(reason))));
+    pub fn finish(&mut self, emit: &mut dyn FnMut(RowResult)) {
+        self.parse(true, emit).unwrap_or_else(|reason| emit(Err(RowError::Malformed(reason))));
     }
 
-    fn parse(&mut self, is_last: bool, found: &mut dyn FnMut(RowResult)) -> Result<(), String> {
+    fn parse(&mut self, is_last: bool, emit: &mut dyn FnMut(RowResult)) -> Result<(), String> {
         let stream = match (&mut self.stream, self.unparsed.first()) {
             (Some(stream), _) => stream,
             (None, None) => return Ok(()),
@@ -79,14 +79,14 @@ impl IonRows {
                 Step::Parsed { bytes, row } => {
                     rest = rest.get(bytes..).unwrap_or_default();
                     if let Some(row) = row {
-                        found(if self.has_conditions {
+                        emit(if self.has_conditions {
                             bulk_row::read(row)
                         } else {
-                            item::from_row(row).map(unconditional).map_err(RowError::Invalid)
+                            item::from_row(row).map(without_condition).map_err(RowError::Invalid)
                         });
                     }
                 }
-                Step::Incomplete { .. } if is_capped => return Err(too_long()),
+                Step::Incomplete { .. } if is_capped => return Err(row_too_long_message()),
                 Step::Incomplete { retry_bytes } => {
                     self.retry_bytes = retry_bytes.min(ROW_BYTES_MAX + 1);
                     let parsed = self.unparsed.len() - rest.len();

@@ -28,19 +28,21 @@ pub struct Symbols {
 
 impl Symbols {
     pub fn reset(&mut self) {
-        (self.local, self.local_bytes) = (Vec::new(), 0);
+        self.local = Vec::new();
+        self.local_bytes = 0;
     }
 
-    pub fn note_input(&mut self, bytes: usize) {
+    pub fn record_input_bytes(&mut self, bytes: usize) {
         let allowed = bytes.saturating_mul(EXPANSION_RATIO_MAX);
         self.excess_bytes = self.excess_bytes.saturating_sub(allowed);
     }
 
     pub fn resolve(&mut self, id: usize) -> Result<String, String> {
-        let text = id.checked_sub(1).and_then(|at| match at.checked_sub(SYSTEM_SYMBOLS.len()) {
-            None => SYSTEM_SYMBOLS.get(at).copied(),
-            Some(at) => self.local.get(at)?.as_deref(),
-        });
+        let text =
+            id.checked_sub(1).and_then(|index| match index.checked_sub(SYSTEM_SYMBOLS.len()) {
+                None => SYSTEM_SYMBOLS.get(index).copied(),
+                Some(index) => self.local.get(index)?.as_deref(),
+            });
         let text = text.ok_or_else(|| format!("symbol {id} is not defined"))?;
         self.excess_bytes += text.len();
         if self.excess_bytes > PARSED_BYTES_MAX {
@@ -57,7 +59,8 @@ impl Symbols {
             Data::Invalid(_) => return Err(too_large()),
             _ => Vec::new(),
         };
-        let (mut extends, mut symbols) = (false, Vec::new());
+        let mut extends = false;
+        let mut symbols = Vec::new();
         for (name, value) in fields {
             match (name.as_str(), value.data) {
                 ("imports", Data::Text(text)) => extends = text == SYMBOL_TABLE,

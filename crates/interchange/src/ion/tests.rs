@@ -182,7 +182,8 @@ fn every_truncation_is_reported() {
 
 #[test]
 fn symbol_tables_are_extended_and_replaced() {
-    let (added, row) = (added_symbol("b"), binary_row(b"\x71\x0c"));
+    let added = added_symbol("b");
+    let row = binary_row(b"\x71\x0c");
     assert_eq!(read([PREAMBLE, &added, &row].concat()), [r#"{a:"b"}"#]);
     for reset in [&PREAMBLE[..4], &PREAMBLE[4..]] {
         assert_ends(read([PREAMBLE, &added, reset, &row].concat()), "symbol 12 is not defined");
@@ -202,7 +203,7 @@ fn nesting_is_limited() {
     for open in ["[", "(", "{a:"] {
         let mut reader = ObjectReader::new(&Format::Ion, Compression::None, &[]);
         reader.push(open.repeat(200).as_bytes());
-        assert!(reader.is_over(), "{open} is refused before the rest is read");
+        assert!(reader.has_ended(), "{open} is refused before the rest is read");
     }
 }
 

@@ -63,7 +63,7 @@ fn is_digits(text: &str) -> bool {
 }
 
 impl Parser<'_> {
-    /// Parses a row, or one thing between two rows.
+    /// Parses a row, or one element that is not a row, such as a comma or a bracket of a top-level list.
     fn row(&mut self, place: Place) -> Result<(Place, Option<Value>), String> {
         self.cursor.skip_space()?;
         Ok(match place {
@@ -121,7 +121,7 @@ impl Parser<'_> {
                     break Data::List(self.separated("]", |parser| parser.value(depth + 1))?);
                 }
                 _ if self.cursor.accept("(") => break self.s_expression(depth + 1)?,
-                _ => return Err(self.cursor.expected("a value")),
+                _ => return Err(self.cursor.expected_error("a value")),
             };
             self.cursor.skip_space()?;
             if !self.cursor.accept("::") {
@@ -157,7 +157,7 @@ impl Parser<'_> {
         let name = match self.cursor.peek(0) {
             Some(b'"' | b'\'') => literals::string(&mut self.cursor)?,
             Some(byte) if is_identifier(byte) => self.identifier()?,
-            _ => return Err(self.cursor.expected("a field name")),
+            _ => return Err(self.cursor.expected_error("a field name")),
         };
         self.cursor.skip_space()?;
         self.cursor.require(":")?;
@@ -180,12 +180,12 @@ impl Parser<'_> {
             self.budget.push(&mut elements, parsed);
             self.cursor.skip_space()?;
             if !self.cursor.accept(",") && !self.cursor.is_at(close) {
-                return Err(self.cursor.expected(&format!("',' or '{close}'")));
+                return Err(self.cursor.expected_error(&format!("',' or '{close}'")));
             }
         }
     }
 
-    /// Only finds the end, so that the following rows can be read.
+    /// Skips an S-expression, which no item can hold, so that the following rows can be read.
     fn s_expression(&mut self, depth: usize) -> Result<Data, String> {
         loop {
             self.cursor.skip_space()?;

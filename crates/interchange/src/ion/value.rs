@@ -1,10 +1,10 @@
-//! What both parsers produce, and the limits that they share.
+//! The values that both parsers produce, and the limits that they share.
 
 use meridian_model::{Number, NumberError};
 
-/// The deepest nesting that the parsers follow. Items have a lower limit, which costs only the row.
+/// The deepest nesting that the parsers accept. Items have a lower limit, but exceeding that only invalidates the row.
 const DEPTH_LEVELS_MAX: usize = 128;
-/// The memory of one parsed row or symbol table. The largest item needs less.
+/// The memory limit of one parsed row or symbol table. The largest item needs less.
 pub const PARSED_BYTES_MAX: usize = 48 * 1024 * 1024;
 /// The longest binary integer that is converted. The largest number has 419 bits.
 const INTEGER_BITS_MAX: usize = 1024;
@@ -41,7 +41,7 @@ pub enum Data {
 }
 
 impl Value {
-    /// Only meaningful at the top level of a stream.
+    /// Whether the value is annotated as a symbol table, which has meaning only at the top level of a stream.
     pub fn is_symbol_table(&self) -> bool {
         self.annotations.first().is_some_and(|first| first == SYMBOL_TABLE)
     }
@@ -76,7 +76,8 @@ impl Data {
             let mut carry = u64::from(*digit);
             for limb in &mut limbs {
                 let sum = (*limb << bits) + carry;
-                (*limb, carry) = (sum % LIMB, sum / LIMB);
+                *limb = sum % LIMB;
+                carry = sum / LIMB;
             }
             limbs.extend((carry > 0).then_some(carry));
         }

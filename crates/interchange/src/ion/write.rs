@@ -9,8 +9,8 @@ use meridian_wire::json::{Array, string};
 
 pub fn item(out: &mut Vec<u8>, item: &Item) {
     out.push(b'{');
-    for (at, (name, attribute)) in item.iter().enumerate() {
-        out.extend((at > 0).then_some(b','));
+    for (index, (name, attribute)) in item.iter().enumerate() {
+        out.extend((index > 0).then_some(b','));
         field_name(out, name);
         out.push(b':');
         value(out, attribute);

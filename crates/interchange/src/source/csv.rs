@@ -1,16 +1,16 @@
-//! CSV: a row an item, with the names of the attributes in a header.
+//! Reads CSV: each row is an item, and a header names the attributes.
 
-use super::{CsvOptions, ROW_BYTES_MAX, RowResult, too_long};
-use crate::rows::{RowError, unconditional};
+use super::{CsvOptions, ROW_BYTES_MAX, RowResult, row_too_long_message};
+use crate::rows::{RowError, without_condition};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 use meridian_model::{AttributeValue, Item, KeyAttribute, KeyKind, Number};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most columns of an object (AWS: 255 in a header).
+/// The maximum number of columns (AWS: 255 in a header).
 const COLUMNS_MAX: usize = 255;
-/// What may stand between fields.
+/// The delimiters that a request may specify.
 const DELIMITERS: &[u8] = b",;:|\t ";
 
 /// The rows of one object.
@@ -19,17 +19,18 @@ pub struct CsvRows {
     delimiter: u8,
     header: Option<Vec<String>>,
     kinds: BTreeMap<String, KeyKind>,
-    /// The fields of a row that is being read, one after the other, and where each ends.
+    /// The concatenated fields of the current row. `ends` holds the end offset of each field.
     fields: Vec<u8>,
     ends: Vec<usize>,
-    filled: usize,
-    ended: usize,
+    field_bytes: usize,
+    field_count: usize,
 }
 
 impl CsvRows {
-    /// Begins an object of a table with these attribute definitions.
+    /// Creates a reader for one object; `attributes` are the attribute definitions of the table.
     pub fn new(options: &CsvOptions, attributes: &[KeyAttribute]) -> Self {
-        let kinds = attributes.iter().map(|one| (one.name.clone(), one.kind)).collect();
+        let kinds =
+            attributes.iter().map(|attribute| (attribute.name.clone(), attribute.kind)).collect();
         CsvRows {
             reader: ReaderBuilder::new().delimiter(options.delimiter).build(),
             delimiter: options.delimiter,
@@ -38,50 +39,50 @@ impl CsvRows {
             fields: vec![0; 1024],
             // One more than allowed, so that a row with too many is noticed.
             ends: vec![0; COLUMNS_MAX + 1],
-            filled: 0,
-            ended: 0,
+            field_bytes: 0,
+            field_count: 0,
         }
     }
 
-    /// Takes the next bytes.
-    pub fn push(&mut self, plain: &[u8], found: &mut dyn FnMut(RowResult)) {
+    /// Consumes the next bytes.
+    pub fn push(&mut self, plain: &[u8], emit: &mut dyn FnMut(RowResult)) {
         if !plain.is_empty() {
-            self.run(plain, found);
+            self.run(plain, emit);
         }
     }
 
-    /// Takes the last row, which need not end; a quote in it must.
-    pub fn finish(&mut self, found: &mut dyn FnMut(RowResult)) {
-        // It ends a row, but for one within a quote: there it is a part of the field.
-        self.run(b"\n", found);
-        if self.filled > 0 {
-            let what = "A quote is never closed, so the rest of the object would be one field";
-            found(Err(RowError::Malformed(what.to_owned())));
+    /// Ends the object. The last row needs no line break, but its quotes must be closed.
+    pub fn finish(&mut self, emit: &mut dyn FnMut(RowResult)) {
+        // A line break ends the row, unless a quote is open, in which case it becomes part of the field.
+        self.run(b"\n", emit);
+        if self.field_bytes > 0 {
+            let message = "A quote is never closed, so the rest of the object would be one field";
+            emit(Err(RowError::Malformed(message.to_owned())));
         }
     }
 
-    /// No bytes are the end of the object.
-    fn run(&mut self, mut input: &[u8], found: &mut dyn FnMut(RowResult)) {
+    /// Parses `input`, which must not be empty: the CSV reader treats empty input as the end of the object.
+    fn run(&mut self, mut input: &[u8], emit: &mut dyn FnMut(RowResult)) {
         loop {
-            let fields = self.fields.get_mut(self.filled..).unwrap_or_default();
-            let ends = self.ends.get_mut(self.ended..).unwrap_or_default();
-            let (result, read, written, ended) = self.reader.read_record(input, fields, ends);
+            let fields = self.fields.get_mut(self.field_bytes..).unwrap_or_default();
+            let ends = self.ends.get_mut(self.field_count..).unwrap_or_default();
+            let (result, read, written, field_count) = self.reader.read_record(input, fields, ends);
             input = input.get(read..).unwrap_or_default();
-            self.filled += written;
-            self.ended += ended;
+            self.field_bytes += written;
+            self.field_count += field_count;
             match result {
                 ReadRecordResult::InputEmpty => return,
                 ReadRecordResult::OutputFull if self.fields.len() >= ROW_BYTES_MAX => {
-                    return found(Err(RowError::Malformed(too_long())));
+                    return emit(Err(RowError::Malformed(row_too_long_message())));
                 }
                 ReadRecordResult::OutputFull => self.fields.resize(2 * self.fields.len(), 0),
                 ReadRecordResult::OutputEndsFull => {
-                    let what = format!("A row has more than {COLUMNS_MAX} columns");
-                    return found(Err(RowError::Malformed(what)));
+                    let message = format!("A row has more than {COLUMNS_MAX} columns");
+                    return emit(Err(RowError::Malformed(message)));
                 }
                 ReadRecordResult::Record => {
                     if let Some(row) = self.end_row() {
-                        found(row.map(unconditional));
+                        emit(row.map(without_condition));
                     }
                 }
                 ReadRecordResult::End => return,
@@ -89,14 +90,15 @@ impl CsvRows {
         }
     }
 
-    /// Makes a row of what was read; none of a header or a blank line.
+    /// Converts the current row to an item; `None` for a header or a blank line.
     fn end_row(&mut self) -> Option<Result<Item, RowError>> {
-        let (filled, ended) = (std::mem::take(&mut self.filled), std::mem::take(&mut self.ended));
-        let text = self.fields.get(..filled).unwrap_or_default();
+        let field_bytes = std::mem::take(&mut self.field_bytes);
+        let field_count = std::mem::take(&mut self.field_count);
+        let text = self.fields.get(..field_bytes).unwrap_or_default();
         let Ok(text) = std::str::from_utf8(text) else {
             return Some(Err(RowError::Malformed("The row is not UTF-8".to_owned())));
         };
-        let ends = self.ends.get(..ended).unwrap_or_default();
+        let ends = self.ends.get(..field_count).unwrap_or_default();
         let starts = std::iter::once(&0).chain(ends);
         let fields: Option<Vec<&str>> =
             starts.zip(ends).map(|(start, end)| text.get(*start..*end)).collect();
@@ -115,13 +117,13 @@ impl CsvRows {
                     self.header = Some(fields.into_iter().map(str::to_owned).collect());
                     None
                 }
-                Err(what) => Some(Err(RowError::Malformed(what))),
+                Err(message) => Some(Err(RowError::Malformed(message))),
             },
         }
     }
 
-    /// Refuses a header of a single column that is no key, so that no row could be an item, where
-    /// another delimiter would make several of it.
+    /// Rejects a header with a single column that is not a key, if another delimiter would split it into several
+    /// columns. No row under such a header could be a valid item.
     fn check_delimiter(&self, fields: &[&str]) -> Result<(), String> {
         let is_key = fields.iter().any(|name| self.kinds.contains_key(*name));
         match other_delimiter(fields, self.delimiter, |columns| columns > 1).filter(|_| !is_key) {
@@ -135,24 +137,24 @@ impl CsvRows {
     }
 }
 
-/// Returns what would make as many columns as `fits` of a row that is a single field.
+/// For a row with a single field, returns another delimiter that would yield a number of columns that `fits` accepts.
 fn other_delimiter(fields: &[&str], delimiter: u8, fits: impl Fn(usize) -> bool) -> Option<char> {
     let [only] = fields else { return None };
     let others = DELIMITERS.iter().filter(|other| **other != delimiter);
     others.map(|other| char::from(*other)).find(|other| fits(only.split(*other).count()))
 }
 
-/// Says what is wrong with a header, be it of an object or of the request.
+/// Validates a header from an object or from the request.
 pub fn check_header<T: AsRef<str> + Ord>(names: &[T]) -> Result<(), String> {
-    let wrong = |what: &str| Err(format!("The header {what}"));
+    let invalid = |message: &str| Err(format!("The header {message}"));
     if names.iter().any(|name| name.as_ref().is_empty()) {
-        return wrong("has a column without a name");
+        return invalid("has a column without a name");
     }
     if names.iter().collect::<BTreeSet<_>>().len() < names.len() {
-        return wrong("names a column twice");
+        return invalid("names a column twice");
     }
     if names.len() > COLUMNS_MAX {
-        return wrong(&format!("has more than {COLUMNS_MAX} columns"));
+        return invalid(&format!("has more than {COLUMNS_MAX} columns"));
     }
     Ok(())
 }
@@ -164,12 +166,13 @@ fn item(
     delimiter: u8,
 ) -> Result<Item, RowError> {
     if fields.len() != header.len() {
-        let (columns, count) = (header.len(), fields.len());
-        let mut what = format!("The row has {count} fields, and the header {columns} columns");
+        let columns = header.len();
+        let count = fields.len();
+        let mut message = format!("The row has {count} fields, and the header {columns} columns");
         if let Some(other) = other_delimiter(fields, delimiter, |count| count == columns) {
-            what += &format!(". If {other:?} separates them, set Delimiter to it");
+            message += &format!(". If {other:?} separates them, set Delimiter to it");
         }
-        return Err(RowError::Invalid(what));
+        return Err(RowError::Invalid(message));
     }
     let mut item = Item::new();
     for (name, text) in header.iter().zip(fields).filter(|(_, text)| !text.is_empty()) {

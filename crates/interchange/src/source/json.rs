@@ -1,7 +1,7 @@
-//! DynamoDB JSON: an item a line, or several behind one another.
+//! Reads DynamoDB JSON, in which each line holds one or more items.
 
-use super::{ROW_BYTES_MAX, RowResult, json_bulk_row, too_long};
-use crate::rows::{RowError, unconditional};
+use super::{ROW_BYTES_MAX, RowResult, json_bulk_row, row_too_long_message};
+use crate::rows::{RowError, without_condition};
 use meridian_model::Item;
 use meridian_wire::json::Reader;
 use meridian_wire::shape::{Place, ReadError};
@@ -12,63 +12,63 @@ use meridian_wire::{Checked, Wording};
 #[derive(Default)]
 pub struct JsonRows {
     pub has_conditions: bool,
-    /// The beginning of a line whose end did not come yet.
+    /// The beginning of a line whose end has not arrived yet.
     line: Vec<u8>,
 }
 
 impl JsonRows {
-    /// Takes the next bytes.
-    pub fn push(&mut self, plain: &[u8], found: &mut dyn FnMut(RowResult)) {
+    /// Consumes the next bytes.
+    pub fn push(&mut self, plain: &[u8], emit: &mut dyn FnMut(RowResult)) {
         let mut rest = plain;
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let (head, tail) = rest.split_at(end);
             self.add(head);
-            self.end_line(found);
+            self.end_line(emit);
             rest = tail.get(1..).unwrap_or_default();
         }
         self.add(rest);
     }
 
-    /// Takes the last line, which need not end.
-    pub fn finish(&mut self, found: &mut dyn FnMut(RowResult)) {
-        self.end_line(found);
+    /// Ends the object. The last line needs no line break.
+    pub fn finish(&mut self, emit: &mut dyn FnMut(RowResult)) {
+        self.end_line(emit);
     }
 
-    /// Takes a part of a line. Of one that is too long only as much is held as shows that it is.
+    /// Appends part of a line. An overlong line is truncated to one byte more than the limit.
     fn add(&mut self, part: &[u8]) {
         let room = (ROW_BYTES_MAX + 1).saturating_sub(self.line.len());
         self.line.extend_from_slice(part.get(..room).unwrap_or(part));
     }
 
-    fn end_line(&mut self, found: &mut dyn FnMut(RowResult)) {
+    fn end_line(&mut self, emit: &mut dyn FnMut(RowResult)) {
         if self.line.len() > ROW_BYTES_MAX {
-            found(Err(RowError::Invalid(too_long())));
+            emit(Err(RowError::Invalid(row_too_long_message())));
         } else if !self.line.trim_ascii().is_empty() {
             if self.has_conditions {
-                found(json_bulk_row::read(&self.line));
+                emit(json_bulk_row::read(&self.line));
             } else {
-                items(&self.line, found);
+                items(&self.line, emit);
             }
         }
         self.line.clear();
     }
 }
 
-/// Reads the objects of a line.
-fn items(line: &[u8], found: &mut dyn FnMut(RowResult)) {
+/// Reads the JSON objects of one line.
+fn items(line: &[u8], emit: &mut dyn FnMut(RowResult)) {
     let malformed = || Err(RowError::Malformed("The line is not JSON".to_owned()));
-    let Ok(mut reader) = Reader::new(line) else { return found(malformed()) };
+    let Ok(mut reader) = Reader::new(line) else { return emit(malformed()) };
     while reader.end().is_err() {
-        let mut whole = reader.clone();
-        if whole.skip().is_err() {
-            return found(malformed());
+        let mut after_object = reader.clone();
+        if after_object.skip().is_err() {
+            return emit(malformed());
         }
-        found(item(reader));
-        reader = whole;
+        emit(item(reader));
+        reader = after_object;
     }
 }
 
-/// Reads the object that begins here.
+/// Reads the JSON object at the reader's position.
 fn item(mut reader: Reader<'_>) -> RowResult {
     let read = read(&mut reader).map_err(|error| match error {
         ReadError::Malformed => RowError::Malformed("The line is not JSON".to_owned()),
@@ -76,12 +76,13 @@ fn item(mut reader: Reader<'_>) -> RowResult {
     })?;
     let item = read.ok_or_else(|| RowError::Invalid("The line has no member Item".to_owned()))?;
     item.into_value()
-        .map(unconditional)
+        .map(without_condition)
         .map_err(|fault| RowError::Invalid(fault.text(Wording::Current)))
 }
 
 fn read(reader: &mut Reader<'_>) -> Result<Option<Checked<Item>>, ReadError> {
-    let (mut first, mut item) = (true, None);
+    let mut first = true;
+    let mut item = None;
     reader.enter_object()?;
     while let Some(key) = reader.next_key(&mut first)? {
         if key == "Item" {

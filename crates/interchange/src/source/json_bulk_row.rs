@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 pub fn read(line: &[u8]) -> RowResult {
     let malformed = |_| RowError::Malformed("The line is not a single JSON object".to_owned());
     let mut reader = Reader::new(line).map_err(malformed)?;
-    let (mut row, mut first) = (BulkRow::new(), true);
+    let mut row = BulkRow::new();
+    let mut first = true;
     reader.enter_object().map_err(malformed)?;
     while let Some(name) = reader.next_key(&mut first).map_err(malformed)? {
         row.set(&name, reader.clone())?;
@@ -32,7 +33,8 @@ impl Field for Reader<'_> {
     }
 
     fn into_texts(mut self) -> Option<BTreeMap<String, String>> {
-        let (mut texts, mut first) = (BTreeMap::new(), true);
+        let mut texts = BTreeMap::new();
+        let mut first = true;
         self.enter_object().ok()?;
         while let Some(name) = self.next_key(&mut first).ok()? {
             texts.insert(name.into(), self.string().ok()?.into());

@@ -75,7 +75,9 @@ fn a_line_that_is_no_item_is_passed_over_and_one_that_is_no_json_ends_the_object
 fn a_line_may_have_several_items() {
     let item = |name: &str| format!("{{\"Item\":{{\"pk\":{{\"S\":\"{name}\"}}}}}}");
     let shown = |name: &str| format!("{{\"pk\":{{\"S\":\"{name}\"}}}}");
-    let (a, b, c) = (item("a"), item("b"), item("c"));
+    let a = item("a");
+    let b = item("b");
+    let c = item("c");
     assert_eq!(json(&format!("{a}{b} \t{c}\r\n{a}")), ["a", "b", "c", "a"].map(shown));
     let found = json(&format!("{a}{{\"Item\":3}}{{}} {b}, {c}\n{c}"));
     assert_eq!(found.len(), 5, "{found:?}");
@@ -86,7 +88,8 @@ fn a_line_may_have_several_items() {
 
 #[test]
 fn the_encoding_is_detected_from_the_first_bytes() {
-    let (json, csv) = ("{\"Item\":{\"pk\":{\"S\":\"é\"}}}\n", "pk\né\n");
+    let json = "{\"Item\":{\"pk\":{\"S\":\"é\"}}}\n";
+    let csv = "pk\né\n";
     let utf16 = |text: &str, to: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to).collect();
     let utf32 = |text: &str| text.chars().flat_map(|one| u32::from(one).to_le_bytes()).collect();
     let csv_format = Format::Csv(CsvOptions::default());
@@ -278,7 +281,8 @@ fn compression_is_undone() {
 #[test]
 fn what_is_not_compressed_so_or_ends_too_early_is_one_error() {
     let plain = "{\"Item\":{\"pk\":{\"S\":\"a\"}}}\n".repeat(100);
-    let (gz, zst) = (gzip(plain.as_bytes()), zstd(plain.as_bytes()));
+    let gz = gzip(plain.as_bytes());
+    let zst = zstd(plain.as_bytes());
     let cases: [(Compression, &[u8]); 6] = [
         (Compression::Gzip, plain.as_bytes()),
         (Compression::Zstd, plain.as_bytes()),
@@ -302,7 +306,7 @@ fn plain_bytes_are_counted() {
     reader.push(&gzip(plain));
     reader.finish();
     assert_eq!(reader.plain_bytes(), plain.len() as u64);
-    assert!(reader.is_over());
+    assert!(reader.has_ended());
 }
 
 fn value() -> impl Strategy<Value = AttributeValue> {

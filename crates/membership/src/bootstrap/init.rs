@@ -6,14 +6,14 @@
 //!   later attempt uses that record, and so keeps the cluster id, the voters and the feature level.
 //! - The other nodes store it in the order of their ids, and an attempt stops at the first failure, so concurrent
 //!   attempts conflict before they have divided the nodes. The node that runs the command stores it last.
-//! - The record is sent only to the data directories for which it was made. An initial member that
-//!   lost its directory has forgotten its votes and must not become a voter again.
+//! - The record is sent only to the data directories for which it was created. An initial member that lost its
+//!   directory has forgotten its votes and must not become a voter again.
 //! - No cluster is bootstrapped while a queried node belongs to one, or is being dialled by a member of one.
 //!
 //! Tested by `cluster_tests/membership/init.rs` of `meridian-node`.
 
 use crate::bootstrap::record;
-use crate::bootstrap::record::Heard;
+use crate::bootstrap::record::NodeInfo;
 use crate::discovery::seeds::Seeds;
 use crate::discovery::survey::Survey;
 use crate::nodes::membership::Membership;
@@ -21,9 +21,10 @@ use crate::protocols::level_of_protocol;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::Bootstrapped;
-use meridian_replica::errors::unavailable;
+use meridian_base::NodeId;
+use meridian_replica::errors::unavailable_error;
 use meridian_replica::identity::{Bootstrap, Members};
-use meridian_replica::messages::control::Contact;
+use meridian_replica::messages::control::ExpectingMember;
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,70 +33,78 @@ const REPEAT: &str = "run `meridian admin cluster init` again";
 
 /// A bootstrap record, and the other nodes that have yet to store it.
 struct Attempt {
-    founding: Bootstrap,
+    bootstrap: Bootstrap,
     missing: Members,
 }
 
 impl Membership {
     /// Bootstraps the cluster from this node, its seeds and the nodes that have called any of them.
     pub async fn cluster_init(&self, expected: Option<u64>) -> Result<Bootstrapped, AdminError> {
-        let Attempt { founding, missing } = match self.identity_file.founding() {
-            Some(founding) => self.resume(founding, self.identity_file.members()).await?,
+        let Attempt { bootstrap, missing } = match self.node.identity_file.bootstrap_record() {
+            Some(bootstrap) => self.resume(bootstrap, self.node.identity_file.members()).await?,
             None => self.plan_attempt(expected).await?,
         };
-        check_count(&founding.nodes, expected, &[])?;
+        check_count(&bootstrap.nodes, expected, &[])?;
         let mut is_unfinished = self.is_init_unfinished.lock().await;
-        if let Some(own) = self.identity_file.founding()
-            && own.cluster != founding.cluster
+        if let Some(own) = self.node.identity_file.bootstrap_record()
+            && own.cluster != bootstrap.cluster
         {
-            return Err(already_founded(&own, &[]));
+            return Err(already_bootstrapped_error(&own, &[]));
         }
         *is_unfinished = true;
-        let interrupted = |why: String| AdminError::Unavailable(format!("{why}; {REPEAT}"));
-        record::spread(&self.peers, &founding, &missing).await.map_err(interrupted)?;
-        // In a task, because a client that disconnects must not leave the control groups half open.
+        let interrupted = |reason: String| AdminError::Unavailable(format!("{reason}; {REPEAT}"));
+        record::send_bootstrap_record(&self.node.peers, &bootstrap, &missing)
+            .await
+            .map_err(interrupted)?;
+        // This runs in its own task, because a client that disconnects must not leave the control groups half open.
         let groups = Arc::clone(&self.groups);
-        let record = founding.clone();
-        let stored = rt::spawn(async move { groups.found(&record).await }).await;
-        stored.map_err(unavailable)?.map_err(interrupted)?;
+        let record = bootstrap.clone();
+        let stored = rt::spawn(async move { groups.store_bootstrap_and_open(&record).await }).await;
+        stored.map_err(unavailable_error)?.map_err(interrupted)?;
         *is_unfinished = false;
-        let cluster = format!("{:016x}", founding.cluster);
-        tracing::info!(cluster, nodes = founding.nodes.len(), "cluster bootstrapped");
+        let cluster = format!("{:016x}", bootstrap.cluster);
+        tracing::info!(cluster, nodes = bootstrap.nodes.len(), "cluster bootstrapped");
         Ok(Bootstrapped {
             cluster_id: cluster,
-            regions: founding.regions,
-            nodes: founding.nodes.into_keys().collect(),
+            regions: bootstrap.regions,
+            nodes: bootstrap.nodes.into_keys().collect(),
         })
     }
 
-    /// The attempt of a node that has no bootstrap record.
+    /// Plans the attempt of a node that has no bootstrap record.
     async fn plan_attempt(&self, expected: Option<u64>) -> Result<Attempt, AdminError> {
-        let seeds = Seeds::resolve(&self.options).await;
-        let called = peer_addresses(&self.callers.lock().expect("no holder panics"));
-        let mut survey =
-            Survey::new((&self.peers, &self.options), None, &seeds.own, record::CALL_TIMEOUT);
+        let seeds = Seeds::resolve(&self.node.options).await;
+        let called = peer_addresses(&self.callers.lock().expect("the lock is not poisoned"));
+        let mut survey = Survey::new(
+            &self.node.peers,
+            &self.node.options,
+            None,
+            &seeds.own,
+            record::CALL_TIMEOUT,
+        );
         let first = called.iter().cloned().chain(seeds.others()).collect();
-        survey.ask(first, |heard| peer_addresses(&heard.callers)).await;
-        let earlier = survey.heard().find_map(|(_, heard)| {
-            let founding = heard.founding.as_deref().filter(|founding| !founding.joined)?;
-            founding
+        survey.ask(first, |info| peer_addresses(&info.callers)).await;
+        let earlier = survey.responders().find_map(|(_, info)| {
+            let bootstrap = info.founding.as_deref().filter(|bootstrap| !bootstrap.joined)?;
+            bootstrap
                 .nodes
-                .contains_key(&self.id().0)
-                .then(|| (founding.clone(), heard.members.clone()))
+                .contains_key(&self.node.id().0)
+                .then(|| (bootstrap.clone(), info.members.clone()))
         });
-        if let Some((founding, members)) = earlier {
-            return self.resume(founding, members).await;
+        if let Some((bootstrap, members)) = earlier {
+            return self.resume(bootstrap, members).await;
         }
-        check_no_cluster(&survey, (self.id().0, self.expected_by()))?;
+        check_no_cluster(&survey, self.node.id(), self.expecting_member())?;
 
         let optional = optional_addresses(&seeds, &survey, expected.is_some());
-        let mut nodes = Members::from([(self.id().0, self.founder())]);
-        let (mut problems, mut ignored) = (Vec::new(), Vec::new());
+        let mut nodes = Members::from([(self.node.id().0, self.node.bootstrap_node())]);
+        let mut problems = Vec::new();
+        let mut ignored = Vec::new();
         for (address, response) in &survey.responses {
             match response {
-                Ok(heard) => problems.extend(enter(&mut nodes, address, heard)),
-                Err(why) if optional.contains(address) => ignored.push(why.clone()),
-                Err(why) => problems.push(why.clone()),
+                Ok(info) => problems.extend(add_member(&mut nodes, address, info)),
+                Err(reason) if optional.contains(address) => ignored.push(reason.clone()),
+                Err(reason) => problems.push(reason.clone()),
             }
         }
         if !problems.is_empty() {
@@ -103,54 +112,59 @@ impl Membership {
         }
         check_count(&nodes, expected, &ignored)?;
 
-        let mut founding = record::plan(nodes.clone(), rt::random(), self.options.clock.now_ms());
-        founding.directories.insert(self.id().0, self.guard.starts.directory());
-        for (_, heard) in survey.heard() {
-            founding.feature_level = founding.feature_level.min(level_of_protocol(heard.protocol));
-            founding.directories.extend(heard.directory.map(|directory| (heard.node, directory)));
+        let mut bootstrap =
+            record::plan(nodes.clone(), rt::random(), self.node.options.clock.now_ms());
+        bootstrap.directories.insert(self.node.id().0, self.guard.starts.directory());
+        for (_, info) in survey.responders() {
+            bootstrap.feature_level = bootstrap.feature_level.min(level_of_protocol(info.protocol));
+            bootstrap.directories.extend(info.directory.map(|directory| (info.node, directory)));
         }
-        nodes.remove(&self.id().0);
-        Ok(Attempt { founding, missing: nodes })
+        nodes.remove(&self.node.id().0);
+        Ok(Attempt { bootstrap, missing: nodes })
     }
 
-    /// The rest of an earlier attempt, for those of its nodes that are still `members`.
-    async fn resume(&self, founding: Bootstrap, members: Members) -> Result<Attempt, AdminError> {
-        let own = self.identity_file.cluster();
-        if founding.joined {
-            return Err(already_founded(&founding, &[]));
+    /// Plans the rest of an earlier attempt, for those of its nodes that are still `members`.
+    async fn resume(&self, bootstrap: Bootstrap, members: Members) -> Result<Attempt, AdminError> {
+        let own = self.node.identity_file.cluster();
+        if bootstrap.joined {
+            return Err(already_bootstrapped_error(&bootstrap, &[]));
         }
         if own.is_none() {
-            check_directory(&founding, self.id().0, Some(self.guard.starts.directory()))
+            check_directory(&bootstrap, self.node.id().0, Some(self.guard.starts.directory()))
                 .map_err(AdminError::Refused)?;
         }
         // Older versions report no members.
-        let mut others = if members.is_empty() { founding.nodes.clone() } else { members };
-        others.retain(|id, _| *id != self.id().0 && founding.nodes.contains_key(id));
-        let (caller, addresses) = (self.founder(), peer_addresses(&others));
-        let hellos =
-            addresses.iter().map(|to| record::hello(&self.peers, to, self.id(), &caller, own));
+        let mut others = if members.is_empty() { bootstrap.nodes.clone() } else { members };
+        others.retain(|id, _| *id != self.node.id().0 && bootstrap.nodes.contains_key(id));
+        let caller = self.node.bootstrap_node();
+        let addresses = peer_addresses(&others);
+        let hellos = addresses
+            .iter()
+            .map(|to| record::hello(&self.node.peers, to, self.node.id(), &caller, own));
         let responses = join_all(hellos).await;
 
-        let (mut missing, mut problems) = (BTreeMap::new(), Vec::new());
+        let mut missing = BTreeMap::new();
+        let mut problems = Vec::new();
         for ((id, member), response) in others.into_iter().zip(responses) {
-            let response = response.map_err(|why| format!("node {id} does not respond: {why}"));
-            match response.and_then(|heard| lacks_record(&founding, id, &heard)) {
+            let response =
+                response.map_err(|reason| format!("node {id} does not respond: {reason}"));
+            match response.and_then(|info| lacks_record(&bootstrap, id, &info)) {
                 Ok(true) => drop(missing.insert(id, member)),
                 Ok(false) => {}
                 Err(problem) => problems.push(problem),
             }
         }
         if own.is_some() && missing.is_empty() && !*self.is_init_unfinished.lock().await {
-            return Err(already_founded(&founding, &problems));
+            return Err(already_bootstrapped_error(&bootstrap, &problems));
         }
         if !problems.is_empty() {
             return Err(AdminError::Unavailable(format!(
                 "the initialization of cluster {:016x} cannot be completed yet: {}",
-                founding.cluster,
+                bootstrap.cluster,
                 problems.join("; ")
             )));
         }
-        Ok(Attempt { founding, missing })
+        Ok(Attempt { bootstrap, missing })
     }
 }
 
@@ -173,14 +187,22 @@ fn optional_addresses(seeds: &Seeds, survey: &Survey<'_>, is_counted: bool) -> B
     seeds.addresses.iter().filter(is_complete).flatten().cloned().collect()
 }
 
-/// Fails if there is a sign of an existing cluster. Empty data directories may be what is left of its nodes.
-fn check_no_cluster(survey: &Survey<'_>, own: (u64, Option<Contact>)) -> Result<(), AdminError> {
-    let members = survey.heard().filter_map(|(address, heard)| {
-        Some(format!("{address}: node {} belongs to cluster {:016x}", heard.node, heard.cluster()?))
+/// Fails if there is a sign of an existing cluster. The empty data directories may belong to nodes that have lost their
+/// data.
+fn check_no_cluster(
+    survey: &Survey<'_>,
+    own: NodeId,
+    expected_by: Option<ExpectingMember>,
+) -> Result<(), AdminError> {
+    let members = survey.responders().filter_map(|(address, info)| {
+        Some(format!("{address}: node {} belongs to cluster {:016x}", info.node, info.cluster()?))
     });
-    let contacts = survey.heard().map(|(_, heard)| (heard.node, heard.expected_by)).chain([own]);
+    let contacts = survey
+        .responders()
+        .map(|(_, info)| (info.node, info.expected_by))
+        .chain([(own.0, expected_by)]);
     let expected = contacts.filter_map(|(id, contact)| {
-        let Contact { node, cluster } = contact?;
+        let ExpectingMember { node, cluster } = contact?;
         Some(format!(
             "node {node} belongs to cluster {cluster:016x} and counts node {id} as a member"
         ))
@@ -194,16 +216,17 @@ fn check_no_cluster(survey: &Survey<'_>, own: (u64, Option<Contact>)) -> Result<
     }
 }
 
-/// Adds a node that responded; returns why it cannot be an initial member.
-fn enter(nodes: &mut Members, address: &str, heard: &Heard) -> Option<String> {
-    let id = heard.node;
-    let known = nodes.entry(id).or_insert_with(|| heard.founder.clone());
-    (known.addresses.peer != heard.founder.addresses.peer)
+/// Adds a node that responded, or returns the reason why it cannot be an initial member.
+fn add_member(nodes: &mut Members, address: &str, info: &NodeInfo) -> Option<String> {
+    let id = info.node;
+    let known = nodes.entry(id).or_insert_with(|| info.founder.clone());
+    (known.addresses.peer != info.founder.addresses.peer)
         .then(|| format!("{address}: node id {id} is already in use"))
 }
 
 fn check_count(nodes: &Members, expected: Option<u64>, notes: &[String]) -> Result<(), AdminError> {
-    let (known, ids) = (nodes.len() as u64, nodes.keys().collect::<Vec<_>>());
+    let known = nodes.len() as u64;
+    let ids = nodes.keys().collect::<Vec<_>>();
     match expected.filter(|expected| *expected != known) {
         None => Ok(()),
         Some(expected) => {
@@ -213,18 +236,18 @@ fn check_count(nodes: &Members, expected: Option<u64>, notes: &[String]) -> Resu
     }
 }
 
-/// Whether initial member `id` has yet to store the record; an error if it must not.
-fn lacks_record(founding: &Bootstrap, id: u64, heard: &Heard) -> Result<bool, String> {
-    match heard.cluster() {
-        _ if heard.node != id => Err(format!("node {} has the address of node {id}", heard.node)),
-        Some(cluster) if cluster == founding.cluster => Ok(false),
+/// Whether initial member `id` has yet to store the record. Fails if the node must not store it.
+fn lacks_record(bootstrap: &Bootstrap, id: u64, info: &NodeInfo) -> Result<bool, String> {
+    match info.cluster() {
+        _ if info.node != id => Err(format!("node {} has the address of node {id}", info.node)),
+        Some(cluster) if cluster == bootstrap.cluster => Ok(false),
         Some(cluster) => Err(format!("node {id} belongs to cluster {cluster:016x}")),
-        None => check_directory(founding, id, heard.directory).map(|()| true),
+        None => check_directory(bootstrap, id, info.directory).map(|()| true),
     }
 }
 
-fn check_directory(founding: &Bootstrap, id: u64, directory: Option<u64>) -> Result<(), String> {
-    if directory.is_some() && founding.directories.get(&id).copied() == directory {
+fn check_directory(bootstrap: &Bootstrap, id: u64, directory: Option<u64>) -> Result<(), String> {
+    if directory.is_some() && bootstrap.directories.get(&id).copied() == directory {
         return Ok(());
     }
     Err(format!(
@@ -233,12 +256,12 @@ fn check_directory(founding: &Bootstrap, id: u64, directory: Option<u64>) -> Res
          /health/ready shows what it waits for. Otherwise run `meridian admin node remove {id}` and \
          add the node under a new node_id, or, if the cluster has never stored data, empty the data \
          directories of all nodes and {REPEAT}",
-        founding.cluster
+        bootstrap.cluster
     ))
 }
 
-fn already_founded(founding: &Bootstrap, notes: &[String]) -> AdminError {
-    let cluster_id = format!("{:016x}", founding.cluster);
+fn already_bootstrapped_error(bootstrap: &Bootstrap, notes: &[String]) -> AdminError {
+    let cluster_id = format!("{:016x}", bootstrap.cluster);
     let message =
         with_notes(format!("the cluster was already bootstrapped, as {cluster_id}"), notes);
     AdminError::AlreadyBootstrapped { cluster_id, message }

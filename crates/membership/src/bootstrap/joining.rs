@@ -4,36 +4,40 @@ use crate::discovery::addresses;
 use crate::nodes::membership::Membership;
 use meridian_base::boxed;
 use meridian_replica::identity::{Bootstrap, BootstrapNode};
-use meridian_replica::messages::control::{Contact, ControlAnswer};
+use meridian_replica::messages::control::{ControlResponse, ExpectingMember};
 
 impl Membership {
     /// Describes this node to another one, and records the caller.
-    pub fn answer_hello(
+    pub fn handle_hello(
         &self,
         node: u64,
         founder: BootstrapNode,
         cluster: Option<u64>,
-    ) -> ControlAnswer {
-        addresses::hear(&self.addresses, cluster, [(node, founder.addresses.peer.clone())]);
-        let founding = self.identity_file.founding();
-        let mut callers = self.callers.lock().expect("no holder panics");
+    ) -> ControlResponse {
+        addresses::record_reported_addresses(
+            &self.addresses,
+            cluster,
+            [(node, founder.addresses.peer.clone())],
+        );
+        let founding = self.node.identity_file.bootstrap_record();
+        let mut callers = self.callers.lock().expect("the lock is not poisoned");
         let is_founder = founding.as_ref().is_some_and(|f| f.nodes.contains_key(&node));
         if cluster.is_none() && !is_founder {
             callers.insert(node, founder);
         }
-        let is_claimant = self.options.auto_join && founding.is_none();
+        let is_claimant = self.node.options.auto_join && founding.is_none();
         let claimant = is_claimant.then(|| self.guard.starts.tag());
-        ControlAnswer::Hello {
-            node: self.id().0,
-            founder: self.founder(),
+        ControlResponse::Hello {
+            node: self.node.id().0,
+            founder: self.node.bootstrap_node(),
             founding: founding.map(Box::new),
             callers: callers.clone(),
-            moved: addresses::moved(&self.addresses),
+            moved: addresses::changed_addresses(&self.addresses),
             rebuilds: true,
-            members: self.identity_file.members(),
+            members: self.node.identity_file.members(),
             directory: Some(self.guard.starts.directory()),
             claimant,
-            expected_by: self.expected_by(),
+            expected_by: self.expecting_member(),
         }
     }
 
@@ -47,18 +51,19 @@ impl Membership {
             self.is_init_unfinished.try_lock()
         };
         let _idle = idle.map_err(|_| "another `cluster init` is running on this node")?;
-        let directory = founding.directories.get(&self.id().0).filter(|_| founding.founds_region);
+        let directory =
+            founding.directories.get(&self.node.id().0).filter(|_| founding.founds_region);
         if directory.is_some_and(|it| *it != self.guard.starts.directory())
-            && self.identity_file.cluster().is_none()
+            && self.node.identity_file.cluster().is_none()
         {
             return Err("another data directory was chosen to bootstrap the region".to_owned());
         }
-        self.groups.found(founding).await
+        self.groups.store_bootstrap_and_open(founding).await
     }
 
-    /// If this process has no cluster: a node that takes it for a member of one.
-    pub(crate) fn expected_by(&self) -> Option<Contact> {
-        let (node, cluster) = self.peers.identity().expected_by()?;
-        Some(Contact { node: node.0, cluster: cluster.0 })
+    /// A node that considers this process a member of its cluster, although this process has no cluster.
+    pub(crate) fn expecting_member(&self) -> Option<ExpectingMember> {
+        let (node, cluster) = self.node.peers.identity().dialling_member()?;
+        Some(ExpectingMember { node: node.0, cluster: cluster.0 })
     }
 }

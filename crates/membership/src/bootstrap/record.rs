@@ -4,7 +4,7 @@
 //! # Invariants
 //!
 //! - An operator bootstraps a cluster once. Every initial member stores the same [`Bootstrap`].
-//! - `admin::init` decides who gets the record, and completes an attempt that was interrupted.
+//! - `bootstrap::init` decides which nodes receive the record, and completes an attempt that was interrupted.
 
 use bytes::Bytes;
 use meridian_base::{LogIndex, NodeId};
@@ -12,7 +12,9 @@ use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Claim, Command, GlobalState};
 use meridian_control::planner::{Limits, global_members};
 use meridian_replica::identity::{Bootstrap, BootstrapNode, Members};
-use meridian_replica::messages::control::{Contact, ControlAnswer, ControlRequest, decode, encode};
+use meridian_replica::messages::control::{
+    ControlRequest, ControlResponse, ExpectingMember, decode, encode,
+};
 use meridian_runtime as rt;
 use meridian_transport::{Kind, Peers};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,11 +22,11 @@ use std::time::Duration;
 
 /// How long an initial member may take to respond.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Most voters of a region's group.
+/// The maximum number of voters in a region group.
 const REGION_VOTERS_MAX: usize = 5;
 
-/// What a node says of itself.
-pub struct Heard {
+/// A node's description of itself, in response to `Hello`.
+pub struct NodeInfo {
     pub node: u64,
     pub founder: BootstrapNode,
     /// The bootstrap record of its cluster; `None` if it belongs to no cluster.
@@ -33,9 +35,9 @@ pub struct Heard {
     pub callers: Members,
     /// The members of its cluster; empty from older versions.
     pub members: Members,
-    /// The id of its data directory; none from older versions.
+    /// The id of its data directory; `None` from older versions.
     pub directory: Option<u64>,
-    /// The peer addresses of nodes of its cluster that are not where the cluster's list says.
+    /// The peer addresses of the nodes of its cluster whose addresses differ from the member list.
     pub moved: BTreeMap<u64, String>,
     /// Whether its release supports rebuilt regions.
     pub rebuilds: bool,
@@ -43,24 +45,24 @@ pub struct Heard {
     pub protocol: u32,
     /// The tag of the process, if it has `auto_join` and no cluster.
     pub claimant: Option<u64>,
-    /// If it has no cluster: a node that takes it for a member of one.
-    pub expected_by: Option<Contact>,
+    /// A node that considers it a member of a cluster, although it has no cluster.
+    pub expected_by: Option<ExpectingMember>,
 }
 
-impl Heard {
+impl NodeInfo {
     pub fn cluster(&self) -> Option<u64> {
         self.founding.as_ref().map(|founding| founding.cluster)
     }
 }
 
-/// Asks a node who it is, for one that may belong to a cluster.
+/// Asks the node at `addr` to describe itself. `node`, `founder` and `cluster` describe the caller.
 pub async fn hello(
     peers: &Peers,
     addr: &str,
     node: NodeId,
     founder: &BootstrapNode,
     cluster: Option<u64>,
-) -> Result<Heard, String> {
+) -> Result<NodeInfo, String> {
     let founder = founder.clone();
     let request = ControlRequest::Hello { node: node.0, founder, cluster };
     let mut protocol = 0;
@@ -68,10 +70,10 @@ pub async fn hello(
         protocol = version;
         Bytes::from(encode(&request))
     };
-    let answer = peers.call_addr(addr, Kind::Control, message, CALL_TIMEOUT).await;
-    let answer = answer.map_err(|e| format!("{addr}: {e}"))?;
-    match decode(&answer) {
-        Ok(ControlAnswer::Hello {
+    let response = peers.call_addr(addr, Kind::Control, message, CALL_TIMEOUT).await;
+    let response = response.map_err(|e| format!("{addr}: {e}"))?;
+    match decode(&response) {
+        Ok(ControlResponse::Hello {
             node,
             founder,
             founding,
@@ -82,7 +84,7 @@ pub async fn hello(
             directory,
             claimant,
             expected_by,
-        }) => Ok(Heard {
+        }) => Ok(NodeInfo {
             node,
             founder,
             founding,
@@ -99,7 +101,7 @@ pub async fn hello(
     }
 }
 
-/// Decides how a cluster of these nodes begins, at the highest feature level.
+/// Creates the bootstrap record for a cluster of these nodes, at the highest feature level.
 pub fn plan(nodes: BTreeMap<u64, BootstrapNode>, cluster: u64, at_ms: u64) -> Bootstrap {
     let mut regions: Vec<String> = Vec::new();
     let mut region_voters: BTreeMap<String, Vec<u64>> = BTreeMap::new();
@@ -112,7 +114,7 @@ pub fn plan(nodes: BTreeMap<u64, BootstrapNode>, cluster: u64, at_ms: u64) -> Bo
             voters.push(*id);
         }
     }
-    // Four voters stand no more losses than three.
+    // Four voters tolerate no more failures than three.
     for voters in region_voters.values_mut().filter(|v| v.len() == 4) {
         voters.pop();
     }
@@ -154,7 +156,7 @@ pub fn init_command(cluster: u64, regions: &[String], at_ms: u64) -> Command {
     Command::InitCluster { cluster: format!("{cluster:016x}"), regions: regions.to_vec(), at_ms }
 }
 
-/// Tells the global group of a node.
+/// The command that registers a node in the global group.
 pub fn upsert_command(node: NodeId, founder: &BootstrapNode) -> Command {
     Command::UpsertNode {
         node,
@@ -174,17 +176,23 @@ pub fn claim_command(node: NodeId, founder: &BootstrapNode, claim: Claim) -> Com
 ///
 /// # Errors
 ///
-/// Names the first node that did not confirm it. Those before it belong to the cluster, and it may as well.
-pub async fn spread(peers: &Peers, founding: &Bootstrap, nodes: &Members) -> Result<(), String> {
+/// Names the first node that did not confirm the record. The nodes before it have joined the cluster, and it may have
+/// joined too.
+pub async fn send_bootstrap_record(
+    peers: &Peers,
+    founding: &Bootstrap,
+    nodes: &Members,
+) -> Result<(), String> {
     let message = Bytes::from(encode(&ControlRequest::Found(Box::new(founding.clone()))));
     for (id, founder) in nodes {
         let addr = &founder.addresses.peer;
-        let answer = peers.call_addr(addr, Kind::Control, message.clone(), CALL_TIMEOUT).await;
-        let taken = answer.map_err(|e| e.to_string()).and_then(|bytes| match decode(&bytes) {
-            Ok(ControlAnswer::Done) => Ok(()),
-            Ok(_) | Err(_) => Err("an unexpected response".to_owned()),
-        });
-        taken.map_err(|why| format!("node {id} at {addr}: {why}"))?;
+        let response = peers.call_addr(addr, Kind::Control, message.clone(), CALL_TIMEOUT).await;
+        let confirmed =
+            response.map_err(|e| e.to_string()).and_then(|bytes| match decode(&bytes) {
+                Ok(ControlResponse::Done) => Ok(()),
+                Ok(_) | Err(_) => Err("an unexpected response".to_owned()),
+            });
+        confirmed.map_err(|reason| format!("node {id} at {addr}: {reason}"))?;
     }
     Ok(())
 }

@@ -11,21 +11,20 @@ use meridian_control::region::RegionState;
 use meridian_raft::machine::StateMachine;
 use meridian_raft::{Group, GroupOptions, Timing};
 use meridian_replica::context::NodeContext;
-use meridian_replica::control::control_machine::{ControlMachine, Shown};
+use meridian_replica::control::control_machine::{ControlMachine, StateSender};
 use meridian_replica::identity::Bootstrap;
 use meridian_replica::rebuild::snapshots;
-use meridian_replica::tasks::task_board::Report;
+use meridian_replica::tasks::task_board::TaskReporter;
 use meridian_replication::context::Replication;
 use meridian_runtime as rt;
 use meridian_transport::ClusterId;
 use std::collections::BTreeSet;
-use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// How often, and how long after each other, the first leader of a new control group is sought.
-const ELECTIONS: u32 = 10;
-const ELECTION: Duration = Duration::from_secs(1);
+/// The number and the interval of the attempts to elect the first leader of a new control group.
+const ELECTION_ATTEMPTS_MAX: u32 = 10;
+const ELECTION_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot open the {group} group: {why}")]
@@ -41,67 +40,62 @@ pub(super) struct Unopened {
 }
 
 /// A control group's replica that must be rebuilt before its group can be opened.
-struct Behind {
+struct PendingRebuild {
     group: GroupId,
-    /// What a peer's snapshot must cover.
+    /// The log index that a peer's snapshot must cover.
     upto: LogIndex,
     machine: Box<dyn StateMachine>,
     timing: Timing,
 }
 
-/// This node's place in the region group and in the global group.
+/// This node's replicas of the region group and of the global group.
 pub struct ControlGroups {
+    pub node: Arc<NodeContext>,
     pub replication: Arc<Replication>,
     pub(super) unopened: Mutex<Option<Unopened>>,
-    behind: Mutex<Vec<Behind>>,
+    pending_rebuilds: Mutex<Vec<PendingRebuild>>,
     /// Publishes the state of the global group, also after that group has been replaced.
-    pub global_shown: Shown<GlobalState>,
+    pub global_state_sender: StateSender<GlobalState>,
     /// Held while the node enters another global group.
     pub(super) entering: tokio::sync::Mutex<()>,
-    /// Regions that belong to another global group, of which neither replaces the other.
+    /// The regions that belong to another global group which neither replaces this node's group nor is replaced by it.
     pub rivals: Mutex<BTreeSet<String>>,
-}
-
-impl Deref for ControlGroups {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.replication
-    }
 }
 
 /// Makes a new group elect its first leader without waiting for the election timeout. The other
 /// initial members may not have opened the group yet.
-async fn begin(group: Group) {
-    for _ in 0..ELECTIONS {
+async fn elect_first_leader(group: Group) {
+    for _ in 0..ELECTION_ATTEMPTS_MAX {
         if group.leader().is_some() || group.elect().await.is_err() {
             return;
         }
-        rt::sleep(ELECTION).await;
+        rt::sleep(ELECTION_INTERVAL).await;
     }
 }
 
-/// Rebuilds the control groups' replicas that wait for it, and opens them.
-pub async fn rebuild_control(node: Arc<ControlGroups>, report: Arc<Report>) {
-    let behind = std::mem::take(&mut *node.behind.lock().expect("no holder panics"));
-    let (near, far) = members::others(&node);
-    let all = [near.as_slice(), &far].concat();
-    for Behind { group, upto, machine, timing } in behind {
-        let peers = || if group == GroupId::Region { near.clone() } else { all.clone() };
-        let opened = match snapshots::from_peers(&node, group, &peers, upto, machine).await {
-            Ok(machine) => node.open_group(group, machine, timing).await,
-            Err(why) => Err(why),
+/// Rebuilds the replicas of the control groups whose state was lost, and opens them.
+pub async fn rebuild_control(groups: Arc<ControlGroups>, report: Arc<TaskReporter>) {
+    let node = &groups.node;
+    let pending_rebuilds =
+        std::mem::take(&mut *groups.pending_rebuilds.lock().expect("the lock is not poisoned"));
+    let (region_peers, remote_peers) = members::other_members(node);
+    let all = [region_peers.as_slice(), &remote_peers].concat();
+    for PendingRebuild { group, upto, machine, timing } in pending_rebuilds {
+        let peers = || if group == GroupId::Region { region_peers.clone() } else { all.clone() };
+        let opened = match snapshots::from_peers(node, group, &peers, upto, machine).await {
+            Ok(machine) => groups.open_group(group, machine, timing).await,
+            Err(error) => Err(error.to_string()),
         };
-        let _entering = node.entering.lock().await;
+        let _entering = groups.entering.lock().await;
         match opened {
-            Ok(opened) if node.is_replaced(group) => opened.shutdown().await,
+            Ok(opened) if node.is_replaced_global_group(group) => opened.shutdown().await,
             Ok(opened) => {
                 node.hosting.add_group(opened.clone());
-                node.shuts_down_if_stopping(&opened).await;
+                node.shut_down_if_stopping(&opened).await;
             }
             Err(why) => {
                 tracing::error!(%group, %why, "a control group cannot be rebuilt");
-                report.fails(why);
+                report.record_failure(why);
             }
         }
     }
@@ -114,51 +108,54 @@ impl ControlGroups {
         region: ControlMachine<RegionState>,
     ) -> Self {
         ControlGroups {
+            node: Arc::clone(&replication.node),
             replication,
-            global_shown: global.shown(),
+            global_state_sender: global.state_sender(),
             unopened: Mutex::new(Some(Unopened { global, region })),
-            behind: Mutex::default(),
+            pending_rebuilds: Mutex::default(),
             entering: tokio::sync::Mutex::default(),
             rivals: Mutex::default(),
         }
     }
 
-    /// Belongs to a cluster from now on.
+    /// Stores the bootstrap record of a cluster, and opens the control groups.
     #[boxed]
-    pub async fn found(&self, founding: &Bootstrap) -> Result<(), String> {
-        self.identity_file.found(founding)?;
+    pub async fn store_bootstrap_and_open(&self, bootstrap: &Bootstrap) -> Result<(), String> {
+        self.node.identity_file.store_bootstrap(bootstrap).map_err(|error| error.to_string())?;
         self.open_control_groups().await.map_err(|e| e.to_string())
     }
 
     /// Adopts the cluster's bootstrap record once it is known.
-    pub(crate) fn know_cluster(&self) -> Option<Bootstrap> {
-        let founding = self.identity_file.founding()?;
-        self.peers.identity().set_cluster(ClusterId(founding.cluster));
+    pub(crate) fn adopt_cluster(&self) -> Option<Bootstrap> {
+        let bootstrap = self.node.identity_file.bootstrap_record()?;
+        self.node.peers.identity().set_cluster(ClusterId(bootstrap.cluster));
         self.follow_global_group();
-        refuse_older_peers(self.peers.identity(), &self.identity_file);
-        addresses::follow_member_list(self);
-        Some(founding)
+        refuse_older_peers(self.node.peers.identity(), &self.node.identity_file);
+        addresses::follow_member_list(&self.node);
+        Some(bootstrap)
     }
 
     /// Opens the control groups, once the cluster is known. Those that must be rebuilt first wait
     /// for [`rebuild_control`].
     #[boxed]
     pub async fn open_control_groups(&self) -> Result<(), OpenError> {
-        let Some(founding) = self.know_cluster() else { return Ok(()) };
-        // A bootstrap record may be delivered again while the node waits to return.
-        if self.identity_file.loss().is_some() {
+        let Some(bootstrap) = self.adopt_cluster() else { return Ok(()) };
+        // A bootstrap record may be delivered again while the node waits to rejoin.
+        if self.node.identity_file.log_loss_id().is_some() {
             return Ok(());
         }
         let _entering = self.entering.lock().await;
-        let Some(machines) = self.unopened.lock().expect("no holder panics").take() else {
+        let Some(machines) = self.unopened.lock().expect("the lock is not poisoned").take() else {
             return Ok(());
         };
         let Unopened { global, region } = machines;
         self.open_global_group(Box::new(global)).await?;
-        let voters = founding.region_voters.get(&self.options.region).cloned().unwrap_or_default();
-        // Whoever joins, or comes back without a log, waits to be taken in.
-        let founds = !founding.joined || founding.founds_region;
-        self.open_control(GroupId::Region, Box::new(region), Timing::REGIONAL, (founds, voters))
+        let voters =
+            bootstrap.region_voters.get(&self.node.options.region).cloned().unwrap_or_default();
+        // A node that joins an existing group, or rejoins without a log, waits until the leader adds it.
+        let founds = !bootstrap.joined || bootstrap.founds_region;
+        let initial_voters = if founds { voters } else { Vec::new() };
+        self.open_control(GroupId::Region, Box::new(region), Timing::REGIONAL, &initial_voters)
             .await?;
         self.forget_replaced_groups().await;
         Ok(())
@@ -169,45 +166,50 @@ impl ControlGroups {
         &self,
         machine: Box<dyn StateMachine>,
     ) -> Result<(), OpenError> {
-        let (group, own) = (self.identity_file.global_group(), self.id());
-        let founding = self.identity_file.founding();
-        let (founds, voters) = match founding.filter(|_| group.is_first()) {
-            Some(founding) => (!founding.joined, founding.global_voters),
+        let group = self.node.identity_file.global_group();
+        let own = self.node.id();
+        let bootstrap = self.node.identity_file.bootstrap_record();
+        let (founds, voters) = match bootstrap.filter(|_| group.is_first()) {
+            Some(bootstrap) => (!bootstrap.joined, bootstrap.global_voters),
             None => (group.is_founded_by(own), vec![own.0]),
         };
-        // One voter alone waits for nobody.
+        // A single voter needs no timeouts for messages between regions.
         let is_alone = group.is_first() && voters.len() == 1;
         let timing = if is_alone { Timing::REGIONAL } else { Timing::GLOBAL };
-        self.open_control(group.id(), machine, timing, (founds, voters)).await
+        let initial_voters = if founds { voters } else { Vec::new() };
+        self.open_control(group.id(), machine, timing, &initial_voters).await
     }
 
-    /// Opens a control group. A new group gets these initial voters if this node is one that
-    /// bootstraps it.
+    /// Opens a control group, and bootstraps it if it is new and this node is one of `initial_voters`.
     async fn open_control(
         &self,
         group: GroupId,
         machine: Box<dyn StateMachine>,
         timing: Timing,
-        (founds, voters): (bool, Vec<u64>),
+        initial_voters: &[u64],
     ) -> Result<(), OpenError> {
-        let missing = meridian_raft::rebuild::missing_upto(&self.log, group, machine.as_ref());
+        let missing = meridian_raft::rebuild::required_snapshot_index(
+            &self.node.log,
+            group,
+            machine.as_ref(),
+        );
         let failed = |why: String| OpenError { group, why };
         if let Some(upto) = missing {
-            let behind = Behind { group, upto, machine, timing };
-            self.behind.lock().expect("no holder panics").push(behind);
+            let pending_rebuilds = PendingRebuild { group, upto, machine, timing };
+            self.pending_rebuilds.lock().expect("the lock is not poisoned").push(pending_rebuilds);
             return Ok(());
         }
         let opened = self.open_group(group, machine, timing).await.map_err(failed)?;
-        if founds && voters.contains(&self.id().0) && opened.is_pristine() {
-            let voters: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();
-            opened.initialize(&voters).await.map_err(failed)?;
-            if voters.first() == Some(&self.id()) {
-                rt::spawn(begin(opened.clone()));
+        if initial_voters.contains(&self.node.id().0) && opened.is_pristine() {
+            let voters: Vec<NodeId> = initial_voters.iter().copied().map(NodeId).collect();
+            opened.initialize(&voters).await.map_err(|e| failed(e.to_string()))?;
+            if voters.first() == Some(&self.node.id()) {
+                rt::spawn(elect_first_leader(opened.clone()));
             }
         }
         opened.elect_if_alone().await;
-        self.hosting.add_group(opened.clone());
-        self.shuts_down_if_stopping(&opened).await;
+        self.node.hosting.add_group(opened.clone());
+        self.node.shut_down_if_stopping(&opened).await;
         Ok(())
     }
 
@@ -217,14 +219,15 @@ impl ControlGroups {
         machine: Box<dyn StateMachine>,
         timing: Timing,
     ) -> Result<Group, String> {
-        let log = self.log.clone();
-        let network = self.network.clone();
-        let options = GroupOptions { node: self.id(), group, log, network, machine, timing };
+        let log = self.node.log.clone();
+        let network = self.node.network.clone();
+        let options = GroupOptions { node: self.node.id(), group, log, network, machine, timing };
         let opened = Group::open(options).await.map_err(|e| e.to_string())?;
-        opened.raise_floor(self.identity_file.floor(group.to_u64()));
-        // The global group has another timing.
+        let (term, index) = self.node.identity_file.floor(group.to_u64());
+        opened.raise_floor(meridian_raft::EntryId { term, index });
+        // The heartbeats of the global group have a different interval, and are not batched.
         if group == GroupId::Region {
-            self.heartbeats.add(&opened);
+            self.node.heartbeats.add(&opened);
         }
         Ok(opened)
     }

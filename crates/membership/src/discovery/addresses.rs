@@ -19,7 +19,6 @@ use meridian_replica::context::NodeContext;
 use meridian_replica::tasks::backoff::Backoff;
 use meridian_transport::PeerAddress;
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -40,15 +39,7 @@ impl AddressBook {
     }
 }
 
-impl Deref for AddressBook {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.node
-    }
-}
-
-/// Notes where the stored member list says that the nodes are.
+/// Sets the peers' addresses from the stored member list.
 pub fn follow_member_list(node: &NodeContext) {
     for (id, member) in node.identity_file.members() {
         let address = PeerAddress { addr: member.addresses.peer, region: member.region };
@@ -56,89 +47,96 @@ pub fn follow_member_list(node: &NodeContext) {
     }
 }
 
-/// Notes where the cluster's list, or they themselves, say that the nodes are.
-pub fn follow(node: &AddressBook) {
-    let mut moved = moved(node);
-    for (id, known) in node.control.global_state().nodes() {
+/// Sets the peers' addresses from the global state, or from the nodes' own reports if they have moved.
+pub fn follow(book: &AddressBook) {
+    let mut moved = changed_addresses(book);
+    for (id, known) in book.node.control.global_state().nodes() {
         if known.state.is_removed() {
-            node.peers.remove_address(*id);
+            book.node.peers.remove_address(*id);
             continue;
         }
         let addr = moved.remove(&id.0).unwrap_or_else(|| known.addresses.peer.clone());
-        node.peers.set_address(*id, PeerAddress { addr, region: known.region.clone() });
+        book.node.peers.set_address(*id, PeerAddress { addr, region: known.region.clone() });
     }
 }
 
-/// Asks the seeds who they are, and tells them where this node is, as long as some node is not reached;
-/// runs until the node stops.
-pub async fn discover_moved_nodes(node: Arc<AddressBook>) {
+/// Exchanges addresses with the seeds while any node is unreachable. Runs until the node stops.
+pub async fn discover_moved_nodes(book: Arc<AddressBook>) {
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
         backoff.wait().await;
-        if node.peers.links().values().all(|link| link.connected) {
+        if book.node.peers.links().values().all(|link| link.connected) {
             backoff.reset();
             continue;
         }
-        let mut addresses = Seeds::resolve(&node.options).await.others();
-        addresses.extend(listed_and_unreached(&node));
-        join_all(addresses.iter().map(|address| meet(&node, address))).await;
+        let mut addresses = Seeds::resolve(&book.node.options).await.others();
+        addresses.extend(listed_addresses_of_unreachable(&book));
+        join_all(addresses.iter().map(|address| exchange_addresses(&book, address))).await;
     }
 }
 
-/// The listed addresses of nodes that do not answer at the address that they reported, which may have been a copy's.
-fn listed_and_unreached(node: &AddressBook) -> Vec<String> {
-    let moved = node.moved.lock().expect("no holder panics");
-    let unreached = moved.iter().filter(|(id, _)| !node.peers.link(**id).connected);
+/// The listed addresses of the nodes that do not respond at their self-reported address, which may have belonged to a
+/// clone of the node.
+fn listed_addresses_of_unreachable(book: &AddressBook) -> Vec<String> {
+    let moved = book.moved.lock().expect("the lock is not poisoned");
+    let unreached = moved.iter().filter(|(id, _)| !book.node.peers.link(**id).connected);
     unreached.map(|(_, (listed, _))| listed.clone()).collect()
 }
 
-async fn meet(node: &AddressBook, addr: &str) {
-    let Some(own) = node.identity_file.founding() else { return };
-    let (id, founder, cluster) = (node.id(), node.founder(), Some(own.cluster));
-    if let Ok(heard) = record::hello(&node.peers, addr, id, &founder, cluster).await {
-        let cluster = heard.cluster();
-        let itself = (heard.node, heard.founder.addresses.peer);
-        hear(node, cluster, heard.moved.into_iter().chain([itself]));
+async fn exchange_addresses(book: &AddressBook, addr: &str) {
+    let Some(own) = book.node.identity_file.bootstrap_record() else { return };
+    let id = book.node.id();
+    let founder = book.node.bootstrap_node();
+    let cluster = Some(own.cluster);
+    if let Ok(info) = record::hello(&book.node.peers, addr, id, &founder, cluster).await {
+        let cluster = info.cluster();
+        let itself = (info.node, info.founder.addresses.peer);
+        record_reported_addresses(book, cluster, info.moved.into_iter().chain([itself]));
     }
 }
 
-/// Notes where somebody of a cluster says that nodes are: those of this cluster that are not reached.
-pub fn hear(
-    node: &AddressBook,
+/// Records the addresses that a node of `cluster` has reported, for the unreachable members of this node's cluster.
+pub fn record_reported_addresses(
+    book: &AddressBook,
     cluster: Option<u64>,
-    said: impl IntoIterator<Item = (u64, String)>,
+    reported: impl IntoIterator<Item = (u64, String)>,
 ) {
-    let own = node.identity_file.cluster();
+    let own = book.node.identity_file.cluster();
     if own.is_none() || cluster != own {
         return;
     }
-    let state = node.control.global_state();
-    for (id, is) in said {
+    let state = book.node.control.global_state();
+    for (id, actual_address) in reported {
         let id = NodeId(id);
         let listed = state.nodes().get(&id).map(|known| known.addresses.peer.clone());
-        let Some(was) = listed.filter(|_| !node.peers.link(id).connected) else { continue };
-        if was == is {
-            // It is back, or the other address was that of a copy.
-            node.moved.lock().expect("no holder panics").remove(&id);
+        let Some(listed_address) = listed.filter(|_| !book.node.peers.link(id).connected) else {
+            continue;
+        };
+        if listed_address == actual_address {
+            // The node has returned to its listed address, or the other address belonged to a clone of the node.
+            book.moved.lock().expect("the lock is not poisoned").remove(&id);
         } else {
             tracing::info!(
                 node = id.0,
-                was,
-                is,
+                was = listed_address,
+                is = actual_address,
                 "a node's address differs from its registered address"
             );
-            node.moved.lock().expect("no holder panics").insert(id, (was, is));
+            book.moved
+                .lock()
+                .expect("the lock is not poisoned")
+                .insert(id, (listed_address, actual_address));
         }
     }
-    follow(node);
+    follow(book);
 }
 
-/// The peer addresses of nodes that are not where the cluster's list says.
-pub fn moved(node: &AddressBook) -> BTreeMap<u64, String> {
-    let state = node.control.global_state();
-    let mut moved = node.moved.lock().expect("no holder panics");
-    moved.retain(|id, (was, _)| {
-        state.nodes().get(id).is_some_and(|known| known.addresses.peer == *was)
+/// The peer addresses of the nodes whose addresses differ from the member list.
+pub fn changed_addresses(book: &AddressBook) -> BTreeMap<u64, String> {
+    let state = book.node.control.global_state();
+    let mut moved = book.moved.lock().expect("the lock is not poisoned");
+    moved.retain(|id, (listed_address, _)| {
+        state.nodes().get(id).is_some_and(|known| known.addresses.peer == *listed_address)
     });
-    moved.iter().map(|(id, (_, is))| (id.0, is.clone())).collect()
+    moved.iter().map(|(id, (_, actual_address))| (id.0, actual_address.clone())).collect()
 }

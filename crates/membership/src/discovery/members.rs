@@ -5,16 +5,18 @@ use meridian_control::global::NodeRecord;
 use meridian_replica::context::NodeContext;
 use meridian_replica::identity::BootstrapNode;
 
-/// A node of the global group's state as the member list has it.
+/// Converts a node's record in the global state to an entry of the member list.
 pub fn member(record: &NodeRecord) -> BootstrapNode {
-    let (region, zone) = (record.region.clone(), record.zone.clone());
+    let region = record.region.clone();
+    let zone = record.zone.clone();
     BootstrapNode { region, zone, addresses: record.addresses.clone() }
 }
 
-/// Adds, updates and removes the nodes that the control groups name. The others stay: a replica that is still
-/// catching up does not know all nodes.
+/// Adds, updates and removes the nodes that the control groups list. Other nodes stay in the member list, because a
+/// replica that is still catching up does not know all nodes.
 pub fn follow(node: &NodeContext) {
-    let (global, region) = (node.control.global_state(), node.control.region_state());
+    let global = node.control.global_state();
+    let region = node.control.region_state();
     let is_removed = |id: NodeId| {
         global.nodes().get(&id).is_some_and(|known| known.state.is_removed())
             || region.nodes().get(&id).is_some_and(|known| known.state.is_removed())
@@ -26,13 +28,18 @@ pub fn follow(node: &NodeContext) {
 }
 
 /// The other members: those of this node's region, and those of other regions.
-pub fn others(node: &NodeContext) -> (Vec<NodeId>, Vec<NodeId>) {
-    let (mut near, mut far) = (Vec::new(), Vec::new());
+pub fn other_members(node: &NodeContext) -> (Vec<NodeId>, Vec<NodeId>) {
+    let mut region_peers = Vec::new();
+    let mut remote_peers = Vec::new();
     for (id, member) in node.identity_file.members() {
         if id != node.id().0 {
-            if member.region == node.options.region { &mut near } else { &mut far }
-                .push(NodeId(id));
+            if member.region == node.options.region {
+                &mut region_peers
+            } else {
+                &mut remote_peers
+            }
+            .push(NodeId(id));
         }
     }
-    (near, far)
+    (region_peers, remote_peers)
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The seeds as they resolve now.
+/// The current addresses of the seeds.
 pub struct Seeds {
     /// The addresses of each seed.
     pub addresses: Vec<Vec<String>>,
@@ -39,7 +39,8 @@ impl Seeds {
 /// A name that does not resolve is returned unchanged, so that connecting to it fails with its name.
 async fn resolve(options: &Options, address: &str) -> Vec<String> {
     if address.parse::<SocketAddr>().is_err() {
-        let (resolver, name) = (Arc::clone(&options.resolver), address.to_owned());
+        let resolver = Arc::clone(&options.resolver);
+        let name = address.to_owned();
         let resolved = rt::timeout(RESOLVE_TIMEOUT, rt::blocking(move || resolver(&name))).await;
         if let Ok(Ok(found)) = resolved
             && !found.is_empty()

@@ -10,7 +10,7 @@
 //! Tested by `cluster_tests/membership/replaced_founders.rs` and `cluster_tests/membership/init.rs`.
 
 use crate::bootstrap::record;
-use crate::bootstrap::record::Heard;
+use crate::bootstrap::record::NodeInfo;
 use crate::discovery::seeds::Seeds;
 use crate::recovery::duplicate::{self, Duplicate};
 use futures_util::future::{Either, join_all, select, try_join_all};
@@ -35,13 +35,14 @@ pub struct Survey<'a> {
     cluster: Option<u64>,
     timeout: Duration,
     asked: BTreeSet<String>,
-    pub responses: BTreeMap<String, Result<Heard, String>>,
+    pub responses: BTreeMap<String, Result<NodeInfo, String>>,
 }
 
 impl<'a> Survey<'a> {
-    /// A survey by a node of `cluster`, which leaves out the node's `own` addresses.
+    /// Creates a survey for a node of `cluster`. It skips the node's `own` addresses.
     pub fn new(
-        (peers, options): (&'a Peers, &'a Options),
+        peers: &'a Peers,
+        options: &'a Options,
         cluster: Option<u64>,
         own: &BTreeSet<String>,
         timeout: Duration,
@@ -49,10 +50,16 @@ impl<'a> Survey<'a> {
         Survey { peers, options, cluster, timeout, asked: own.clone(), responses: BTreeMap::new() }
     }
 
-    /// Asks `addresses` concurrently, and also those that `next` takes from each response.
-    pub async fn ask(&mut self, mut addresses: Vec<String>, next: impl Fn(&Heard) -> Vec<String>) {
-        let (peers, options, cluster, timeout) =
-            (self.peers, self.options, self.cluster, self.timeout);
+    /// Queries `addresses` concurrently, and also the addresses that `next` extracts from each response.
+    pub async fn ask(
+        &mut self,
+        mut addresses: Vec<String>,
+        next: impl Fn(&NodeInfo) -> Vec<String>,
+    ) {
+        let peers = self.peers;
+        let options = self.options;
+        let cluster = self.cluster;
+        let timeout = self.timeout;
         let own = &BootstrapNode::of(options);
         let hello = |address: String| async move {
             let hello = record::hello(peers, &address, options.node, own, cluster);
@@ -71,19 +78,26 @@ impl<'a> Survey<'a> {
     }
 
     /// The addresses that responded.
-    pub fn heard(&self) -> impl Iterator<Item = (&String, &Heard)> {
-        self.responses.iter().filter_map(|(address, heard)| Some((address, heard.as_ref().ok()?)))
+    pub fn responders(&self) -> impl Iterator<Item = (&String, &NodeInfo)> {
+        self.responses.iter().filter_map(|(address, info)| Some((address, info.as_ref().ok()?)))
     }
 }
 
-/// The addresses of the other nodes of this region that respond within `timeout`, and adds those nodes to the
-/// member list. Other regions are asked for addresses only if no node of this one responds.
+#[derive(Clone, Copy)]
+enum Scope {
+    OwnRegion,
+    OtherRegions,
+}
+
+/// Returns the addresses of the other nodes of this region that respond within `timeout`, and adds those nodes to the
+/// member list. Other regions are asked for addresses only if no node of this region responds.
 ///
 /// # Errors
 ///
-/// Another process than the one with `tag` runs as this node.
+/// A process other than the one with `tag` runs as this node.
 pub async fn region_peers(
-    (peers, options): (&Peers, &Options),
+    peers: &Peers,
+    options: &Options,
     identity: &IdentityFile,
     tag: u64,
     timeout: Duration,
@@ -91,29 +105,35 @@ pub async fn region_peers(
     let Some(cluster) = identity.cluster() else {
         return Ok(Vec::new());
     };
-    let addresses = |members: &Members, is_near: bool| -> Vec<String> {
+    let addresses = |members: &Members, scope: Scope| -> Vec<String> {
         let others = members.iter().filter(|(id, _)| **id != options.node.0);
-        let chosen = others.filter(|(_, member)| (member.region == options.region) == is_near);
+        let chosen = others.filter(|(_, member)| match scope {
+            Scope::OwnRegion => member.region == options.region,
+            Scope::OtherRegions => member.region != options.region,
+        });
         chosen.map(|(_, member)| member.addresses.peer.clone()).collect()
     };
-    let next = |heard: &Heard| addresses(&heard.members, true);
+    let next = |info: &NodeInfo| addresses(&info.members, Scope::OwnRegion);
     let is_region_peer =
-        |heard: &Heard| heard.cluster() == Some(cluster) && heard.founder.region == options.region;
-    let (members, seeds) = (identity.members(), Seeds::resolve(options).await);
-    let mut survey = Survey::new((peers, options), Some(cluster), &seeds.own, timeout);
-    let known: Vec<String> = addresses(&members, true).into_iter().chain(seeds.others()).collect();
+        |info: &NodeInfo| info.cluster() == Some(cluster) && info.founder.region == options.region;
+    let members = identity.members();
+    let seeds = Seeds::resolve(options).await;
+    let mut survey = Survey::new(peers, options, Some(cluster), &seeds.own, timeout);
+    let known: Vec<String> =
+        addresses(&members, Scope::OwnRegion).into_iter().chain(seeds.others()).collect();
     let discover = async {
-        if rt::is_planted(rt::Planted::OnlyInitialPeers) {
-            let initial = identity.founding().map(|founding| founding.nodes).unwrap_or_default();
-            return survey.ask(addresses(&initial, true), |_| Vec::new()).await;
-        }
+        rt::planted!(OnlyInitialPeers, {
+            let initial =
+                identity.bootstrap_record().map(|founding| founding.nodes).unwrap_or_default();
+            return survey.ask(addresses(&initial, Scope::OwnRegion), |_| Vec::new()).await;
+        });
         survey.ask(known.clone(), next).await;
-        if !survey.heard().any(|(_, heard)| is_region_peer(heard)) {
-            survey.ask(addresses(&members, false), next).await;
+        if !survey.responders().any(|(_, info)| is_region_peer(info)) {
+            survey.ask(addresses(&members, Scope::OtherRegions), next).await;
         }
     };
-    // A handshake with another region takes several round trips, so the checks start during the survey. Only those
-    // of the nodes that respond to it are awaited.
+    // A handshake with another region takes several round trips, so the checks start during the survey. Only the checks
+    // with nodes that respond to the survey are awaited.
     let check = |address: String| {
         async move { duplicate::check_at(peers, &address, options.node, tag).await }
             .boxed()
@@ -126,29 +146,29 @@ pub async fn region_peers(
         discover.await;
     }
     // One address for each node.
-    let found: BTreeMap<u64, (&String, &Heard)> =
-        survey.heard().map(|(address, heard)| (heard.node, (address, heard))).collect();
+    let found: BTreeMap<u64, (&String, &NodeInfo)> =
+        survey.responders().map(|(address, info)| (info.node, (address, info))).collect();
     let mut checks = Vec::new();
     let mut region_peers = Vec::new();
-    for (address, heard) in found.into_values() {
+    for (address, info) in found.into_values() {
         checks.push(started.remove(address).unwrap_or_else(|| check(address.clone())));
-        if is_region_peer(heard) {
-            region_peers.push((address.clone(), heard));
+        if is_region_peer(info) {
+            region_peers.push((address.clone(), info));
         }
     }
     try_join_all(checks).await?;
     identity.update_members(|members| {
-        for (_, heard) in &region_peers {
-            members.entry(heard.node).or_insert_with(|| heard.founder.clone());
+        for (_, info) in &region_peers {
+            members.entry(info.node).or_insert_with(|| info.founder.clone());
         }
     });
     Ok(region_peers.into_iter().map(|(address, _)| address).collect())
 }
 
-/// Announces a node to all its seeds until it belongs to a cluster, for `cluster init` and `node add`: a node of its
-/// own region has to know of it, and seeds may be in any.
+/// Announces this node to all its seeds until it belongs to a cluster, so that `cluster init` and `node add` find it. A
+/// node of its own region must learn of it, and any seed may be in that region.
 pub async fn announce(node: Arc<NodeContext>) {
-    let own = node.founder();
+    let own = node.bootstrap_node();
     while node.identity_file.cluster().is_none() {
         let seeds = Seeds::resolve(&node.options).await.others();
         let hellos =

@@ -15,41 +15,41 @@ use meridian_base::{GroupId, NodeId};
 use meridian_control::NodeState;
 use meridian_control::node::{Intent, Lifecycle};
 use meridian_control::region::Command;
-use meridian_replica::errors::refused;
+use meridian_replica::errors::admin_result;
 use meridian_replica::identity::BootstrapNode;
-use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::leader_tasks::NextTick;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long the command that adds a node has to invite it.
+/// How long the command that adds a node has to invite it, before the region's leader does so.
 const INVITATION_GRACE_MS: u64 = 3_000;
 
 pub struct Lifecycles {
-    node: Arc<Membership>,
+    membership: Arc<Membership>,
 }
 
 impl Lifecycles {
-    pub fn new(node: Arc<Membership>) -> Self {
-        Lifecycles { node }
+    pub fn new(membership: Arc<Membership>) -> Self {
+        Lifecycles { membership }
     }
 }
 
 #[async_trait]
 impl RegionTask for Lifecycles {
-    async fn tick(&mut self, _: u64) -> Result<Next, String> {
-        let node = &self.node;
-        if !node.control.global_state().is_fenced() {
+    async fn tick(&mut self, _: u64) -> Result<NextTick, String> {
+        let membership = &self.membership;
+        if !membership.node.control.global_state().has_conditional_commands() {
             return Ok(Some(INTERVAL));
         }
-        for (id, known) in node.control.region_state().nodes() {
+        for (id, known) in membership.node.control.region_state().nodes() {
             let lifecycle = known.lifecycle();
-            let is_overdue =
-                node.options.clock.now_ms().abs_diff(lifecycle.since_ms) > INVITATION_GRACE_MS;
+            let is_overdue = membership.node.options.clock.now_ms().abs_diff(lifecycle.since_ms)
+                > INVITATION_GRACE_MS;
             let result = match known.state {
-                NodeState::Joining if is_overdue => node.invite_again(*id).await,
-                _ => node.advance_lifecycle(*id, lifecycle).await.map(drop),
+                NodeState::Joining if is_overdue => membership.invite_again(*id).await,
+                _ => membership.advance_lifecycle(*id, lifecycle).await.map(drop),
             };
             if let Err(error) = result {
                 tracing::debug!(node = id.0, %error, "a node's membership change is not complete yet");
@@ -60,36 +60,36 @@ impl RegionTask for Lifecycles {
 }
 
 impl Membership {
-    /// The command that records a node in the region group. Those that form the region together are Active at once, so
-    /// that its first tables get all their replicas. One with `auto_join` must first have accepted its invitation: if it
-    /// restarts before that, it can return only as a new incarnation, and only if no group depends on its vote.
+    /// The command that records a node in the region group. The initial members of a region are Active immediately, so
+    /// that its first tables get all their replicas. A node with `auto_join` must first have accepted its invitation:
+    /// if it restarts before that, it can rejoin only as a new incarnation, and only if no group depends on its vote.
     pub(crate) async fn admission_command(&self, node: NodeId, member: &BootstrapNode) -> Command {
-        let (global, BootstrapNode { region, zone, addresses }) =
-            (self.control.global_state(), member.clone());
-        let founded = self.identity_file.founding();
+        let global = self.node.control.global_state();
+        let BootstrapNode { region, zone, addresses } = member.clone();
+        let bootstrap = self.node.identity_file.bootstrap_record();
         let is_added =
             global.last_addition(&region).is_some_and(|it| it.nodes.contains_key(&node.0));
         let has_claim = global.nodes().get(&node).is_some_and(|known| known.claim.is_some());
-        let is_invited = match founded.as_ref().filter(|_| is_added && has_claim) {
-            Some(founded) => self.is_member_at(node, &addresses.peer, founded.cluster).await,
+        let is_invited = match bootstrap.as_ref().filter(|_| is_added && has_claim) {
+            Some(bootstrap) => self.is_member_at(node, &addresses.peer, bootstrap.cluster).await,
             None => true,
         };
-        let is_initial = founded.is_some_and(|it| !it.joined && it.nodes.contains_key(&node.0))
+        let is_initial = bootstrap.is_some_and(|it| !it.joined && it.nodes.contains_key(&node.0))
             || is_added && is_invited
-            || self.voted_group(node) == Some(GroupId::Region);
-        if is_initial || !global.is_fenced() {
+            || self.node.control_group_with_voter(node) == Some(GroupId::Region);
+        if is_initial || !global.has_conditional_commands() {
             return Command::JoinNode { node, zone, addresses };
         }
-        Command::AddNode { node, zone, addresses, at_ms: self.options.clock.now_ms() }
+        Command::AddNode { node, zone, addresses, at_ms: self.node.options.clock.now_ms() }
     }
 
     /// A node with a claim requests its invitation by itself.
     async fn invite_again(&self, node: NodeId) -> Result<(), AdminError> {
-        let global = self.control.global_state();
+        let global = self.node.control.global_state();
         let Some(known) = global.nodes().get(&node).filter(|it| it.claim.is_none()) else {
             return Ok(());
         };
-        self.add(node, &members::member(known), &self.own_founding()?).await
+        self.add(node, &members::member(known), &self.bootstrap_record()?).await
     }
 
     /// Returns the new lifecycle.
@@ -103,39 +103,43 @@ impl Membership {
         if seen.intent == intent && (seen.version > 0 || intent != Intent::Draining) {
             return Ok(seen);
         }
-        let at_ms = self.options.clock.now_ms();
-        refused(
-            self.control
+        let at_ms = self.node.options.clock.now_ms();
+        admin_result(
+            self.node
+                .control
                 .region(&Command::SetIntent { node, expected_version: seen.version, intent, at_ms })
                 .await,
         )?;
         Ok(Lifecycle { intent, version: seen.version + 1, since_ms: at_ms })
     }
 
-    /// Updates the global group's copy, and removes a node that has given everything up. Returns the new lifecycle.
+    /// Updates the global group's copy of a lifecycle, and completes the removal of a node that holds no replica or
+    /// vote. Returns the new lifecycle.
     pub(crate) async fn advance_lifecycle(
         &self,
         node: NodeId,
         mut lifecycle: Lifecycle,
     ) -> Result<Lifecycle, AdminError> {
         loop {
-            if let Some(copy) = self.control.global_state().lifecycle_step(node, lifecycle) {
-                refused(self.control.global(&copy).await)?;
+            if let Some(copy) = self.node.control.global_state().lifecycle_step(node, lifecycle) {
+                admin_result(self.node.control.global(&copy).await)?;
             }
-            if lifecycle.intent != Intent::Removing || self.holds(node).is_some() {
+            if lifecycle.intent != Intent::Removing
+                || self.remaining_replicas_or_vote(node).is_some()
+            {
                 return Ok(lifecycle);
             }
             lifecycle = self.set_intent(node, lifecycle, Intent::Removed).await?;
         }
     }
 
-    /// What still needs a node, as far as this one knows.
-    pub fn holds(&self, node: NodeId) -> Option<String> {
-        let state = self.control.region_state();
+    /// Describes the replicas or the vote that a node still holds, according to this node's state.
+    pub fn remaining_replicas_or_vote(&self, node: NodeId) -> Option<String> {
+        let state = self.node.control.region_state();
         let held = state.partitions().values().filter(|p| p.replicas.holds(node)).count();
         if held > 0 {
             return Some(format!("replicas of {held} partitions"));
         }
-        self.voted_group(node).map(|group| format!("a vote in the {group} group"))
+        self.node.control_group_with_voter(node).map(|group| format!("a vote in the {group} group"))
     }
 }

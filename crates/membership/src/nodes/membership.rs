@@ -2,6 +2,7 @@
 
 use crate::control_groups::open::ControlGroups;
 use crate::discovery::addresses::AddressBook;
+use crate::nodes::join_obstacle::JoinObstacle;
 use crate::recovery::duplicate::ProcessGuard;
 use crate::recovery::lost_log::Rejoin;
 use crate::recovery::start_counter::StartCounter;
@@ -9,30 +10,31 @@ use meridian_replica::context::NodeContext;
 use meridian_replica::control::freshness::Freshness;
 use meridian_replica::identity::BootstrapNode;
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
-/// What a removed node tells its clients and its operators.
+/// The message that a removed node returns to its clients and operators.
 const REMOVED: &str = "this node was removed from its cluster; stop it";
 
 pub struct Membership {
+    pub node: Arc<NodeContext>,
     pub groups: Arc<ControlGroups>,
     pub guard: Arc<ProcessGuard>,
     pub addresses: Arc<AddressBook>,
     pub rejoin: Arc<Rejoin>,
     /// Nodes that have announced themselves and belong to no cluster yet.
     pub callers: Mutex<BTreeMap<u64, BootstrapNode>>,
-    /// Why a node with `auto_join` has not joined yet.
-    pub(crate) join_obstacle: Mutex<Option<String>>,
+    /// The reason why a node with `auto_join` has not joined yet.
+    pub(crate) join_obstacle: Mutex<Option<JoinObstacle>>,
     /// Locked while `cluster init` sends the bootstrap record; true after an attempt that did not finish.
     pub(crate) is_init_unfinished: tokio::sync::Mutex<bool>,
 }
 
 impl Membership {
     pub fn new(groups: Arc<ControlGroups>, starts: Arc<StartCounter>) -> Self {
-        let node = &groups.replication.node;
+        let node = &groups.node;
         let guard = Arc::new(ProcessGuard::new(Arc::clone(node), starts));
         Membership {
+            node: Arc::clone(node),
             addresses: Arc::new(AddressBook::new(Arc::clone(node))),
             rejoin: Arc::new(Rejoin::new(Arc::clone(&groups), Arc::clone(&guard))),
             groups,
@@ -43,43 +45,35 @@ impl Membership {
         }
     }
 
-    /// Why the node serves no request at all.
-    pub fn out_of_service(&self) -> Option<String> {
-        self.excluded().or_else(|| self.not_joined())
+    /// The reason why the node serves no requests, if there is one.
+    pub fn out_of_service_reason(&self) -> Option<String> {
+        self.exclusion_reason().or_else(|| self.not_joined_reason())
     }
 
-    /// Why this process is no longer part of its cluster.
-    pub fn excluded(&self) -> Option<String> {
-        let removed = self.replica_health.is_removed().then(|| REMOVED.to_owned());
-        removed.or_else(|| self.guard.displaced())
+    /// The reason why this process is no longer part of its cluster, if there is one.
+    pub fn exclusion_reason(&self) -> Option<String> {
+        let removed = self.node.replica_health.is_removed().then(|| REMOVED.to_owned());
+        removed.or_else(|| self.guard.exit_reason())
     }
 
-    /// Why the node has no control state yet.
-    pub fn not_joined(&self) -> Option<String> {
-        if self.control.region_freshness.get().min(self.control.global_freshness.get())
+    /// The reason why the node has no control state yet, if there is one.
+    pub fn not_joined_reason(&self) -> Option<String> {
+        if self.node.control.region_freshness.get().min(self.node.control.global_freshness.get())
             > Freshness::Unknown
         {
             return None;
         }
-        let id = self.id();
-        Some(if self.identity_file.cluster().is_none() {
-            let obstacle = self.join_obstacle.lock().expect("no holder panics").clone();
-            let why = obstacle.unwrap_or_else(|| {
+        let id = self.node.id();
+        Some(if self.node.identity_file.cluster().is_none() {
+            let obstacle = self.join_obstacle.lock().expect("the lock is not poisoned").clone();
+            let reason = obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_else(|| {
                 format!("run `meridian admin cluster init`, or `meridian admin node add {id}`")
             });
-            format!("the node belongs to no cluster: {why}")
+            format!("the node belongs to no cluster: {reason}")
         } else {
             format!(
                 "node {id} is joining its cluster and does not know its tables and access keys yet"
             )
         })
-    }
-}
-
-impl Deref for Membership {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.groups
     }
 }

@@ -8,24 +8,25 @@ use crate::upgrade::store_feature_level;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::node::Intent;
 use meridian_control::region::Command as RegionCommand;
+use meridian_replica::context::NodeContext;
 use meridian_replica::identity::Bootstrap;
 use meridian_replica::identity::incarnations;
-use meridian_replica::tasks::task_board::Report;
+use meridian_replica::tasks::task_board::TaskReporter;
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Polling interval while something is missing.
+/// The polling interval while the registration is incomplete.
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 /// Polling interval otherwise.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until the node stops.
-pub async fn run(node: Arc<Membership>, report: Arc<Report>) {
-    let mut global = node.control.watch_global();
+pub async fn run(membership: Arc<Membership>, report: Arc<TaskReporter>) {
+    let mut global = membership.node.control.watch_global();
     loop {
         global.borrow_and_update();
-        let complete = reconcile(&node, &report).await;
+        let complete = reconcile(&membership, &report).await;
         let interval = rt::sleep(if complete { IDLE_INTERVAL } else { BUSY_INTERVAL });
         tokio::select! {
             biased;
@@ -39,27 +40,29 @@ pub async fn run(node: Arc<Membership>, report: Arc<Report>) {
     }
 }
 
-/// Does what is missing; true when nothing was.
-async fn reconcile(node: &Membership, report: &Report) -> bool {
-    let Some(founded) = node.identity_file.founding() else { return true };
+/// Takes the next steps of the registration. Returns true if it is complete.
+async fn reconcile(membership: &Membership, report: &TaskReporter) -> bool {
+    let node = &membership.node;
+    let Some(bootstrap) = node.identity_file.bootstrap_record() else { return true };
     members::follow(node);
-    addresses::follow(&node.addresses);
+    addresses::follow(&membership.addresses);
     // A node that was invited while the level was being raised has not stored it.
     let stored = store_feature_level(node, node.feature_level());
-    if let Err(why) = &stored {
-        tracing::warn!(why, "cannot store the cluster's feature level");
+    if let Err(error) = &stored {
+        tracing::warn!(why = error, "cannot store the cluster's feature level");
     }
-    report.outcome(
+    report.record_outcome(
         stored.and(incarnations::follow(node.peers.identity(), &node.control.global_state())),
     );
-    let in_cluster = register_globally(node, &founded).await;
-    let in_region = register_in_region(node).await;
+    let in_cluster = register_globally(membership, &bootstrap).await;
+    let in_region = register_in_region(membership).await;
     in_cluster && in_region
 }
 
-async fn register_globally(node: &Membership, founded: &Bootstrap) -> bool {
+async fn register_globally(membership: &Membership, bootstrap: &Bootstrap) -> bool {
+    let node = &membership.node;
     let state = node.control.global_state();
-    let leads = node.hosting.global().is_some_and(|g| g.leading().is_some());
+    let leads = node.hosting.global().is_some_and(|g| g.leader_term().is_some());
     if state.is_predecessor() {
         if leads {
             let _ = node.control.global(&state.refound_command(node.options.clock.now_ms())).await;
@@ -68,28 +71,29 @@ async fn register_globally(node: &Membership, founded: &Bootstrap) -> bool {
     }
     if state.cluster().is_none() {
         if leads && node.identity_file.global_group().is_first() {
-            let command = record::init_command(founded.cluster, &founded.regions, founded.at_ms);
+            let command =
+                record::init_command(bootstrap.cluster, &bootstrap.regions, bootstrap.at_ms);
             let _ = node.control.global(&command).await;
         }
         return false;
     }
-    // Before any node is registered, so that a new cluster never serves at a lower level.
-    if leads && state.feature_level() < founded.feature_level {
-        let command = upgrade::raise_command(&state, founded.feature_level);
+    // Raise the level before any node is registered, so that a new cluster never serves at a lower level.
+    if leads && state.feature_level() < bootstrap.feature_level {
+        let command = upgrade::raise_command(&state, bootstrap.feature_level);
         let _ = node.control.global(&command).await;
         return false;
     }
-    if leads && !founded.joined && !register_founders(node, founded).await {
+    if leads && !bootstrap.joined && !register_founders(node, bootstrap).await {
         return false;
     }
-    let own = node.founder();
+    let own = node.bootstrap_node();
     match state.nodes().get(&node.id()) {
         Some(known) if known.addresses == own.addresses && known.zone == own.zone => true,
         Some(known) if known.state.is_removed() => true,
         // The leader registers the initial members, and the operator registers later nodes. Until
         // then this node's replica is not a member of the group and receives nothing.
         None => false,
-        Some(_) if !node.guard.may_change_record(node.hosting.global()).await => false,
+        Some(_) if !membership.guard.may_change_record(node.hosting.global()).await => false,
         Some(_) => {
             let done = node.control.global(&record::upsert_command(node.id(), &own)).await;
             if let Ok(Err(refusal)) = &done {
@@ -102,9 +106,10 @@ async fn register_globally(node: &Membership, founded: &Bootstrap) -> bool {
 
 /// On the leader, registers the initial members of the cluster. Returns true once all are
 /// registered.
-async fn register_founders(node: &Membership, founded: &Bootstrap) -> bool {
+async fn register_founders(node: &NodeContext, bootstrap: &Bootstrap) -> bool {
     let state = node.control.global_state();
-    let missing = founded.nodes.iter().filter(|(id, _)| !state.nodes().contains_key(&NodeId(**id)));
+    let missing =
+        bootstrap.nodes.iter().filter(|(id, _)| !state.nodes().contains_key(&NodeId(**id)));
     let mut complete = true;
     for (id, founder) in missing {
         let command = record::upsert_command(NodeId(*id), founder);
@@ -113,7 +118,8 @@ async fn register_founders(node: &Membership, founded: &Bootstrap) -> bool {
     complete
 }
 
-async fn register_in_region(node: &Membership) -> bool {
+async fn register_in_region(membership: &Membership) -> bool {
+    let node = &membership.node;
     let global = node.control.global_state();
     let Some(region) = global.regions().get(&node.options.region) else { return false };
     if !global.nodes().contains_key(&node.id()) {
@@ -130,19 +136,21 @@ async fn register_in_region(node: &Membership) -> bool {
         return false;
     }
     let leads = node.region_term().is_some();
-    if leads && !register_region_peers(node).await {
+    if leads && !register_region_peers(membership).await {
         return false;
     }
-    let own = node.founder();
+    let own = node.bootstrap_node();
     match node.control.region_state().nodes().get(&node.id()) {
         Some(known) if known.lifecycle().intent == Intent::Joining => {
-            let _ = node.set_intent(node.id(), known.lifecycle(), Intent::Active).await;
+            let _ = membership.set_intent(node.id(), known.lifecycle(), Intent::Active).await;
             false
         }
         Some(known) if known.addresses == own.addresses && known.zone == own.zone => true,
         Some(known) if known.state.is_removed() => true,
         None => false,
-        Some(_) if !node.guard.may_change_record(node.hosting.group(GroupId::Region)).await => {
+        Some(_)
+            if !membership.guard.may_change_record(node.hosting.group(GroupId::Region)).await =>
+        {
             false
         }
         Some(_) => {
@@ -156,15 +164,18 @@ async fn register_in_region(node: &Membership) -> bool {
     }
 }
 
-/// The leader registers the nodes that the cluster counts to its region; true when all are there.
-async fn register_region_peers(node: &Membership) -> bool {
-    let (global, state) = (node.control.global_state(), node.control.region_state());
+/// On the leader, registers the nodes that the global group lists for this region. Returns true once all are
+/// registered.
+async fn register_region_peers(membership: &Membership) -> bool {
+    let node = &membership.node;
+    let global = node.control.global_state();
+    let state = node.control.region_state();
     let of_region = global.nodes().iter().filter(|(_, known)| known.region == node.options.region);
     let missing = of_region
         .filter(|(id, known)| !known.state.is_removed() && !state.nodes().contains_key(id));
     let mut complete = true;
     for (id, known) in missing {
-        let command = node.admission_command(*id, &members::member(known)).await;
+        let command = membership.admission_command(*id, &members::member(known)).await;
         complete &= matches!(node.control.region(&command).await, Ok(Ok(_)));
     }
     complete

@@ -1,5 +1,5 @@
-//! Draining and removing nodes. With `Feature::Fencing` a command records the intent and waits, while
-//! `membership::lifecycle` completes it. Below that level the command itself proposes each step to both control groups.
+//! Drains and removes nodes. With `Feature::Fencing`, a command records the intent and waits, while `nodes::lifecycle`
+//! completes it. Below that level, the command itself proposes each step to both control groups.
 //!
 //! Tested by `cluster_tests/membership/lifecycle.rs` of `meridian-node`.
 
@@ -11,20 +11,20 @@ use meridian_control::NodeState;
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::node::Intent;
 use meridian_control::region::{Command as RegionCommand, Refusal, RegionNode};
-use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replica::health::observe::planner_limits;
 use meridian_runtime as rt;
 use std::time::Duration;
 
-/// How long a command waits for a node to give up its replicas.
+/// How long a command waits for a node's replicas to move.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long it waits for a removed node to lose its votes.
+/// How long a command waits for a removed node to lose its votes.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long it waits for the region group to elect a leader.
+/// How long a command waits for the region group to elect a leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-fn cancelled(node: NodeId) -> AdminError {
+fn cancelled_error(node: NodeId) -> AdminError {
     AdminError::Refused(format!("the removal of node {node} was cancelled"))
 }
 
@@ -33,7 +33,7 @@ impl Membership {
     pub async fn node_drain(&self, id: u64) -> Result<NodeChanged, AdminError> {
         let node = NodeId(id);
         let known = self.confirmed_node(node).await?;
-        if self.is_fenced() {
+        if self.node.has_conditional_commands() {
             match known.state {
                 _ if known.lifecycle().intent == Intent::Removing => {
                     return Err(AdminError::Refused(format!(
@@ -53,45 +53,42 @@ impl Membership {
                 }
             }
         } else {
-            refused(self.control.region(&RegionCommand::DrainNode { node }).await)?;
-            refused(self.control.global(&GlobalCommand::DrainNode { node, drain: true }).await)?;
+            self.drain_stepwise(node).await?;
         }
         Ok(NodeChanged {
             node: id,
             state: types::NodeState::Draining,
-            warnings: Vec::from_iter(self.lack_of_spare(node)),
+            warnings: Vec::from_iter(self.missing_spare_warning(node)),
         })
     }
 
-    /// What a drain does if too few other nodes can take the replicas.
-    pub fn lack_of_spare(&self, node: NodeId) -> Option<String> {
-        let state = self.control.region_state();
+    /// A warning about the effect of a drain, if too few other nodes can take the replicas.
+    pub fn missing_spare_warning(&self, node: NodeId) -> Option<String> {
+        let state = self.node.control.region_state();
         let others = state
             .nodes()
             .iter()
             .filter(|(id, it)| **id != node && it.state.takes_replicas())
             .count();
-        let effect = match self.is_fenced() {
+        let effect = match self.node.has_conditional_commands() {
             true => format!("it keeps them until a node is added, or until `node remove {node}`"),
             false => format!(
                 "each partition is left with {others}, because the upgrade is not finalized"
             ),
         };
-        (others < planner_limits(self).replicas).then(|| {
+        (others < planner_limits(&self.node).replicas).then(|| {
             format!("no other node can take the replicas of node {node}: {effect}. `node drain {node} --cancel` ends the drain")
         })
     }
 
-    /// Has a node that is being drained or removed take replicas again.
+    /// Cancels the drain or the removal of a node, so that it accepts replicas again.
     pub async fn cancel_drain(&self, node: NodeId) -> Result<(), AdminError> {
-        if self.is_fenced() {
+        if self.node.has_conditional_commands() {
             return self
                 .change_intent(node, &self.confirmed_node(node).await?, Intent::Active)
                 .await;
         }
-        refused(self.control.region(&RegionCommand::ActivateNode { node }).await)?;
-        refused(self.control.global(&GlobalCommand::DrainNode { node, drain: false }).await)
-            .map(drop)
+        self.cancel_drain_stepwise(node).await
     }
 
     async fn change_intent(
@@ -101,21 +98,21 @@ impl Membership {
         intent: Intent,
     ) -> Result<(), AdminError> {
         let lifecycle = self.set_intent(node, known.lifecycle(), intent).await?;
-        // Without a quorum of the global group, its copy follows later.
+        // If the global group has no quorum, its copy of the lifecycle is updated later.
         let _ = self.advance_lifecycle(node, lifecycle).await;
         Ok(())
     }
 
-    /// Removes a node permanently. One that is running gives up its replicas first, unless it is forced out.
+    /// Removes a node permanently. The replicas of a running node are moved first, unless `force` is set.
     pub async fn node_remove(&self, id: u64, force: bool) -> Result<NodeChanged, AdminError> {
         let node = NodeId(id);
         let known = self.confirmed_node(node).await?;
         let is_graceful = !force && matches!(known.state, NodeState::Active | NodeState::Draining);
-        let drains = is_graceful && self.answers(node);
+        let drains = is_graceful && self.node.is_alive(node);
         if is_graceful && !drains {
             self.check_majorities_without(node)?;
         }
-        if self.is_fenced() {
+        if self.node.has_conditional_commands() {
             self.await_removal(
                 node,
                 &known,
@@ -124,19 +121,14 @@ impl Membership {
             .await?;
         } else {
             if drains {
-                self.empty(node, known.state).await?;
+                self.drain_and_wait(node, known.state).await?;
             }
-            refused(
-                self.control.region(&RegionCommand::RemoveNode { node, replaced_by: None }).await,
-            )?;
-            refused(
-                self.control.global(&GlobalCommand::RemoveNode { node, replaced_by: None }).await,
-            )?;
+            self.remove_stepwise(node).await?;
         }
         let deadline = rt::now() + VOTE_TIMEOUT;
-        while let Some(group) = self.unreleased_vote(node).await {
+        while let Some(group) = self.node.group_where_removed_node_may_vote(node).await {
             if rt::now() >= deadline {
-                return Err(unavailable(format!(
+                return Err(unavailable_error(format!(
                     "node {node} is removed, but may still have a vote in the {group} group, which can lose its \
                      majority without it: keep the node running, see `meridian admin status`, and repeat the \
                      command to wait again"
@@ -147,9 +139,10 @@ impl Membership {
         Ok(NodeChanged { node: id, state: types::NodeState::Removed, warnings: Vec::new() })
     }
 
-    /// A group changes its voters only with a majority of the old ones, so it could never replace such a node.
+    /// Refuses to remove a node that a partition needs for its majority. A group changes its voters only with a
+    /// majority of the old ones, so it could never replace such a node.
     fn check_majorities_without(&self, node: NodeId) -> Result<(), AdminError> {
-        let state = self.control.region_state();
+        let state = self.node.control.region_state();
         let remains = |voter: &&NodeId| {
             **voter != node && state.nodes().get(*voter).is_some_and(|it| !it.state.is_removed())
         };
@@ -182,33 +175,65 @@ impl Membership {
         let mut lifecycle = self.set_intent(node, known.lifecycle(), intent).await?;
         let deadline = rt::now() + DRAIN_TIMEOUT;
         let continues = |reason: String| {
-            unavailable(format!(
+            unavailable_error(format!(
                 "{reason}; the removal continues, and `meridian admin operations` shows or cancels it"
             ))
         };
         loop {
             let obstacle = match self.advance_lifecycle(node, lifecycle).await {
                 Ok(next) if next.intent == Intent::Removed => return Ok(()),
-                Ok(next) if next.intent != Intent::Removing => return Err(cancelled(node)),
+                Ok(next) if next.intent != Intent::Removing => return Err(cancelled_error(node)),
                 Ok(_) => {
-                    format!("node {node} still holds {}", self.holds(node).unwrap_or_default())
+                    format!(
+                        "node {node} still holds {}",
+                        self.remaining_replicas_or_vote(node).unwrap_or_default()
+                    )
                 }
                 Err(AdminError::Unavailable(reason)) => return Err(continues(reason)),
-                // Usually the region's leader has just completed it.
+                // Usually the region's leader has just completed the removal.
                 Err(refusal) => refusal.to_string(),
             };
             if rt::now() >= deadline {
                 return Err(continues(obstacle));
             }
             rt::sleep(POLL_INTERVAL).await;
-            let state = self.control.region_state();
+            let state = self.node.control.region_state();
             let current = state.nodes().get(&node).map(RegionNode::lifecycle);
             lifecycle = current.filter(|it| it.version > lifecycle.version).unwrap_or(lifecycle);
         }
     }
 
-    /// Drains a node and waits until it holds nothing; undoes that when it takes too long.
-    async fn empty(&self, node: NodeId, known: NodeState) -> Result<(), AdminError> {
+    /// Starts a drain below `Feature::Fencing`.
+    async fn drain_stepwise(&self, node: NodeId) -> Result<(), AdminError> {
+        admin_result(self.node.control.region(&RegionCommand::DrainNode { node }).await)?;
+        admin_result(
+            self.node.control.global(&GlobalCommand::DrainNode { node, drain: true }).await,
+        )
+        .map(drop)
+    }
+
+    /// Cancels a drain below `Feature::Fencing`.
+    async fn cancel_drain_stepwise(&self, node: NodeId) -> Result<(), AdminError> {
+        admin_result(self.node.control.region(&RegionCommand::ActivateNode { node }).await)?;
+        admin_result(
+            self.node.control.global(&GlobalCommand::DrainNode { node, drain: false }).await,
+        )
+        .map(drop)
+    }
+
+    /// Removes a node below `Feature::Fencing`.
+    async fn remove_stepwise(&self, node: NodeId) -> Result<(), AdminError> {
+        admin_result(
+            self.node.control.region(&RegionCommand::RemoveNode { node, replaced_by: None }).await,
+        )?;
+        admin_result(
+            self.node.control.global(&GlobalCommand::RemoveNode { node, replaced_by: None }).await,
+        )
+        .map(drop)
+    }
+
+    /// Drains a node below `Feature::Fencing`, and waits until it holds nothing. A timeout cancels the drain.
+    async fn drain_and_wait(&self, node: NodeId, known: NodeState) -> Result<(), AdminError> {
         // This also completes a drain that has not reached the global group.
         if let Err(error) = self.node_drain(node.0).await {
             if known == NodeState::Active {
@@ -219,9 +244,9 @@ impl Membership {
         let deadline = rt::now() + DRAIN_TIMEOUT;
         loop {
             if self.is_drain_cancelled(node).await? {
-                return Err(cancelled(node));
+                return Err(cancelled_error(node));
             }
-            let Some(holds) = self.holds(node) else { return Ok(()) };
+            let Some(holds) = self.remaining_replicas_or_vote(node) else { return Ok(()) };
             if rt::now() < deadline {
                 rt::sleep(POLL_INTERVAL).await;
                 continue;
@@ -236,17 +261,19 @@ impl Membership {
         }
     }
 
-    /// A replica that has not applied the drain yet also shows the node as Active, so that state is confirmed.
+    /// Whether the drain was cancelled. A replica that has not applied the drain yet also shows the node as Active, so
+    /// that status is confirmed with the leader.
     async fn is_drain_cancelled(&self, node: NodeId) -> Result<bool, AdminError> {
-        let state = self.control.region_state().nodes().get(&node).map(|known| known.state);
+        let state = self.node.control.region_state().nodes().get(&node).map(|known| known.state);
         Ok(state == Some(NodeState::Active)
             && self.confirmed_node(node).await?.state == NodeState::Active)
     }
 
     /// The current record of a node of this region.
     async fn confirmed_node(&self, node: NodeId) -> Result<RegionNode, AdminError> {
-        let global = self.control.global_state();
-        if let Some(known) = global.nodes().get(&node).filter(|it| it.region != self.options.region)
+        let global = self.node.control.global_state();
+        if let Some(known) =
+            global.nodes().get(&node).filter(|it| it.region != self.node.options.region)
         {
             let region = &known.region;
             return Err(AdminError::NotFound(format!(
@@ -254,13 +281,13 @@ impl Membership {
             )));
         }
         let known = || {
-            let record = self.control.region_state().nodes().get(&node).cloned();
+            let record = self.node.control.region_state().nodes().get(&node).cloned();
             record.ok_or_else(|| AdminError::NotFound(format!("there is no node {node}")))
         };
         let deadline = rt::now() + ELECTION_TIMEOUT;
-        while !known()?.state.is_removed() && self.region_as_of_now().await.is_none() {
+        while !known()?.state.is_removed() && self.node.confirmed_region_state().await.is_none() {
             if rt::now() >= deadline {
-                return Err(unavailable("the region group has no reachable leader"));
+                return Err(unavailable_error("the region group has no reachable leader"));
             }
             rt::sleep(POLL_INTERVAL).await;
         }

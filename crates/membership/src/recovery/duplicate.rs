@@ -1,15 +1,15 @@
 //! Detects a second process with the same node id, usually a clone of a machine or of a volume.
 //!
-//! To its peers a copy of a running node looks like that node after a rollback of its disk, and they would take the
-//! replicas away from the original. So a process first asks them which process answers under its id.
+//! To its peers, a copy of a running node looks like that node after a rollback of its disk, and they would remove the
+//! original's replicas. A process therefore first asks them which process responds under its id.
 //!
 //! # Invariants
 //!
 //! - The process to which the peers are connected keeps running, and the other one exits.
 //! - A process checks before it reports a start, a lost log or a new address, so a copy changes nothing in the
 //!   cluster.
-//! - Only a response of another process counts as evidence. A link that has not timed out yet does not, so a node
-//!   can always restart at once.
+//! - Only a response from another process counts as evidence. A connection that has not timed out yet does not, so a
+//!   node can always restart immediately.
 //!
 //! Tested by `cluster_tests/membership/duplicates.rs` of `meridian-node`.
 
@@ -20,18 +20,19 @@ use meridian_base::NodeId;
 use meridian_raft::Group;
 use meridian_replica::context::NodeContext;
 use meridian_replica::identity::IdentityFile;
-use meridian_replica::messages::control::{ControlAnswer, ControlRequest, Process, decode, encode};
+use meridian_replica::messages::control::{
+    ControlRequest, ControlResponse, Process, decode, encode,
+};
 use meridian_replica::options::Options;
 use meridian_runtime as rt;
 use meridian_transport::{CallError, FEATURE_LEVELS, Kind, Peers};
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// Longest wait for the process itself. Longer than a silent link within a region stays connected.
+/// How long the process itself may take to respond. This is longer than a silent link within a region stays connected.
 const PROCESS_TIMEOUT: Duration = Duration::from_millis(2500);
-/// Longest wait for a peer that asks the process.
+/// How long a peer that queries the process may take to respond.
 const PEER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Interval between checks of a running node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -59,7 +60,7 @@ pub async fn check_listed_address(
     let listed = identity.members().remove(&options.node.0).map(|own| own.addresses.peer);
     // A copy of the directory of `meridian dev` is a database of its own.
     match listed.filter(|listed| *listed != options.addresses.peer && !options.alone) {
-        Some(address) if peers.has_own_id(&address, PROCESS_TIMEOUT).await => {
+        Some(address) if peers.has_same_node_id(&address, PROCESS_TIMEOUT).await => {
             Err(Duplicate { node: options.node, address })
         }
         Some(_) | None => Ok(()),
@@ -74,7 +75,7 @@ pub async fn check_at(
     tag: u64,
 ) -> Result<(), Duplicate> {
     let response = peers.call_addr(address, Kind::Control, request(node), PEER_TIMEOUT).await;
-    compare(response, node, tag).map(drop)
+    check_process_response(response, node, tag).map(drop)
 }
 
 fn request(node: NodeId) -> Bytes {
@@ -82,44 +83,41 @@ fn request(node: NodeId) -> Bytes {
 }
 
 /// True if the response names the process with `tag`, false if it names none.
-fn compare(response: Result<Bytes, CallError>, node: NodeId, tag: u64) -> Result<bool, Duplicate> {
+fn check_process_response(
+    response: Result<Bytes, CallError>,
+    node: NodeId,
+    tag: u64,
+) -> Result<bool, Duplicate> {
     match response.map(|bytes| decode(&bytes)) {
-        Ok(Ok(ControlAnswer::Process(Some(process)))) if process.tag != Some(tag) => {
+        Ok(Ok(ControlResponse::Process(Some(process)))) if process.tag != Some(tag) => {
             Err(Duplicate { node, address: process.address })
         }
-        Ok(Ok(ControlAnswer::Process(Some(_)))) => Ok(true),
+        Ok(Ok(ControlResponse::Process(Some(_)))) => Ok(true),
         // Older versions refuse the request.
         _ => Ok(false),
     }
 }
 
-/// Checks with one peer after the other, for a copy that started while it could reach none of them.
-pub async fn watch(node: Arc<ProcessGuard>) {
+/// Periodically checks with one peer at a time, to detect a copy that started while it could reach no peer.
+pub async fn watch(guard: Arc<ProcessGuard>) {
     for turn in 0_usize.. {
         rt::sleep(CHECK_INTERVAL).await;
-        let peers = node.witnesses();
+        let peers = guard.responders();
         let peer = turn.checked_rem(peers.len()).and_then(|index| peers.get(index));
         if let Some(peer) = peer {
-            node.is_known_to(*peer).await;
+            guard.is_known_to(*peer).await;
         }
     }
 }
 
 /// Ensures that this process is the only one that runs as its node, and that its data is the newest.
 pub struct ProcessGuard {
-    node: Arc<NodeContext>,
+    pub(super) node: Arc<NodeContext>,
     /// The start counters of this node and its region peers.
     pub starts: Arc<StartCounter>,
-    /// The reason to exit, once another process turns out to run as this node, or to have run ahead of its data.
+    /// The reason to exit, once another process turns out to run as this node, or this data directory turns out to be
+    /// outdated.
     pub duplicate: OnceLock<String>,
-}
-
-impl Deref for ProcessGuard {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.node
-    }
 }
 
 impl ProcessGuard {
@@ -127,26 +125,27 @@ impl ProcessGuard {
         ProcessGuard { node, starts, duplicate: OnceLock::new() }
     }
 
-    /// Why this process must exit in favour of another one with its id.
-    pub fn displaced(&self) -> Option<String> {
+    /// The reason why this process must exit in favor of another process with its id, if there is one.
+    pub fn exit_reason(&self) -> Option<String> {
         let superseded =
-            self.peers.identity().check_incarnation().err().map(|error| error.to_string());
+            self.node.peers.identity().check_incarnation().err().map(|error| error.to_string());
         superseded.or_else(|| self.duplicate.get().cloned())
     }
 
-    /// The process that answers this node's calls to `node`.
+    /// The process that responds to this node's calls to `node`.
     pub async fn find_process(&self, node: NodeId) -> Option<Process> {
-        if node == self.id() {
-            let address = self.options.addresses.peer.clone();
+        if node == self.node.id() {
+            let address = self.node.options.addresses.peer.clone();
             return Some(Process { tag: Some(self.starts.tag()), address });
         }
-        let address = self.peers.address(node).filter(|_| self.peers.link(node).connected)?.addr;
-        match self.peers.call(node, Kind::Control, request(node), PROCESS_TIMEOUT).await {
+        let address =
+            self.node.peers.address(node).filter(|_| self.node.peers.link(node).connected)?.addr;
+        match self.node.peers.call(node, Kind::Control, request(node), PROCESS_TIMEOUT).await {
             Ok(bytes) => match decode(&bytes) {
-                Ok(ControlAnswer::Process(process)) => process,
+                Ok(ControlResponse::Process(process)) => process,
                 Ok(_) | Err(_) => None,
             },
-            // It runs an older version, or is converting its data.
+            // The process runs an older version, or is converting its data.
             Err(CallError::Refused(_)) => Some(Process { tag: None, address }),
             Err(CallError::NotSent | CallError::Unknown) => None,
         }
@@ -154,27 +153,29 @@ impl ProcessGuard {
 
     /// The address of a process, other than the one with `tag`, that responds as `node` to this node or its peers.
     pub(crate) async fn find_other_process(&self, node: NodeId, tag: u64) -> Option<String> {
-        let ask = |peer| self.peers.call(peer, Kind::Control, request(node), PEER_TIMEOUT);
-        let asked = join_all(self.witnesses().into_iter().map(ask));
+        let ask = |peer| self.node.peers.call(peer, Kind::Control, request(node), PEER_TIMEOUT);
+        let asked = join_all(self.responders().into_iter().map(ask));
         let (own, responses) = tokio::join!(self.find_process(node), asked);
-        let mut others = responses.into_iter().filter_map(|one| compare(one, node, tag).err());
+        let mut others =
+            responses.into_iter().filter_map(|one| check_process_response(one, node, tag).err());
         let own = own.filter(|process| process.tag != Some(tag)).map(|process| process.address);
         own.or_else(|| others.next().map(|duplicate| duplicate.address))
     }
 
-    /// The connected peers that know `FindProcess`.
-    fn witnesses(&self) -> Vec<NodeId> {
-        let knows = |peer: &NodeId| self.peers.protocol(*peer) >= Some(FEATURE_LEVELS);
-        self.peers.links().into_keys().filter(knows).collect()
+    /// The connected peers that support `FindProcess`.
+    fn responders(&self) -> Vec<NodeId> {
+        let knows = |peer: &NodeId| self.node.peers.protocol(*peer) >= Some(FEATURE_LEVELS);
+        self.node.peers.links().into_keys().filter(knows).collect()
     }
 
     async fn check_with(&self, peer: NodeId) -> Result<bool, Duplicate> {
-        let response = self.peers.call(peer, Kind::Control, request(self.id()), PEER_TIMEOUT).await;
-        compare(response, self.id(), self.starts.tag())
+        let response =
+            self.node.peers.call(peer, Kind::Control, request(self.node.id()), PEER_TIMEOUT).await;
+        check_process_response(response, self.node.id(), self.starts.tag())
     }
 
     /// Takes the node out of service if a check failed; the process then exits.
-    pub(crate) fn passes<T>(&self, check: Result<T, Duplicate>) -> Option<T> {
+    pub(crate) fn stop_if_duplicate<T>(&self, check: Result<T, Duplicate>) -> Option<T> {
         let passed = check.map_err(|duplicate| self.duplicate.set(duplicate.to_string()));
         passed.ok().filter(|_| self.duplicate.get().is_none())
     }
@@ -182,19 +183,22 @@ impl ProcessGuard {
     /// Whether `peer` confirms that this process is the one to which it is connected. A peer of an older version cannot
     /// tell, and counts as confirming.
     pub(crate) async fn is_known_to(&self, peer: NodeId) -> bool {
-        let is_older = self.peers.protocol(peer).is_some_and(|protocol| protocol < FEATURE_LEVELS);
-        self.passes(self.check_with(peer).await).is_some_and(|confirmed| confirmed || is_older)
+        let is_older =
+            self.node.peers.protocol(peer).is_some_and(|protocol| protocol < FEATURE_LEVELS);
+        self.stop_if_duplicate(self.check_with(peer).await)
+            .is_some_and(|confirmed| confirmed || is_older)
     }
 
     /// Whether this process may change its node's record in a control group. While it reaches no voter, it cannot
     /// tell whether it is a copy.
     pub(crate) async fn may_change_record(&self, group: Option<Group>) -> bool {
         let Some(status) = group.map(|group| group.status()) else { return false };
-        let reaches_voter = status.voters.iter().any(|id| *id != self.id() && self.answers(*id));
-        if status.leading.is_none() && !reaches_voter {
+        let reaches_voter =
+            status.voters.iter().any(|id| *id != self.node.id() && self.node.is_alive(*id));
+        if status.leader_term.is_none() && !reaches_voter {
             return false;
         }
-        let check = try_join_all(self.witnesses().into_iter().map(|peer| self.check_with(peer)));
-        self.passes(check.await).is_some()
+        let check = try_join_all(self.responders().into_iter().map(|peer| self.check_with(peer)));
+        self.stop_if_duplicate(check.await).is_some()
     }
 }

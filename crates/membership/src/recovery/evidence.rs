@@ -1,4 +1,4 @@
-//! Decides whether a mark that a peer remembers is evidence of a rollback.
+//! Decides whether a start mark that a peer has stored proves that this node's data directory was rolled back.
 //!
 //! Tested by `cluster_tests/recovery/rollback.rs` of `meridian-node`.
 
@@ -9,35 +9,36 @@ use meridian_runtime as rt;
 use meridian_transport::{StartMark, Starts};
 use std::sync::Arc;
 
-/// Whether the directory must hold everything that its node has done. An empty one, or one whose log is known to be
-/// lost, votes in no group that still counts on it.
+/// Whether the directory must contain every vote and entry of its node. That does not apply to an empty directory, or
+/// to one whose log is known to be lost, because it votes in no group that still relies on it.
 pub fn must_be_complete(identity: &IdentityFile, starts: &StartCounter) -> bool {
-    starts.own().is_some()
-        && identity.log_made()
+    starts.own_mark().is_some()
+        && identity.is_log_created()
         && identity.cluster().is_some()
-        && identity.loss().is_none()
+        && identity.log_loss_id().is_none()
 }
 
-/// Why the node must not vote.
-pub fn of_rollback(identity: &IdentityFile, starts: &StartCounter) -> Option<String> {
-    starts.evidence().filter(|_| must_be_complete(identity, starts))
+/// The evidence of a rollback, if it forbids the node to vote.
+pub fn rollback_evidence(identity: &IdentityFile, starts: &StartCounter) -> Option<String> {
+    starts.rollback_evidence().filter(|_| must_be_complete(identity, starts))
 }
 
-/// Notes a missing mark as evidence. A directory that need not be complete overtakes the mark instead, so that it is
-/// not taken for evidence later; that can fail.
+/// Records a peer's start mark that this directory lacks as evidence of a rollback. A directory that need not be
+/// complete instead advances its counter beyond the mark, so that the mark is not mistaken for evidence later. Fails if
+/// that counter cannot be stored.
 pub fn compare(
     identity: &IdentityFile,
     starts: &StartCounter,
     peer: NodeId,
     mark: StartMark,
 ) -> Result<(), String> {
-    if !starts.lacks(mark) && starts.evidence().is_none() {
+    if !starts.lacks_mark(mark) && starts.rollback_evidence().is_none() {
         return Ok(());
     }
     if !must_be_complete(identity, starts) {
-        return starts.renew(mark.counter);
+        return starts.start_new_history(mark.counter);
     }
-    starts.note_evidence(format!(
+    starts.record_evidence(format!(
         "node {peer} remembers the start counter {}, which is missing from the directory's start \
          history",
         mark.counter
@@ -45,23 +46,23 @@ pub fn compare(
     Ok(())
 }
 
-/// Makes the comparison in the transport's handshakes.
+/// Compares start marks during the transport's handshakes.
 pub struct HandshakeCheck {
     pub identity: Arc<IdentityFile>,
     pub starts: Arc<StartCounter>,
 }
 
 impl Starts for HandshakeCheck {
-    fn remembered(&self, peer: NodeId) -> Option<StartMark> {
-        let is_sent = !rt::is_planted(rt::Planted::StrongRegionalRollbackCheck);
-        self.starts.remembered(peer.0).filter(|_| is_sent)
+    fn last_start_mark(&self, peer: NodeId) -> Option<StartMark> {
+        rt::planted!(StrongRegionalRollbackCheck, return None);
+        self.starts.last_mark_of(peer.0)
     }
 
-    fn compare(&self, peer: NodeId, mark: StartMark) -> Result<(), String> {
+    fn check_start_mark(&self, peer: NodeId, mark: StartMark) -> Result<(), String> {
         compare(&self.identity, &self.starts, peer, mark)
     }
 
     fn is_rolled_back(&self) -> bool {
-        of_rollback(&self.identity, &self.starts).is_some()
+        rollback_evidence(&self.identity, &self.starts).is_some()
     }
 }

@@ -1,4 +1,4 @@
-//! How a node that lost its Raft log leaves its groups and rejoins.
+//! Removes a node that lost its Raft log from its groups, and lets it rejoin.
 //!
 //! The node lost its votes and acknowledged entries with the log, so it must neither vote nor
 //! append in a group that still counts it as a voter. It opens no group and notifies its region
@@ -27,123 +27,146 @@ use meridian_control::region::Command as RegionCommand;
 use meridian_replica::context::NodeContext;
 use meridian_replica::control::control_client::ControlError;
 use meridian_replica::identity::Floors;
-use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
-use meridian_replica::tasks::task_board::Report;
+use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
+use meridian_replica::tasks::task_board::TaskReporter;
 use meridian_runtime as rt;
 use meridian_transport::Kind;
 use std::collections::BTreeSet;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
 
 /// Interval between requests for permission to rejoin.
 const BACKOFF: Duration = Duration::from_millis(250);
-/// How long a node may take to say who it is.
+/// How long a node may take to respond to `Hello`.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a peer may take to respond. The peer has to propose to both control groups.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The return of this node after the loss of its log.
+/// What a node that lost its log waits for. It retries after each of these.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum RejoinObstacle {
+    #[error("its region peers are being queried")]
+    Querying,
+    #[error("another process runs as this node")]
+    Duplicate,
+    #[error("no other node of its region responds; name a running one in `seeds`")]
+    NoPeer,
+    /// A peer's reason for withholding its consent.
+    #[error("{0}")]
+    NoConsent(String),
+    #[error("{address}: {reason}")]
+    Request { address: String, reason: String },
+    #[error("{0}")]
+    StoreIdentity(String),
+}
+
+/// The state of this node's rejoin after the loss of its log.
 pub struct Rejoin {
+    node: Arc<NodeContext>,
     groups: Arc<ControlGroups>,
     guard: Arc<ProcessGuard>,
-    waits_for: Mutex<Option<String>>,
+    waits_for: Mutex<Option<RejoinObstacle>>,
 }
 
 impl Rejoin {
     pub fn new(groups: Arc<ControlGroups>, guard: Arc<ProcessGuard>) -> Self {
-        Rejoin { groups, guard, waits_for: Mutex::default() }
+        Rejoin { node: Arc::clone(&groups.node), groups, guard, waits_for: Mutex::default() }
     }
 
     /// What the node waits for, while it has lost its log and cannot rejoin yet.
     pub fn obstacle(&self) -> Option<String> {
-        self.waits_for.lock().expect("no holder panics").clone()
+        self.waits_for
+            .lock()
+            .expect("the lock is not poisoned")
+            .as_ref()
+            .map(RejoinObstacle::to_string)
+    }
+
+    /// Returns whether the obstacle has changed.
+    fn set_obstacle(&self, obstacle: Option<&RejoinObstacle>) -> bool {
+        let mut waits_for = self.waits_for.lock().expect("the lock is not poisoned");
+        std::mem::replace(&mut *waits_for, obstacle.cloned()).as_ref() != obstacle
     }
 }
 
-impl Deref for Rejoin {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.groups
-    }
-}
-
-/// Begins the return of a node whose identity file records `loss`.
-pub fn start(node: &Arc<Rejoin>, loss: u64) {
-    node.groups.know_cluster();
-    let asking = "its region peers are being queried".to_owned();
-    *node.waits_for.lock().expect("no holder panics") = Some(asking);
-    node.spawn_critical("rejoin", node, |node, report| run(node, loss, report));
+/// Begins the rejoin of a node whose identity file records `loss`.
+pub fn start(rejoin: &Arc<Rejoin>, loss: u64) {
+    rejoin.groups.adopt_cluster();
+    rejoin.set_obstacle(Some(&RejoinObstacle::Querying));
+    rejoin.node.spawn_critical("rejoin", rejoin, |rejoin, report| run(rejoin, loss, report));
 }
 
 /// Polls the region peers until the node may rejoin, then opens its control groups.
-async fn run(node: Arc<Rejoin>, loss: u64, report: Arc<Report>) {
-    let mut told = String::new();
+async fn run(rejoin: Arc<Rejoin>, loss: u64, report: Arc<TaskReporter>) {
+    let node = &rejoin.node;
     let floors = loop {
-        let Some(answer) = node.until_stopped(ask_region_peers(&node, loss)).await else {
+        let Some(response) = node.until_stopped(ask_region_peers(&rejoin, loss)).await else {
             return;
         };
-        match answer {
+        let obstacle = match response {
             Ok(floors) => break floors,
-            Err(why) if why != told => {
-                tracing::warn!(%why, "the Raft log was lost: waiting to rejoin");
-                told = why;
-            }
-            Err(_) => {}
+            Err(obstacle) => obstacle,
+        };
+        if rejoin.set_obstacle(Some(&obstacle)) {
+            tracing::warn!(why = %obstacle, "the Raft log was lost: waiting to rejoin");
         }
-        *node.waits_for.lock().expect("no holder panics") = Some(told.clone());
         let Some(()) = node.until_stopped(rt::sleep(BACKOFF)).await else { return };
     };
     // An empty directory counts its starts from 1, so its next start would look like a rollback.
-    let Some(()) = node.until_stopped(rollback::report(&node.guard, &mut BTreeSet::new())).await
+    let Some(()) = node.until_stopped(rollback::report(&rejoin.guard, &mut BTreeSet::new())).await
     else {
         return;
     };
-    while let Err(why) = node.identity_file.forget_loss(&floors) {
-        if why != told {
-            tracing::error!(%why, "cannot record the rejoin; retrying before the node joins its groups");
-            told.clone_from(&why);
+    while let Err(error) =
+        node.identity_file.clear_log_loss(&floors).map_err(|error| error.to_string())
+    {
+        if rejoin.set_obstacle(Some(&RejoinObstacle::StoreIdentity(error.to_string()))) {
+            tracing::error!(why = %error, "cannot record the rejoin; retrying before the node joins its groups");
         }
-        *node.waits_for.lock().expect("no holder panics") = Some(why);
         let Some(()) = node.until_stopped(rt::sleep(BACKOFF)).await else { return };
     }
-    *node.waits_for.lock().expect("no holder panics") = None;
+    rejoin.set_obstacle(None);
     tracing::info!("the node has left all groups: rejoining as a new member");
-    if let Err(error) = node.groups.open_control_groups().await {
+    if let Err(error) = rejoin.groups.open_control_groups().await {
         tracing::error!(%error, "the control groups cannot be opened");
-        report.fails(error);
+        report.record_failure(error);
     }
 }
 
-/// The floors of the control groups if the node may rejoin, and otherwise what it is waiting for. One peer's consent is
-/// enough, since another may be lagging or unreachable.
-async fn ask_region_peers(node: &Rejoin, loss: u64) -> Result<Floors, String> {
-    let (identity, tag) = (&node.identity_file, node.guard.starts.tag());
-    let found = survey::region_peers((&node.peers, &node.options), identity, tag, HELLO_TIMEOUT);
-    let Some(region_peers) = node.guard.passes(found.await) else {
-        return Err("another process runs as this node".to_owned());
+/// Returns the floors of the control groups if the node may rejoin. The error describes what it waits for. One peer's
+/// consent is enough, since another may be lagging or unreachable.
+async fn ask_region_peers(rejoin: &Rejoin, loss: u64) -> Result<Floors, RejoinObstacle> {
+    let node = &rejoin.node;
+    let identity = &node.identity_file;
+    let tag = rejoin.guard.starts.tag();
+    let found = survey::region_peers(&node.peers, &node.options, identity, tag, HELLO_TIMEOUT);
+    let Some(region_peers) = rejoin.guard.stop_if_duplicate(found.await) else {
+        return Err(RejoinObstacle::Duplicate);
     };
     let message = Bytes::from(encode(&ControlRequest::Return { node: node.id().0, loss }));
     let mut waits = None;
-    let mut problem =
-        "no other node of its region responds; name a running one in `seeds`".to_owned();
+    let mut problem = RejoinObstacle::NoPeer;
     for address in region_peers {
         let called =
             node.peers.call_addr(&address, Kind::Control, message.clone(), REQUEST_TIMEOUT);
-        let answer = called.await.map_err(|e| e.to_string());
-        match answer.and_then(|bytes| decode(&bytes).map_err(|e| e.to_string())) {
-            Ok(ControlAnswer::Return { waits_for: None, floors }) => return Ok(floors),
-            Ok(ControlAnswer::Return { waits_for, .. }) => waits = waits.or(waits_for),
-            Ok(other) => problem = format!("{address}: an unexpected response: {other:?}"),
-            Err(why) => problem = format!("{address}: {why}"),
+        let response = called.await.map_err(|e| e.to_string());
+        match response.and_then(|bytes| decode(&bytes).map_err(|e| e.to_string())) {
+            Ok(ControlResponse::Return { waits_for: None, floors }) => return Ok(floors),
+            Ok(ControlResponse::Return { waits_for, .. }) => waits = waits.or(waits_for),
+            Ok(other) => {
+                problem = RejoinObstacle::Request {
+                    address,
+                    reason: format!("an unexpected response: {other:?}"),
+                }
+            }
+            Err(reason) => problem = RejoinObstacle::Request { address, reason },
         }
     }
-    Err(waits.unwrap_or(problem))
+    Err(waits.map_or(problem, RejoinObstacle::NoConsent))
 }
 
-fn proposed<T, E: std::fmt::Display>(
+fn proposal_result<T, E: std::fmt::Display>(
     done: Result<Result<T, E>, ControlError>,
 ) -> Result<(), String> {
     match done {
@@ -153,8 +176,8 @@ fn proposed<T, E: std::fmt::Display>(
     }
 }
 
-/// Tells a peer that lost its log what it must still wait for.
-pub async fn answer_return(
+/// Responds to a node that lost its log. Returns what that node must still wait for, or `None` if it may rejoin.
+pub async fn handle_rejoin(
     peer: &NodeContext,
     id: u64,
     loss: u64,
@@ -163,23 +186,25 @@ pub async fn answer_return(
     if has_returned(peer, node, loss) {
         return Ok(None);
     }
-    if let Err(why) = note_loss(peer, node, loss).await {
-        return Ok(Some(why));
+    if let Err(reason) = record_loss(peer, node, loss).await {
+        return Ok(Some(reason));
     }
     // A replica that is behind may not know yet that the node ever was a member.
-    if shows_loss(peer, node, loss) != (true, true) {
+    let recorded = loss_recorded(peer, node, loss);
+    if !(recorded.in_region && recorded.in_global) {
         return Ok(Some("its loss is not recorded yet".to_owned()));
     }
-    if let Some(why) = still_member(peer, node, loss) {
-        return Ok(Some(why));
+    if let Some(reason) = remaining_membership(peer, node, loss) {
+        return Ok(Some(reason));
     }
-    let back = GlobalCommand::ReturnNode { node, loss };
-    proposed(peer.control.global(&back).await)?;
-    proposed(peer.control.region(&RegionCommand::ReturnNode { node, loss }).await)?;
+    let command = GlobalCommand::ReturnNode { node, loss };
+    proposal_result(peer.control.global(&command).await)?;
+    proposal_result(peer.control.region(&RegionCommand::ReturnNode { node, loss }).await)?;
     Ok((!has_returned(peer, node, loss)).then(|| "its rejoin is not recorded yet".to_owned()))
 }
 
-/// Once [`answer_return`] has consented, these entries follow the peer's removal from the groups.
+/// The last applied entry of each control group. Once [`handle_rejoin`] has consented, these entries follow the removal
+/// of the rejoining node from the groups.
 pub fn control_floors(peer: &NodeContext) -> Floors {
     let groups = [peer.hosting.group(GroupId::Region), peer.hosting.global()];
     let groups = groups.into_iter().flatten();
@@ -187,34 +212,47 @@ pub fn control_floors(peer: &NodeContext) -> Floors {
 }
 
 fn has_returned(peer: &NodeContext, node: NodeId, loss: u64) -> bool {
-    let (region, global) = (peer.control.region_state(), peer.control.global_state());
+    let region = peer.control.region_state();
+    let global = peer.control.global_state();
     region.nodes().get(&node).is_some_and(|known| known.returned == Some(loss))
         && global.nodes().get(&node).is_some_and(|known| known.returned == Some(loss))
 }
 
 /// Whether this node's replicas of the region group and of the global group have recorded a loss.
-fn shows_loss(peer: &NodeContext, node: NodeId, loss: u64) -> (bool, bool) {
-    let (region, global) = (peer.control.region_state(), peer.control.global_state());
-    let shows = |state: NodeState, returned| [state.loss(), returned].contains(&Some(loss));
-    (
-        region.nodes().get(&node).is_some_and(|known| shows(known.state, known.returned)),
-        global.nodes().get(&node).is_some_and(|known| shows(known.state, known.returned)),
-    )
+struct LossRecorded {
+    in_region: bool,
+    in_global: bool,
 }
 
-async fn note_loss(peer: &NodeContext, node: NodeId, loss: u64) -> Result<(), String> {
-    let (in_region, in_global) = shows_loss(peer, node, loss);
+fn loss_recorded(peer: &NodeContext, node: NodeId, loss: u64) -> LossRecorded {
+    let region = peer.control.region_state();
+    let global = peer.control.global_state();
+    let shows = |state: NodeState, returned| [state.log_loss_id(), returned].contains(&Some(loss));
+    LossRecorded {
+        in_region: region
+            .nodes()
+            .get(&node)
+            .is_some_and(|known| shows(known.state, known.returned)),
+        in_global: global
+            .nodes()
+            .get(&node)
+            .is_some_and(|known| shows(known.state, known.returned)),
+    }
+}
+
+async fn record_loss(peer: &NodeContext, node: NodeId, loss: u64) -> Result<(), String> {
+    let LossRecorded { in_region, in_global } = loss_recorded(peer, node, loss);
     if !in_region {
-        proposed(peer.control.region(&RegionCommand::LoseNodeLog { node, loss }).await)?;
+        proposal_result(peer.control.region(&RegionCommand::LoseNodeLog { node, loss }).await)?;
     }
     if !in_global {
-        proposed(peer.control.global(&GlobalCommand::LoseNodeLog { node, loss }).await)?;
+        proposal_result(peer.control.global(&GlobalCommand::LoseNodeLog { node, loss }).await)?;
     }
     Ok(())
 }
 
-/// A group of which a node is a member, as far as this node has applied.
-fn still_member(peer: &NodeContext, node: NodeId, loss: u64) -> Option<String> {
+/// Describes a group that still has the node as a member, according to the entries that this node has applied.
+fn remaining_membership(peer: &NodeContext, node: NodeId, loss: u64) -> Option<String> {
     let state = peer.control.region_state();
     let mut held = state.partitions().values().filter(|p| p.replicas.holds(node));
     if let Some(partition) = held.next() {
@@ -227,7 +265,7 @@ fn still_member(peer: &NodeContext, node: NodeId, loss: u64) -> Option<String> {
         ));
     }
     let mut groups = vec![("region", peer.hosting.group(GroupId::Region))];
-    // The global group records the return first, and then adds the node as a new learner.
+    // The global group records the rejoin first, and then adds the node as a new learner.
     let global = peer.control.global_state();
     if global.nodes().get(&node).is_none_or(|known| known.returned != Some(loss)) {
         groups.push(("global", peer.hosting.global()));
@@ -239,7 +277,7 @@ fn still_member(peer: &NodeContext, node: NodeId, loss: u64) -> Option<String> {
         let status = group.status();
         let named = status.configs.iter().any(|config| config.contains(&node))
             || status.learners.contains(&node);
-        if named || !status.members_settled {
+        if named || !status.is_membership_applied {
             return Some(format!("the {name} group still counts it as a member"));
         }
     }

@@ -5,10 +5,10 @@
 //!
 //! # Invariants
 //!
-//! - [`StartCounter::own`] is durable.
+//! - [`StartCounter::own_mark`] is durable.
 //! - Opening does not advance the counter. Otherwise a copy that is refused, or that crashes during each start,
 //!   would overtake the value that its peers remember.
-//! - Only [`StartCounter::renew`] removes evidence.
+//! - Only [`StartCounter::start_new_history`] removes evidence.
 
 use crate::recovery::start_history::StartHistory;
 use meridian_replica::options::DataDir;
@@ -31,34 +31,35 @@ struct Stored {
     format: u32,
     #[serde(flatten)]
     history: StartHistory,
-    /// Why this directory is known to have been rolled back.
+    /// The reason why this directory is known to have been rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     evidence: Option<String>,
-    /// Tells this data directory from one that replaced it. Older versions drop it, and it is then chosen again.
+    /// Distinguishes this data directory from one that replaced it. Older versions drop the field, and it is then
+    /// chosen again.
     #[serde(default = "rt::random")]
     directory: u64,
     /// The latest report of each region peer.
     #[serde(rename = "neighbours")]
-    region_peers: BTreeMap<u64, Heard>,
+    region_peers: BTreeMap<u64, PeerReport>,
 }
 
 /// One report of a region peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-struct Heard {
-    /// The highest number so far.
+struct PeerReport {
+    /// The highest counter that the peer has reported.
     start: u64,
-    /// The start that produced it.
+    /// The id of the start that produced that counter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     id: Option<u64>,
     /// Identifies the report, because a peer of release 0.2.0 may repeat it.
     tag: u64,
-    /// The highest number before it.
+    /// The highest counter before this report.
     before: u64,
 }
 
 pub struct StartCounter {
     volume: Option<Arc<dyn Volume>>,
-    /// Unlike that of any other start.
+    /// The random id of this start.
     tag: u64,
     stored: Mutex<Stored>,
     /// Held while the file is replaced, so that `stored` is never locked during a sync.
@@ -79,7 +80,7 @@ impl StartCounter {
             return Ok(StartCounter::new(None, fresh));
         };
         let file = volume.path().join(FILE);
-        let failed = |why: String| format!("{}: {why}", file.display());
+        let failed = |reason: String| format!("{}: {reason}", file.display());
         let stored: Stored = match volume.read(FILE) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|e| failed(e.to_string()))?,
             Err(error) if error.kind() == ErrorKind::NotFound => fresh,
@@ -88,7 +89,7 @@ impl StartCounter {
         if stored.format != FORMAT {
             return Err(failed(format!("unknown format {}", stored.format)));
         }
-        // The directory's id may be new. A node on a full disk starts all the same.
+        // Store the directory's id, which may be new. A node with a full disk starts nevertheless.
         match volume.replace_json(FILE, &stored) {
             Err(error) if !is_full(&error) => {
                 Err(StorageError::io("write", &file, error).to_string())
@@ -108,35 +109,35 @@ impl StartCounter {
     }
 
     fn stored(&self) -> MutexGuard<'_, Stored> {
-        self.stored.lock().expect("no holder panics")
+        self.stored.lock().expect("the lock is not poisoned")
     }
 
-    /// The latest mark of this node; none without a data directory.
-    pub fn own(&self) -> Option<StartMark> {
+    /// The latest mark of this node, or `None` without a data directory.
+    pub fn own_mark(&self) -> Option<StartMark> {
         self.volume.as_ref().map(|_| self.stored().history.latest())
     }
 
     /// Whether the directory's history lacks a mark.
-    pub fn lacks(&self, mark: StartMark) -> bool {
+    pub fn lacks_mark(&self, mark: StartMark) -> bool {
         self.volume.is_some() && !self.stored().history.includes(mark)
     }
 
-    pub fn evidence(&self) -> Option<String> {
+    pub fn rollback_evidence(&self) -> Option<String> {
         self.stored().evidence.clone()
     }
 
     /// Keeps the first evidence of a rollback. The next write stores it.
-    pub fn note_evidence(&self, why: String) {
-        self.stored().evidence.get_or_insert(why);
+    pub fn record_evidence(&self, reason: String) {
+        self.stored().evidence.get_or_insert(reason);
         self.found_evidence.notify_one();
     }
 
-    /// Returns after a call of [`StartCounter::note_evidence`]. Only one task may wait.
-    pub async fn found_evidence(&self) {
+    /// Returns after a call of [`StartCounter::record_evidence`]. Only one task may wait.
+    pub async fn await_evidence(&self) {
         self.found_evidence.notified().await;
     }
 
-    /// Tells this process from every other one.
+    /// The random id that distinguishes this process from every other one.
     pub fn tag(&self) -> u64 {
         self.tag
     }
@@ -149,7 +150,7 @@ impl StartCounter {
     /// Stores a change, and then applies it. It blocks during the sync.
     fn write(&self, change: impl Fn(&mut Stored)) -> Result<(), String> {
         let Some(volume) = &self.volume else { return Ok(()) };
-        let _writing = self.writing.lock().expect("no holder panics");
+        let _writing = self.writing.lock().expect("the lock is not poisoned");
         let mut next = self.stored().clone();
         change(&mut next);
         let failed = |e| StorageError::io("write", &volume.path().join(FILE), e).to_string();
@@ -173,27 +174,29 @@ impl StartCounter {
     }
 
     /// Begins a new history, against which no mark up to `beyond` is evidence.
-    pub fn renew(&self, beyond: u64) -> Result<(), String> {
+    pub fn start_new_history(&self, beyond: u64) -> Result<(), String> {
         self.write(|stored| {
             stored.history.renew(beyond);
             stored.evidence = None;
         })
     }
 
-    /// The highest mark that a peer has reported.
-    pub fn remembered(&self, node: u64) -> Option<StartMark> {
-        let heard = *self.stored().region_peers.get(&node)?;
-        Some(StartMark { counter: heard.start, start: heard.id })
+    /// The highest start mark that a peer has reported for itself.
+    pub fn last_mark_of(&self, node: u64) -> Option<StartMark> {
+        let report = *self.stored().region_peers.get(&node)?;
+        Some(StartMark { counter: report.start, start: report.id })
     }
 
     /// Records a peer's report and returns the highest value among its earlier ones. The next write stores it.
-    pub fn hear(&self, node: u64, mark: StartMark, tag: u64) -> u64 {
+    pub fn record_peer_report(&self, node: u64, mark: StartMark, tag: u64) -> u64 {
         let mut stored = self.stored();
         let known = stored.region_peers.entry(node).or_default();
         if known.tag != tag {
-            (known.tag, known.before) = (tag, known.start);
+            known.tag = tag;
+            known.before = known.start;
             if mark.counter > known.start {
-                (known.start, known.id) = (mark.counter, mark.start);
+                known.start = mark.counter;
+                known.id = mark.start;
             }
         }
         known.before
@@ -214,14 +217,14 @@ mod tests {
         let open = || StartCounter::open(&DataDir::Path(dir.path().to_owned())).unwrap();
         let first = open();
         let mark = |counter, start| StartMark { counter, start: Some(start) };
-        assert_eq!(first.hear(2, mark(5, 70), 17), 0);
+        assert_eq!(first.record_peer_report(2, mark(5, 70), 17), 0);
         first.advance();
         for _ in 0..3 {
-            assert_eq!(open().own(), Some(mark(1, first.tag())));
+            assert_eq!(open().own_mark(), Some(mark(1, first.tag())));
         }
         let last = open();
-        assert_eq!(last.hear(2, mark(5, 71), 18), 5);
-        assert_eq!(last.remembered(2), Some(mark(5, 70)));
+        assert_eq!(last.record_peer_report(2, mark(5, 71), 18), 5);
+        assert_eq!(last.last_mark_of(2), Some(mark(5, 70)));
     }
 
     #[cfg(target_os = "linux")]
@@ -234,6 +237,6 @@ mod tests {
         std::os::unix::fs::symlink("/dev/full", dir.path().join("starts.json.new")).unwrap();
         let full = open();
         full.advance();
-        assert_eq!(full.own().unwrap().counter, 1);
+        assert_eq!(full.own_mark().unwrap().counter, 1);
     }
 }

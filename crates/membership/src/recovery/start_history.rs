@@ -1,6 +1,6 @@
 //! The history of a data directory: which start of its node produced each value of the start counter.
 //!
-//! A restored copy counts on under a new start id, so it differs from what the peers remember even after its counter
+//! A restored copy continues to count under a new start id, so it differs from the peers' marks even after its counter
 //! has overtaken theirs.
 //!
 //! Tested below.

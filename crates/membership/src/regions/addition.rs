@@ -10,9 +10,9 @@
 //! Tested by `cluster_tests/regions/region_members.rs` and `cluster_tests/regions/operations.rs`.
 
 use crate::bootstrap::record;
-use crate::bootstrap::record::Heard;
+use crate::bootstrap::record::NodeInfo;
 use crate::regions::operations::operation_id;
-use crate::regions::removal::tables_changed;
+use crate::regions::removal::tables_changed_error;
 use crate::regions::state::RegionOperations;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
@@ -24,9 +24,9 @@ use meridian_control::global::operations::{
 use meridian_control::global::{
     Command, Expected, GlobalState, Refusal, RegionRecord, RegionStatus,
 };
-use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replica::identity::BootstrapNode;
-use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
+use meridian_replica::messages::regions::{RegionsRequest, RegionsResponse};
 use meridian_replication::executions::Execution;
 use meridian_replication::operations::take_over;
 use meridian_replication::regions::record;
@@ -38,13 +38,13 @@ use std::time::Duration;
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-type Callers = BTreeMap<u64, Heard>;
+type Callers = BTreeMap<u64, NodeInfo>;
 
 fn is_lost(region: &RegionRecord) -> bool {
     matches!(region.status, RegionStatus::Lost | RegionStatus::Recovering)
 }
 
-/// An addition that takes over a rebuild must also fill the rebuild's tables.
+/// Combines selections of tables. An addition that takes over a rebuild must also backfill the rebuild's tables.
 fn union(global: &GlobalState, region: &str, selections: [Selection; 2]) -> Selection {
     let mut names = BTreeSet::new();
     for selection in selections {
@@ -72,31 +72,34 @@ impl RegionOperations {
         rebuild: bool,
         tables: Selection,
     ) -> Result<RegionAdded, AdminError> {
-        self.membership.own_founding()?;
+        self.membership.bootstrap_record()?;
         // On a stale state, new nodes would be added to the region that they are to replace.
-        let global = self.groups.await_confirmed_global().await.map_err(unavailable)?;
+        let global = self.groups.await_confirmed_global().await.map_err(unavailable_error)?;
         let has_nodes = global.nodes_of(region).next().is_some();
         let previous = global.last_addition(region).filter(|_| has_nodes);
         let unfinished = previous.filter(|it| !it.has_joined);
         let callers = self.callers_of(region, unfinished).await;
         let founder_waits = unfinished.and_then(|it| it.founder).is_some_and(|founder| {
-            callers.get(&founder.node).is_some_and(|heard| heard.directory == founder.directory)
+            callers.get(&founder.node).is_some_and(|info| info.directory == founder.directory)
         });
-        let gives_up = rebuild
+        let replaces_region = rebuild
             && has_nodes
             && !founder_waits
             && global.regions().get(region).is_some_and(is_lost);
-        let founder = match gives_up || !has_nodes {
-            true => Some(self.choose_founder(&global, region, &callers, gives_up)?),
+        let founder = match replaces_region || !has_nodes {
+            true => Some(self.choose_founder(&global, region, &callers, replaces_region)?),
             false => None,
         };
         let is_removed = |id: u64| {
-            global.nodes().get(&NodeId(id)).is_some_and(|it| gives_up || it.state.is_removed())
+            global
+                .nodes()
+                .get(&NodeId(id))
+                .is_some_and(|it| replaces_region || it.state.is_removed())
         };
         let (removed, joining): (Vec<_>, Vec<_>) =
-            callers.values().partition(|heard| is_removed(heard.node));
-        let place = |heard: &&Heard| {
-            (heard.node, (heard.founder.zone.clone(), heard.founder.addresses.clone()))
+            callers.values().partition(|info| is_removed(info.node));
+        let place = |info: &&NodeInfo| {
+            (info.node, (info.founder.zone.clone(), info.founder.addresses.clone()))
         };
         let inherited = previous.filter(|_| founder.is_none());
         let running = inherited.filter(|_| global.running_operation(region, Kind::Add).is_some());
@@ -122,8 +125,8 @@ impl RegionOperations {
             },
             has_joined: inherited.is_some_and(|it| it.has_joined),
         };
-        let former = match gives_up {
-            true => Some(global.removal(region)),
+        let former = match replaces_region {
+            true => Some(global.planned_removal(region)),
             false => global.last_removal(region).filter(|_| rebuild).cloned(),
         };
         let execution = self.replication.start_execution();
@@ -139,16 +142,17 @@ impl RegionOperations {
         let used_node_ids = waiting_ids(removed.into_iter());
         let tables = former.map(|removal| Vec::from_iter(removal.tables));
         let mut warnings: Vec<_> = used_node_ids.iter().map(used_id_warning).collect();
-        let (after, had) = (self.control.global_state(), tables.as_deref().unwrap_or_default());
-        warnings.extend(rebuild_warnings(&global, &after, region, had));
+        let after = self.node.control.global_state();
+        let former_tables = tables.as_deref().unwrap_or_default();
+        warnings.extend(rebuild_warnings(&global, &after, region, former_tables));
         Ok(RegionAdded {
             region: region.to_owned(),
             state: RegionState::Active,
-            nodes: self.control.global_state().nodes_of(region).map(|(id, _)| id.0).collect(),
+            nodes: self.node.control.global_state().nodes_of(region).map(|(id, _)| id.0).collect(),
             tables,
             warnings,
             used_node_ids,
-            operation: (fills && global.is_fenced())
+            operation: (fills && global.has_conditional_commands())
                 .then(|| operation_id(region, &Work::Add(work))),
         })
     }
@@ -158,8 +162,8 @@ impl RegionOperations {
         global: &GlobalState,
         region: &str,
         callers: &'c Callers,
-        gives_up: bool,
-    ) -> Result<&'c Heard, AdminError> {
+        replaces_region: bool,
+    ) -> Result<&'c NodeInfo, AdminError> {
         if let Some(new) =
             callers.values().find(|it| !global.nodes().contains_key(&NodeId(it.node)))
         {
@@ -170,7 +174,7 @@ impl RegionOperations {
              directories, node ids that were never registered, and a peer address of each \
              surviving region among their seeds"
         )];
-        if gives_up && self.replication.region_answers(region) {
+        if replaces_region && self.node.is_region_alive(region) {
             text.push(format!(
                         "its registered nodes respond: to keep them, or to continue an interrupted rebuild, first run \
                          `region failback {region}`"
@@ -190,34 +194,36 @@ impl RegionOperations {
         &self,
         global: &GlobalState,
         region: &str,
-        founder: Option<&Heard>,
+        founder: Option<&NodeInfo>,
         work: &Add,
         execution: &Execution,
     ) -> Result<(), AdminError> {
-        let (mut known, mut commands) = (global.regions().get(region).cloned(), Vec::new());
+        let mut known = global.regions().get(region).cloned();
+        let mut commands = Vec::new();
         let mut epoch = known.as_ref().map(|known| known.epoch);
-        if let Some(Heard { node, founder, .. }) = founder {
+        if let Some(NodeInfo { node, founder, .. }) = founder {
             self.membership
-                .check_joining(NodeId(*node), founder, self.membership.own_founding()?.cluster)
+                .check_joining(NodeId(*node), founder, self.membership.bootstrap_record()?.cluster)
                 .await?;
             if let Some(known) = known.as_mut().filter(|_| global.nodes_of(region).next().is_some())
             {
-                (known.status, known.epoch) =
-                    (RegionStatus::Lost, self.check_removal(global, region, false).await?);
+                let force = false;
+                known.epoch = self.check_removal(global, region, force).await?;
+                known.status = RegionStatus::Lost;
                 epoch = Some(known.epoch);
-                if global.is_fenced() {
-                    commands.push(self.retirement(global, region, known.epoch));
+                if global.has_conditional_commands() {
+                    commands.push(self.retirement_command(global, region, known.epoch));
                     known.epoch += 1;
                 } else {
                     self.retire(global, region, known.epoch).await?;
                 }
             }
-            commands.extend(self.opening(global, region, known.as_ref()));
-            if global.is_fenced() {
+            commands.extend(self.creation_commands(global, region, known.as_ref()));
+            if global.has_conditional_commands() {
                 commands.push(record::upsert_command(NodeId(*node), founder));
             }
         }
-        if global.is_fenced() {
+        if global.has_conditional_commands() {
             let work = Work::Add(work.clone());
             commands.push(
                 match global.running_operation(region, Kind::Add).filter(|_| founder.is_none()) {
@@ -231,16 +237,16 @@ impl RegionOperations {
             commands = vec![Command::If { expected, commands }];
         }
         for command in commands {
-            match self.control.global(&command).await {
-                Ok(Err(Refusal::StaleVersion { .. })) => return Err(tables_changed(region)),
-                done => refused(done)?,
+            match self.node.control.global(&command).await {
+                Ok(Err(Refusal::StaleVersion { .. })) => return Err(tables_changed_error(region)),
+                done => admin_result(done)?,
             };
         }
         Ok(())
     }
 
     /// The commands that create a region, or start a new incarnation of one whose nodes have all been removed.
-    fn opening(
+    fn creation_commands(
         &self,
         global: &GlobalState,
         region: &str,
@@ -250,7 +256,7 @@ impl RegionOperations {
         let Some(known) = known else {
             return vec![Command::AddRegion {
                 region: region.to_owned(),
-                at_ms: self.options.clock.now_ms(),
+                at_ms: self.node.options.clock.now_ms(),
             }];
         };
         // `None` starts the incarnation.
@@ -275,25 +281,27 @@ impl RegionOperations {
         execution: &Execution,
     ) -> Result<(), AdminError> {
         execution.report("inviting the nodes");
-        let (founded, global) = (self.membership.own_founding()?, self.control.global_state());
+        let bootstrap = self.membership.bootstrap_record()?;
+        let global = self.node.control.global_state();
         let mut callers = Vec::from_iter(self.callers_of(region, Some(work)).await.into_values());
         callers.retain(|it| {
             global.nodes().get(&NodeId(it.node)).is_none_or(|known| !known.state.is_removed())
         });
         // An interrupted call may have registered the region's first node without inviting it.
         callers.sort_by_key(|it| !global.nodes().contains_key(&NodeId(it.node)));
-        for heard in &callers {
-            let own = Founder { node: heard.node, directory: heard.directory };
-            let founder = match work.founder.filter(|_| global.is_fenced()) {
+        for info in &callers {
+            let own = Founder { node: info.node, directory: info.directory };
+            let founder = match work.founder.filter(|_| global.has_conditional_commands()) {
                 Some(founder) => (founder.node == own.node && !work.has_joined).then_some(founder),
                 None => self
+                    .node
                     .control
                     .global_state()
                     .nodes_of(region)
                     .all(|(id, _)| id.0 == own.node)
                     .then_some(own),
             };
-            if founder.is_some_and(|founder| founder != own) && heard.founding.is_none() {
+            if founder.is_some_and(|founder| founder != own) && info.founding.is_none() {
                 return Err(AdminError::Refused(format!(
                     "node {} was to bootstrap {region}, but its data directory has been replaced: stop the region's \
                      nodes, run `region fail {region}`, and rebuild it with new node ids",
@@ -303,28 +311,28 @@ impl RegionOperations {
             // A process that has restarted since its claim was recorded asks for a new incarnation by itself.
             let known = global.nodes().get(&NodeId(own.node)).filter(|it| it.region == region);
             let claim = known.and_then(|known| known.claim);
-            if claim.zip(heard.claimant).is_some_and(|(claim, process)| claim.process != process) {
+            if claim.zip(info.claimant).is_some_and(|(claim, process)| claim.process != process) {
                 continue;
             }
             self.membership
-                .register(NodeId(own.node), &heard.founder, &founded, founder.is_some())
+                .register(NodeId(own.node), &info.founder, &bootstrap, founder.is_some())
                 .await?;
-            self.membership.invite(&heard.founder, &founded, founder).await?;
+            self.membership.invite(&info.founder, &bootstrap, founder).await?;
         }
         if let Some(founder) = work.founder.filter(|_| !work.has_joined)
             && callers.iter().all(|it| it.node != founder.node)
             && !self.is_founded(region).await
         {
-            return Err(unavailable(format!(
+            return Err(unavailable_error(format!(
                 "node {}, which is to bootstrap {region}, does not respond",
                 founder.node
             )));
         }
         execution.report("waiting for the region group");
         self.await_region(region).await?;
-        if global.is_fenced() {
-            let (executor, joined) =
-                (execution.executor, Work::Add(Add { has_joined: true, ..work.clone() }));
+        if global.has_conditional_commands() {
+            let executor = execution.executor;
+            let joined = Work::Add(Add { has_joined: true, ..work.clone() });
             let update = Command::Operation(OperationCommand::Update {
                 from: executor,
                 to: executor,
@@ -336,15 +344,15 @@ impl RegionOperations {
                 expected: Vec::new(),
                 commands: [update].into_iter().chain(end).collect(),
             };
-            // It is refused if another command has taken the operation over.
-            let _ = self.control.global(&command).await.map_err(unavailable)?;
+            // The command is refused if another command has taken the operation over.
+            let _ = self.node.control.global(&command).await.map_err(unavailable_error)?;
         }
         Ok(())
     }
 
     /// The nodes of a region that have called this one without a cluster, or that an operation lists, and still respond.
     async fn callers_of(&self, region: &str, work: Option<&Add>) -> Callers {
-        let mut callers = self.membership.callers.lock().expect("no holder panics").clone();
+        let mut callers = self.membership.callers.lock().expect("the lock is not poisoned").clone();
         for (id, (zone, addresses)) in work.into_iter().flat_map(|work| work.nodes.clone()) {
             callers.entry(id).or_insert(BootstrapNode {
                 region: region.to_owned(),
@@ -353,28 +361,29 @@ impl RegionOperations {
             });
         }
         let of_region = callers.iter().filter(|(_, one)| one.region == region);
-        let cluster = self.identity_file.cluster();
+        let cluster = self.node.identity_file.cluster();
         let asked = of_region.map(|(id, one)| async {
-            let (addr, own) = (&one.addresses.peer, self.founder());
-            let heard = record::hello(&self.peers, addr, self.id(), &own, cluster).await;
-            if let Err(why) = &heard {
+            let addr = &one.addresses.peer;
+            let own = self.node.bootstrap_node();
+            let info = record::hello(&self.node.peers, addr, self.node.id(), &own, cluster).await;
+            if let Err(error) = &info {
                 tracing::warn!(
                     node = *id,
-                    why,
+                    why = error,
                     "a new node does not respond; continuing without it"
                 );
             }
-            let heard = heard.ok().filter(|it| it.node == *id && it.founder.region == region)?;
-            Some((*id, heard))
+            let info = info.ok().filter(|it| it.node == *id && it.founder.region == region)?;
+            Some((*id, info))
         });
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Makes a lost region Active that has nothing which others would have to get.
+    /// Makes a Lost region Active. The region must have no writes that other regions lack.
     async fn return_to_service(&self, region: &str) -> Result<(), AdminError> {
         loop {
             self.replication.confirm_global().await;
-            let known = record(&self.control.global_state(), region)?.clone();
+            let known = record(&self.node.control.global_state(), region)?.clone();
             let next = match known.status {
                 RegionStatus::Lost => RegionStatus::Recovering,
                 RegionStatus::Recovering => RegionStatus::Active,
@@ -382,7 +391,7 @@ impl RegionOperations {
                     return Ok(());
                 }
             };
-            self.replication.move_region(region, next, known.epoch).await?;
+            self.replication.set_region_status(region, next, known.epoch).await?;
         }
     }
 
@@ -392,9 +401,9 @@ impl RegionOperations {
         loop {
             if self.is_founded(region).await {
                 self.replication.confirm_global().await;
-                let global = self.control.global_state();
+                let global = self.node.control.global_state();
                 if global.tables_of(region).next().is_none() {
-                    // While nobody reached its nodes it may have been taken for lost.
+                    // The region may have been marked Lost while its nodes were unreachable.
                     return self.return_to_service(region).await;
                 }
                 let known = record(&global, region)?;
@@ -411,17 +420,17 @@ impl RegionOperations {
                 let limit = BOOTSTRAP_TIMEOUT.as_secs();
                 let text =
                     format!("the nodes of {region} did not bootstrap the region within {limit} s");
-                return Err(unavailable(text));
+                return Err(unavailable_error(text));
             }
             rt::sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn is_founded(&self, region: &str) -> bool {
-        let global = self.control.global_state();
+        let global = self.node.control.global_state();
         for (node, _) in global.nodes_of(region) {
             let asked = self.replication.ask_regions(node, &RegionsRequest::RegionIndex).await;
-            if let Ok(RegionsAnswer::Index(index)) = asked {
+            if let Ok(RegionsResponse::Index(index)) = asked {
                 return LogIndex(index) > LogIndex(0);
             }
         }
@@ -430,7 +439,7 @@ impl RegionOperations {
 }
 
 /// The callers that are waiting to join.
-fn waiting_ids<'h>(callers: impl Iterator<Item = &'h Heard>) -> Vec<u64> {
+fn waiting_ids<'h>(callers: impl Iterator<Item = &'h NodeInfo>) -> Vec<u64> {
     callers.filter(|caller| caller.founding.is_none()).map(|caller| caller.node).collect()
 }
 
@@ -441,7 +450,8 @@ fn used_id_warning(node: &u64) -> String {
     )
 }
 
-/// What the rebuild of a region does not carry over. `before` precedes the removal of its previous incarnation.
+/// Warnings about the settings that a rebuilt region does not inherit. `before` precedes the removal of its previous
+/// incarnation.
 fn rebuild_warnings(
     before: &GlobalState,
     after: &GlobalState,

@@ -11,7 +11,7 @@ use crate::regions::state::RegionOperations;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{RegionFailed, RegionState};
 use meridian_control::global::{Command, GlobalState, RegionRecord, RegionStatus};
-use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replication::failover::standby::Standby;
 use meridian_replication::regions::record;
 use meridian_runtime as rt;
@@ -32,50 +32,50 @@ impl RegionOperations {
         let deadline = rt::now() + QUORUM_TIMEOUT;
         let known = loop {
             let is_confirmed = self.replication.confirm_global().await;
-            let known = record(&self.control.global_state(), region)?.clone();
+            let known = record(&self.node.control.global_state(), region)?.clone();
             if known.status != RegionStatus::Lost {
                 break known;
             }
             // A stale state may predate the region's failback.
             if is_confirmed {
-                return Ok(failed(
+                return Ok(failure_response(
                     region,
                     self.confirm_loss(region, &known, override_epoch).await?,
                 ));
             }
             if rt::now() >= deadline {
-                return Err(unavailable(format!(
+                return Err(unavailable_error(format!(
                     "node {} last saw {region} as Lost, but cannot reach a quorum of the global group to confirm \
                      it: ask another node with --endpoint, or pass --without-majority if the majority is permanently lost",
-                    self.id()
+                    self.node.id()
                 )));
             }
             rt::sleep(POLL_INTERVAL).await;
         };
-        if !force && self.region_answers(region) {
+        if !force && self.node.is_region_alive(region) {
             return Err(AdminError::Refused(format!(
                 "{region} answers: if it accepts writes, run `region evacuate {region}`, which loses \
                  none; otherwise mark it Lost with --force"
             )));
         }
         let expected = override_epoch.unwrap_or(known.epoch);
-        let global = self.control.global_state();
+        let global = self.node.control.global_state();
         let standby = self.standby_for(&global, region, force).await?;
         let marked = match &standby {
             Some(standby) => self.reactivate(&global, standby, region, expected).await,
-            None => self.replication.move_region(region, RegionStatus::Lost, expected).await,
+            None => self.replication.set_region_status(region, RegionStatus::Lost, expected).await,
         };
         let epoch = match marked {
             Ok(epoch) => epoch,
-            Err(AdminError::Unavailable(why)) => {
+            Err(AdminError::Unavailable(reason)) => {
                 let global = self.replication.await_global_quorum().await.ok();
                 let current = global.as_ref().map(|it| record(it, region)).transpose()?;
                 let current = current.map(|it| (it.status.clone(), it.epoch));
-                after_timeout(&why, current, override_epoch)?
+                resolve_timed_out_proposal(&reason, current, override_epoch)?
             }
             Err(error) => return Err(error),
         };
-        let mut response = failed(region, epoch);
+        let mut response = failure_response(region, epoch);
         if let Some(standby) = standby {
             let missing = standby.missing_writes(region);
             response
@@ -86,7 +86,7 @@ impl RegionOperations {
         Ok(response)
     }
 
-    /// Makes an automatic loss the operator's own, and returns the epoch of the Lost region.
+    /// Confirms an automatic loss on behalf of the operator, and returns the epoch of the Lost region.
     async fn confirm_loss(
         &self,
         region: &str,
@@ -98,7 +98,7 @@ impl RegionOperations {
         }
         let command =
             Command::ConfirmLoss { region: region.to_owned(), expected_epoch: known.epoch };
-        refused(self.control.global(&command).await)?;
+        admin_result(self.node.control.global(&command).await)?;
         Ok(known.epoch + 1)
     }
 
@@ -110,14 +110,17 @@ impl RegionOperations {
         force: bool,
     ) -> Result<Option<Standby>, AdminError> {
         let nodes = Vec::from_iter(global.nodes_of(failed).map(|(id, _)| id));
-        if !global.is_last_serving(failed) || self.majority_answers(&nodes) {
+        if !global.is_last_serving_region(failed) || self.node.is_majority_alive(&nodes) {
             return Ok(None);
         }
-        // If this node has not heard the region since it started, that may have served until now.
-        let silent =
-            nodes.iter().filter_map(|id| self.peers.link(*id).silent).min().unwrap_or_default();
+        // If this node has had no contact with the region since it started, the region may have served until now.
+        let silent = nodes
+            .iter()
+            .filter_map(|id| self.node.peers.link(*id).silent)
+            .min()
+            .unwrap_or_default();
         let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
-        let heard_ms = self.options.clock.now_ms().saturating_sub(silent_ms);
+        let heard_ms = self.node.options.clock.now_ms().saturating_sub(silent_ms);
         let heard_ms = heard_ms.max(global.last_heard_ms(failed).unwrap_or(0));
         let Some(standby) = self.replication.find_standby(global, failed, heard_ms).await else {
             let mut candidates = global.standbys(failed).into_iter().map(|(name, _)| name);
@@ -152,9 +155,10 @@ impl RegionOperations {
         expected_epoch: u64,
     ) -> Result<u64, AdminError> {
         let loss = self.replication.move_command(failed, RegionStatus::Lost, expected_epoch);
-        let commands = global.reactivation(&standby.name, loss, self.options.clock.now_ms());
+        let commands =
+            global.reactivation_commands(&standby.name, loss, self.node.options.clock.now_ms());
         // Below feature level 3 they are separate entries, and a refusal of the last would leave the others in effect.
-        global.rehearse(&commands).map_err(|refusal| AdminError::Refused(refusal.to_string()))?;
+        global.dry_run(&commands).map_err(|refusal| AdminError::Refused(refusal.to_string()))?;
         tracing::warn!(
             region = failed,
             standby = standby.name,
@@ -162,13 +166,13 @@ impl RegionOperations {
             "reactivating a standby in place of the last serving region"
         );
         for command in commands {
-            refused(self.control.global(&command).await)?;
+            admin_result(self.node.control.global(&command).await)?;
         }
         Ok(expected_epoch + 1)
     }
 }
 
-fn failed(region: &str, epoch: u64) -> RegionFailed {
+fn failure_response(region: &str, epoch: u64) -> RegionFailed {
     RegionFailed {
         region: region.to_owned(),
         state: RegionState::Lost,
@@ -178,30 +182,30 @@ fn failed(region: &str, epoch: u64) -> RegionFailed {
 }
 
 /// Resolves a proposal that timed out. `current` is the region's status and epoch, if a quorum has confirmed them since.
-fn after_timeout(
-    why: &str,
+fn resolve_timed_out_proposal(
+    reason: &str,
     current: Option<(RegionStatus, u64)>,
     override_epoch: Option<u64>,
 ) -> Result<u64, AdminError> {
     match current {
         Some((RegionStatus::Lost, epoch)) => Ok(epoch),
-        Some(_) => Err(unavailable(format!(
-            "{why}, but the global group has its majority; repeat the command"
+        Some(_) => Err(unavailable_error(format!(
+            "{reason}, but the global group has its majority; repeat the command"
         ))),
-        None => Err(no_majority(why, override_epoch)),
+        None => Err(no_majority_error(reason, override_epoch)),
     }
 }
 
-/// What an operator is told when the global group does not answer.
-fn no_majority(why: &str, override_epoch: Option<u64>) -> AdminError {
+/// The error for an operator when the global group does not respond.
+fn no_majority_error(reason: &str, override_epoch: Option<u64>) -> AdminError {
     let text = match override_epoch {
         None => format!(
-            "{why}: it has lost its majority. If no node of the region will respond again soon, \
+            "{reason}: it has lost its majority. If no node of the region will respond again soon, \
              recreate the group without it by passing --without-majority; routers leave a silent \
              region by themselves in any case"
         ),
         Some(_) => format!(
-            "{why}: an epoch does not replace its majority, --without-majority does. Routers leave a silent region \
+            "{reason}: an epoch does not replace its majority, --without-majority does. Routers leave a silent region \
              by themselves in any case"
         ),
     };
@@ -214,8 +218,9 @@ mod tests {
 
     #[test]
     fn only_a_lost_majority_suggests_recreating_the_global_group() {
-        let result =
-            |current| after_timeout("timed out", current, None).map_err(|it| it.to_string());
+        let result = |current| {
+            resolve_timed_out_proposal("timed out", current, None).map_err(|it| it.to_string())
+        };
         assert_eq!(result(Some((RegionStatus::Lost, 7))), Ok(7));
         assert!(
             !result(Some((RegionStatus::Active, 6))).unwrap_err().contains("--without-majority")

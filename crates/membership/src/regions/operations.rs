@@ -16,9 +16,9 @@ use meridian_admin::types::{Fill, ReplicaState};
 use meridian_base::NodeId;
 use meridian_control::global::RegionStatus;
 use meridian_control::global::operations::{Add, Operation, Outcome, Selection, Work};
-use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
+use meridian_replica::messages::regions::{RegionsRequest, RegionsResponse};
 use meridian_replication::executions::Execution;
-use meridian_replication::operations::{executed_by, take_over};
+use meridian_replication::operations::{operation_executed_by, take_over};
 use meridian_replication::regions::record;
 use meridian_runtime as rt;
 use std::pin::pin;
@@ -46,10 +46,10 @@ pub fn operation_id(region: &str, work: &Work) -> String {
 }
 
 /// Runs until the node stops.
-pub async fn run(node: Arc<RegionOperations>) {
+pub async fn run(operations: Arc<RegionOperations>) {
     let mut resumed = FuturesUnordered::new();
     loop {
-        let mut next = pin!(claim_next(&node));
+        let mut next = pin!(claim_next(&operations));
         let execution = loop {
             tokio::select! {
                 biased;
@@ -57,25 +57,26 @@ pub async fn run(node: Arc<RegionOperations>) {
                 Some(()) = resumed.next() => {}
             }
         };
-        resumed.push(resume(&node, execution));
+        resumed.push(resume(&operations, execution));
     }
 }
 
 /// Waits until this node leads the global group and has taken over an operation.
-async fn claim_next(node: &RegionOperations) -> Execution {
+async fn claim_next(operations: &RegionOperations) -> Execution {
+    let node = &operations.node;
     let mut states = node.control.watch_global();
     loop {
         drop(states.wait_for(|state| state.operations().iter().any(Operation::is_running)).await);
         rt::sleep(INTERVAL).await;
-        if node.hosting.global().and_then(|group| group.leading()).is_none() {
+        if node.hosting.global().and_then(|group| group.leader_term()).is_none() {
             continue;
         }
         let global = node.control.global_state();
         for operation in global.operations().iter().filter(|it| it.is_running()) {
-            if node.progress_of(operation).await.is_some() {
+            if operations.progress_of(operation).await.is_some() {
                 continue;
             }
-            let execution = node.replication.start_execution();
+            let execution = operations.replication.start_execution();
             if let Ok(Ok(_)) = node.control.global(&take_over(operation, &execution, None)).await {
                 return execution;
             }
@@ -83,30 +84,33 @@ async fn claim_next(node: &RegionOperations) -> Execution {
     }
 }
 
-async fn resume(node: &RegionOperations, execution: Execution) {
-    let global = node.control.global_state();
-    let Some(Operation { region, work, .. }) = executed_by(&global, execution.executor) else {
+async fn resume(operations: &RegionOperations, execution: Execution) {
+    let global = operations.node.control.global_state();
+    let Some(Operation { region, work, .. }) = operation_executed_by(&global, execution.executor)
+    else {
         return;
     };
     tracing::info!(region, kind = ?work.kind(), event = "operation_resumed", "resuming an operation on this node");
     let result = match (work, record(&global, region).map(|known| known.epoch)) {
         (Work::Move(work), _) => {
-            node.replication.finish_move(work, &execution).await;
+            operations.replication.finish_move(work, &execution).await;
             return;
         }
         (Work::Remove(_), _) | (_, Err(_)) => return,
-        (Work::Evacuate(work), Ok(epoch)) => {
-            node.replication.finish_evacuation(region, epoch, work, &execution).await.map(drop)
-        }
+        (Work::Evacuate(work), Ok(epoch)) => operations
+            .replication
+            .finish_evacuation(region, epoch, work, &execution)
+            .await
+            .map(drop),
         (Work::Failback(work), Ok(epoch)) => {
-            node.replication.finish_failback(region, epoch, *work, &execution).await.map(drop)
+            operations.replication.finish_failback(region, epoch, *work, &execution).await.map(drop)
         }
         (Work::Add(work), Ok(_)) => {
-            let result = node.finish_addition(region, work, &execution).await;
+            let result = operations.finish_addition(region, work, &execution).await;
             let outcome = result
                 .as_ref()
                 .map_or_else(|error| Outcome::Failed(error.to_string()), |()| Outcome::Completed);
-            node.replication.end_operation(&execution, outcome).await;
+            operations.replication.end_operation(&execution, outcome).await;
             result
         }
     };
@@ -116,26 +120,27 @@ async fn resume(node: &RegionOperations, execution: Execution) {
 }
 
 impl RegionOperations {
-    /// What the executor of an operation reports; `None` if it has stopped or cannot be reached.
+    /// The progress that the executor of an operation reports, or `None` if it has stopped or cannot be reached.
     pub async fn progress_of(&self, operation: &Operation) -> Option<String> {
-        let (executor, request) = (
-            NodeId(operation.executor.node),
-            RegionsRequest::Execution { tag: operation.executor.tag },
-        );
+        let executor = NodeId(operation.executor.node);
+        let request = RegionsRequest::Execution { tag: operation.executor.tag };
         match self.replication.ask_regions(executor, &request).await {
-            Ok(RegionsAnswer::Progress(progress)) => Some(progress),
+            Ok(RegionsResponse::Progress(progress)) => Some(progress),
             Ok(_) | Err(_) => None,
         }
     }
 
-    /// Also returns successfully once the operation is no longer this execution's.
+    /// Invites the region's nodes and backfills its tables. Also succeeds if another execution takes the operation
+    /// over.
     async fn finish_addition(
         &self,
         region: &str,
         work: &Add,
         execution: &Execution,
     ) -> Result<(), AdminError> {
-        let is_own = || executed_by(&self.control.global_state(), execution.executor).is_some();
+        let is_own = || {
+            operation_executed_by(&self.node.control.global_state(), execution.executor).is_some()
+        };
         let began = rt::now();
         while is_own() && !work.has_joined {
             match self.join_region(region, work, execution).await {
@@ -152,7 +157,7 @@ impl RegionOperations {
             Selection::All => None,
             Selection::Named(names) => Some(names.clone()),
             Selection::Former => {
-                let global = self.control.global_state();
+                let global = self.node.control.global_state();
                 Some(
                     global
                         .last_removal(region)
@@ -162,12 +167,13 @@ impl RegionOperations {
                 )
             }
         };
-        let (mut advanced, mut finished) = (rt::now(), 0);
+        let mut advanced = rt::now();
+        let mut finished = 0;
         while is_own() {
             let responses = self.fill_from_all(region, wanted.clone()).await;
             let mut progress = FillProgress::of(&responses, wanted.as_deref());
             // A former table may have been deleted since.
-            let global = self.control.global_state();
+            let global = self.node.control.global_state();
             let former = global.last_removal(region).filter(|_| work.is_rebuild);
             progress.missing.retain(|name| {
                 work.tables != Selection::Former
@@ -185,11 +191,12 @@ impl RegionOperations {
                 progress.finished(),
                 progress.tables.len()
             );
-            // A backfill can take hours, and a region that is away needs its failback first.
+            // A backfill can take hours, and a region that is out of service needs its failback first.
             let is_waiting = !progress.with(&ReplicaState::Creating).is_empty()
-                || !record(&self.control.global_state(), region)?.status.is_active();
+                || !record(&self.node.control.global_state(), region)?.status.is_active();
             if is_waiting || progress.finished() > finished {
-                (advanced, finished) = (rt::now(), progress.finished());
+                advanced = rt::now();
+                finished = progress.finished();
             } else if advanced.elapsed() >= STALL_TIMEOUT {
                 return Err(AdminError::Refused(text));
             }
@@ -199,9 +206,11 @@ impl RegionOperations {
         Ok(())
     }
 
-    /// One response from each other region. A Lost one is skipped, unless it may be the only one with a named table.
+    /// Asks every other region to add its replicas in `region`. A Lost region is skipped, unless it may be the only one
+    /// with a named table.
     async fn fill_from_all(&self, region: &str, tables: Option<Vec<String>>) -> Vec<Fill> {
-        let (global, are_named) = (self.control.global_state(), tables.is_some());
+        let global = self.node.control.global_state();
+        let are_named = tables.is_some();
         let request = RegionsRequest::Fill { region: region.to_owned(), tables };
         let mut asked = Vec::new();
         for (name, source) in global.regions().iter().filter(|(name, _)| *name != region) {
@@ -215,8 +224,8 @@ impl RegionOperations {
 
     async fn fill_from(&self, source: &str, nodes: Vec<NodeId>, request: &RegionsRequest) -> Fill {
         for node in nodes {
-            if self.answers(node)
-                && let Ok(RegionsAnswer::Fill(fill @ Fill { problem: None, .. })) =
+            if self.node.is_alive(node)
+                && let Ok(RegionsResponse::Fill(fill @ Fill { problem: None, .. })) =
                     self.replication.ask_regions(node, request).await
             {
                 return fill;

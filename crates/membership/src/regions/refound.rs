@@ -10,17 +10,17 @@
 //!
 //! Tested by `cluster_tests/regions/two_regions.rs` of `meridian-node`.
 
-use crate::control_groups::global_group::Standing;
+use crate::control_groups::global_group::GlobalGroupReport;
 use crate::regions::state::RegionOperations;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
-use meridian_base::{Founding, GroupId, NodeId};
+use meridian_base::{GlobalGroupId, GroupId, NodeId};
 use meridian_control::global::RegionStatus;
-use meridian_replica::errors::unavailable;
+use meridian_replica::errors::unavailable_error;
 use meridian_replica::identity::GlobalGroup;
 use meridian_replica::messages::control::{ControlRequest, encode};
-use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
+use meridian_replica::messages::regions::{RegionsRequest, RegionsResponse};
 use meridian_replication::regions::record;
 use meridian_runtime as rt;
 use meridian_transport::{CallError, Kind};
@@ -29,18 +29,17 @@ use std::time::Duration;
 
 /// How long the old group may take to elect a leader, if it can.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the new group may take to begin.
+/// How long the new group may take to elect its first leader.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node may take to enter the new group.
 const ENTER_TIMEOUT: Duration = Duration::from_secs(20);
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What the nodes of the cluster say of their global groups.
+/// The nodes' reports about their global groups.
 struct Survey {
-    standings: BTreeMap<NodeId, Standing>,
+    reports: BTreeMap<NodeId, GlobalGroupReport>,
     /// Nodes whose release does not support the request, or that are still converting their data.
-    old: Vec<NodeId>,
+    unsupported: Vec<NodeId>,
 }
 
 fn names(nodes: impl IntoIterator<Item = NodeId>) -> String {
@@ -48,53 +47,54 @@ fn names(nodes: impl IntoIterator<Item = NodeId>) -> String {
 }
 
 impl RegionOperations {
-    /// Sees to it that there is a global group with a majority although `region` is lost.
+    /// Ensures that a global group with a majority exists although `region` is lost.
     pub async fn refound(&self, region: &str, force: bool) -> Result<(), AdminError> {
-        record(&self.control.global_state(), region)?;
-        if region == self.options.region {
+        record(&self.node.control.global_state(), region)?;
+        if region == self.node.options.region {
             let text = format!(
                 "{region} is the region of this node: send the request to a node of a surviving region"
             );
             return Err(AdminError::Invalid(text));
         }
         let survey = self.survey().await;
-        let own = self.identity_file.global_group();
-        let standings = survey.standings.values();
-        if let Some(later) = standings.clone().find(|other| other.group.replaces(own.id())) {
-            // This node was away when the command was given before.
-            self.groups.enter_global_group(&later.group).await.map_err(unavailable)?;
+        let own = self.node.identity_file.global_group();
+        let reports = survey.reports.values();
+        if let Some(later) = reports.clone().find(|other| other.group.replaces(own.id())) {
+            // This node missed an earlier run of the command.
+            self.groups.enter_global_group(&later.group).await.map_err(unavailable_error)?;
         }
-        let own = self.identity_file.global_group();
-        let is_rival = |standing: &Standing| {
-            let other = &standing.group;
+        let own = self.node.identity_file.global_group();
+        let is_rival = |report: &GlobalGroupReport| {
+            let other = &report.group;
             own.id() != other.id() && !own.replaces(other.id()) && !other.replaces(own.id())
         };
-        let has_rival = standings.clone().any(is_rival);
+        let has_rival = reports.clone().any(is_rival);
         if !has_rival
-            && (self.may_elect() || self.is_led(&survey).await)
+            && (self.may_elect() || self.has_global_leader(&survey).await)
             && self.has_global_majority(ELECTION_TIMEOUT).await
         {
             return Ok(());
         }
-        if self.have_founded(&own, &survey).await {
+        if self.resume_bootstrap(&own, &survey).await {
             return Ok(());
         }
         self.check_refounding(region, &survey, is_rival, force)?;
-        let stays = |(node, standing): &(&NodeId, &Standing)| {
-            self.region_of(**node).as_deref() != Some(region) && !is_rival(standing)
+        let stays = |(node, report): &(&NodeId, &GlobalGroupReport)| {
+            self.region_of(**node).as_deref() != Some(region) && !is_rival(report)
         };
-        let staying: BTreeMap<_, _> = survey.standings.iter().filter(stays).collect();
-        let newest = staying.iter().max_by_key(|(node, one)| (one.revision, ***node == self.id()));
-        let founder = newest.map_or(self.id(), |(node, _)| **node);
-        let replaced: Vec<GlobalGroup> = standings.map(|one| one.group.clone()).collect();
-        let id = GroupId::Global(Founding::later(rt::random()));
-        let group = GlobalGroup::later(id, &replaced, founder);
+        let staying: BTreeMap<_, _> = survey.reports.iter().filter(stays).collect();
+        let newest =
+            staying.iter().max_by_key(|(node, one)| (one.revision, ***node == self.node.id()));
+        let founder = newest.map_or(self.node.id(), |(node, _)| **node);
+        let replaced: Vec<GlobalGroup> = reports.map(|one| one.group.clone()).collect();
+        let id = GroupId::Global(GlobalGroupId::later(rt::random()));
+        let group = GlobalGroup::replacing(id, &replaced, founder);
         tracing::warn!(region, %founder, "recreating the global group without a lost region");
         let others = staying.keys().filter(|node| ***node != founder);
-        let entered = join_all(others.map(|node| self.have_enter(**node, &group))).await;
+        let entered = join_all(others.map(|node| self.request_enter(**node, &group))).await;
         let entered: BTreeSet<NodeId> = entered.into_iter().flatten().chain([founder]).collect();
         self.check_majority_here(&entered)?;
-        if self.have_enter(founder, &group).await.is_none() {
+        if self.request_enter(founder, &group).await.is_none() {
             let text = format!("node {founder} did not bootstrap the new global group: try again");
             return Err(AdminError::Unavailable(text));
         }
@@ -108,68 +108,71 @@ impl RegionOperations {
 
     /// If the command was interrupted before the node that bootstraps this node's group had entered
     /// it, makes that node enter it now.
-    async fn have_founded(&self, own: &GlobalGroup, survey: &Survey) -> bool {
-        let is_founder = |(node, other): &(&NodeId, &Standing)| {
+    async fn resume_bootstrap(&self, own: &GlobalGroup, survey: &Survey) -> bool {
+        let is_founder = |(node, other): &(&NodeId, &GlobalGroupReport)| {
             own.is_founded_by(**node) && own.replaces(other.group.id())
         };
-        let Some((founder, _)) = survey.standings.iter().find(is_founder) else { return false };
-        self.have_enter(*founder, own).await.is_some()
+        let Some((founder, _)) = survey.reports.iter().find(is_founder) else { return false };
+        self.request_enter(*founder, own).await.is_some()
             && self.has_global_majority(BEGIN_TIMEOUT).await
     }
 
     /// Whether the voters of the global group that this node knows are enough to elect a leader.
     fn may_elect(&self) -> bool {
-        self.hosting.global().is_some_and(|group| {
-            !group.status().voters.is_empty() && self.reaches_majority(&group).is_ok()
+        self.node.hosting.global().is_some_and(|group| {
+            !group.status().voters.is_empty() && self.node.check_majority_reachable(&group).is_ok()
         })
     }
 
-    /// Whether one of the nodes leads a global group, which this one may not have heard of yet.
-    async fn is_led(&self, survey: &Survey) -> bool {
-        let asked = survey.standings.keys();
+    /// Whether one of the nodes leads a global group, which this node may not know yet.
+    async fn has_global_leader(&self, survey: &Survey) -> bool {
+        let asked = survey.reports.keys();
         let asked = asked.map(|id| self.replication.ask_regions(*id, &RegionsRequest::GlobalIndex));
-        join_all(asked).await.iter().any(|answer| matches!(answer, Ok(RegionsAnswer::Index(_))))
+        join_all(asked)
+            .await
+            .iter()
+            .any(|response| matches!(response, Ok(RegionsResponse::Index(_))))
     }
 
     fn region_of(&self, node: NodeId) -> Option<String> {
-        self.control.global_state().nodes().get(&node).map(|known| known.region.clone())
+        self.node.control.global_state().nodes().get(&node).map(|known| known.region.clone())
     }
 
     async fn survey(&self) -> Survey {
-        let state = self.control.global_state();
+        let state = self.node.control.global_state();
         let staying = state.nodes().iter().filter(|(_, known)| !known.state.is_removed());
         let asked = staying.map(|(id, _)| async { (*id, self.groups.ask_global_group(*id).await) });
-        let mut survey = Survey { standings: BTreeMap::new(), old: Vec::new() };
-        for (id, answer) in join_all(asked).await {
-            match answer {
-                Ok(standing) => drop(survey.standings.insert(id, standing)),
-                Err(CallError::Refused(_)) => survey.old.push(id),
+        let mut survey = Survey { reports: BTreeMap::new(), unsupported: Vec::new() };
+        for (id, response) in join_all(asked).await {
+            match response {
+                Ok(report) => drop(survey.reports.insert(id, report)),
+                Err(CallError::Refused(_)) => survey.unsupported.push(id),
                 Err(CallError::NotSent | CallError::Unknown) => {}
             }
         }
         survey
     }
 
-    /// Refuses what could leave two groups that both decide.
+    /// Refuses a replacement that could leave two working global groups.
     fn check_refounding(
         &self,
         region: &str,
         survey: &Survey,
-        is_rival: impl Fn(&Standing) -> bool,
+        is_rival: impl Fn(&GlobalGroupReport) -> bool,
         force: bool,
     ) -> Result<(), AdminError> {
-        if !survey.old.is_empty() {
+        if !survey.unsupported.is_empty() {
             return Err(AdminError::Refused(format!(
                 "the global group cannot be recreated while nodes run an older release or are still starting: upgrade or await {}",
-                names(survey.old.iter().copied())
+                names(survey.unsupported.iter().copied())
             )));
         }
-        let working = survey.standings.iter().filter(|(id, one)| {
+        let working = survey.reports.iter().filter(|(id, one)| {
             one.works && !is_rival(one) && self.region_of(**id).as_deref() != Some(region)
         });
         let working: Vec<NodeId> = working.map(|(id, _)| *id).collect();
-        // Of two groups that both work, the new one replaces both.
-        if !working.is_empty() && !survey.standings.values().any(&is_rival) {
+        // If a rival group also works, the new group replaces both.
+        if !working.is_empty() && !survey.reports.values().any(&is_rival) {
             return Err(AdminError::Refused(format!(
                 "the global group has its majority, which node {} reaches and this one does not: \
                  run the command there without --without-majority, or repair the network between \
@@ -177,20 +180,21 @@ impl RegionOperations {
                 names(working)
             )));
         }
-        let state = self.control.global_state();
-        let living = state.nodes_of(region).map(|(id, _)| id);
-        let living: Vec<NodeId> = living.filter(|id| survey.standings.contains_key(id)).collect();
+        let state = self.node.control.global_state();
+        let responding = state.nodes_of(region).map(|(id, _)| id);
+        let responding: Vec<NodeId> =
+            responding.filter(|id| survey.reports.contains_key(id)).collect();
         // A node that was down while its region created a rival group can have entered either group.
-        if !living.is_empty() && !living.iter().any(|id| is_rival(&survey.standings[id])) {
+        if !responding.is_empty() && !responding.iter().any(|id| is_rival(&survey.reports[id])) {
             return Err(AdminError::Refused(format!(
                 "{region} still responds through node {}: restart its other nodes, which restores \
                  the majority, or stop all of its nodes",
-                names(living)
+                names(responding)
             )));
         }
         let is_silent = |name: &str| {
             let mut nodes = state.nodes_of(name).peekable();
-            nodes.peek().is_some() && nodes.all(|(id, _)| !survey.standings.contains_key(&id))
+            nodes.peek().is_some() && nodes.all(|(id, _)| !survey.reports.contains_key(&id))
         };
         let others = state.regions().iter().filter(|(name, other)| {
             *name != region && other.status != RegionStatus::Lost && is_silent(name)
@@ -203,14 +207,15 @@ impl RegionOperations {
                  is also lost, add --force, and then mark it Lost as well"
             )));
         }
-        self.check_majority_here(&survey.standings.keys().copied().collect())
+        self.check_majority_here(&survey.reports.keys().copied().collect())
     }
 
     /// Any two majorities of this region share a node, which knows the groups that were created
     /// earlier.
     fn check_majority_here(&self, nodes: &BTreeSet<NodeId>) -> Result<(), AdminError> {
-        let state = self.control.global_state();
-        let own: Vec<NodeId> = state.nodes_of(&self.options.region).map(|(id, _)| id).collect();
+        let state = self.node.control.global_state();
+        let own: Vec<NodeId> =
+            state.nodes_of(&self.node.options.region).map(|(id, _)| id).collect();
         let missing: Vec<NodeId> = own.iter().copied().filter(|id| !nodes.contains(id)).collect();
         if missing.len() * 2 < own.len() {
             return Ok(());
@@ -218,32 +223,32 @@ impl RegionOperations {
         Err(AdminError::Unavailable(format!(
             "a majority of the nodes of {} is required, and node {} did not respond: start them, \
              and try again",
-            self.options.region,
+            self.node.options.region,
             names(missing)
         )))
     }
 
-    /// Has a node enter a global group; gives its id if it did.
-    async fn have_enter(&self, node: NodeId, group: &GlobalGroup) -> Option<NodeId> {
-        let entered = if node == self.id() {
+    /// Makes a node enter a global group, and returns the node's id if it did.
+    async fn request_enter(&self, node: NodeId, group: &GlobalGroup) -> Option<NodeId> {
+        let entered = if node == self.node.id() {
             self.groups.enter_global_group(group).await
         } else {
             let message = Bytes::from(encode(&ControlRequest::EnterGlobalGroup(group.clone())));
-            let answer = self.peers.call(node, Kind::Control, message, ENTER_TIMEOUT).await;
-            answer.map(drop).map_err(|error| error.to_string())
+            let response = self.node.peers.call(node, Kind::Control, message, ENTER_TIMEOUT).await;
+            response.map(drop).map_err(|error| error.to_string())
         };
-        if let Err(why) = &entered {
-            tracing::warn!(%node, why, "a node did not join the new global group");
+        if let Err(error) = &entered {
+            tracing::warn!(%node, why = error, "a node did not join the new global group");
         }
         entered.ok().map(|()| node)
     }
 
-    /// Whether the global group has a leader with a majority, or gets one in time.
+    /// Whether the global group has a leader with a majority, or elects one within `timeout`.
     async fn has_global_majority(&self, timeout: Duration) -> bool {
         let deadline = rt::now() + timeout;
         loop {
             if self.replication.confirm_global().await
-                && !self.control.global_state().is_predecessor()
+                && !self.node.control.global_state().is_predecessor()
             {
                 return true;
             }

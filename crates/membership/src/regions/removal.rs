@@ -13,25 +13,25 @@ use meridian_admin::types::{RegionRemoved, RegionState};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::operations::Removal;
 use meridian_control::global::{Command, GlobalState, Refusal, RegionStatus};
-use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replication::failover::relay::absent_from_relay;
 use meridian_replication::regions::record;
 use meridian_runtime as rt;
 use std::time::Duration;
 
-/// How long a removal waits for the survivors to become equal.
+/// How long a removal waits until the surviving regions have the same changes of the lost region.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between comparisons of the survivors.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl RegionOperations {
-    /// Removes the replicas and nodes of a lost region, or reports what its removal took away.
+    /// Removes the replicas and nodes of a lost region, or reports the result of its earlier removal.
     pub async fn region_remove(
         &self,
         region: &str,
         force: bool,
     ) -> Result<RegionRemoved, AdminError> {
-        let global = self.groups.await_confirmed_global().await.map_err(unavailable)?;
+        let global = self.groups.await_confirmed_global().await.map_err(unavailable_error)?;
         let previous =
             global.last_removal(region).filter(|_| global.nodes_of(region).next().is_none());
         if previous.is_none() {
@@ -40,7 +40,7 @@ impl RegionOperations {
             tracing::info!(region, "removed a lost region");
         }
         let Removal { nodes, tables, gone } =
-            previous.cloned().unwrap_or_else(|| global.removal(region));
+            previous.cloned().unwrap_or_else(|| global.planned_removal(region));
         Ok(RegionRemoved {
             region: region.to_owned(),
             state: RegionState::Removed,
@@ -65,7 +65,7 @@ impl RegionOperations {
                 known.status.name()
             )));
         }
-        if !force && self.replication.region_answers(region) {
+        if !force && self.node.is_region_alive(region) {
             return Err(AdminError::Refused(format!(
                 "{region} still responds: return it to service with `region failback {region}`, \
                  or stop its nodes; --force discards the writes that only it has"
@@ -80,8 +80,8 @@ impl RegionOperations {
         }
         let mut epoch = known.epoch;
         if known.status == RegionStatus::Recovering {
-            // Its disks were lost during a failback. The survivors relay only the changes of a Lost region.
-            epoch = self.replication.move_region(region, RegionStatus::Lost, epoch).await?;
+            // The region's disks were lost during a failback. The survivors relay only the changes of a Lost region.
+            epoch = self.replication.set_region_status(region, RegionStatus::Lost, epoch).await?;
         }
         if !force && !self.await_equal_survivors(global, region).await {
             return Err(AdminError::Unavailable(format!(
@@ -92,16 +92,18 @@ impl RegionOperations {
                  not wait"
             )));
         }
-        let had: Vec<&str> = global.tables_of(region).map(|(name, _, _)| name.as_str()).collect();
-        tracing::info!(region, tables = had.join(","), "a lost region is being given up");
+        let tables: Vec<&str> =
+            global.tables_of(region).map(|(name, _, _)| name.as_str()).collect();
+        tracing::info!(region, tables = tables.join(","), "a lost region is being given up");
         Ok(epoch)
     }
 
-    /// Waits briefly, because the proof is unavailable while a partition changes its leader. Only a conditional
-    /// removal may wait: `global` can become stale meanwhile.
+    /// Retries briefly, because the survivors cannot be compared while a partition changes its leader. It retries only
+    /// with conditional commands, which detect that `global` has become stale meanwhile.
     async fn await_equal_survivors(&self, global: &GlobalState, region: &str) -> bool {
-        let (began, may_wait) = (rt::now(), global.feature_level().allows(Feature::Fencing));
-        while !self.replication.survivors_are_equal(global, region).await {
+        let began = rt::now();
+        let may_wait = global.feature_level().allows(Feature::Fencing);
+        while !self.replication.survivors_have_same_changes(global, region).await {
             if !may_wait || began.elapsed() >= RELAY_TIMEOUT {
                 return false;
             }
@@ -111,12 +113,17 @@ impl RegionOperations {
     }
 
     /// The removal of a region, provided that its tables have the replicas for which the survivors were compared.
-    pub(super) fn retirement(&self, global: &GlobalState, region: &str, epoch: u64) -> Command {
-        let at_ms = self.options.clock.now_ms();
+    pub(super) fn retirement_command(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        epoch: u64,
+    ) -> Command {
+        let at_ms = self.node.options.clock.now_ms();
         Command::If {
             expected: global
                 .tables_of(region)
-                .map(|(name, ..)| global.table_unchanged(name))
+                .map(|(name, ..)| global.table_version_precondition(name))
                 .collect(),
             commands: vec![Command::RetireRegion {
                 region: region.to_owned(),
@@ -133,18 +140,29 @@ impl RegionOperations {
         region: &str,
         epoch: u64,
     ) -> Result<(), AdminError> {
-        let at_ms = self.options.clock.now_ms();
-        if global.is_fenced() {
-            return match self.control.global(&self.retirement(global, region, epoch)).await {
-                Ok(Err(Refusal::StaleVersion { .. })) => Err(tables_changed(region)),
-                Ok(Err(Refusal::StaleEpoch { .. })) => {
-                    Err(removal_stopped(region, "nothing was removed"))
-                }
-                result => refused(result).map(drop),
-            };
+        if !global.has_conditional_commands() {
+            return self.retire_stepwise(global, region, epoch).await;
         }
+        match self.node.control.global(&self.retirement_command(global, region, epoch)).await {
+            Ok(Err(Refusal::StaleVersion { .. })) => Err(tables_changed_error(region)),
+            Ok(Err(Refusal::StaleEpoch { .. })) => {
+                Err(removal_stopped_error(region, "nothing was removed"))
+            }
+            result => admin_result(result).map(drop),
+        }
+    }
+
+    /// The procedure below `Feature::Fencing`, which removes each replica and each node with a command of its own.
+    async fn retire_stepwise(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        epoch: u64,
+    ) -> Result<(), AdminError> {
+        let at_ms = self.node.options.clock.now_ms();
         for (name, _, _) in global.tables_of(region) {
-            let next_steps = || self.control.global_state().retirement_steps(name, region, at_ms);
+            let next_steps =
+                || self.node.control.global_state().retirement_steps(name, region, at_ms);
             while let steps @ [_, ..] = next_steps().as_slice() {
                 for step in steps {
                     self.propose_while_lost(region, epoch, step).await?;
@@ -158,40 +176,40 @@ impl RegionOperations {
         Ok(())
     }
 
-    /// Proposes one step of a removal below feature level 3. This is no fence: the step can take effect just after a
-    /// failback has begun.
+    /// Proposes one step of a removal below feature level 3. The check is not atomic with the step, which can take
+    /// effect just after a failback has begun.
     async fn propose_while_lost(
         &self,
         region: &str,
         epoch: u64,
         command: &Command,
     ) -> Result<(), AdminError> {
-        let global = self.groups.confirmed_global().await.map_err(unavailable)?;
+        let global = self.groups.confirmed_global().await.map_err(unavailable_error)?;
         if record(&global, region)?.epoch != epoch {
-            return Err(removal_stopped(
+            return Err(removal_stopped_error(
                 region,
                 "some of its replicas and nodes may have been removed",
             ));
         }
-        match self.control.global(command).await {
+        match self.node.control.global(command).await {
             // The table changed concurrently, and its steps are planned again.
             Ok(Err(Refusal::TableNotFound | Refusal::ReplicaNotFound | Refusal::LastReplica)) => {
                 Ok(())
             }
-            result => refused(result).map(drop),
+            result => admin_result(result).map(drop),
         }
     }
 }
 
-fn removal_stopped(region: &str, effect: &str) -> AdminError {
+fn removal_stopped_error(region: &str, effect: &str) -> AdminError {
     AdminError::Refused(format!(
         "the state of {region} changed during its removal, for example by a failback, and {effect}: check \
          `admin regions`, and repeat the command if the region is still to be removed"
     ))
 }
 
-pub(super) fn tables_changed(region: &str) -> AdminError {
-    unavailable(format!(
+pub(super) fn tables_changed_error(region: &str) -> AdminError {
+    unavailable_error(format!(
         "nothing was removed, because a table of {region} changed meanwhile: repeat the command"
     ))
 }

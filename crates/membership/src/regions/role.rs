@@ -7,15 +7,15 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::types::RoleSet;
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, GlobalState};
-use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replication::regions::record;
 use std::collections::BTreeSet;
 
 impl RegionOperations {
     pub async fn set_role(&self, region: &str, is_witness: bool) -> Result<RoleSet, AdminError> {
         // A new cluster records its regions and its feature level before its first node.
-        if self.control.global_state().nodes().is_empty() {
-            return Err(unavailable(
+        if self.node.control.global_state().nodes().is_empty() {
+            return Err(unavailable_error(
                 "the bootstrap of the cluster is not complete; repeat the command",
             ));
         }
@@ -26,15 +26,15 @@ impl RegionOperations {
         }
         if changed {
             let command = Command::SetWitness { region: region.to_owned(), is_witness };
-            refused(self.control.global(&command).await)?;
+            admin_result(self.node.control.global(&command).await)?;
         }
         Ok(RoleSet { region: region.to_owned(), is_witness, changed })
     }
 
-    /// Only the region itself knows the tables that are not global.
+    /// Fails if the region has tables. Only the region itself knows the tables that are not global.
     async fn check_no_tables(&self, global: &GlobalState, region: &str) -> Result<(), AdminError> {
-        let Some(status) = self.replication.confirmed_standing_of(region).await else {
-            return Err(unavailable(format!(
+        let Some(status) = self.replication.confirmed_status_of_region(region).await else {
+            return Err(unavailable_error(format!(
                 "the tables of {region} cannot be checked, because it has no quorum: start its nodes, and repeat the command"
             )));
         };

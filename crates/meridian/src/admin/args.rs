@@ -17,37 +17,44 @@ use super::tables::args::TableCommand;
 use super::triggers::args::TriggerCommand;
 use super::upgrade::UpgradeCommand;
 use clap::{Args, Subcommand};
-use meridian_drill::cli::durations::span;
+use meridian_drill::cli::durations::parse_duration;
 use std::path::PathBuf;
 use std::time::Duration;
 
-const ADMIN: &str = "Admin options";
+const CLUSTER: &str = "Cluster options";
 /// The shortest interval of `status --watch`, because each refresh queries every node.
 const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+// The flags of every command that calls the admin API.
+#[derive(Debug, Args)]
+pub struct ConnectionArgs {
+    /// Admin URL of a node, instead of a cluster file; may be repeated. The variables and
+    /// `meridian use` are then ignored.
+    #[arg(long, global = true, help_heading = CLUSTER, value_name = "URL", conflicts_with = "cluster")]
+    pub endpoint: Vec<String>,
+    /// The file that contains the cluster secret [default: $MERIDIAN_ADMIN_SECRET_FILE, or the selected cluster's].
+    #[arg(long, global = true, help_heading = CLUSTER, value_name = "FILE")]
+    pub cluster_secret_file: Option<PathBuf>,
+    /// Authenticate with an access key instead, as printed by `admin key add --output json`.
+    #[arg(long, global = true, help_heading = CLUSTER, value_name = "FILE", conflicts_with = "cluster_secret_file")]
+    pub access_key_file: Option<PathBuf>,
+    /// Admin URL of a router, instead of those in the cluster file; may be repeated.
+    #[arg(long, global = true, help_heading = CLUSTER, value_name = "URL")]
+    pub router: Vec<String>,
+    /// Timeout for a change, and for `status --watch --check`.
+    #[arg(long, global = true, help_heading = CLUSTER, default_value = "10m", value_parser = parse_duration)]
+    pub timeout: Duration,
+}
 
 /// Arguments of `admin`.
 #[derive(Debug, Args)]
 pub struct AdminArgs {
-    /// Admin URL of a node, instead of a cluster file; may be repeated. MERIDIAN_CLUSTER and
-    /// MERIDIAN_ADMIN_SECRET_FILE are then ignored.
-    #[arg(long, global = true, help_heading = ADMIN, value_name = "URL", conflicts_with = "cluster")]
-    pub endpoint: Vec<String>,
+    #[command(flatten)]
+    pub connection: ConnectionArgs,
     /// Contact only this region; a command that acts on one region, such as restore, requires it if there are
     /// several.
-    #[arg(long = "in", global = true, help_heading = ADMIN, value_name = "REGION")]
+    #[arg(long = "in", global = true, help_heading = CLUSTER, value_name = "REGION")]
     pub in_region: Option<String>,
-    /// The file that contains the cluster secret [default: $MERIDIAN_ADMIN_SECRET_FILE].
-    #[arg(long, global = true, help_heading = ADMIN, value_name = "FILE")]
-    pub cluster_secret_file: Option<PathBuf>,
-    /// Authenticate with an access key instead, as printed by `admin key add --output json`.
-    #[arg(long, global = true, help_heading = ADMIN, value_name = "FILE", conflicts_with = "cluster_secret_file")]
-    pub access_key_file: Option<PathBuf>,
-    /// Admin URL of a router, instead of those in the cluster file; may be repeated.
-    #[arg(long, global = true, help_heading = ADMIN, value_name = "URL")]
-    pub router: Vec<String>,
-    /// Timeout for a change, and for `status --watch --check`.
-    #[arg(long, global = true, help_heading = ADMIN, default_value = "10m", value_parser = span)]
-    pub timeout: Duration,
     /// What to do.
     #[command(subcommand)]
     pub command: AdminCommand,
@@ -78,7 +85,7 @@ pub enum AdminCommand {
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
-    /// Show the tables with their partitions and replicas.
+    /// Show the tables with their condition, regions and partitions.
     Tables,
     /// Show the regions and their states.
     Regions,
@@ -163,25 +170,34 @@ pub enum AdminCommand {
 }
 
 fn interval(text: &str) -> Result<Duration, String> {
-    let interval = Some(span(text)?).filter(|interval| *interval >= WATCH_INTERVAL_MIN);
+    let interval = Some(parse_duration(text)?).filter(|interval| *interval >= WATCH_INTERVAL_MIN);
     interval.ok_or_else(|| format!("the interval must be at least {WATCH_INTERVAL_MIN:?}"))
 }
 
+/// The nodes to which a command talks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Members {
+    /// Those of the cluster file, for a command that works through any node and must not wait for one that is down.
+    Listed,
+    /// The cluster's current members, which its file may not list yet.
+    Current,
+    /// Like `Current`, but without an unlisted node that would receive the secret in clear text.
+    Confidential,
+}
+
 impl AdminCommand {
-    /// Whether the command has to reach particular nodes or regions, which a cluster file may not list yet. Other
-    /// commands work through any node or discover the nodes themselves, and must not wait for one that is down.
-    pub fn needs_members(&self) -> bool {
+    pub fn members(&self) -> Members {
         use AdminCommand::*;
         match self {
-            Status { .. } | Tables | Regions | Conflicts { .. } | Lag | Tasks | Top { .. } => true,
-            Archive(_) | Restore(_) | Backup(_) | Table(_) | Partition(_) | DebugBundle { .. } => {
-                true
+            Status { .. } | Readiness(_) | DebugBundle { .. } => Members::Confidential,
+            Node(NodeCommand::Start { .. }) => Members::Listed,
+            Tables | Regions | Conflicts { .. } | Lag | Tasks | Top { .. } => Members::Current,
+            Archive(_) | Restore(_) | Backup(_) | Table(_) | Partition(_) => Members::Current,
+            Compare(_) | Operations { .. } | Trigger(_) | Objective(_) | Node(_) => {
+                Members::Current
             }
-            Compare(_) | Operations { .. } | Trigger(_) | Objective(_) => true,
-            Readiness(_) => true,
-            Node(command) => !matches!(command, NodeCommand::Start { .. }),
-            ClusterFile | Cluster(_) | Upgrade(_) | Region(_) | Fault(_) => false,
-            User(_) | Group(_) | Role(_) | Policy(_) | Key(_) => false,
+            ClusterFile | Cluster(_) | Upgrade(_) | Region(_) | Fault(_) => Members::Listed,
+            User(_) | Group(_) | Role(_) | Policy(_) | Key(_) => Members::Listed,
         }
     }
 }

@@ -9,8 +9,9 @@ use clap::{ArgGroup, Args, Subcommand};
 use meridian_admin::client::CallError;
 use meridian_admin::types::{Objective, Objectives, RemoveObjectiveRequest};
 use meridian_admin::{Body, ErrorCode, calls, objectives};
-use meridian_drill::Shell;
-use meridian_drill::cli::durations::span;
+use meridian_drill::GlobalOptions;
+use meridian_drill::cli::durations::parse_duration;
+use meridian_drill::errln;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -43,10 +44,10 @@ pub struct SetArgs {
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<String>,
     /// The longest time for which a table may accept no writes.
-    #[arg(long, value_name = "DURATION", value_parser = span_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     rto_max: Option<u64>,
     /// The longest time that the writes missing after a failover may span; 0 permits none.
-    #[arg(long, value_name = "DURATION", value_parser = span_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     rpo_max: Option<u64>,
 }
 
@@ -56,9 +57,10 @@ fn tag(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), pattern.to_owned()))
 }
 
-/// Rounds to the nearest millisecond, because a span is parsed as a floating-point number.
-fn span_ms(text: &str) -> Result<u64, String> {
-    u64::try_from((span(text)?.as_micros() + 500) / 1000).map_err(|_| format!("{text} is too long"))
+/// Rounds to the nearest millisecond, because a duration is parsed as a floating-point number.
+fn duration_ms(text: &str) -> Result<u64, String> {
+    u64::try_from((parse_duration(text)?.as_micros() + 500) / 1000)
+        .map_err(|_| format!("{text} is too long"))
 }
 
 impl SetArgs {
@@ -82,7 +84,7 @@ impl SetArgs {
 pub(super) async fn run(
     cluster: &Cluster,
     command: &ObjectiveCommand,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
     let result = execute(cluster, command).await.map_err(|error| {
         let is_old = matches!(
@@ -94,7 +96,7 @@ pub(super) async fn run(
             false => error,
         }
     })?;
-    output::result(shell.output, &result, text);
+    output::print_result(globals.output, &result, text);
     Ok(())
 }
 
@@ -102,25 +104,26 @@ async fn execute(cluster: &Cluster, command: &ObjectiveCommand) -> anyhow::Resul
     match command {
         ObjectiveCommand::Set(args) => {
             let objective = args.objective()?;
-            cluster.change(&calls::set_objective(&objective), None).await?;
+            cluster.send_change(&calls::set_objective(&objective), None).await?;
             if let Err(error) = list(cluster, Some(&args.name)).await {
-                eprintln!("warning: the objective is set, but its tables are unknown: {error:#}");
+                errln!("warning: the objective is set, but its tables are unknown: {error:#}");
             }
             Ok(objective.to_json())
         }
         ObjectiveCommand::List => Ok(list(cluster, None).await?.to_json()),
         ObjectiveCommand::Remove { name } => {
             let request = RemoveObjectiveRequest { name: name.clone() };
-            cluster.change(&calls::remove_objective(&request), None).await?;
+            cluster.send_change(&calls::remove_objective(&request), None).await?;
             Ok(json!({"removed": name}))
         }
     }
 }
 
-/// Warns about the selectors without effect, of one objective or of all.
+/// Fetches the objectives of all regions. Warns about selectors that match no table, in the objective `only` or in all.
 async fn list(cluster: &Cluster, only: Option<&String>) -> anyhow::Result<Objectives> {
-    let (mut responses, mut failures) = (Vec::new(), Vec::new());
-    for (region, response) in cluster.each_region(&calls::objectives()).await {
+    let mut responses = Vec::new();
+    let mut failures = Vec::new();
+    for (region, response) in cluster.query_each_region(&calls::objectives()).await {
         match response {
             Ok(response) => responses.push(response),
             Err(error) => failures.push((region.unwrap_or_else(|| "an endpoint".into()), error)),
@@ -130,15 +133,15 @@ async fn list(cluster: &Cluster, only: Option<&String>) -> anyhow::Result<Object
         if responses.is_empty() {
             return Err(error);
         }
-        eprintln!("warning: the tables of {source} are unknown: {error:#}");
+        errln!("warning: the tables of {source} are unknown: {error:#}");
     }
-    let whole = objectives::merged(responses);
-    for unmatched in &whole.unmatched {
+    let combined = objectives::merged(responses);
+    for unmatched in &combined.unmatched {
         if only.is_none_or(|name| *name == unmatched.objective) {
-            eprintln!("warning: {}", unmatched.warning());
+            errln!("warning: {}", unmatched.warning());
         }
     }
-    Ok(whole)
+    Ok(combined)
 }
 
 /// Shows the map of tables in a listing as rows.

@@ -2,6 +2,7 @@
 
 use super::ask::{self, Cluster};
 use super::receipts::Receipt;
+use crate::terminal::confirm_on_terminal;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use meridian_admin::calls;
@@ -27,14 +28,26 @@ pub enum PartitionCommand {
         /// Split only this partition.
         #[arg(long, value_name = "ID")]
         partition: Option<u64>,
+        /// Do not ask before the split. Without a terminal, the command never asks.
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
 }
 
 pub(super) async fn run(cluster: &Cluster, command: &PartitionCommand) -> anyhow::Result<Value> {
     match command {
         PartitionCommand::List { table } => cluster.listing(calls::partitions(table)).await,
-        PartitionCommand::Split { table, partition } => {
-            let cluster = cluster.only()?;
+        PartitionCommand::Split { table, partition, yes } => {
+            let cluster = cluster.single_region()?;
+            if !yes {
+                let which =
+                    partition.map_or("every partition".to_owned(), |id| format!("partition {id}"));
+                let question = format!(
+                    "Partitions are never merged again. Split {which} of {table} in the cluster {}?",
+                    cluster.name()
+                );
+                confirm_on_terminal(&question).await?;
+            }
             if partition.is_none() && cluster.feature_level().await?.allows(Feature::Fencing) {
                 return split_table(cluster, table).await;
             }
@@ -43,20 +56,22 @@ pub(super) async fn run(cluster: &Cluster, command: &PartitionCommand) -> anyhow
     }
 }
 
-/// Has the cluster split every partition, and waits. The timeout applies to each partition.
+/// Starts an operation that splits every partition, and waits for it. The timeout applies to each partition.
 async fn split_table(cluster: &Cluster, table: &str) -> anyhow::Result<Value> {
     let send = async |request: TableSplitRequest| {
-        cluster.change(&calls::split_table(&request), None).await
+        cluster.send_change(&calls::split_table(&request), None).await
     };
     let start = TableSplitRequest { table: table.to_owned(), ..TableSplitRequest::default() };
-    let (mut split, mut advanced) = (send(start.clone()).await?, Instant::now());
+    let mut split = send(start.clone()).await?;
+    let mut last_progress = Instant::now();
     let poll =
         TableSplitRequest { number: Some(split.number), table_id: split.table_id.clone(), ..start };
     while split.state == OperationState::Running {
         let failure = match send(poll.clone()).await {
             Ok(latest) if latest == split => "no partition was split in time".to_owned(),
             Ok(latest) => {
-                (split, advanced) = (latest, Instant::now());
+                split = latest;
+                last_progress = Instant::now();
                 continue;
             }
             Err(error) if ask::is_not_found(&error) => return Err(error),
@@ -65,7 +80,7 @@ async fn split_table(cluster: &Cluster, table: &str) -> anyhow::Result<Value> {
                 format!("{error:#}")
             }
         };
-        if advanced.elapsed() >= cluster.time() {
+        if last_progress.elapsed() >= cluster.timeout() {
             bail!(
                 "{failure}; the split of table {table} continues: repeat the command to wait for it"
             );
@@ -73,7 +88,8 @@ async fn split_table(cluster: &Cluster, table: &str) -> anyhow::Result<Value> {
     }
     cluster.receipts.add(Receipt::TableSplit(poll));
     if split.state != OperationState::Completed {
-        let (done, rest) = (split.splits.len(), &split.pending);
+        let done = split.splits.len();
+        let rest = &split.pending;
         bail!(
             "{done} of {} partitions of table {table} were split; use --partition for the others, {rest:?}: {}",
             done + rest.len(),
@@ -88,14 +104,14 @@ async fn split(cluster: &Cluster, table: &str, only: Option<u64>) -> anyhow::Res
     let parents = match only {
         Some(partition) => vec![partition],
         None => {
-            let listed = cluster.first(&calls::partitions(table)).await?;
+            let listed = cluster.read_any(&calls::partitions(table)).await?;
             listed.partitions.iter().map(|one| one.partition).collect()
         }
     };
     let mut splits = Vec::new();
     for (done, partition) in parents.iter().enumerate() {
         let body = SplitRequest { table: table.to_owned(), partition: *partition };
-        let split = cluster.change(&calls::split_partition(&body).verbatim(), None).await;
+        let split = cluster.send_change(&calls::split_partition(&body).verbatim(), None).await;
         splits.push(split.with_context(|| match &parents[done..] {
             [_] if done == 0 => format!("cannot split partition {partition} of table {table}"),
             rest => format!(

@@ -6,6 +6,7 @@
 use super::ask::Cluster;
 use meridian_admin::calls;
 use meridian_admin::types::{RestoreJobId, TableSplitRequest};
+use meridian_drill::errln;
 use std::sync::{Arc, Mutex};
 
 pub(super) enum Receipt {
@@ -19,26 +20,25 @@ pub(super) struct Receipts(Arc<Mutex<Vec<Receipt>>>);
 
 impl Receipts {
     pub(super) fn add(&self, receipt: Receipt) {
-        self.0.lock().expect("no holder panics").push(receipt);
+        self.0.lock().expect("the lock is not poisoned").push(receipt);
     }
 }
 
 pub(super) async fn send(cluster: &Cluster) {
-    let receipts = std::mem::take(&mut *cluster.receipts.0.lock().expect("no holder panics"));
+    let receipts =
+        std::mem::take(&mut *cluster.receipts.0.lock().expect("the lock is not poisoned"));
     for receipt in receipts {
         let sent = match receipt {
             Receipt::RestoreJob(id) => {
-                cluster.first(&calls::acknowledge_restore_job(&id)).await.map(drop)
+                cluster.read_any(&calls::acknowledge_restore_job(&id)).await.map(drop)
             }
             Receipt::TableSplit(request) => {
                 let request = TableSplitRequest { acknowledge: true, ..request };
-                cluster.change(&calls::split_table(&request), None).await.map(drop)
+                cluster.send_change(&calls::split_table(&request), None).await.map(drop)
             }
         };
         if let Err(error) = sent {
-            eprintln!(
-                "warning: repeating this command may only report the same outcome: {error:#}"
-            );
+            errln!("warning: repeating this command may only report the same outcome: {error:#}");
         }
     }
 }

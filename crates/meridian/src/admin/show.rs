@@ -1,19 +1,19 @@
 //! Formats the nodes' JSON responses as readable tables.
 //!
-//! Every list of objects becomes a table with a column a field; the rest is listed by name.
+//! Each list of objects becomes a table with one column per field. Other fields are printed as name and value.
 
 use serde_json::{Map, Value};
 
 /// Combines several objects. Lists are concatenated without duplicates, and other fields keep their first value.
-pub(super) fn joined(objects: Vec<Value>) -> anyhow::Result<Value> {
-    let mut whole = Map::new();
+pub(super) fn merge_objects(objects: Vec<Value>) -> anyhow::Result<Value> {
+    let mut combined = Map::new();
     for object in objects {
         let Value::Object(fields) = object else {
             anyhow::bail!("a node returned an unexpected response: {object}")
         };
         for (name, value) in fields {
-            match (whole.get_mut(&name), value) {
-                (None, value) => drop(whole.insert(name, value)),
+            match (combined.get_mut(&name), value) {
+                (None, value) => drop(combined.insert(name, value)),
                 (Some(Value::Array(list)), Value::Array(mut more)) => {
                     more.retain(|entry| !list.contains(entry));
                     list.extend(more);
@@ -22,7 +22,7 @@ pub(super) fn joined(objects: Vec<Value>) -> anyhow::Result<Value> {
             }
         }
     }
-    Ok(Value::Object(whole))
+    Ok(Value::Object(combined))
 }
 
 /// The rows of one of an object's lists, for adding or removing columns.
@@ -30,7 +30,7 @@ pub(super) fn rows<'v>(object: &'v mut Value, list: &str) -> impl Iterator<Item 
     object.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten()
 }
 
-/// The whole answer as text.
+/// Formats a whole response as text.
 pub(super) fn text(value: &Value) -> String {
     let Value::Object(fields) = value else { return cell(value) };
     let (lists, plain): (Vec<_>, Vec<_>) = fields.iter().partition(|(_, v)| is_table(v));
@@ -63,12 +63,13 @@ fn table(rows: &[Value]) -> String {
             columns.push(name);
         }
     }
-    let head = columns.iter().map(|name| name.replace('_', " ")).collect();
+    let header = columns.iter().map(|name| name.replace('_', " ")).collect();
     let body = rows.iter().map(|row| {
         columns.iter().map(|name| row.get(*name).map(cell).unwrap_or_default()).collect()
     });
-    let lines: Vec<Vec<String>> = std::iter::once(head).chain(body).collect();
-    let width = |at: usize| lines.iter().map(|line| line[at].chars().count()).max().unwrap_or(0);
+    let lines: Vec<Vec<String>> = std::iter::once(header).chain(body).collect();
+    let width =
+        |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns.len()).map(width).collect();
     let line = |cells: &Vec<String>| {
         let padded = cells.iter().zip(&widths).map(|(text, &width)| format!("{text:<width$}"));
@@ -77,7 +78,7 @@ fn table(rows: &[Value]) -> String {
     lines.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// One value in one cell.
+/// Formats a value as the content of one table cell.
 fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
@@ -100,13 +101,16 @@ mod tests {
     fn objects_are_joined() {
         let objects =
             vec![json!({"own": "a", "list": [1]}), json!({"own": "b", "list": [1, 2], "other": 3})];
-        assert_eq!(joined(objects).unwrap(), json!({"own": "a", "list": [1, 2], "other": 3}));
-        assert!(joined(vec![json!(1)]).is_err());
+        assert_eq!(
+            merge_objects(objects).unwrap(),
+            json!({"own": "a", "list": [1, 2], "other": 3})
+        );
+        assert!(merge_objects(vec![json!(1)]).is_err());
     }
 
     #[test]
     fn lists_become_tables() {
-        let answer = json!({
+        let response = json!({
             "cluster_id": "c",
             "regions": [
                 {"name": "us-east-1", "state": "Active", "epoch": 1},
@@ -129,6 +133,6 @@ nodes
 partitions
   partition  leader  replicas
   16         -       1,2";
-        assert_eq!(text(&answer), expected);
+        assert_eq!(text(&response), expected);
     }
 }

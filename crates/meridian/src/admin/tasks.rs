@@ -8,23 +8,24 @@ use std::collections::BTreeMap;
 
 /// Merges the tasks of all nodes.
 pub(super) async fn list(cluster: &Cluster) -> anyhow::Result<Value> {
-    let (mut failing, mut silent) = (Vec::new(), Vec::new());
+    let mut failing = Vec::new();
+    let mut silent = Vec::new();
     let mut totals: BTreeMap<String, TaskCounts> = BTreeMap::new();
-    for (node, said) in cluster.each(&calls::tasks()).await {
-        let Some(said) = said else {
+    for (node, response) in cluster.query_each_node(&calls::tasks()).await {
+        let Some(response) = response else {
             silent.push(json!({ "node": node }));
             continue;
         };
-        failing.extend(said.failing);
-        for row in said.tasks {
+        failing.extend(response.failing);
+        for row in response.tasks {
             add_task(totals.entry(row.task.clone()).or_default(), row);
         }
     }
     let tasks: Vec<TaskCounts> = totals.into_values().collect();
     anyhow::ensure!(!tasks.is_empty() || silent.is_empty(), "no node answers");
-    let mut answer = Tasks { failing, tasks }.to_json();
-    answer["silent"] = silent.into();
-    Ok(answer)
+    let mut result = Tasks { failing, tasks }.to_json();
+    result["silent"] = silent.into();
+    Ok(result)
 }
 
 /// Adds one node's row for a task to the row of the cluster.
@@ -36,7 +37,8 @@ fn add_task(total: &mut TaskCounts, row: TaskCounts) {
     total.finished += row.finished;
     total.panics += row.panics;
     if row.last_error_age_s.unwrap_or(u64::MAX) <= total.last_error_age_s.unwrap_or(u64::MAX) {
-        (total.last_error_age_s, total.last_error) = (row.last_error_age_s, row.last_error);
+        total.last_error_age_s = row.last_error_age_s;
+        total.last_error = row.last_error;
     }
 }
 

@@ -9,16 +9,17 @@ use meridian_admin::client::CallError;
 use meridian_admin::top::{self, KeyRow};
 use meridian_admin::types::{HotKeysQuery, SlowRequest, Top};
 use meridian_admin::{Body, ErrorCode};
-use meridian_drill::Shell;
+use meridian_drill::GlobalOptions;
+use meridian_drill::errln;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The rows of tables that are printed as text.
+/// The maximum number of tables in the text output.
 const TABLE_ROWS_MAX: usize = 20;
 
-/// The response of each node, under its name.
+/// Sends the call to all nodes concurrently, and returns each node's name and response.
 async fn ask_all<R: Body>(
     cluster: &Cluster,
     call: &Call<R>,
@@ -33,9 +34,10 @@ async fn ask_all<R: Body>(
 pub(super) async fn run(
     cluster: &Cluster,
     table: Option<&str>,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
-    let (mut nodes, mut warnings) = (Vec::new(), BTreeSet::new());
+    let mut nodes = Vec::new();
+    let mut warnings = BTreeSet::new();
     for (node, response) in ask_all(cluster, &calls::top()).await {
         match response {
             Ok(top) => nodes.push(top),
@@ -49,7 +51,7 @@ pub(super) async fn run(
     anyhow::ensure!(!nodes.is_empty(), "{}", Vec::from_iter(warnings).join("; "));
     if let Some(table) = table {
         anyhow::ensure!(
-            cluster.is_there(&calls::replicas(table)).await?,
+            cluster.exists(&calls::replicas(table)).await?,
             "there is no table {table}"
         );
     }
@@ -57,11 +59,11 @@ pub(super) async fn run(
     tables.retain(|row| table.is_none_or(|table| row.table == table));
     let keys = hot_keys(cluster, &nodes, table, &mut warnings).await;
     let slow = top::slow_requests(&nodes, table);
-    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    warnings.iter().for_each(|warning| errln!("warning: {warning}"));
     let result = json!({"tables": tables, "slow_requests": slow, "hot_keys": keys});
-    output::result(shell.output, &result, |_| {
-        let (tables, slow) =
-            (&tables[..tables.len().min(TABLE_ROWS_MAX)], slow.iter().map(|it| slow_row(it)));
+    output::print_result(globals.output, &result, |_| {
+        let tables = &tables[..tables.len().min(TABLE_ROWS_MAX)];
+        let slow = slow.iter().map(|it| slow_row(it));
         show::text(
             &json!({"tables": tables, "slow requests": Value::from_iter(slow), "hot keys": keys}),
         )
@@ -87,7 +89,7 @@ async fn hot_keys(
                 Err(CallError::Refused { code: ErrorCode::Forbidden, text, .. }) => {
                     warnings.insert(format!("the keys of {} are not shown: {text}", subject.table));
                 }
-                // The node is in another region than the table, or has been reported already.
+                // The table is not in the node's region, or a warning about the node has already been recorded.
                 Err(_) => {}
             }
         }
@@ -96,7 +98,7 @@ async fn hot_keys(
     rows
 }
 
-/// Fits a terminal better than the full record.
+/// A compact row for a slow request, because the full record is too wide for a terminal.
 fn slow_row(slow: &SlowRequest) -> Value {
     let age = SystemTime::now().duration_since(UNIX_EPOCH + Duration::from_millis(slow.at_ms));
     json!({

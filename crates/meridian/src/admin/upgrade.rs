@@ -14,8 +14,8 @@ pub enum UpgradeCommand {
 }
 
 pub(super) async fn finalize(cluster: &Cluster) -> anyhow::Result<Value> {
-    // Older nodes lack the route. A newer node names all of them.
-    match cluster.change_where_known(&calls::finalize_upgrade().verbatim()).await {
+    // Older nodes lack the route. A newer node instead returns an error that lists the older nodes.
+    match cluster.send_change_where_known(&calls::finalize_upgrade().verbatim()).await {
         Err(error) if ask::is_not_found(&error) => {
             bail!(
                 "nothing was changed: the nodes run a version without feature levels; upgrade every node first"

@@ -2,9 +2,13 @@
 
 pub mod environment;
 pub mod help;
+mod spellings;
+mod tips;
 
 use crate::admin::AdminArgs;
 use crate::cert::CertArgs;
+use crate::commands::ClusterCommand;
+use crate::commands::use_cluster::UseArgs;
 use crate::console::ConsoleArgs;
 use crate::deploy::DeployArgs;
 use crate::dev::DevArgs;
@@ -12,12 +16,13 @@ use crate::migrate::MigrateArgs;
 use crate::playground::PlaygroundArgs;
 use crate::recover::RecoverArgs;
 use crate::serve::ConfigArgs;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use meridian_drill::bench::BenchArgs;
 use meridian_drill::monitor::MonitorArgs;
 use meridian_drill::period_report::ReportArgs;
 use meridian_drill::verify::VerifyArgs;
 use meridian_drill::{DrillArgs, Output};
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 const GLOBAL: &str = "Global options";
@@ -27,21 +32,28 @@ const GLOBAL: &str = "Global options";
 #[command(name = "meridian", version, propagate_version = true)]
 #[command(long_version = env!("MERIDIAN_LONG_VERSION"))]
 pub struct Cli {
-    /// The cluster.json of an existing cluster [default for admin, console, verify, monitor and report: $MERIDIAN_CLUSTER].
-    #[arg(long, global = true, help_heading = GLOBAL, value_name = "FILE")]
+    /// The directory or the cluster.json of a cluster [default: $MERIDIAN_CLUSTER, `meridian use`, or your running dev
+    /// or playground; none for a drill].
+    #[arg(long, global = true, help_heading = GLOBAL, value_name = "PATH")]
     pub cluster: Option<PathBuf>,
+    /// Say on stderr which cluster is used, and why.
+    #[arg(long, global = true, help_heading = GLOBAL)]
+    pub show_cluster: bool,
     /// The certificate authorities to trust [default: `ca` in the cluster file, $AWS_CA_BUNDLE, or the system's].
-    #[arg(long, global = true, help_heading = GLOBAL, value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GLOBAL, hide_short_help = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
     /// The client certificate to present; one with the role `admin` replaces the cluster secret.
-    #[arg(long, global = true, help_heading = GLOBAL, value_name = "FILE", requires = "key")]
+    #[arg(long, global = true, help_heading = GLOBAL, hide_short_help = true, value_name = "FILE", requires = "key")]
     pub cert: Option<PathBuf>,
     /// The private key of the client certificate.
-    #[arg(long, global = true, help_heading = GLOBAL, value_name = "FILE", requires = "cert")]
+    #[arg(long, global = true, help_heading = GLOBAL, hide_short_help = true, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
     /// The format of results on stdout.
-    #[arg(long, global = true, help_heading = GLOBAL, value_enum, default_value_t = Output::Text)]
+    #[arg(long, short, global = true, help_heading = GLOBAL, value_enum, default_value_t = Output::Text)]
     pub output: Output,
+    /// The same as --output json.
+    #[arg(long, global = true, help_heading = GLOBAL, conflicts_with = "output")]
+    json: bool,
     /// What to do.
     #[command(subcommand)]
     pub command: Command,
@@ -50,6 +62,10 @@ pub struct Cli {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    #[command(flatten)]
+    Cluster(ClusterCommand),
+    /// Select the cluster of later commands, or show which one is selected.
+    Use(UseArgs),
     /// Run one node of one region in this process, for development.
     Dev(DevArgs),
     /// Run several regions on this machine, with latency between them.
@@ -60,13 +76,13 @@ pub enum Command {
     Recover(RecoverArgs),
     /// Run the global endpoint of a cluster.
     Router(ConfigArgs),
-    /// Administer a cluster.
+    /// Inspect and change a cluster in detail: regions, nodes, tables, backups and access.
     Admin(AdminArgs),
     /// Serve the web console of a cluster.
     Console(ConsoleArgs),
     /// Generate the certificates of a cluster.
     Cert(CertArgs),
-    /// Generate the files of a cluster from a topology file.
+    /// Set up a cluster: turn a topology file into the configuration of its hosts.
     Deploy(DeployArgs),
     /// Move live tables from one DynamoDB endpoint to another.
     Migrate(Box<MigrateArgs>),
@@ -74,7 +90,7 @@ pub enum Command {
     Drill(Box<DrillArgs>),
     /// Watch a cluster with a light, continuous load, and report every outage.
     Monitor(MonitorArgs),
-    /// Join the drills, outages, restore tests and objectives of a period into one page.
+    /// Show whether each table met its RTO and RPO in the drills and outages of a period.
     Report(ReportArgs),
     /// Compare the replicas of each partition, and the regions of each global table.
     Verify(VerifyArgs),
@@ -85,6 +101,8 @@ pub enum Command {
         /// The shell that loads the script.
         shell: clap_complete::Shell,
     },
+    /// Print the release and the commit.
+    Version,
     /// Write a man page for each command.
     #[command(hide = true)]
     Man {
@@ -94,14 +112,39 @@ pub enum Command {
     },
 }
 
+impl Command {
+    /// Whether the command runs until it is stopped.
+    pub fn is_server(&self) -> bool {
+        use Command::*;
+        matches!(self, Dev(_) | Serve(_) | Router(_) | Playground(_) | Console(_) | Monitor(_))
+    }
+}
+
+/// All commands and flags, with their common spellings.
+pub fn definition() -> clap::Command {
+    spellings::apply(Cli::command())
+}
+
+/// Parses a command line that begins with the name of the program. Requested help is also an error.
+pub fn parse_words(words: Vec<OsString>) -> Result<Cli, clap::Error> {
+    let matches = help::command().try_get_matches_from(&words).map_err(|error| {
+        let words = Vec::from_iter(words.iter().map(|word| word.to_string_lossy().into_owned()));
+        tips::add(error, &definition(), &words)
+    })?;
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    if cli.json {
+        cli.output = Output::Json;
+    }
+    Ok(cli)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     #[test]
     fn the_command_line_is_sound() {
-        Cli::command().debug_assert();
+        help::command().debug_assert();
     }
 
     #[test]
@@ -143,6 +186,7 @@ mod tests {
             "admin tasks",
             "admin archive list --in us-east-1",
             "admin archive rewrap",
+            "admin archive check-keys",
             "admin archive delete 3 --backup --from-cluster 0000000000000007 --from-region a --yes",
             "admin archive rebuild --from-cluster 0000000000000007 --from-region us-east-1 \
              --at 2026-11-28T07:30:59.250Z --table music --table films",

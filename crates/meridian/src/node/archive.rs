@@ -8,11 +8,11 @@ use meridian_backup::archive::{ArchiveOptions, UPLOAD_INTERVAL, Vault};
 use meridian_backup::folder_store::FolderStore;
 use meridian_backup::workspace::MEMORY_BYTES_DEFAULT;
 use meridian_base::hex;
-use meridian_replica::tasks::backoff::Backoff;
-use meridian_server::config::{
+use meridian_config::{
     ARCHIVE, ArchiveConfig, EngineChoice, KeySource, MasterKeys, NodeConfig, StoreConfig,
     VaultConfig,
 };
+use meridian_replica::tasks::backoff::Backoff;
 use meridian_stores as stores;
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
@@ -28,76 +28,76 @@ const KEY_BACKOFF_MIN: Duration = Duration::from_secs(1);
 const KEY_BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Longest time for which a starting node waits for its archive directory.
 const FOLDER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The file in the data directory that says where the archive directory was last found.
+/// The file in the data directory that records where the archive directory was last found.
 const FOLDER_RECORD: &str = "archive-mount";
 
-/// Where `dev` and the playground keep the archive in their data folder.
+/// The archive configuration of `dev` and the playground, which keep the archive in their data directory.
 pub fn config_in(folder: &Path) -> ArchiveConfig {
     let store = StoreConfig::Folder(folder.join("archive"));
     ArchiveConfig { store, keys: MasterKeys::in_file(folder.join("archive.key"), ARCHIVE) }
 }
 
-/// Makes the key of an archive, where it is to be in a file and there is none.
-pub fn make_key(archive: &ArchiveConfig) -> anyhow::Result<()> {
+/// Generates the master key of an archive if its key file does not exist. Does nothing for a key command.
+pub fn ensure_key(archive: &ArchiveConfig) -> anyhow::Result<()> {
     match &archive.keys.current {
-        KeySource::File(file) => make_key_file(file),
+        KeySource::File(file) => ensure_key_file(file),
         KeySource::Command(_) => Ok(()),
     }
 }
 
 /// Creates the directory of a playground's vault and the key beside it, unless they exist.
-pub fn make_vault(folder: &Path) -> anyhow::Result<VaultConfig> {
+pub fn ensure_vault(folder: &Path) -> anyhow::Result<VaultConfig> {
     let failed = || format!("cannot create the vault {}", folder.display());
     let folder: PathBuf = std::path::absolute(folder).with_context(failed)?.components().collect();
     meridian_storage::ensure_dir(&folder).with_context(failed)?;
     let url = url::Url::from_file_path(&folder).ok().with_context(failed)?;
     let mut key_file = folder.into_os_string();
     key_file.push(".key");
-    make_key_file(key_file.as_ref())?;
+    ensure_key_file(key_file.as_ref())?;
     Ok(VaultConfig::at_url(url.into(), key_file.into()))
 }
 
-/// Makes a key file, for its owner only, where there is none.
-fn make_key_file(file: &Path) -> anyhow::Result<()> {
+/// Creates a key file that only its owner can read, unless the file exists.
+fn ensure_key_file(file: &Path) -> anyhow::Result<()> {
     let failed = || format!("cannot create the key {}", file.display());
     if meridian_storage::exists(file)? {
         return Ok(());
     }
-    let text = hex::encode(&random());
+    let text = hex::encode(&random_key());
     // The file gets its name only when it is complete: an empty key would fail every later start.
     let folder = file.with_file_name(".");
     meridian_storage::ensure_dir(file.parent().unwrap_or(&folder))?;
     let mut key = tempfile::NamedTempFile::new_in(folder).with_context(failed)?;
     writeln!(key, "{text}").and_then(|()| key.as_file().sync_all()).with_context(failed)?;
     match key.persist_noclobber(file) {
-        Err(refused) if refused.error.kind() != std::io::ErrorKind::AlreadyExists => {
-            Err(refused.error).with_context(failed)
+        Err(failure) if failure.error.kind() != std::io::ErrorKind::AlreadyExists => {
+            Err(failure.error).with_context(failed)
         }
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
-fn random() -> [u8; 32] {
+fn random_key() -> [u8; 32] {
     let mut bytes = [0; 32];
     rand::rng().fill_bytes(&mut bytes);
     bytes
 }
 
-/// What a node archives to; none where its configuration names nothing. `dev` gets a key of its own.
+/// The archive options of a node, or `None` if no archive is configured. For `dev`, a missing key is generated.
 pub async fn options(config: &NodeConfig, kind: Kind) -> anyhow::Result<Option<ArchiveOptions>> {
-    let with = |store: Arc<dyn ObjectStore>, key| ArchiveOptions {
+    let options_with = |store: Arc<dyn ObjectStore>, key| ArchiveOptions {
         restore_bytes_per_s_max: Some(config.restore_bytes_per_s_max).filter(|limit| *limit > 0),
         memory_bytes: config.backup_memory_bytes.unwrap_or(MEMORY_BYTES_DEFAULT),
         upload_interval: config.archive_interval_s.map_or(UPLOAD_INTERVAL, Duration::from_secs),
         ..ArchiveOptions::new(store, key)
     };
     if config.engine == EngineChoice::Memory {
-        // Gone with the process, as all of it.
-        return Ok(Some(with(Arc::new(InMemory::new()), MasterKey::new(random()))));
+        // Like the node's data, the archive is lost when the process exits.
+        return Ok(Some(options_with(Arc::new(InMemory::new()), MasterKey::new(random_key()))));
     }
     let Some(archive) = &config.archive else { return Ok(None) };
     match kind {
-        Kind::Dev => make_key(archive)?,
+        Kind::Dev => ensure_key(archive)?,
         Kind::Cluster => {}
     }
     let key = archive.keys.read().await.map_err(anyhow::Error::msg)?;
@@ -115,7 +115,7 @@ pub async fn options(config: &NodeConfig, kind: Kind) -> anyhow::Result<Option<A
             stores::open(&archive.store).context(field)?
         }
     };
-    Ok(Some(with(store, key)))
+    Ok(Some(options_with(store, key)))
 }
 
 /// Opens an archive directory whose mount may be missing or hang. The node does not need it in order to serve.
@@ -123,8 +123,9 @@ async fn open_shared_folder(folder: PathBuf, data_dir: &Path) -> Arc<dyn ObjectS
     // A failure is reported when the node opens its data.
     let _ = meridian_storage::ensure_dir(data_dir);
     let store = FolderStore::with_record(folder.clone(), data_dir.join(FOLDER_RECORD));
-    let (preparing, (done, outcome)) = (store.clone(), oneshot::channel());
-    // Not a task of the runtime, whose shutdown would wait for it.
+    let preparing = store.clone();
+    let (done, outcome) = oneshot::channel();
+    // This is a thread instead of a blocking task, because the runtime's shutdown would wait for a task.
     std::thread::spawn(move || done.send(preparing.prepare()));
     let error = match tokio::time::timeout(FOLDER_TIMEOUT, outcome).await {
         Ok(Ok(Ok(()))) => return Arc::new(store),
@@ -140,13 +141,13 @@ async fn open_shared_folder(folder: PathBuf, data_dir: &Path) -> Arc<dyn ObjectS
 }
 
 /// Opens the vaults without waiting for their stores or key services, which a node does not need in order to serve.
-pub async fn vaults(config: &NodeConfig) -> anyhow::Result<BTreeMap<String, Vault>> {
+pub async fn open_vaults(config: &NodeConfig) -> anyhow::Result<BTreeMap<String, Vault>> {
     let mut vaults = BTreeMap::new();
     for (name, vault) in &config.vaults {
         let key = match vault.keys.current {
             KeySource::File(_) => {
                 let key = vault.keys.read().await;
-                Arc::new(key.map_err(|why| anyhow::anyhow!("vaults.{name}.{why}"))?.into())
+                Arc::new(key.map_err(|error| anyhow::anyhow!("vaults.{name}.{error}"))?.into())
             }
             KeySource::Command(_) => {
                 let key = Arc::default();

@@ -1,25 +1,27 @@
-//! The buckets of exports and imports, as the configuration names them.
+//! Opens the configured buckets for exports and imports.
 
 use anyhow::Context;
-use meridian_backup::buckets::{Buckets, Place};
-use meridian_server::config::{EngineChoice, NodeConfig, StoreConfig};
+use meridian_backup::buckets::{BucketStorage, Buckets};
+use meridian_config::{EngineChoice, NodeConfig, StoreConfig};
 use meridian_stores as stores;
 use std::path::{Path, PathBuf};
 
-/// Where `dev` and the playground keep buckets in their data folder.
+/// The directory in which `dev` and the playground keep their buckets, given their data directory.
 pub fn folder_in(folder: &Path) -> PathBuf {
     folder.join("buckets")
 }
 
-/// A node's buckets: with the memory engine gone with the process, as all of it.
-pub fn of(config: &NodeConfig) -> anyhow::Result<Buckets> {
+/// Opens a node's buckets. With the memory engine, the buckets are in memory too.
+pub fn open(config: &NodeConfig) -> anyhow::Result<Buckets> {
     if config.engine == EngineChoice::Memory {
         return Ok(Buckets::in_memory());
     }
     let place = |(name, store): (&String, &StoreConfig)| {
         let place = match stores::folder_of(store) {
-            Some(folder) => Place::Folder(folder),
-            None => Place::Store(stores::open(store).with_context(|| format!("buckets.{name}"))?),
+            Some(folder) => BucketStorage::Folder(folder),
+            None => BucketStorage::Store(
+                stores::open(store).with_context(|| format!("buckets.{name}"))?,
+            ),
         };
         anyhow::Ok((name.clone(), place))
     };

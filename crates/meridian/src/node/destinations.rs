@@ -14,22 +14,22 @@ use http::{Request, Response};
 use http_body_util::Full;
 use meridian_client::aws_credentials::{Credentials, REJECTED_KEY};
 use meridian_client::aws_endpoint::{self, AwsService};
-use meridian_client::http::{self as client, NoAnswer, authority};
+use meridian_client::http::{self as client, NoResponse, authority};
 use meridian_client::tls::Trust;
 use meridian_client::{AccessKey, operator_file};
+use meridian_config::{DestinationConfig, DestinationKind, NodeConfig};
 use meridian_node::{CallError, Destination, Endpoint};
-use meridian_server::config::{DestinationConfig, DestinationKind, NodeConfig};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The path of Lambda's Invoke API, before the function.
-pub const FUNCTIONS: &str = "/2015-03-31/functions/";
+/// The path of Lambda's Invoke API, up to the function's name.
+pub const LAMBDA_PATH_PREFIX: &str = "/2015-03-31/functions/";
 const VARIABLE_PREFIX: &str = "DESTINATION";
 
-pub fn of(node: &NodeConfig) -> anyhow::Result<BTreeMap<String, Destination>> {
+pub fn from_config(node: &NodeConfig) -> anyhow::Result<BTreeMap<String, Destination>> {
     let open = |(name, config): (&String, &DestinationConfig)| {
         let endpoint = HttpEndpoint::new(config, &node.region)
             .with_context(|| format!("destinations.{name}"))?;
@@ -60,11 +60,14 @@ impl HttpEndpoint {
         let trust = is_encrypted.then(|| Trust::read(config.ca_file.as_deref(), None));
         let trust = trust.transpose().map_err(anyhow::Error::msg)?;
         let client = client::Endpoint::new(authority(&url)?).external();
-        let client = trust.iter().cloned().fold(client, client::Endpoint::trusting);
+        let client = trust.iter().cloned().fold(client, client::Endpoint::with_trust);
         let host = uri.authority().map(ToString::to_string).unwrap_or_default();
         let path = match (&config.function, uri.query()) {
             (Some(name), _) => {
-                format!("{FUNCTIONS}{}/invocations", name.replace(':', "%3A").replace('$', "%24"))
+                format!(
+                    "{LAMBDA_PATH_PREFIX}{}/invocations",
+                    name.replace(':', "%3A").replace('$', "%24")
+                )
             }
             (None, Some(query)) => format!("{}?{query}", uri.path()),
             (None, None) => uri.path().to_owned(),
@@ -77,13 +80,13 @@ impl HttpEndpoint {
                 Some(Credentials::find(profile, VARIABLE_PREFIX)?.for_url(&config.url, trust))
             }
         };
-        let of_url = aws_endpoint::region_of(&config.url);
-        let of_profile = credentials.as_ref().and_then(|it| it.region.as_deref());
+        let url_region = aws_endpoint::region_of(&config.url);
+        let profile_region = credentials.as_ref().and_then(|it| it.region.as_deref());
         let region = config
             .region
             .as_deref()
-            .or(of_url.as_deref())
-            .or(of_profile)
+            .or(url_region.as_deref())
+            .or(profile_region)
             .unwrap_or(own_region)
             .to_owned();
         Ok(HttpEndpoint { config: config.clone(), client, host, path, region, credentials })
@@ -97,19 +100,21 @@ impl HttpEndpoint {
     ) -> anyhow::Result<Request<Full<Bytes>>> {
         let content_type = operation.map_or("application/json", |_| "application/x-amz-json-1.1");
         let target = operation.map(|name| format!("Kinesis_20131202.{name}"));
-        let mut sent = vec![("host", self.host.as_str()), ("content-type", content_type)];
-        sent.extend(target.as_deref().map(|target| ("x-amz-target", target)));
+        let mut signed_headers = vec![("host", self.host.as_str()), ("content-type", content_type)];
+        signed_headers.extend(target.as_deref().map(|target| ("x-amz-target", target)));
         let mut request = Request::post(&self.path);
-        for (name, value) in &sent {
+        for (name, value) in &signed_headers {
             request = request.header(*name, *value);
         }
         if let Some(file) = &self.config.token_file {
             let token = operator_file::read(file).context("cannot read `token_file`")?;
             request = request.header("authorization", format!("Bearer {}", token.trim()));
         }
-        let scope = (if operation.is_some() { "kinesis" } else { "lambda" }, self.region.as_str());
-        for (name, value) in
-            key.into_iter().flat_map(|it| it.headers(scope, &sent, "POST", &self.path, &body))
+        let service = if operation.is_some() { "kinesis" } else { "lambda" };
+        let scope = meridian_client::SigningScope { service, region: &self.region };
+        for (name, value) in key
+            .into_iter()
+            .flat_map(|it| it.headers(scope, &signed_headers, "POST", &self.path, &body))
         {
             request = request.header(name, value);
         }
@@ -118,7 +123,7 @@ impl HttpEndpoint {
             .context("the token or the access key has an invalid character")
     }
 
-    /// Also returns whether the endpoint rejected a key that may have a successor.
+    /// Returns the response, and whether the endpoint rejected an access key that can be renewed.
     async fn send(
         &self,
         operation: Option<&str>,
@@ -133,12 +138,14 @@ impl HttpEndpoint {
         let request = self.request(operation, key.as_ref(), body).map_err(unavailable)?;
         let response = self.client.call(request, Duration::from_secs(timeout_s)).await;
         let response = response.map_err(|error| match error {
-            NoAnswer::NotSent(error) => CallError::Unavailable(format!("cannot connect: {error}")),
-            NoAnswer::Unknown(error) if error.kind() == ErrorKind::TimedOut => {
+            NoResponse::NotSent(error) => {
+                CallError::Unavailable(format!("cannot connect: {error}"))
+            }
+            NoResponse::Unknown(error) if error.kind() == ErrorKind::TimedOut => {
                 CallError::Failed(format!("no response within {timeout_s} s"))
             }
             // A proxy closes connections while the handler restarts.
-            NoAnswer::Unknown(error) => {
+            NoResponse::Unknown(error) => {
                 CallError::Unavailable(format!("the connection broke: {error}"))
             }
         })?;
@@ -158,7 +165,7 @@ impl HttpEndpoint {
 impl Endpoint for HttpEndpoint {
     async fn call(&self, operation: Option<&str>, body: Bytes) -> Result<Bytes, CallError> {
         let (mut response, is_key_stale) = self.send(operation, body.clone()).await?;
-        // A single rejection would make the enabling of a Kinesis destination fail.
+        // Retry with the renewed key, because a single rejection would make enabling a Kinesis destination fail.
         if is_key_stale {
             (response, _) = self.send(operation, body).await?;
         }
@@ -178,7 +185,8 @@ fn error_name(response: &Response<Bytes>) -> Option<String> {
 }
 
 fn check(kind: DestinationKind, response: &Response<Bytes>) -> Result<(), CallError> {
-    let (status, name) = (response.status().as_u16(), error_name(response));
+    let status = response.status().as_u16();
+    let name = error_name(response);
     let is_failure = match (kind, status) {
         (DestinationKind::Lambda, 200..300) if is_function_error(response) => {
             return Err(CallError::Failed(
@@ -195,13 +203,22 @@ fn check(kind: DestinationKind, response: &Response<Bytes>) -> Result<(), CallEr
             status < 500 && name.as_deref() != Some("LimitExceededException")
         }
     };
+    let is_stream_missing =
+        kind == DestinationKind::Kinesis && name.as_deref() == Some("ResourceNotFoundException");
     let text = format!("status {status}{}", name.map(|it| format!(" ({it})")).unwrap_or_default());
-    Err(if is_failure { CallError::Failed(text) } else { CallError::Unavailable(text) })
+    if !is_failure {
+        Err(CallError::Unavailable(text))
+    } else if is_stream_missing {
+        Err(CallError::StreamNotFound(text))
+    } else {
+        Err(CallError::Failed(text))
+    }
 }
 
 /// Lambda's emulator sets neither of the headers, and shows an error only in the body.
 fn is_function_error(response: &Response<Bytes>) -> bool {
-    let (headers, body) = (response.headers(), response.body());
+    let headers = response.headers();
+    let body = response.body();
     let is_error = |it: Value| it["errorMessage"].is_string() || it["errorType"].is_string();
     headers.contains_key("x-amz-function-error")
         || !headers.contains_key("x-amz-executed-version")
@@ -250,7 +267,10 @@ mod tests {
                 Response::builder().status(status).header(header, "x").body(body.into()).unwrap();
             let error = check(kind, &response).err();
             assert!(!format!("{error:?}").contains("ITEM"));
-            assert_eq!(error.map(|it| matches!(it, CallError::Failed(_))), counts, "{response:?}");
+            let is_stream_missing = matches!(error, Some(CallError::StreamNotFound(_)));
+            assert_eq!(is_stream_missing, body.contains("ResourceNotFoundException"));
+            let is_failure = error.map(|it| !matches!(it, CallError::Unavailable(_)));
+            assert_eq!(is_failure, counts, "{response:?}");
         }
     }
 }

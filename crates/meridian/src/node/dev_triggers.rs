@@ -11,9 +11,9 @@ use meridian_admin::types::{
 };
 use meridian_client::http::{address, authority};
 use meridian_client::{stderr, tcp};
+use meridian_config::{DestinationConfig, DestinationKind};
 use meridian_delivery::progress;
 use meridian_node::Node;
-use meridian_server::config::{DestinationConfig, DestinationKind};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -59,7 +59,7 @@ fn handler(url: &str) -> DestinationConfig {
     let http = DestinationConfig { url: url.to_owned(), concurrency: 1, ..Default::default() };
     match url
         .strip_suffix("/invocations")
-        .and_then(|it| it.split_once(crate::node::destinations::FUNCTIONS))
+        .and_then(|it| it.split_once(crate::node::destinations::LAMBDA_PATH_PREFIX))
     {
         Some((url, name)) => DestinationConfig {
             kind: DestinationKind::Lambda,
@@ -71,13 +71,14 @@ fn handler(url: &str) -> DestinationConfig {
     }
 }
 
-/// What makes a cluster's triggers match the command line.
+/// The requests that make a cluster's triggers match the command line.
 pub struct Changes {
     pub deletions: Vec<DeleteTriggerRequest>,
     pub creations: Vec<CreateTriggerRequest>,
 }
 
-/// The triggers of the command line are created, and those of an earlier one deleted. The others keep their position.
+/// Plans to create the missing triggers of `--trigger`, and to delete those that only an earlier run named. The other
+/// triggers keep their position.
 pub fn changes(
     destinations: &Destinations,
     existing: &[String],
@@ -94,7 +95,8 @@ pub fn changes(
                 name: name.clone(),
                 table: table.to_owned(),
                 origin: false,
-                // For a future table both positions are the same, and this one does not delay the start.
+                // For a table that does not exist yet, the trim horizon equals the latest position, and does not delay
+                // the start.
                 from_trim_horizon: !has_table(table),
                 allow_missing_stream: true,
                 options: TriggerOptions {
@@ -109,8 +111,9 @@ pub fn changes(
 
 /// Applies the [`changes`] to the node of `dev`.
 pub async fn apply(node: &Node, destinations: &Destinations) -> anyhow::Result<()> {
-    let existing: Vec<String> = node.control.global_state().triggers().keys().cloned().collect();
-    let has_table = |table: &str| node.control.region_state().tables().get(table).is_some();
+    let existing: Vec<String> =
+        node.context.control.global_state().triggers().keys().cloned().collect();
+    let has_table = |table: &str| node.context.control.region_state().tables().get(table).is_some();
     let Changes { deletions, creations } = changes(destinations, &existing, has_table);
     let deletions = deletions.into_iter().map(TriggerCall::Delete);
     let calls = deletions
@@ -121,10 +124,10 @@ pub async fn apply(node: &Node, destinations: &Destinations) -> anyhow::Result<(
 
 /// [`report_with`] for the node of `dev`.
 pub async fn report(node: &Node, destinations: &Destinations) -> Infallible {
-    report_with(destinations, || progress::of_region(node)).await
+    report_with(destinations, || progress::region_progress(&node.context)).await
 }
 
-/// Says on stderr when a trigger of the command line lacks its table, stream or handler, and when it has them again.
+/// Reports on stderr when a trigger of `--trigger` lacks its table, stream or handler, and when the problem ends.
 /// `rows` returns the progress in every region.
 pub async fn report_with<F: Future<Output = Vec<TriggerProgress>>>(
     destinations: &Destinations,
@@ -139,16 +142,16 @@ pub async fn report_with<F: Future<Output = Vec<TriggerProgress>>>(
         probes.push(probe(name, &handler.url));
     }
     join_all(probes).await;
-    let mut shown = BTreeMap::new();
+    let mut reported_problems = BTreeMap::new();
     loop {
         let mut current = rows().await;
-        // Of the regions of a trigger, one with a problem is shown.
+        // Keep one row per trigger, preferably that of a region with a problem.
         current.sort_by_key(|row| (row.trigger.clone(), problem(row).is_none()));
         current.dedup_by(|later, first| later.trigger == first.trigger);
         for row in current {
             let Some(table) = row.trigger.strip_prefix(PREFIX) else { continue };
             let problem = problem(&row);
-            if shown.insert(row.trigger.clone(), problem.clone()).flatten() != problem {
+            if reported_problems.insert(row.trigger.clone(), problem.clone()).flatten() != problem {
                 stderr::line(match problem {
                     Some(problem) => format!("warning: --trigger {table}: {problem}"),
                     None => format!("note: --trigger {table}: the trigger is {}", row.state),
@@ -159,10 +162,11 @@ pub async fn report_with<F: Future<Output = Vec<TriggerProgress>>>(
     }
 }
 
-/// The status shows a missing handler only after the first write. The probe sends no request.
+/// Warns if no handler accepts connections, which the status would show only after the first write. Sends no request.
 async fn probe(name: &str, url: &str) {
     let Ok(authority) = authority(url) else { return };
-    let (table, address) = (name.strip_prefix(PREFIX).unwrap_or(name), address(&authority));
+    let table = name.strip_prefix(PREFIX).unwrap_or(name);
+    let address = address(&authority);
     if !matches!(tokio::time::timeout(PROBE_TIMEOUT, tcp::connect(address)).await, Ok(Ok(_))) {
         stderr::line(format_args!(
             "warning: --trigger {table}: no handler listens at {address}; records wait until you start it"

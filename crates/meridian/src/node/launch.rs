@@ -1,4 +1,4 @@
-//! Starts the node behind the listeners.
+//! Converts a node's configuration to its options, and starts the node.
 
 use super::{archive, buckets};
 use crate::node::kind::Kind;
@@ -6,11 +6,11 @@ use anyhow::Context;
 use meridian_api::RequestContext;
 use meridian_base::NodeId;
 use meridian_client::tls::TlsMode;
+use meridian_config::{EngineChoice, FailurePolicy, NodeConfig, StaleRegionPolicy};
 use meridian_control::NodeAddresses;
-use meridian_node::{Node, NodeOptions};
+use meridian_node::{ClientService, Node, NodeOptions};
 use meridian_replica::options::{DataDir, Options, SystemClock, system_resolver};
 use meridian_server::ApiHandler;
-use meridian_server::config::{EngineChoice, FailurePolicy, NodeConfig, StaleRegionPolicy};
 use meridian_server::http::RequestHandler;
 use meridian_server::process;
 use meridian_storage::EngineKind;
@@ -19,30 +19,30 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-/// Set for the nodes of a playground, which take orders to have faults.
-pub const REHEARSES: &str = "MERIDIAN_REHEARSES";
+/// The environment variable that marks the nodes of a playground, which accept injected faults.
+pub const PLAYGROUND_VARIABLE: &str = "MERIDIAN_REHEARSES";
 
-/// Longest cluster secret of a node, bytes.
+/// The maximum length of the cluster secret.
 const SECRET_BYTES_MAX: usize = 4096;
 
 /// A node that was started.
-pub struct Launched {
+pub struct LaunchedNode {
     pub handler: Arc<dyn RequestHandler>,
     pub node: Arc<Node>,
 }
 
 /// Whether this process is a node of a playground.
 pub fn is_playground() -> bool {
-    std::env::var_os(REHEARSES).is_some()
+    std::env::var_os(PLAYGROUND_VARIABLE).is_some()
 }
 
-/// Starts a node; its peers are served on `peers`.
+/// Starts a node that accepts peer connections on `peers`.
 pub async fn start(
     config: &NodeConfig,
     kind: Kind,
     peers: TcpListener,
     switch: Switch,
-) -> anyhow::Result<Launched> {
+) -> anyhow::Result<LaunchedNode> {
     let options = options(config, kind, switch).await?;
     let node = Node::start(options, peers).await.context("the node cannot start")?;
     let context = RequestContext {
@@ -51,7 +51,7 @@ pub async fn start(
         require_s3_permissions: config.require_s3_permissions,
     };
     let handler = Arc::new(ApiHandler::new(node.clone(), context));
-    Ok(Launched { handler, node })
+    Ok(LaunchedNode { handler, node })
 }
 
 pub async fn options(
@@ -72,11 +72,11 @@ pub async fn options(
     };
     let rehearses = is_playground();
     let memory = match kind {
-        Kind::Cluster if rehearses => Memory::of(0),
-        Kind::Cluster => Memory::of(process::memory_bytes()),
+        Kind::Cluster if rehearses => EngineMemory::for_machine(0),
+        Kind::Cluster => EngineMemory::for_machine(process::memory_bytes()),
         Kind::Dev => DEV_MEMORY,
     }
-    .or(config);
+    .with_overrides(config);
     let silence_ms = u64::try_from(config.silence.as_millis())?;
     let options = Options {
         node: NodeId(config.node_id),
@@ -95,9 +95,9 @@ pub async fn options(
         data,
         engine,
         cipher: None,
-        engine_memory_bytes: usize::try_from(memory.written)?,
-        engine_cache_bytes: memory.read,
-        vector_cache_bytes: config.vector_cache_bytes.unwrap_or(memory.read),
+        engine_memory_bytes: usize::try_from(memory.write_buffer_bytes)?,
+        engine_cache_bytes: memory.cache_bytes,
+        vector_cache_bytes: config.vector_cache_bytes.unwrap_or(memory.cache_bytes),
         partitions: config.partitions,
         splits: meridian_replica::options::SplitLimits {
             bytes: config.split_bytes,
@@ -140,11 +140,13 @@ pub async fn options(
     };
     let mut named_keys = BTreeMap::new();
     for (name, keys) in &config.named_keys {
-        let key = keys.read().await.map_err(|why| anyhow::anyhow!("named_keys.{name}.{why}"))?;
+        let key =
+            keys.read().await.map_err(|error| anyhow::anyhow!("named_keys.{name}.{error}"))?;
         named_keys.insert(name.clone(), key);
     }
-    let (buckets, vaults) = (buckets::of(config)?, archive::vaults(config).await?);
-    let destinations = crate::node::destinations::of(config)?;
+    let buckets = buckets::open(config)?;
+    let vaults = archive::open_vaults(config).await?;
+    let destinations = crate::node::destinations::from_config(config)?;
     let credentials = config.credentials.clone();
     let file_keys = Arc::new(move |id: &str| credentials.as_ref()?.get(id));
     Ok(NodeOptions {
@@ -156,39 +158,55 @@ pub async fn options(
         master_key,
         named_keys,
         file_keys,
-        // Such a listener receives no call without TLS.
-        require_admin_nonces: (config.tls.admin == TlsMode::Required)
-            .then_some(true)
-            .or(config.require_admin_nonces),
+        clients: client_service(config),
+        // A listener that requires TLS receives no unencrypted calls, so it always requires nonces.
+        require_admin_nonces: if config.tls.admin == TlsMode::Required {
+            Some(true)
+        } else {
+            config.require_admin_nonces
+        },
         require_named_keys: config.require_named_keys,
     })
 }
 
-/// What a node for development takes: little of it as long as little is written and read.
-const DEV_MEMORY: Memory = Memory { written: 64 << 20, read: 64 << 20 };
-
-/// What an engine may keep in memory, bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Memory {
-    written: u64,
-    read: u64,
+fn client_service(config: &NodeConfig) -> ClientService {
+    let mut service = ClientService {
+        requires_keys: config.require_access_keys,
+        file_key_ids: None,
+        cpu_quota_cores: process::cpu_quota_cores(),
+    };
+    if let Some(credentials) = config.credentials.clone() {
+        service.file_key_ids = Some(Arc::new(move || credentials.ids()));
+    }
+    service
 }
 
-impl Memory {
-    /// What fits a machine of so much memory, bytes; of the smallest one when it has other work too.
-    fn of(machine: u64) -> Memory {
+/// The memory limits of `dev`. The engine reaches them only if that much data is written and read.
+const DEV_MEMORY: EngineMemory =
+    EngineMemory { write_buffer_bytes: 64 << 20, cache_bytes: 64 << 20 };
+
+/// The memory limits of the storage engine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct EngineMemory {
+    write_buffer_bytes: u64,
+    cache_bytes: u64,
+}
+
+impl EngineMemory {
+    /// The default limits for a machine with this much memory. Pass 0 for the minimum, as on a shared machine.
+    fn for_machine(machine_bytes: u64) -> EngineMemory {
         let mb = 1 << 20;
-        Memory {
-            written: (machine / 64).clamp(16 * mb, 256 * mb),
-            read: (machine / 8).clamp(8 * mb, 4096 * mb),
+        EngineMemory {
+            write_buffer_bytes: (machine_bytes / 64).clamp(16 * mb, 256 * mb),
+            cache_bytes: (machine_bytes / 8).clamp(8 * mb, 4096 * mb),
         }
     }
 
-    /// What the configuration says, where it says anything.
-    fn or(self, config: &NodeConfig) -> Memory {
-        Memory {
-            written: config.engine_memory_bytes.unwrap_or(self.written),
-            read: config.engine_cache_bytes.unwrap_or(self.read),
+    /// Replaces each limit that the configuration sets.
+    fn with_overrides(self, config: &NodeConfig) -> EngineMemory {
+        EngineMemory {
+            write_buffer_bytes: config.engine_memory_bytes.unwrap_or(self.write_buffer_bytes),
+            cache_bytes: config.engine_cache_bytes.unwrap_or(self.cache_bytes),
         }
     }
 }
@@ -200,7 +218,13 @@ mod tests {
     #[test]
     fn an_engine_takes_what_fits_the_machine() {
         let mb = 1 << 20;
-        assert_eq!(Memory::of(0), Memory { written: 16 * mb, read: 8 * mb });
-        assert_eq!(Memory::of(16 << 30), Memory { written: 256 * mb, read: 2048 * mb });
+        assert_eq!(
+            EngineMemory::for_machine(0),
+            EngineMemory { write_buffer_bytes: 16 * mb, cache_bytes: 8 * mb }
+        );
+        assert_eq!(
+            EngineMemory::for_machine(16 << 30),
+            EngineMemory { write_buffer_bytes: 256 * mb, cache_bytes: 2048 * mb }
+        );
     }
 }

@@ -3,6 +3,7 @@
 pub mod archive;
 pub mod buckets;
 pub mod destinations;
+mod dev_directory;
 pub mod dev_triggers;
 pub mod kind;
 pub mod launch;

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - Every listener is bound before the data is touched, so that a port in use harms nothing.
-//! - Leaders hand over before the listeners close.
+//! - Every listener is bound before the data directory is opened, so a port conflict leaves the data unchanged.
+//! - The node transfers its leaderships before the listeners close.
 //!
 //! Tested by `run/tests.rs` over sockets, with the data in memory and on disk.
 
@@ -16,18 +16,18 @@ mod tests;
 
 pub use restart::restore_process_name;
 
-use super::dev_triggers;
 use super::kind::Kind;
-use crate::console::{Embedded, local_url};
-use crate::node::launch::{self, Launched};
+use super::{dev_directory, dev_triggers};
+use crate::console::{Embedded, local_url, print_url};
+use crate::node::launch::{self, LaunchedNode};
 use crate::output;
-use admin_port::AdminPort;
+use admin_port::{AdminPort, Restart};
 use anyhow::Context;
 use meridian_api::trace::Attribute;
 use meridian_client::open_files::Budget;
+use meridian_config::NodeConfig;
 use meridian_console::Source;
 use meridian_node::Node;
-use meridian_server::config::NodeConfig;
 use meridian_server::credentials::{FindKey, IsRegion, Signatures};
 use meridian_server::faults::ConfigCheck;
 use meridian_server::http::{DynamoEdge, EdgeLimits};
@@ -35,6 +35,7 @@ use meridian_server::listener::{HttpServer, ListenLimits};
 use meridian_server::shutdown_notice::ShutdownNotice;
 use meridian_server::traces::Sampler;
 use meridian_server::{load_shedding, process};
+use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,23 +49,25 @@ const FULL_DISK_WINDOW: Duration = Duration::from_secs(30);
 /// Interval between readiness checks of a `dev` node.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Runs a node until it is asked to stop, or has to be started again.
+/// Runs a node until the process receives a stop signal or the node fails. `dev` writes its cluster file in
+/// `dev_folder`.
 ///
 /// # Errors
 ///
-/// It does not start, or has to be started again.
+/// The node cannot start, or has failed and must be restarted.
 pub async fn node(
     config: NodeConfig,
     kind: Kind,
     check_config: Option<ConfigCheck>,
     console: Option<Embedded>,
+    dev_folder: Option<&Path>,
 ) -> anyhow::Result<()> {
     let region = config.region.clone();
     let handlers = config.destinations.clone();
     let authority =
         config.tls.authority_file.clone().filter(|_| config.tls.for_clients().is_some());
     let admin = Arc::new(AdminPort::open(&config, check_config).await?);
-    let mut stop = pin!(process::asked_to_stop());
+    let mut stop = pin!(process::termination_signal());
     let running = if admin.is_resuming {
         tokio::select! {
             biased;
@@ -73,18 +76,18 @@ pub async fn node(
                 admin.stop().await;
                 return Ok(());
             }
-            running = Running::resume(config, kind, &admin) => running?,
+            running = RunningNode::resume(config, kind, &admin) => running?,
         }
     } else {
-        Running::launch(config, kind, &admin).await?
+        RunningNode::launch(config, kind, &admin).await?
     };
-    let source = Source::Node {
-        region,
-        endpoint: local_url(running.clients.local()),
-        admin: local_url(admin.local()),
-    };
+    let endpoint = local_url(running.clients.local());
+    let admin_url = local_url(admin.local());
+    let _published = dev_folder
+        .and_then(|folder| dev_directory::publish(folder, &region, &endpoint, &admin_url));
+    let source = Source::Node { region, endpoint, admin: admin_url };
     let _console = match console {
-        Some(console) => Some(console.start(source).await?),
+        Some(console) => Some(print_url(console.start(source, None).await?)),
         None => None,
     };
     if kind == Kind::Dev {
@@ -105,36 +108,36 @@ pub async fn node(
         let clients = running.clients.local();
         let scheme = if authority.is_some() { "https" } else { "http" };
         if let Some(file) = authority {
-            output::line(&format!(
+            output::print_line(&format!(
                 "AWS's SDKs and CLI trust it with AWS_CA_BUNDLE={}",
                 file.display()
             ));
         }
-        output::line(&format!("ready {scheme}://{clients}"));
+        output::print_line(&format!("ready {scheme}://{clients}"));
     }
-    let ended = tokio::select! {
+    let outcome = tokio::select! {
         signal = &mut stop => {
             tracing::info!(signal = signal?, "stopping the node");
             Ok(())
         }
-        () = admin.wait_for_crash() => return Err(admin.crash(false).await),
+        () = admin.wait_for_crash() => return Err(admin.crash(Restart::AfterCrashFault).await),
         never = dev_triggers::report(&running.node, &handlers), if kind == Kind::Dev => match never {},
         error = running.failure() => Err(error),
     };
     running.stop().await;
-    ended
+    outcome
 }
 
 /// A node and its listeners.
-struct Running {
+struct RunningNode {
     node: Arc<Node>,
     clients: HttpServer,
     notice: ShutdownNotice,
     admin: Arc<AdminPort>,
 }
 
-impl Running {
-    /// Serves the admin port at once, and starts the node when no fault keeps it down.
+impl RunningNode {
+    /// Serves the admin port immediately, and starts the node when no fault keeps it down.
     async fn resume(
         config: NodeConfig,
         kind: Kind,
@@ -143,8 +146,8 @@ impl Running {
         admin.serve(&config)?;
         admin.wait_until_up().await;
         tokio::select! {
-            running = Running::launch(config, kind, admin) => running,
-            () = admin.wait_for_crash() => Err(admin.crash(false).await),
+            running = RunningNode::launch(config, kind, admin) => running,
+            () = admin.wait_for_crash() => Err(admin.crash(Restart::AfterCrashFault).await),
         }
     }
 
@@ -155,32 +158,32 @@ impl Running {
     ) -> anyhow::Result<Self> {
         let clients = process::bind(config.listen_client).await?;
         let peers = process::bind(config.listen_peer).await?;
-        for (local, listens, advertised) in [
+        for (local, configured, advertised) in [
             (clients.local_addr()?, config.listen_client, &mut config.advertise_client),
             (admin.local(), config.listen_admin, &mut config.advertise_admin),
             (peers.local_addr()?, config.listen_peer, &mut config.advertise_peer),
         ] {
-            // A free port was taken.
-            if listens.port() == 0 {
+            // The kernel has chosen the port.
+            if configured.port() == 0 {
                 *advertised = local.into();
             }
         }
         let launched = Box::pin(launch::start(&config, kind, peers, admin.switch.clone())).await?;
-        let Launched { handler, node } = launched;
+        let LaunchedNode { handler, node } = launched;
         admin.attach(&node);
-        let state = node.control.watch_global();
+        let state = node.context.control.watch_global();
         let is_region: IsRegion = Arc::new(move |name| state.borrow().regions().contains_key(name));
-        let kept: FindKey = {
+        let find_key: FindKey = {
             let node = Arc::clone(&node);
             Arc::new(move |id| node.identities.access_key(id))
         };
-        let of_file = config.credentials.take();
+        let file_credentials = config.credentials.take();
         let signatures = config
             .require_access_keys
-            .then(|| Signatures::new(of_file, kept, &config.region, is_region));
+            .then(|| Signatures::new(file_credentials, find_key, &config.region, is_region));
         let memory_bytes_max = match config.request_memory_bytes {
             Some(bytes) => usize::try_from(bytes)?,
-            None => load_shedding::fitting(),
+            None => load_shedding::default_limit(),
         };
         let slow_request =
             (config.slow_request_ms > 0).then(|| Duration::from_millis(config.slow_request_ms));
@@ -209,19 +212,19 @@ impl Running {
             admin = %admin.local(),
             "node listens"
         );
-        Ok(Running { node, clients, notice, admin: Arc::clone(admin) })
+        Ok(RunningNode { node, clients, notice, admin: Arc::clone(admin) })
     }
 
-    /// Waits until the node cannot go on. If an injected full disk is the cause, the process restarts by itself,
+    /// Waits until the node fails. If an injected full disk is the cause, the process restarts itself,
     /// because it may have no supervisor.
     async fn failure(&self) -> anyhow::Error {
-        let why = self.node.broken().await;
+        let error = self.node.await_fatal_error().await;
         if self.admin.faults.had_full_disk(FULL_DISK_WINDOW) {
-            tracing::warn!(%why, "the node failed under an injected full disk, and restarts when that ends");
-            return self.admin.crash(true).await;
+            tracing::warn!(why = %error, "the node failed under an injected full disk, and restarts when that ends");
+            return self.admin.crash(Restart::AfterFullDisk).await;
         }
-        tracing::error!(%why, "the node stops and must be restarted");
-        anyhow::anyhow!("{why}; start the node again")
+        tracing::error!(why = %error, "the node stops and must be restarted");
+        anyhow::anyhow!("{error}; start the node again")
     }
 
     async fn ready(&self) {
@@ -231,15 +234,15 @@ impl Running {
     }
 
     async fn stop(self) {
-        // A black hole would hold every connection for ever.
+        // An active blackhole would keep every connection open indefinitely.
         self.admin.switch.set(false);
         match tokio::time::timeout(HAND_OVER_TIMEOUT, self.node.hand_over()).await {
-            Ok(kept) if kept.is_empty() => {}
-            kept => {
-                let kept = kept.unwrap_or_default();
-                let first = kept.first().map(|group| self.node.describe_group(*group));
+            Ok(still_led) if still_led.is_empty() => {}
+            still_led => {
+                let still_led = still_led.unwrap_or_default();
+                let first = still_led.first().map(|group| self.node.context.describe_group(*group));
                 tracing::warn!(
-                    groups = kept.len(),
+                    groups = still_led.len(),
                     first,
                     "leadership transfer timed out; continuing the shutdown"
                 );

@@ -4,14 +4,17 @@ use crate::console::EmbeddedArgs;
 use crate::dev::region_name;
 use clap::Args;
 use meridian_base::limits::{SPLIT_BYTES, SPLIT_BYTES_DEFAULT};
-use meridian_drill::cli::durations::span;
-use meridian_server::config::EngineChoice;
+use meridian_config::EngineChoice;
+use meridian_drill::cli::durations::parse_duration;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Arguments of `playground`.
 #[derive(Debug, Clone, Args)]
 pub struct PlaygroundArgs {
+    /// Create the table `orders`, and keep writing and reading a few of its items every second.
+    #[arg(long, conflicts_with_all = ["credentials", "require_access_keys"])]
+    pub sample: bool,
     /// Names of the regions, the router's preferred one first; at most 9 [default: us-east-1,eu-west-1,ap-northeast-1].
     #[arg(long, value_delimiter = ',', value_parser = region_name)]
     pub regions: Option<Vec<String>>,
@@ -36,7 +39,7 @@ pub struct PlaygroundArgs {
     #[arg(long, value_name = "TABLE=URL")]
     pub trigger: Vec<String>,
     /// Round-trip time between regions.
-    #[arg(long, default_value = "60ms", value_parser = span)]
+    #[arg(long, default_value = "60ms", value_parser = parse_duration)]
     pub latency: Duration,
     /// Storage engine: lsm or sled [default: lsm].
     #[arg(long)]

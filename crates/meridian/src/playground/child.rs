@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - A child ends with this process, however this process ends: it asks the kernel for that at its
-//!   start, and the thread that started it lives as long as it does.
+//! - A child exits when this process does, for any reason. The child requests a parent-death signal from the kernel
+//!   when it starts, and the thread that spawned the child lives until the child exits.
 //! - A signal is sent only to a child that has not been reaped, so it never reaches an unrelated
 //!   process.
 //!
@@ -13,7 +13,7 @@
 mod tests;
 
 use anyhow::Context;
-use meridian_server::config::NODE_FIELDS;
+use meridian_config::NODE_FIELDS;
 use meridian_server::process::PARENT_VARIABLE;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::os::unix::process::CommandExt as _;
@@ -21,47 +21,47 @@ use std::process::{Child, Command, ExitStatus};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{oneshot, watch};
 
-/// Stack of the thread that waits for a child, bytes.
-const KEEPER_STACK_BYTES: usize = 128 * 1024;
+/// The stack size of the thread that waits for a child.
+const THREAD_STACK_BYTES: usize = 128 * 1024;
 
-/// A running or ended child.
+/// A child process that is running or has exited.
 #[derive(Debug, Clone)]
-pub(super) struct Kept {
+pub(super) struct ChildProcess {
     pid: Pid,
-    /// True until it is reaped.
+    /// True until the child is reaped.
     alive: Arc<Mutex<bool>>,
-    ended: watch::Receiver<Option<String>>,
+    exit_status: watch::Receiver<Option<String>>,
 }
 
-impl Kept {
+impl ChildProcess {
     pub(super) fn pid(&self) -> u32 {
         self.pid.as_raw_nonzero().get().unsigned_abs()
     }
 
-    /// How it ended, if it has.
-    pub(super) fn ended(&self) -> Option<String> {
-        self.ended.borrow().clone()
+    /// A description of the exit status, or `None` while the child is running.
+    pub(super) fn exit_status(&self) -> Option<String> {
+        self.exit_status.borrow().clone()
     }
 
-    /// Waits until it has ended, and says how.
+    /// Waits until the child has exited, and returns a description of its exit status.
     pub(super) async fn wait(&self) -> String {
-        let mut ended = self.ended.clone();
-        match ended.wait_for(Option::is_some).await {
-            Ok(how) => how.clone().unwrap_or_default(),
+        let mut exit_status = self.exit_status.clone();
+        match exit_status.wait_for(Option::is_some).await {
+            Ok(status) => status.clone().unwrap_or_default(),
             Err(_) => "the thread that supervises it has exited".to_owned(),
         }
     }
 
-    /// Sends a signal, unless it has ended.
+    /// Sends a signal, unless the child has been reaped.
     pub(super) fn signal(&self, signal: Signal) {
         let alive = lock(&self.alive);
         if *alive {
-            // Fails only for a child that has ended and waits to be reaped.
+            // This fails only for a child that has exited and is not yet reaped.
             let _ = kill_process(self.pid, signal);
         }
     }
 
-    /// Starts `command` in a thread that waits for its end.
+    /// Spawns `command` from a new thread, which then waits for the child to exit.
     pub(super) async fn start(mut command: Command) -> anyhow::Result<Self> {
         NODE_FIELDS.iter().for_each(|field| {
             command.env_remove(field.variable());
@@ -70,17 +70,17 @@ impl Kept {
         // Ctrl-C must reach only the playground, which decides when its nodes stop.
         command.process_group(0);
         let (started, starting) = oneshot::channel();
-        let (end, ended) = watch::channel(None);
+        let (exit_sender, exit_status) = watch::channel(None);
         let alive = Arc::new(Mutex::new(true));
-        let seen = alive.clone();
+        let thread_alive = alive.clone();
         std::thread::Builder::new()
             .name("keeper".to_owned())
-            .stack_size(KEEPER_STACK_BYTES)
-            .spawn(move || keep(command, started, &seen, &end))
+            .stack_size(THREAD_STACK_BYTES)
+            .spawn(move || supervise(command, started, &thread_alive, &exit_sender))
             .context("cannot start a thread")?;
-        let program = "cannot start a node's process";
-        let pid = starting.await.context(program)?.context(program)?;
-        Ok(Kept { pid, alive, ended })
+        let failure = "cannot start a node's process";
+        let pid = starting.await.context(failure)?.context(failure)?;
+        Ok(ChildProcess { pid, alive, exit_status })
     }
 }
 
@@ -88,42 +88,41 @@ fn lock(alive: &Mutex<bool>) -> MutexGuard<'_, bool> {
     alive.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn keep(
+fn supervise(
     mut command: Command,
     started: oneshot::Sender<std::io::Result<Pid>>,
     alive: &Mutex<bool>,
-    end: &watch::Sender<Option<String>>,
+    exit_sender: &watch::Sender<Option<String>>,
 ) {
     let mut child = match command.spawn() {
         Ok(child) => child,
         Err(error) => {
-            // Nobody waits any more when the playground is ending.
+            // The receiver is gone if the playground is stopping.
             let _ = started.send(Err(error));
             return;
         }
     };
     let pid = Pid::from_child(&child);
     let _ = started.send(Ok(pid));
-    // Learns of the end without reaping, so that the id cannot be given to another process while
-    // a signal is being sent.
-    let waiting = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-    while waitid(WaitId::Pid(pid), waiting).is_err_and(|e| e == rustix::io::Errno::INTR) {}
-    let how = {
+    // Wait without reaping the child, so that the kernel cannot reuse its pid while a signal is being sent.
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+    while waitid(WaitId::Pid(pid), options).is_err_and(|e| e == rustix::io::Errno::INTR) {}
+    let status = {
         let mut alive = lock(alive);
         *alive = false;
         reap(&mut child)
     };
-    end.send_replace(Some(how));
+    exit_sender.send_replace(Some(status));
 }
 
 fn reap(child: &mut Child) -> String {
     match child.wait() {
-        Ok(status) => described(status),
+        Ok(status) => describe_exit(status),
         Err(error) => format!("cannot be waited for: {error}"),
     }
 }
 
-fn described(status: ExitStatus) -> String {
+fn describe_exit(status: ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),

@@ -5,7 +5,7 @@ use anyhow::{Context, bail};
 use meridian_admin::calls;
 use meridian_admin::client::CallError;
 use meridian_admin::types::{ClusterStatus, InitRequest, RoleRequest};
-use meridian_server::router::Router;
+use meridian_router::Router;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -19,16 +19,16 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Bootstraps the cluster, unless the data directory already holds one.
-pub(super) async fn found(supervisor: &Supervisor) -> anyhow::Result<()> {
-    let spots: Vec<_> = supervisor.shape().nodes().collect();
-    let first = spots.first().context("the playground has no nodes")?;
+pub(super) async fn bootstrap(supervisor: &Supervisor) -> anyhow::Result<()> {
+    let slots: Vec<_> = supervisor.shape().nodes().collect();
+    let first = slots.first().context("the playground has no nodes")?;
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {
         let status = supervisor.admin(first, POLL_TIMEOUT).send(&calls::status()).await;
         if status.as_ref().is_ok_and(|s| s.cluster_id.is_some()) {
             return Ok(());
         }
-        let init = calls::init_cluster(&InitRequest { nodes: Some(spots.len() as u64) });
+        let init = calls::init_cluster(&InitRequest { nodes: Some(slots.len() as u64) });
         let failure = match supervisor.admin(first, BOOTSTRAP_TIMEOUT).send(&init).await {
             Ok(_) => return Ok(()),
             Err(error @ CallError::Refused { status: 400 | 403 | 404, .. }) => {
@@ -47,28 +47,28 @@ pub(super) async fn found(supervisor: &Supervisor) -> anyhow::Result<()> {
 pub(super) async fn wait(supervisor: &Supervisor) -> anyhow::Result<()> {
     let deadline = Instant::now() + READY_TIMEOUT;
     for region in supervisor.shape().all_regions() {
-        let spots: Vec<_> = supervisor.shape().nodes().filter(|s| s.region == *region).collect();
+        let slots: Vec<_> = supervisor.shape().nodes().filter(|s| s.region == *region).collect();
         loop {
-            let mut missing = "no node answers".to_owned();
-            for spot in &spots {
-                match supervisor.admin(spot, POLL_TIMEOUT).send(&calls::status()).await {
-                    Ok(status) => match leaderless(&status) {
-                        None => missing.clear(),
+            let mut problem = "no node answers".to_owned();
+            for slot in &slots {
+                match supervisor.admin(slot, POLL_TIMEOUT).send(&calls::status()).await {
+                    Ok(status) => match leaderless_group(&status) {
+                        None => problem.clear(),
                         Some(group) => {
-                            missing = format!("{group} has no leader at node {}", spot.id)
+                            problem = format!("{group} has no leader at node {}", slot.id)
                         }
                     },
-                    Err(error) => missing = error.to_string(),
+                    Err(error) => problem = error.to_string(),
                 }
-                if !missing.is_empty() {
+                if !problem.is_empty() {
                     break;
                 }
             }
-            if missing.is_empty() {
+            if problem.is_empty() {
                 break;
             }
             if Instant::now() > deadline {
-                bail!("region {region} is not ready after {READY_TIMEOUT:?}: {missing}");
+                bail!("region {region} is not ready after {READY_TIMEOUT:?}: {problem}");
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -76,7 +76,7 @@ pub(super) async fn wait(supervisor: &Supervisor) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Gives the witness its role, unless it has that from an earlier run.
+/// Assigns the witness role, unless the region has it from an earlier run.
 pub(super) async fn declare_witness(supervisor: &Supervisor) -> anyhow::Result<()> {
     let Some(witness) = &supervisor.shape().witness else { return Ok(()) };
     let first = supervisor.shape().nodes().next().context("the playground has no nodes")?;
@@ -92,8 +92,8 @@ pub(super) async fn declare_witness(supervisor: &Supervisor) -> anyhow::Result<(
     Ok(())
 }
 
-/// A group without a leader in what a node says of its region.
-fn leaderless(status: &ClusterStatus) -> Option<String> {
+/// Describes a group that has no leader according to a node's status, if there is one.
+fn leaderless_group(status: &ClusterStatus) -> Option<String> {
     if let Some(waiting) = &status.ready {
         return Some(format!("a group ({waiting})"));
     }
@@ -104,8 +104,8 @@ fn leaderless(status: &ClusterStatus) -> Option<String> {
     Some(format!("partition {} of table {:?}", partition.info.partition, partition.table_name()))
 }
 
-/// Waits until the router passes requests on.
-pub(super) async fn router(router: &Router) -> anyhow::Result<()> {
+/// Waits until the router can forward requests.
+pub(super) async fn wait_for_router(router: &Router) -> anyhow::Result<()> {
     tokio::time::timeout(READY_TIMEOUT, router.ready())
         .await
         .with_context(|| format!("the router found no node within {READY_TIMEOUT:?}"))
@@ -122,7 +122,7 @@ mod tests {
             let group =
                 |name: &str, leader| GroupStatus { group: name.into(), region: None, leader };
             let info = Partition { partition: 17, leader, ..Default::default() };
-            leaderless(&ClusterStatus {
+            leaderless_group(&ClusterStatus {
                 groups: vec![group("global", global), group("region", region)],
                 partitions: vec![PartitionStatus {
                     info,

@@ -1,15 +1,15 @@
-//! What a playground consists of: its regions, nodes and ports, and the files that describe them.
+//! The shape of a playground, which is its regions, nodes and ports, and the configuration that follows from it.
 //!
 //! # Invariants
 //!
-//! - A data folder belongs to one shape; it is written down there and kept across restarts.
+//! - A data directory stores its shape, and keeps it across restarts.
 //! - Node `j` of region `i` has id `10 i + j + 1` and the ports of [`Ports`].
 //!
 //! Tested below.
 
 use super::args::PlaygroundArgs;
 use anyhow::{Context, bail, ensure};
-use meridian_server::config::{
+use meridian_config::{
     Address, ArchiveConfig, DISK_FREE_BYTES_MIN_DEFAULT, EngineChoice, FailurePolicy, LogFormat,
     NodeConfig, PARTITIONS_DEFAULT, RouterConfig, RouterRegion, SILENCE_MS_DEFAULT,
     STALE_WAIT_DEFAULT, StaleRegionPolicy, TlsConfig,
@@ -20,18 +20,18 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Most regions, so that their ports do not overlap.
+/// The maximum number of regions. With more, the ports of the nodes and the router would overlap.
 const REGIONS_MAX: usize = 9;
 const REGIONS_DEFAULT: [&str; 3] = ["us-east-1", "eu-west-1", "ap-northeast-1"];
 const NODES_PER_REGION_DEFAULT: u16 = 3;
 const NODES_PER_REGION_MAX: u16 = 10;
 const BASE_PORT_DEFAULT: u16 = 8000;
-/// The file of a data folder that holds its shape.
+/// The file in the data directory that stores the shape.
 const SHAPE_FILE: &str = "playground.json";
 /// The router's request timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a data folder was made for.
+/// The regions, nodes and ports of a playground, as stored in its data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Shape {
     /// The data regions.
@@ -45,11 +45,11 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// What the arguments ask for in `folder`: what is not said is as it was there before.
+    /// The shape that the arguments request. Omitted arguments take the value stored in `folder`, or else the default.
     pub(super) fn of(args: &PlaygroundArgs, folder: &Path) -> anyhow::Result<Self> {
-        let stored = Self::stored(folder)?;
+        let stored = Self::read_stored(folder)?;
         let data_regions = REGIONS_DEFAULT.len() - usize::from(args.witness.is_some());
-        let was = stored.clone().unwrap_or_else(|| Shape {
+        let previous = stored.clone().unwrap_or_else(|| Shape {
             regions: REGIONS_DEFAULT.into_iter().take(data_regions).map(str::to_owned).collect(),
             witness: None,
             nodes_per_region: NODES_PER_REGION_DEFAULT,
@@ -58,21 +58,21 @@ impl Shape {
             partitions: PARTITIONS_DEFAULT,
         });
         let shape = Shape {
-            regions: args.regions.clone().unwrap_or(was.regions),
-            witness: args.witness.clone().or(was.witness),
-            nodes_per_region: args.nodes_per_region.unwrap_or(was.nodes_per_region),
-            base_port: args.base_port.unwrap_or(was.base_port),
-            engine: args.engine.map_or(was.engine, |e| e.name().to_owned()),
-            partitions: args.partitions.unwrap_or(was.partitions),
+            regions: args.regions.clone().unwrap_or(previous.regions),
+            witness: args.witness.clone().or(previous.witness),
+            nodes_per_region: args.nodes_per_region.unwrap_or(previous.nodes_per_region),
+            base_port: args.base_port.unwrap_or(previous.base_port),
+            engine: args.engine.map_or(previous.engine, |e| e.name().to_owned()),
+            partitions: args.partitions.unwrap_or(previous.partitions),
         };
         shape.check()?;
         if let Some(stored) = stored {
-            shape.continues(&stored, folder)?;
+            shape.ensure_compatible_with(&stored, folder)?;
         }
         Ok(shape)
     }
 
-    fn stored(folder: &Path) -> anyhow::Result<Option<Self>> {
+    fn read_stored(folder: &Path) -> anyhow::Result<Option<Self>> {
         let file = folder.join(SHAPE_FILE);
         match meridian_client::operator_file::read(&file) {
             Ok(text) => {
@@ -85,7 +85,7 @@ impl Shape {
         }
     }
 
-    /// Writes the shape down in its data folder.
+    /// Writes the shape to the data directory.
     pub(super) fn store(&self, folder: &Path) -> anyhow::Result<()> {
         let file = folder.join(SHAPE_FILE);
         let text = serde_json::to_string_pretty(self)?;
@@ -109,9 +109,9 @@ impl Shape {
         Ok(())
     }
 
-    fn continues(&self, stored: &Shape, folder: &Path) -> anyhow::Result<()> {
-        let differs = |what: &str, was: String, is: String| {
-            bail!("{} holds a playground with {what} {was}, not {is}", folder.display())
+    fn ensure_compatible_with(&self, stored: &Shape, folder: &Path) -> anyhow::Result<()> {
+        let differs = |what: &str, previous: String, requested: String| {
+            bail!("{} holds a playground with {what} {previous}, not {requested}", folder.display())
         };
         if self.regions != stored.regions {
             return differs("regions", stored.regions.join(","), self.regions.join(","));
@@ -121,8 +121,9 @@ impl Shape {
             return differs("witness", name(stored), name(self));
         }
         if self.nodes_per_region != stored.nodes_per_region {
-            let (was, is) = (stored.nodes_per_region, self.nodes_per_region);
-            return differs("nodes per region", was.to_string(), is.to_string());
+            let previous = stored.nodes_per_region;
+            let requested = self.nodes_per_region;
+            return differs("nodes per region", previous.to_string(), requested.to_string());
         }
         if self.engine != stored.engine {
             return differs("engine", stored.engine.clone(), self.engine.clone());
@@ -135,24 +136,24 @@ impl Shape {
         self.regions.iter().chain(&self.witness)
     }
 
-    /// Every node, in order of regions.
-    pub(super) fn nodes(&self) -> impl Iterator<Item = Spot> + '_ {
-        self.spots().filter(|spot| self.is_initial(spot))
+    /// The nodes that the playground starts initially, ordered by region.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = NodeSlot> + '_ {
+        self.slots().filter(|slot| self.is_initial(slot))
     }
 
     /// The nodes that `admin node start` can create in addition.
-    pub(super) fn spares(&self) -> impl Iterator<Item = Spot> + '_ {
-        self.spots().filter(|spot| !self.is_initial(spot))
+    pub(super) fn spares(&self) -> impl Iterator<Item = NodeSlot> + '_ {
+        self.slots().filter(|slot| !self.is_initial(slot))
     }
 
-    fn is_initial(&self, spot: &Spot) -> bool {
-        let is_witness = self.witness.as_ref() == Some(&spot.region);
-        spot.number < if is_witness { 1 } else { self.nodes_per_region }
+    fn is_initial(&self, slot: &NodeSlot) -> bool {
+        let is_witness = self.witness.as_ref() == Some(&slot.region);
+        slot.number < if is_witness { 1 } else { self.nodes_per_region }
     }
 
-    fn spots(&self) -> impl Iterator<Item = Spot> + '_ {
+    fn slots(&self) -> impl Iterator<Item = NodeSlot> + '_ {
         (0u16..).zip(self.all_regions()).flat_map(move |(i, region)| {
-            (0..NODES_PER_REGION_MAX).map(move |j| Spot {
+            (0..NODES_PER_REGION_MAX).map(move |j| NodeSlot {
                 id: u64::from(10 * i + j) + 1,
                 region: region.clone(),
                 number: j,
@@ -161,28 +162,28 @@ impl Shape {
         })
     }
 
-    /// Where the router listens.
+    /// The port on which the router accepts clients.
     pub(super) fn router_port(&self) -> u16 {
         self.base_port + 90
     }
 
-    /// The configuration of a node whose data is in `folder`.
+    /// The configuration of a node whose data is in `data_dir`.
     pub(super) fn node_config(
         &self,
-        spot: &Spot,
+        slot: &NodeSlot,
         data_dir: PathBuf,
         archive: ArchiveConfig,
         buckets: PathBuf,
         latency: Duration,
     ) -> NodeConfig {
-        let seeds = self.nodes().map(|s| Address::from(local(s.ports.peer))).collect();
+        let seeds = self.nodes().map(|s| Address::from(loopback_address(s.ports.peer))).collect();
         let [client, admin, peer] =
-            [spot.ports.client, spot.ports.admin, spot.ports.peer].map(local);
+            [slot.ports.client, slot.ports.admin, slot.ports.peer].map(loopback_address);
         NodeConfig {
-            node_id: spot.id,
-            region: spot.region.clone(),
-            // Further nodes go to the existing zones in turn.
-            zone: zone(spot.number % self.nodes_per_region),
+            node_id: slot.id,
+            region: slot.region.clone(),
+            // Spare nodes are assigned to the existing zones round-robin.
+            zone: zone(slot.number % self.nodes_per_region),
             listen_client: client,
             listen_admin: admin,
             listen_peer: peer,
@@ -209,22 +210,22 @@ impl Shape {
             require_s3_permissions: false,
             require_admin_nonces: Some(false),
             require_named_keys: Some(false),
-            allow_faults: true,
+            allow_faults: Some(true),
             auto_join: false,
             read_leases: true,
             latency,
             disk_free_bytes_min: DISK_FREE_BYTES_MIN_DEFAULT,
-            busy_disk_bytes_per_s: meridian_server::config::BUSY_DISK_BYTES_PER_S_DEFAULT,
+            busy_disk_bytes_per_s: meridian_config::BUSY_DISK_BYTES_PER_S_DEFAULT,
             region_failure_policy: FailurePolicy::Auto,
             stale_region_policy: StaleRegionPolicy::Serve,
             stale_wait: STALE_WAIT_DEFAULT,
             silence: Duration::from_millis(SILENCE_MS_DEFAULT),
             comparison: Default::default(),
-            slow_request_ms: meridian_server::config::SLOW_REQUEST_MS_DEFAULT,
+            slow_request_ms: meridian_config::SLOW_REQUEST_MS_DEFAULT,
             traces: None,
-            repair_delay_ms: meridian_server::config::REPAIR_DELAY_MS_DEFAULT,
-            operation_deadline_s: meridian_server::config::OPERATION_DEADLINE_S_DEFAULT,
-            snapshot_bytes_per_s_max: meridian_server::config::SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
+            repair_delay_ms: meridian_config::REPAIR_DELAY_MS_DEFAULT,
+            operation_deadline_s: meridian_config::OPERATION_DEADLINE_S_DEFAULT,
+            snapshot_bytes_per_s_max: meridian_config::SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
             index_read_wait: Duration::ZERO,
             archive: Some(archive),
             restore_bytes_per_s_max: 0,
@@ -244,17 +245,17 @@ impl Shape {
     /// The configuration of the router.
     pub(super) fn router_config(&self, folder: &Path, latency: Duration) -> RouterConfig {
         let region = |name: &String| {
-            let spots = || self.nodes().filter(|s| s.region == *name);
+            let slots = || self.nodes().filter(|s| s.region == *name);
             RouterRegion {
                 name: name.clone(),
-                endpoints: spots().map(|s| local(s.ports.client).into()).collect(),
-                admin_endpoints: spots().map(|s| local(s.ports.admin).into()).collect(),
+                endpoints: slots().map(|s| loopback_address(s.ports.client).into()).collect(),
+                admin_endpoints: slots().map(|s| loopback_address(s.ports.admin).into()).collect(),
             }
         };
         RouterConfig {
-            listen: local(self.router_port()),
-            listen_regional: Some(super::free_or_any(self.base_port + 91)),
-            listen_admin: super::free_or_any(self.base_port + 190),
+            listen: loopback_address(self.router_port()),
+            listen_regional: Some(super::preferred_or_ephemeral_address(self.base_port + 91)),
+            listen_admin: super::preferred_or_ephemeral_address(self.base_port + 190),
             regions: self.regions.iter().map(region).collect(),
             probe_interval: Duration::from_millis(100),
             leave_after: Duration::from_millis(1000),
@@ -274,12 +275,12 @@ impl Shape {
     }
 }
 
-/// One node of a shape.
+/// The id, region and ports that a shape reserves for one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Spot {
+pub(super) struct NodeSlot {
     pub(super) id: u64,
     pub(super) region: String,
-    /// Number of the node in its region.
+    /// The index of the node in its region, starting at 0.
     pub(super) number: u16,
     pub(super) ports: Ports,
 }
@@ -299,8 +300,8 @@ impl Ports {
     }
 }
 
-/// An address of this machine.
-pub(super) fn local(port: u16) -> SocketAddr {
+/// The loopback address with this port.
+pub(super) fn loopback_address(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port))
 }
 
@@ -315,6 +316,7 @@ mod tests {
 
     fn args() -> PlaygroundArgs {
         PlaygroundArgs {
+            sample: false,
             regions: None,
             witness: None,
             nodes_per_region: None,
@@ -338,7 +340,7 @@ mod tests {
     fn ports_and_ids_are_as_documented() {
         let folder = tempfile::tempdir().unwrap();
         let shape = Shape::of(&args(), folder.path()).unwrap();
-        let nodes: Vec<Spot> = shape.nodes().collect();
+        let nodes: Vec<NodeSlot> = shape.nodes().collect();
         assert_eq!(nodes.len(), 9);
         let last = &nodes[8];
         assert_eq!((last.id, last.region.as_str()), (23, "ap-northeast-1"));
@@ -370,7 +372,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let args = PlaygroundArgs { witness: Some("witness".to_owned()), ..args() };
         let shape = Shape::of(&args, folder.path()).unwrap();
-        assert_eq!(Vec::from_iter(shape.nodes().map(|spot| spot.id)), [1, 2, 3, 11, 12, 13, 21]);
+        assert_eq!(Vec::from_iter(shape.nodes().map(|slot| slot.id)), [1, 2, 3, 11, 12, 13, 21]);
         assert_eq!(shape.router_config(folder.path(), Duration::ZERO).regions.len(), 2);
     }
 
@@ -410,12 +412,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let shape = Shape::of(&args(), folder.path()).unwrap();
         let latency = Duration::from_millis(60);
-        for spot in shape.nodes() {
+        for slot in shape.nodes() {
             let archive = crate::node::archive::config_in(folder.path());
-            crate::node::archive::make_key(&archive).unwrap();
+            crate::node::archive::ensure_key(&archive).unwrap();
             let data = folder.path().join("data");
             let buckets = crate::node::buckets::folder_in(folder.path());
-            let config = shape.node_config(&spot, data, archive, buckets, latency);
+            let config = shape.node_config(&slot, data, archive, buckets, latency);
             let table = toml::from_str(&config.to_toml()).unwrap();
             assert_eq!(NodeConfig::from_table(table, &meridian_stores::Stores).unwrap(), config);
         }

@@ -16,16 +16,16 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Creates the triggers of the command line, and deletes those of an earlier one.
+/// Creates the triggers of `--trigger`, and deletes those that only an earlier run named.
 pub(super) async fn apply(supervisor: &Supervisor) -> anyhow::Result<()> {
-    let first = supervisor.spots().next().context("the playground has no nodes")?;
-    let (admin, deadline) =
-        (supervisor.admin(&first, CALL_TIMEOUT), Instant::now() + APPLY_TIMEOUT);
+    let first = supervisor.slots().next().context("the playground has no nodes")?;
+    let admin = supervisor.admin(&first, CALL_TIMEOUT);
+    let deadline = Instant::now() + APPLY_TIMEOUT;
     loop {
         let attempt = async {
             let triggers = admin.send(&calls::triggers()).await?.triggers;
             let existing: Vec<String> = triggers.into_iter().map(|it| it.name).collect();
-            let regions = of_each_region(supervisor, &calls::tables()).await;
+            let regions = query_each_region(supervisor, &calls::tables()).await;
             let tables: Vec<_> = regions.into_iter().flat_map(|it| it.tables).collect();
             let has_table = |name: &str| tables.iter().any(|it| it.name == name);
             let Changes { deletions, creations } =
@@ -34,7 +34,7 @@ pub(super) async fn apply(supervisor: &Supervisor) -> anyhow::Result<()> {
                 admin.send(&calls::delete_trigger(&request)).await?;
             }
             for mut request in creations {
-                // Delivery then follows a failover. The writes of a strong table have no origin.
+                // With `origin`, delivery continues after a failover. The writes of a strong table have no origin.
                 request.origin = !tables
                     .iter()
                     .any(|it| it.name == request.table && it.consistency == Consistency::Strong);
@@ -51,23 +51,23 @@ pub(super) async fn apply(supervisor: &Supervisor) -> anyhow::Result<()> {
     }
 }
 
-/// Says on stderr what the triggers of the command line lack.
+/// Reports the problems of the triggers of `--trigger` on stderr.
 pub(super) async fn report(supervisor: &Supervisor) -> Infallible {
     dev_triggers::report_with(supervisor.destinations(), || progress(supervisor)).await
 }
 
 async fn progress(supervisor: &Supervisor) -> Vec<TriggerProgress> {
-    let statuses = of_each_region(supervisor, &calls::status()).await;
+    let statuses = query_each_region(supervisor, &calls::status()).await;
     statuses.into_iter().flat_map(|status| status.triggers).collect()
 }
 
-/// The response of one node of each region that has one that responds.
-async fn of_each_region<R: Body>(supervisor: &Supervisor, call: &Call<R>) -> Vec<R> {
+/// Returns one response from each region, and omits a region in which no node responds.
+async fn query_each_region<R: Body>(supervisor: &Supervisor, call: &Call<R>) -> Vec<R> {
     let mut responses = Vec::new();
     for region in &supervisor.shape().regions {
-        let spots: Vec<_> = supervisor.spots().filter(|spot| spot.region == *region).collect();
-        for spot in &spots {
-            if let Ok(response) = supervisor.admin(spot, CALL_TIMEOUT).send(call).await {
+        let slots: Vec<_> = supervisor.slots().filter(|slot| slot.region == *region).collect();
+        for slot in &slots {
+            if let Ok(response) = supervisor.admin(slot, CALL_TIMEOUT).send(call).await {
                 responses.push(response);
                 break;
             }

@@ -58,13 +58,14 @@ proptest! {
     fn keys_round_trip_as_bytes_and_items((schema, key, _) in two_keys()) {
         prop_assert_eq!(schema.decode_key(key.encode().as_bytes()), Ok(key.clone()));
         let item = key.to_item(&schema);
-        prop_assert_eq!(schema.key_exact(&item), Ok(key.clone()));
+        prop_assert_eq!(schema.parse_key(&item), Ok(key.clone()));
         prop_assert_eq!(schema.key_of_item(&item), Ok(key));
     }
 
     #[test]
     fn sort_keys_order_within_a_partition_key((_, left, right) in two_keys()) {
-        let (bytes, others) = (left.encode(), right.encode());
+        let bytes = left.encode();
+        let others = right.encode();
         if left.partition != right.partition {
             prop_assert!(!bytes.0.starts_with(&partition_prefix(&right.partition)));
             return Ok(());

@@ -1,4 +1,4 @@
-//! Numbers as text: what DynamoDB accepts, and plain notation as it prints.
+//! Parses the number syntax that DynamoDB accepts, and prints numbers in plain notation as DynamoDB does.
 
 use std::fmt;
 
@@ -9,23 +9,25 @@ pub(super) fn parse(text: &str) -> Result<Number, NumberError> {
     if text.is_empty() {
         return Err(NumberError::Empty);
     }
-    let refused = || NumberError::NotNumeric(text.to_owned());
+    let not_numeric_error = || NumberError::NotNumeric(text.to_owned());
     let (negative, unsigned) = split_sign(text);
     let (mantissa, exponent) = match unsigned.split_once(['e', 'E']) {
-        Some((mantissa, exponent)) => (mantissa, parse_exponent(exponent).ok_or_else(refused)?),
+        Some((mantissa, exponent)) => {
+            (mantissa, parse_exponent(exponent).ok_or_else(not_numeric_error)?)
+        }
         None => (unsigned, 0),
     };
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let digits_only = |s: &str| s.bytes().all(|b| b.is_ascii_digit());
     if !digits_only(whole) || !digits_only(fraction) || (whole.is_empty() && fraction.is_empty()) {
-        return Err(refused());
+        return Err(not_numeric_error());
     }
     let point = i64::try_from(fraction.len()).map_err(|_| NumberError::TooPrecise)?;
-    collect(negative, whole, fraction, exponent.saturating_sub(point))
+    number_from_digits(negative, whole, fraction, exponent.saturating_sub(point))
 }
 
 /// Joins the digits without leading and trailing zeros.
-fn collect(
+fn number_from_digits(
     negative: bool,
     whole: &str,
     fraction: &str,
@@ -56,8 +58,7 @@ fn collect(
     if !too_precise {
         return Number::from_parts(negative, coefficient, exponent);
     }
-    // The range is reported before the precision, as for numbers that fit: ask a stand-in with the
-    // same first digit.
+    // A range error takes precedence over a precision error, so first check a one-digit number of the same magnitude.
     Number::from_parts(negative, 1, exponent.saturating_add(i64::from(digits) - 1))?;
     Err(NumberError::TooPrecise)
 }

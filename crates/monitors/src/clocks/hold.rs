@@ -20,6 +20,7 @@ enum Hold {
 }
 
 impl ClockHold {
+    /// Records whether a clock fault is active. The hold begins with the fault, and ends shortly after it.
     pub fn set(&self, has_fault: bool) {
         let mut hold = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if has_fault {

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - Keys are user data. They exist only in memory, are reported for at most a minute, and are never logged.
-//! - A table without Contributor Insights costs only a look at its record.
+//! - For a table without Contributor Insights, the only cost is checking that setting.
 //!
 //! Tested below, and by `tests/operations/node/test_diagnosis.py`.
 
@@ -21,9 +21,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard};
 
-/// The keys that one summary counts.
+/// The maximum number of keys that one summary counts.
 const COUNTERS_MAX: usize = 256;
-/// The keys of each ranking that a node reports.
+/// The maximum number of keys that a node reports for each ranking.
 const REPORTED_MAX: usize = 32;
 
 /// A Misra-Gries summary. Each count is too low by at most the total divided by [`COUNTERS_MAX`].
@@ -50,15 +50,15 @@ type Summaries = [[Summary; 2]; 2];
 
 /// The keys of one access to a table or index.
 pub struct Access {
-    of: TableId,
+    subject_id: TableId,
     mode: InsightsMode,
     partition_key: Vec<u8>,
-    /// `None` for a Query, and without a sort key.
+    /// `None` for a Query, and for a table without a sort key.
     whole_key: Option<Vec<u8>>,
 }
 
 /// The id, the mode and the attributes of the partition key, if Contributor Insights is enabled.
-fn subject<'t>(
+fn insights_subject<'t>(
     table: &'t TableRecord,
     index: Option<&'t IndexRecord>,
 ) -> Option<(TableId, InsightsMode, &'t [KeyAttribute])> {
@@ -77,9 +77,14 @@ fn subject<'t>(
 
 impl Access {
     pub fn of_item(table: &TableRecord, key: &Key) -> Option<Access> {
-        let (of, mode, _) = subject(table, None)?;
+        let (subject_id, mode, _) = insights_subject(table, None)?;
         let whole_key = key.sort.is_some().then(|| key.encode().into_bytes());
-        Some(Access { of, mode, partition_key: partition_prefix(&key.partition), whole_key })
+        Some(Access {
+            subject_id,
+            mode,
+            partition_key: partition_prefix(&key.partition),
+            whole_key,
+        })
     }
 
     /// `None` for a Scan, which has no key.
@@ -88,12 +93,12 @@ impl Access {
         index: Option<&IndexRecord>,
         page: &PageRequest,
     ) -> Option<Access> {
-        let (of, mode, attributes) = subject(table, index)?;
+        let (subject_id, mode, attributes) = insights_subject(table, index)?;
         let (Bound::Included(start) | Bound::Excluded(start)) = &page.start else { return None };
         let (Bound::Included(end) | Bound::Excluded(end)) = &page.end else { return None };
         let prefix = start.get(..partition_key_of(attributes, start)?.1)?;
         (*end <= prefix_end(prefix)?).then(|| Access {
-            of,
+            subject_id,
             mode,
             partition_key: prefix.to_vec(),
             whole_key: None,
@@ -106,12 +111,12 @@ pub struct KeyCounts(Mutex<Window<BTreeMap<TableId, Summaries>>>);
 
 impl KeyCounts {
     fn window(&self) -> MutexGuard<'_, Window<BTreeMap<TableId, Summaries>>> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     pub fn record(&self, access: &Access, is_throttled: bool) {
         let mut window = self.window();
-        let summaries = window.current().entry(access.of).or_default();
+        let summaries = window.current().entry(access.subject_id).or_default();
         let keys = [Some(&access.partition_key), access.whole_key.as_ref()];
         for ([accessed, throttled], key) in summaries.iter_mut().zip(keys) {
             let Some(key) = key else { continue };
@@ -131,12 +136,12 @@ impl KeyCounts {
         index: Option<&str>,
     ) -> Result<HotKeys, AdminError> {
         let catalog = node.catalog();
-        let table = catalog.table(name).ok_or_else(|| AdminError::no_table(name))?;
+        let table = catalog.table(name).ok_or_else(|| AdminError::table_not_found(name))?;
         let no_index =
             |index| AdminError::NotFound(format!("table {name} has no global index {index}"));
         let index =
             index.map(|index| table.index(index).ok_or_else(|| no_index(index))).transpose()?;
-        let (id, _, attributes) = subject(table, index).ok_or_else(|| {
+        let (id, _, attributes) = insights_subject(table, index).ok_or_else(|| {
             AdminError::Refused(format!(
                 "keys are counted only with Contributor Insights; enable it for {name} with UpdateContributorInsights"
             ))
@@ -154,7 +159,8 @@ impl KeyCounts {
             }
         }
         drop(window);
-        let (mut rest, mut reported) = (Vec::from_iter(totals), Vec::new());
+        let mut rest = Vec::from_iter(totals);
+        let mut reported = Vec::new();
         for ranking in 0..2 {
             rest.sort_by_key(|(_, counts)| Reverse(counts[ranking]));
             let counted =

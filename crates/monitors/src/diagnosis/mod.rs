@@ -1,4 +1,4 @@
-//! What a node remembers of its clients' recent item requests, for `admin top` and the console.
+//! Statistics of a node's recent item requests, for `admin top` and the console.
 
 pub mod hot_keys;
 pub mod requests;

@@ -26,7 +26,7 @@ const BUCKETS: usize = 4 * 26 + 1;
 
 #[derive(Default)]
 pub struct RecentRequests {
-    /// By table, and whether they are writes.
+    /// Keyed by the table and by whether the requests are writes.
     tables: Mutex<Window<BTreeMap<(TableId, bool), Counts>>>,
     slow: Mutex<SlowLog>,
 }
@@ -42,19 +42,19 @@ struct Counts {
 struct SlowLog {
     newest_first: VecDeque<SlowRequest>,
     next_line_at: Option<rt::Instant>,
-    /// Slow requests since the last line.
+    /// The number of slow requests that were not logged since the last log line.
     unlogged: u64,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no holder panics")
+    mutex.lock().expect("the lock is not poisoned")
 }
 
 fn bucket_of(took: Duration) -> usize {
     (((took.as_secs_f64() * 1e6).max(1.0).log2() * 4.0).ceil() as usize).min(BUCKETS - 1)
 }
 
-fn bound_us(bucket: usize) -> u64 {
+fn upper_bound_us(bucket: usize) -> u64 {
     (bucket as f64 / 4.0).exp2().ceil() as u64
 }
 
@@ -67,7 +67,8 @@ impl RecentRequests {
         let Some(table) = request.timing.table else { return };
         let is_write = request.timing.is_write;
         let new_counts = || {
-            let (name, access) = (node.table_name(table), if is_write { "write" } else { "read" });
+            let name = node.table_name(table);
+            let access = if is_write { "write" } else { "read" };
             let seconds = metrics::histogram!("meridian_table_request_seconds", "table" => name, "access" => access);
             Counts { throttled: 0, failed: 0, buckets: [0; BUCKETS], seconds }
         };
@@ -86,7 +87,8 @@ impl RecentRequests {
 
     fn record_slow(&self, node: &NodeContext, table: TableId, request: &FinishedRequest<'_>) {
         metrics::counter!("meridian_slow_requests_total").increment(1);
-        let (timing, phases) = (request.timing, request.timing.phases());
+        let timing = request.timing;
+        let phases = request.timing.phases();
         let slow = SlowRequest {
             at_ms: node.options.clock.now_ms(),
             request_id: request.id.to_owned(),
@@ -103,7 +105,8 @@ impl RecentRequests {
             error: request.error.map(str::to_owned),
             trace_id: timing.trace.map(|trace| trace.trace_id_hex()),
         };
-        let (mut log, now) = (lock(&self.slow), rt::now());
+        let mut log = lock(&self.slow);
+        let now = rt::now();
         if log.next_line_at.is_none_or(|at| at <= now) {
             log.next_line_at = Some(now + LOG_INTERVAL);
             tracing::info!(
@@ -141,7 +144,7 @@ impl RecentRequests {
             total.failed += counts.failed;
             for (bucket, requests) in counts.buckets.iter().enumerate().filter(|(_, it)| **it > 0) {
                 total.requests += u64::from(*requests);
-                *buckets.entry(bound_us(bucket)).or_default() += u64::from(*requests);
+                *buckets.entry(upper_bound_us(bucket)).or_default() += u64::from(*requests);
             }
         }
         drop(tables);

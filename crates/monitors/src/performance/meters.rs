@@ -6,7 +6,7 @@ use metrics::gauge;
 const RUNBOOK: &str = "docs/operations/degraded.md";
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-struct Exported {
+struct GaugeValues {
     verdict: Verdict,
     is_evicted: bool,
     is_busy: bool,
@@ -16,14 +16,20 @@ struct Exported {
 }
 
 #[derive(Default)]
-pub(super) struct Meters(Option<Exported>);
+pub(super) struct Meters(Option<GaugeValues>);
 
 impl Meters {
     pub(super) fn update(&mut self, report: &NodeReport, region: &RegionHealth) {
         let NodeReport { verdict, is_evicted, is_busy, sync_ms, .. } = *report;
         let RegionHealth { condition, partitions_impaired, is_withdrawn, .. } = *region;
-        let now =
-            Exported { verdict, is_evicted, is_busy, condition, partitions_impaired, is_withdrawn };
+        let now = GaugeValues {
+            verdict,
+            is_evicted,
+            is_busy,
+            condition,
+            partitions_impaired,
+            is_withdrawn,
+        };
         let before = self.0.replace(now);
         if before == Some(now) {
             return;
@@ -58,7 +64,7 @@ impl Meters {
     }
 }
 
-impl Exported {
+impl GaugeValues {
     fn export(self) {
         let flag = |is_set: bool| f64::from(u8::from(is_set));
         for verdict in Verdict::ALL.into_iter().filter(|it| !it.is_healthy()) {

@@ -16,10 +16,11 @@ use std::time::Duration;
 /// The least time between two summaries, whose cost grows with the number of tables.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What matters here of the control groups' states.
+/// The parts of the control groups' states that the assessment needs.
 struct Summary {
     at: rt::Instant,
-    sources: (Arc<RegionState>, Arc<GlobalState>),
+    state: Arc<RegionState>,
+    global: Arc<GlobalState>,
     layout: Layout,
     /// The other regions that have an active replica of one of this region's global tables.
     origins: BTreeSet<String>,
@@ -28,8 +29,10 @@ struct Summary {
 
 impl Summary {
     fn of(node: &NodeContext) -> Summary {
-        let (state, global) = (node.control.region_state(), node.control.global_state());
-        let (mut origins, mut is_backfilling) = (BTreeSet::new(), false);
+        let state = node.control.region_state();
+        let global = node.control.global_state();
+        let mut origins = BTreeSet::new();
+        let mut is_backfilling = false;
         for (_, table, own) in global.tables_of(&node.options.region) {
             is_backfilling |= own.status == ReplicaStatus::Creating;
             let active = table.replicas.iter().filter(|(_, it)| it.status == ReplicaStatus::Active);
@@ -37,14 +40,15 @@ impl Summary {
                 active.map(|(name, _)| name).filter(|_| own.status == ReplicaStatus::Active),
             );
         }
-        let (layout, origins) = (Layout::of(&state), origins.into_iter().cloned().collect());
-        Summary { at: rt::now(), sources: (state, global), layout, origins, is_backfilling }
+        let layout = Layout::of(&state);
+        let origins = origins.into_iter().cloned().collect();
+        Summary { at: rt::now(), state, global, layout, origins, is_backfilling }
     }
 
     fn is_outdated(&self, node: &NodeContext) -> bool {
         self.at.elapsed() >= SUMMARY_INTERVAL
-            && !(Arc::ptr_eq(&self.sources.0, &node.control.region_state())
-                && Arc::ptr_eq(&self.sources.1, &node.control.global_state()))
+            && !(Arc::ptr_eq(&self.state, &node.control.region_state())
+                && Arc::ptr_eq(&self.global, &node.control.global_state()))
     }
 
     /// See [`RegionHealth::lag_ms`]. A backfill makes every lag unknown.
@@ -53,8 +57,7 @@ impl Summary {
             let measured = members.reports.values().filter_map(|it| it.lag_ms.get(origin).copied());
             if self.origins.contains(origin) { measured.max() } else { Some(0) }
         };
-        let others =
-            self.sources.1.regions().keys().filter(|it| *it != own && !self.is_backfilling);
+        let others = self.global.regions().keys().filter(|it| *it != own && !self.is_backfilling);
         others.filter_map(|origin| Some((origin.clone(), lag_ms(origin)?))).collect()
     }
 }
@@ -68,8 +71,12 @@ pub(super) struct RegionMonitor {
 
 impl RegionMonitor {
     pub(super) fn new() -> RegionMonitor {
-        let (summary, degraded_at, withdrawal) = Default::default();
-        RegionMonitor { began: rt::now(), summary, degraded_at, withdrawal }
+        RegionMonitor {
+            began: rt::now(),
+            summary: None,
+            degraded_at: None,
+            withdrawal: Withdrawal::default(),
+        }
     }
 
     /// Completes this node's report, adds it to `members`, and returns it with the health of the region.
@@ -99,15 +106,16 @@ impl RegionMonitor {
     }
 
     fn is_withdrawn(&mut self, node: &NodeContext, own: &RegionHealth) -> bool {
-        let (global, mut others) = (node.control.global_state(), node.performance.other_regions());
+        let global = node.control.global_state();
+        let mut others = node.performance.other_regions();
         others.retain(|other| {
             global
                 .regions()
                 .get(&other.region)
                 .is_some_and(|record| record.status.is_active() && !record.is_witness)
-                && !node.notices.covers(&other.region)
+                && !node.notices.has_notice_in_force(&other.region)
         });
-        let has_notice = node.notices.covers(&own.region);
+        let has_notice = node.notices.has_notice_in_force(&own.region);
         self.withdrawal.update(millis(self.began.elapsed()), own, has_notice, &others)
     }
 }

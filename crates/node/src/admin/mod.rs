@@ -1,17 +1,22 @@
 //! The node's implementation of the admin API.
 
+mod conversion;
 pub(crate) mod drills;
 pub mod entries;
 pub mod health;
 pub mod inspect;
 mod objectives;
 pub mod operations;
+pub(crate) mod outages;
 pub mod partitions;
+mod protection;
 pub mod readiness;
 mod recovery_history;
 pub mod regions;
 mod rewinds;
 pub mod rpo_limit;
+mod swapped_policies;
+mod table_access;
 pub mod table_findings;
 pub mod table_routes;
 pub mod table_swap;
@@ -55,7 +60,7 @@ fn fault(
     clock_ahead_ms: Option<i64>,
     disk_full: Option<bool>,
 ) -> Result<UntimedFaults, AdminError> {
-    if !node.options.rehearses {
+    if !node.context.options.rehearses {
         let text = "this fault can be injected only into a playground node";
         return Err(AdminError::Refused(text.into()));
     }
@@ -83,8 +88,13 @@ impl AdminBackend for Node {
             AdminCall::Tables => list_tables(self).await.to_json(),
             AdminCall::Regions { survivors } => list_regions(self, survivors).await.to_json(),
             AdminCall::Notices(posted) => {
-                self.notices.add_abandoned(posted.abandoned);
-                self.notices.add(posted.notices).map(|()| Empty {})?.to_json()
+                self.context.notices.add_abandoned(posted.abandoned);
+                self.context.notices.add(posted.notices).map(|()| Empty {})?.to_json()
+            }
+            AdminCall::OutageRecords => outages::list(self).await.to_json(),
+            AdminCall::RouterHeartbeat(heartbeat) => self.heartbeats.receive(heartbeat)?.to_json(),
+            AdminCall::ObserveOutage(posted) => {
+                outages::observe(&self.context, *posted).await.map(|()| Empty {})?.to_json()
             }
             AdminCall::Drill(call) => drills::call(self, *call).await?,
             AdminCall::Operations => list_operations(self).await.to_json(),
@@ -101,9 +111,9 @@ impl AdminBackend for Node {
                 readiness::evidence(self, node_only).await.to_json()
             }
             AdminCall::Tasks => list_tasks(self).to_json(),
-            AdminCall::Top => self.recent_requests.top(self).to_json(),
+            AdminCall::Top => self.recent_requests.top(&self.context).to_json(),
             AdminCall::HotKeys { table, index } => {
-                self.item_access.key_counts.list(self, &table, index.as_deref())?.to_json()
+                self.item_access.key_counts.list(&self.context, &table, index.as_deref())?.to_json()
             }
             AdminCall::Replicas { table } => list_replicas(self, &table)?.to_json(),
             AdminCall::Partitions { table } => list_partitions(self, &table).await?.to_json(),
@@ -118,7 +128,7 @@ impl AdminBackend for Node {
                 dump(self, &table, partition, after.as_deref()).await?.to_json()
             }
             AdminCall::Entries { table, index, partition, after } => {
-                index_entries(self, (&table, &index), partition, after.as_deref()).await?.to_json()
+                index_entries(self, &table, &index, partition, after.as_deref()).await?.to_json()
             }
             AdminCall::Comparisons { keys } => {
                 reports::show(&self.comparator, keys).await?.to_json()
@@ -133,40 +143,65 @@ impl AdminBackend for Node {
                 reports::replace(&self.comparator, request).await?.to_json()
             }
             AdminCall::Archived => self.restores.list_archive(None).await?.to_json(),
+            AdminCall::ArchivedAt { at_ms } => {
+                self.restores.list_archive_at(at_ms).await?.to_json()
+            }
             AdminCall::VaultContents { vault } => {
                 self.restores.list_archive(Some(vault)).await?.to_json()
             }
-            AdminCall::VaultDescriptions(query) => {
-                self.archive.cluster_descriptions(&query.vault, &query.cluster).await?.to_json()
-            }
+            AdminCall::VaultDescriptions(query) => self
+                .archive
+                .cluster_descriptions(query.vault.as_deref(), &query.cluster)
+                .await?
+                .to_json(),
             AdminCall::RecoveredTables => vault_recovery::tables(self).await?.to_json(),
+            AdminCall::ConvertTables(request) => {
+                conversion::convert(self, *request).await?.to_json()
+            }
+            AdminCall::RevertTables(request) => conversion::revert(self, request).await?.to_json(),
             AdminCall::RecoverStrong(request) => {
                 vault_recovery::make_strong(self, *request).await?.to_json()
             }
             AdminCall::RecoverKinesis(request) => {
                 vault_recovery::change_kinesis(self, *request).await.map(|()| Empty {})?.to_json()
             }
-            AdminCall::Backups => plans::list_backups(&self.plans).to_json(),
+            AdminCall::Backups => plans::list_backups(&self.plans).await.to_json(),
+            AdminCall::CreateBackup(request) => {
+                protection::create_backup(self, request).await?.to_json()
+            }
+            AdminCall::RunPlan(request) => plans::run(&self.plans, request).await?.to_json(),
             AdminCall::CopyBackup(request) => plans::copy(&self.plans, request).await?.to_json(),
-            AdminCall::Triggers => triggers::list(&self.control.global_state()).to_json(),
+            AdminCall::Triggers => triggers::list(&self.context.control.global_state()).to_json(),
             AdminCall::ChangeTrigger(call) => {
                 let global = self.replication.confirmed_state_with(Feature::Delivery).await?;
-                triggers::change(&self.delivery, &global, *call).await?.to_json()
+                triggers::execute_call(&self.delivery, &global, *call).await?.to_json()
             }
-            AdminCall::BackupPlans => plans::list_plans(&self.plans).to_json(),
+            AdminCall::BackupPlans => plans::list_plans(&self.context).to_json(),
             AdminCall::PreviewPlan(plan) => plans::preview(&self.plans, &plan).await?.to_json(),
             AdminCall::ApplyPlan(request) => plans::apply(&self.plans, *request).await?.to_json(),
             AdminCall::RemovePlan { name } => plans::remove(&self.plans, name).await?.to_json(),
             AdminCall::Objectives => objectives::list(self).await?.to_json(),
             AdminCall::SetObjective(request) => objectives::set(self, *request).await?.to_json(),
-            AdminCall::RemoveObjective { name } => objectives::remove(self, name).await?.to_json(),
-            AdminCall::RecoveryHistory => {
-                recovery_history::list(&self.control.global_state(), &self.control.region_state())
-                    .to_json()
+            AdminCall::ExtendObjective(request) => {
+                objectives::extend(self, *request).await?.to_json()
             }
+            AdminCall::Protections(query) => protection::list(self, query).await?.to_json(),
+            AdminCall::AddReplica(request) => {
+                protection::add_replica(self, request).await?.to_json()
+            }
+            AdminCall::KeepRecovery(request) => {
+                protection::keep_recovery(self, request).await?.to_json()
+            }
+            AdminCall::RemoveObjective { name } => objectives::remove(self, name).await?.to_json(),
+            AdminCall::RecoveryHistory => recovery_history::list(
+                &self.context.control.global_state(),
+                &self.context.control.region_state(),
+            )
+            .to_json(),
             AdminCall::DeleteArchived(request) => {
                 self.restores.delete_archived(*request).await.map(|()| Empty {})?.to_json()
             }
+            AdminCall::CheckKeys => self.archive.check_keys().await.to_json(),
             AdminCall::Rewrap { cluster, region, vault } => {
                 self.restores.rewrap(cluster, region, vault).await?.to_json()
             }
@@ -184,15 +219,17 @@ impl AdminBackend for Node {
                 self.restores.compare_restored(&from, &restored, partition, at_ms).await?.to_json()
             }
             AdminCall::TableSwap { first, second } => {
-                table_swap(self, &first, &second).await?.to_json()
+                table_swap(&self.context, &first, &second).await?.to_json()
             }
-            AdminCall::TableDrop { table } => self.restores.table_drop(&table).await?.to_json(),
+            AdminCall::TableDrop { table } => {
+                self.restores.drop_restored_table(&table).await?.to_json()
+            }
             AdminCall::TableForceDrop { table } => {
                 match self.replication.discard_parked(&table).await? {
                     Some(dropped) => dropped.to_json(),
-                    None => {
-                        meridian_placement::deletions::force(&self.context, &table).await?.to_json()
-                    }
+                    None => meridian_placement::deletions::force_deletion(&self.context, &table)
+                        .await?
+                        .to_json(),
                 }
             }
             AdminCall::TableSetRpo { table, limit } => {
@@ -202,7 +239,7 @@ impl AdminBackend for Node {
                 rewind::call(&self.archive, self, *call, caller).await?
             }
             AdminCall::RewindProgress { id } => {
-                rewind::progress(&self.archive, &id).await?.to_json()
+                rewind::progress(&self.context, &id).await?.to_json()
             }
             AdminCall::TableMove(request) => {
                 table_routes::move_tables(self, request).await?.to_json()

@@ -7,23 +7,22 @@ use meridian_admin::Empty;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Objective, Objectives, TableObjective, UnmatchedSelector};
 use meridian_control::feature_level::Feature;
-use meridian_control::global::{Command, GlobalState, OBJECTIVES_MAX, RecoveryObjective};
+use meridian_control::global::{Command, GlobalState, OBJECTIVES_MAX, RecoveryObjective, Refusal};
 use meridian_control::region::RegionState;
 use meridian_control::table::TableStatus;
-use meridian_control::table_selector::consists_of;
-use meridian_replica::errors::refused;
+use meridian_control::table_selector::{SELECTOR_BYTES_MAX, consists_of};
+use meridian_replica::errors::admin_result;
 use meridian_runtime as rt;
 use std::time::Duration;
 
 const NAME_BYTES_MAX: usize = 64;
-/// The patterns and tags of one objective.
-const SELECTOR_BYTES_MAX: usize = 16 << 10;
 /// The longest wait for the current global state. During an outage, the node responds with the state that it has.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) async fn list(node: &Node) -> Result<Objectives, AdminError> {
     let _ = rt::timeout(CONFIRM_TIMEOUT, node.replication.confirm_global()).await;
-    let (global, region) = (node.control.global_state(), node.control.region_state());
+    let global = node.context.control.global_state();
+    let region = node.context.control.region_state();
     // An empty list would let a drill pass without its objectives.
     if global.cluster().is_none() || region.region().is_none() {
         return Err(AdminError::Unavailable("this node has not joined its region yet".to_owned()));
@@ -63,19 +62,50 @@ fn evaluate(global: &GlobalState, region: &RegionState) -> Objectives {
 }
 
 pub(super) async fn set(node: &Node, request: Objective) -> Result<Empty, AdminError> {
+    let name = request.name.clone();
+    let objective = admit(node, request, Feature::Objectives).await?;
+    let command = Command::Objective { name: name.clone(), objective: Some(objective) };
+    admin_result(node.context.control.global(&command).await)?;
+    tracing::info!(objective = name, "a recovery objective was set");
+    Ok(Empty {})
+}
+
+pub(super) async fn extend(node: &Node, request: Objective) -> Result<Empty, AdminError> {
+    let name = request.name.clone();
+    let objective = admit(node, request, Feature::Protection).await?;
+    let command = Command::ExtendObjective { name: name.clone(), objective };
+    let outcome = node.context.control.global(&command).await;
+    if matches!(outcome, Ok(Err(Refusal::StaleVersion { .. }))) {
+        return Err(AdminError::Refused(format!(
+            "objective {name} has other limits, tags or exclusions; see `meridian admin objective list`"
+        )));
+    }
+    if matches!(outcome, Ok(Err(Refusal::LimitExceeded))) {
+        return Err(AdminError::Refused(format!(
+            "objective {name} has no room for these tables; use patterns with `*`, or remove unused objectives"
+        )));
+    }
+    admin_result(outcome)?;
+    tracing::info!(objective = name, "tables were added to a recovery objective");
+    Ok(Empty {})
+}
+
+/// Validates an objective, and checks that the cluster can store it.
+async fn admit(
+    node: &Node,
+    request: Objective,
+    feature: Feature,
+) -> Result<Box<RecoveryObjective>, AdminError> {
     let Objective { name, tables, tags, exclude, rto_ms_max, rpo_ms_max } = request;
     let objective = RecoveryObjective { tables, tags, exclude, rto_ms_max, rpo_ms_max };
     check(&name, &objective).map_err(AdminError::Invalid)?;
-    let global = node.replication.confirmed_state_with(Feature::Objectives).await?;
+    let global = node.replication.confirmed_state_with(feature).await?;
     if !global.objectives().contains_key(&name) && global.objectives().len() >= OBJECTIVES_MAX {
         return Err(AdminError::Refused(format!(
             "the cluster has the maximum of {OBJECTIVES_MAX} objectives; remove one, or let one select more tables"
         )));
     }
-    let command = Command::Objective { name: name.clone(), objective: Some(Box::new(objective)) };
-    refused(node.control.global(&command).await)?;
-    tracing::info!(objective = name, "a recovery objective was set");
-    Ok(Empty {})
+    Ok(Box::new(objective))
 }
 
 fn check(name: &str, objective: &RecoveryObjective) -> Result<(), String> {
@@ -85,14 +115,12 @@ fn check(name: &str, objective: &RecoveryObjective) -> Result<(), String> {
         ));
     }
     objective.selector().check()?;
-    let RecoveryObjective { tables, tags, exclude, rto_ms_max, rpo_ms_max } = objective;
-    let texts = tables.iter().chain(exclude).chain(tags.keys()).chain(tags.values());
-    if texts.map(String::len).sum::<usize>() > SELECTOR_BYTES_MAX {
+    if objective.selector_bytes() > SELECTOR_BYTES_MAX {
         return Err(format!(
             "`tables`, `tags` and `exclude` exceed {SELECTOR_BYTES_MAX} bytes; use patterns with `*`"
         ));
     }
-    if rto_ms_max.is_none() && rpo_ms_max.is_none() {
+    if objective.rto_ms_max.is_none() && objective.rpo_ms_max.is_none() {
         return Err("an objective needs `rto_ms_max`, `rpo_ms_max` or both".to_owned());
     }
     Ok(())
@@ -106,7 +134,7 @@ pub(super) async fn remove(node: &Node, name: String) -> Result<Empty, AdminErro
         )));
     }
     let command = Command::Objective { name: name.clone(), objective: None };
-    refused(node.control.global(&command).await)?;
+    admin_result(node.context.control.global(&command).await)?;
     tracing::info!(objective = name, "a recovery objective was removed");
     Ok(Empty {})
 }

@@ -27,9 +27,10 @@ use std::collections::BTreeMap;
 const LISTED_MS: u64 = 24 * 3_600_000;
 
 pub async fn list_operations(node: &Node) -> Operations {
-    let revision = node.control.global_state().revision();
-    let region_revision = Some(node.control.region_state().applied().0);
-    let mut operations = Vec::from_iter(entries(node).await.iter().map(|it| listed(node, it)));
+    let revision = node.context.control.global_state().revision();
+    let region_revision = Some(node.context.control.region_state().applied().0);
+    let mut operations =
+        Vec::from_iter(entries(node).await.iter().map(|it| describe_entry(node, it)));
     let mut ended = early_ends(node);
     ended.retain(|ended| operations.iter().all(|it| it.id != ended.id));
     operations.extend(ended);
@@ -37,19 +38,19 @@ pub async fn list_operations(node: &Node) -> Operations {
 }
 
 pub async fn cancel_operation(node: &Node, id: &str) -> Result<Operation, AdminError> {
-    futures_util::join!(node.replication.confirm_global(), node.region_as_of_now());
+    futures_util::join!(node.replication.confirm_global(), node.context.confirmed_region_state());
     let Some(entry) = entries(node).await.into_iter().find(|it| it.operation.id == id) else {
         let unknown = || {
             AdminError::NotFound(format!(
                 "there is no operation {id}: `meridian admin operations` lists them"
             ))
         };
-        return already_ended(
+        return already_ended_result(
             early_ends(node).into_iter().find(|it| it.id == id).ok_or_else(unknown)?,
         );
     };
     if has_ended(&entry) {
-        return already_ended(entry.operation);
+        return already_ended_result(entry.operation);
     }
     let Entry { operation, cancellation, .. } = entry;
     // An import is still listed as running while its table is deleted.
@@ -65,31 +66,32 @@ pub async fn cancel_operation(node: &Node, id: &str) -> Result<Operation, AdminE
     {
         return Ok(earlier);
     }
-    let how = cancellation
+    let method = cancellation
         .map_err(|reason| AdminError::Refused(format!("{id} cannot be cancelled: {reason}")))?;
-    let progress = stop::stop(node, &operation, how, Outcome::Cancelled).await?;
+    let progress = stop::stop(node, &operation, method, Outcome::Cancelled).await?;
     tracing::info!(id, "an operation was cancelled");
-    let ended_ms = Some(node.options.clock.now_ms());
+    let ended_ms = Some(node.context.options.clock.now_ms());
     Ok(Operation { state: OperationState::Cancelled, progress, ended_ms, ..operation })
 }
 
 pub(super) fn incomplete_regions(node: &Node) -> Vec<Operation> {
-    let global = node.control.global_state();
+    let global = node.context.control.global_state();
     let additions = global.operations().iter().filter(|it| it.work.kind() == recorded::Kind::Add);
     additions
-        .map(members::of_record)
+        .map(members::recorded_operation)
         .filter(|it| matches!(it.state, OperationState::Running | OperationState::Failed))
         .collect()
 }
 
-/// The operations that make no progress, and those that were recently given up for that.
+/// The operations that make no progress, and those that were recently aborted for that reason.
 pub(super) fn stalled_operations(node: &Node) -> Vec<Operation> {
     let mut found = early_ends(node);
     found.retain(|it| it.state == OperationState::Failed);
-    if !node.control.region_state().operation_notes().stalls.is_empty() {
-        let (entries, mut vaults) = (catalog::entries(node), BTreeMap::new());
+    if !node.context.control.region_state().operation_notes().stalls.is_empty() {
+        let entries = catalog::entries(node);
+        let mut vaults = BTreeMap::new();
         for entry in &entries {
-            let operation = listed(node, entry);
+            let operation = describe_entry(node, entry);
             match entry.copy() {
                 Some((_, vault)) => vaults.entry(vault).or_insert_with(Vec::new).push(operation),
                 None => found.extend(operation.stalled_ms.is_some().then_some(operation)),
@@ -100,7 +102,7 @@ pub(super) fn stalled_operations(node: &Node) -> Vec<Operation> {
     found
 }
 
-/// One of the pending copies to a vault, of which an outage can leave thousands.
+/// Selects one of the pending copies to a vault to represent them all, because an outage can leave thousands.
 fn longest_stalled(copies: Vec<Operation>) -> Option<Operation> {
     let count = copies.len();
     let stalled = copies.into_iter().filter(|it| it.stalled_ms.is_some());
@@ -112,12 +114,12 @@ fn longest_stalled(copies: Vec<Operation>) -> Option<Operation> {
     Some(longest)
 }
 
-/// A completed drain can still be undone.
+/// A completed drain does not count as ended, because it can still be undone.
 fn has_ended(entry: &Entry) -> bool {
     !entry.is_running() && !matches!(entry.cancellation, Ok(Cancellation::CancelDrain(_)))
 }
 
-fn already_ended(operation: Operation) -> Result<Operation, AdminError> {
+fn already_ended_result(operation: Operation) -> Result<Operation, AdminError> {
     if operation.state == OperationState::Cancelled {
         return Ok(operation);
     }
@@ -130,19 +132,21 @@ fn already_ended(operation: Operation) -> Result<Operation, AdminError> {
 fn is_recent(node: &Node, operation: &Operation) -> bool {
     operation
         .ended_ms
-        .is_none_or(|ended| node.options.clock.now_ms().saturating_sub(ended) < LISTED_MS)
+        .is_none_or(|ended| node.context.options.clock.now_ms().saturating_sub(ended) < LISTED_MS)
 }
 
 async fn entries(node: &Node) -> Vec<Entry> {
-    let (global, mut entries) = (node.control.global_state(), catalog::entries(node));
+    let global = node.context.control.global_state();
+    let mut entries = catalog::entries(node);
     entries.retain(|it| is_recent(node, &it.operation));
-    entries.extend(global.drills().lease.as_ref().map(|lease| drill::of_lease(node, lease)));
-    entries
-        .extend(join_all(global.operations().iter().map(|it| members::of_region(node, it))).await);
+    entries.extend(global.drills().lease.as_ref().map(|lease| drill::lease_entry(node, lease)));
+    entries.extend(
+        join_all(global.operations().iter().map(|it| members::region_entry(node, it))).await,
+    );
     entries
 }
 
-fn listed(node: &Node, entry: &Entry) -> Operation {
+fn describe_entry(node: &Node, entry: &Entry) -> Operation {
     let cancellable = !has_ended(entry) && entry.cancellation.is_ok();
     let mut operation = Operation { cancellable, ..entry.operation.clone() };
     if entry.is_running() {
@@ -158,14 +162,16 @@ fn listed(node: &Node, entry: &Entry) -> Operation {
 }
 
 fn early_ends(node: &Node) -> Vec<Operation> {
-    let state = node.control.region_state();
+    let state = node.context.control.region_state();
     let ends = &state.operation_notes().early_ends;
     let entries = if ends.is_empty() { Vec::new() } else { catalog::entries(node) };
     let latest = ends.iter().filter(|(id, end)| !retries::is_superseded(node, &entries, id, end));
     let ended = latest.map(|(id, end)| {
         let EarlyEnd { region, started_ms, at_ms, outcome, .. } = end.clone();
         let (state, failure) = OperationState::of(Some(&(at_ms, outcome)));
-        let (id, progress, ended_ms) = (id.clone(), failure.unwrap_or_default(), Some(at_ms));
+        let id = id.clone();
+        let progress = failure.unwrap_or_default();
+        let ended_ms = Some(at_ms);
         Operation { id, region, state, progress, started_ms, ended_ms, ..Operation::default() }
     });
     ended.filter(|it| is_recent(node, it)).collect()

@@ -12,8 +12,8 @@ use meridian_control::planner::Observed;
 use meridian_control::region::{Command, PartitionRecord, RegionState, Stage, TableSplitChange};
 use meridian_model::key::HASH_BYTES;
 use meridian_placement::splits::procedure::catalog_obstacle;
-use meridian_placement::strong::members::by_region;
-use meridian_replica::errors::{refused, unavailable};
+use meridian_placement::strong::members::voter_counts_by_region;
+use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replica::health::observe::{Scope, observe_region};
 use meridian_runtime as rt;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(super) fn describe_partition(
 ) -> Partition {
     let learners = || record.replicas.learners.iter();
     Partition {
-        region: node.options.region.clone(),
+        region: node.context.options.region.clone(),
         partition: record.id.0,
         state: PartitionState::from(record.stage),
         parent: record.parent.map(|parent| parent.0),
@@ -48,6 +48,7 @@ pub(super) fn describe_partition(
         learners: learners().map(|learner| learner.node.0).collect(),
         replaces: learners().map(|learner| learner.replaces.map(|node| node.0)).collect(),
         strong: node
+            .context
             .catalog()
             .state()
             .is_strong(record.id)
@@ -56,10 +57,10 @@ pub(super) fn describe_partition(
 }
 
 fn strong_placement(node: &Node, observed: Option<&Observed>) -> StrongPlacement {
-    let global = node.control.global_state();
+    let global = node.context.control.global_state();
     let leader = observed.and_then(|observed| global.nodes().get(&observed.leader));
     let voters = observed.map(|observed| {
-        let counts = by_region(&global, &observed.all_voters()).into_iter();
+        let counts = voter_counts_by_region(&global, &observed.all_voters()).into_iter();
         counts.map(|(region, count)| (region.to_owned(), count)).collect()
     });
     StrongPlacement {
@@ -69,29 +70,37 @@ fn strong_placement(node: &Node, observed: Option<&Observed>) -> StrongPlacement
     }
 }
 
-/// Whether this node hears a majority of a partition's voters, in all regions.
+/// Whether this node reaches a majority of a partition's voters, counting those in all regions.
 pub(super) fn has_majority(
     node: &Node,
     record: &PartitionRecord,
     observed: Option<&Observed>,
 ) -> bool {
-    if !node.catalog().state().is_strong(record.id) {
-        return node.majority_answers(&record.replicas.voters);
+    if !node.context.catalog().state().is_strong(record.id) {
+        return node.context.is_majority_alive(&record.replicas.voters);
     }
-    match node.hosting.partition(record.id).filter(|_| record.replicas.voters.contains(&node.id()))
+    match node
+        .context
+        .hosting
+        .partition(record.id)
+        .filter(|_| record.replicas.voters.contains(&node.context.id()))
     {
-        Some(hosted) => hosted.group.is_quorum(|voter| node.answers(voter)),
-        None => observed.is_some_and(|it| node.majority_answers(&Vec::from_iter(it.all_voters()))),
+        Some(hosted) => hosted.group.is_quorum(|voter| node.context.is_alive(voter)),
+        None => observed
+            .is_some_and(|it| node.context.is_majority_alive(&Vec::from_iter(it.all_voters()))),
     }
 }
 
-/// Those that serve requests are in the order of their ranges. This wakes no partition.
+/// Lists the partitions of a table without waking any. Those that serve requests are in the order of their ranges.
 pub(super) async fn list_partitions(node: &Node, table: &str) -> Result<Partitions, AdminError> {
-    let catalog = node.catalog();
-    let table = catalog.table(table).ok_or_else(|| no_table(node, table))?;
-    let seen =
-        observe_region(node, &Scope::Some(table.family().map(GroupId::Partition).collect())).await;
-    let rows = table.family().filter_map(|id| {
+    let catalog = node.context.catalog();
+    let table = catalog.table(table).ok_or_else(|| table_not_found_error(node, table))?;
+    let seen = observe_region(
+        &node.context,
+        &Scope::Some(table.all_partitions().map(GroupId::Partition).collect()),
+    )
+    .await;
+    let rows = table.all_partitions().filter_map(|id| {
         let observed = seen.groups.get(&GroupId::Partition(id)).map(|(_, observed)| observed);
         Some(describe_partition(node, catalog.partition(id)?, observed))
     });
@@ -104,11 +113,12 @@ pub(super) async fn partition_split(
     table: &str,
     partition: u64,
 ) -> Result<Split, AdminError> {
-    let (catalog, id) = (node.catalog(), PartitionId(partition));
-    let table_id = catalog.table(table).ok_or_else(|| no_table(node, table))?.id;
+    let catalog = node.context.catalog();
+    let id = PartitionId(partition);
+    let table_id = catalog.table(table).ok_or_else(|| table_not_found_error(node, table))?.id;
     let hint = format!("see `meridian admin partition list {table}`");
     let Some(record) = catalog.partition(id).filter(|record| record.table == table_id) else {
-        let region = &node.options.region;
+        let region = &node.context.options.region;
         let text = format!("table {table} has no partition {partition} in {region}; {hint}");
         return Err(AdminError::NotFound(text));
     };
@@ -123,17 +133,17 @@ pub async fn table_split(
     node: &Node,
     request: &TableSplitRequest,
 ) -> Result<TableSplit, AdminError> {
-    let allowed = node.feature_level().require(Feature::Fencing);
+    let allowed = node.context.feature_level().require(Feature::Fencing);
     allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
-    let state = node.await_region_quorum().await?;
+    let state = node.context.await_region_quorum().await?;
     let name = &request.table;
     let record = match request.table_id.as_ref().filter(|_| request.number.is_some()) {
         Some(id) => state.tables().values().find(|table| table.id.0.to_string() == *id),
         None => state.tables().get(name),
     };
-    let table = record.ok_or_else(|| no_table(node, name))?.id;
+    let table = record.ok_or_else(|| table_not_found_error(node, name))?.id;
     let latest = |state: &RegionState| state.table_by_id(table)?.requested_split.clone();
-    let at_ms = node.options.clock.now_ms();
+    let at_ms = node.context.options.clock.now_ms();
     let (number, change) = match (request.number, latest(&state)) {
         (Some(number), Some(split)) if number == split.number => {
             (number, request.acknowledge.then_some(TableSplitChange::Acknowledge))
@@ -150,22 +160,27 @@ pub async fn table_split(
         (None, split) => {
             let mut records =
                 state.tables()[name].partitions.iter().filter_map(|id| state.partitions().get(id));
-            if let Some(why) = records.find_map(|record| catalog_obstacle(node, &state, record)) {
-                return Err(AdminError::Refused(format!("cannot split table {name}: {why}")));
+            if let Some(reason) =
+                records.find_map(|record| catalog_obstacle(&node.context, &state, record))
+            {
+                return Err(AdminError::Refused(format!("cannot split table {name}: {reason}")));
             }
             (split.map_or(1, |it| it.number + 1), Some(TableSplitChange::Start { at_ms }))
         }
     };
     if let Some(change) = change {
-        refused(node.control.region(&Command::TableSplit { table, number, change }).await)?;
+        admin_result(
+            node.context.control.region(&Command::TableSplit { table, number, change }).await,
+        )?;
     } else {
-        let mut states = node.control.watch_region();
+        let mut states = node.context.control.watch_region();
         let ended = states.wait_for(|state| latest(state).is_none_or(|it| !it.is_running()));
         let _ = rt::timeout(POLL_TIMEOUT, ended).await;
     }
-    let split = latest(&node.control.region_state()).filter(|it| it.number == number);
-    let split = split
-        .ok_or_else(|| unavailable("the catalog does not show the split; repeat the command"))?;
+    let split = latest(&node.context.control.region_state()).filter(|it| it.number == number);
+    let split = split.ok_or_else(|| {
+        unavailable_error("the catalog does not show the split; repeat the command")
+    })?;
     let (state, failure) = OperationState::of(split.ended.as_ref());
     let splits = split
         .done
@@ -176,6 +191,9 @@ pub async fn table_split(
     Ok(TableSplit { table_id, number, state, failure, splits: splits.collect(), pending })
 }
 
-fn no_table(node: &Node, table: &str) -> AdminError {
-    AdminError::TableNotFound(format!("there is no table {table} in {}", node.options.region))
+fn table_not_found_error(node: &Node, table: &str) -> AdminError {
+    AdminError::TableNotFound(format!(
+        "there is no table {table} in {}",
+        node.context.options.region
+    ))
 }

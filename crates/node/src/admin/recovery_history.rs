@@ -30,9 +30,11 @@ fn last_outage(global: &GlobalState, region: &str) -> Option<RegionOutage> {
     let Work::Failback(failback) = &global.operation(region, Kind::Failback)?.work else {
         return None;
     };
-    let (lost_ms, returned_ms) = (failback.away_since_ms, completed_ms(Kind::Failback));
+    let lost_ms = failback.away_since_ms;
+    let returned_ms = completed_ms(Kind::Failback);
     let is_returning = global.regions().get(region)?.status == RegionStatus::Recovering;
-    // An evacuation is no outage. A later one has replaced the record that would tell the two apart.
+    // An evacuation is not an outage. A later evacuation overwrites the record that identifies an earlier one as
+    // planned.
     let evacuation = global.operation(region, Kind::Evacuate);
     let is_planned = lost_ms.is_some_and(|lost_ms| {
         completed_ms(Kind::Evacuate) == Some(lost_ms)

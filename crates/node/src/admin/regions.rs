@@ -13,7 +13,7 @@ use meridian_control::global::{GlobalState, NodeRecord, RegionStatus};
 use meridian_geo::ReceivedTimestamps;
 use meridian_partition::ConflictRecord;
 use meridian_placement::planner::passes::global_voters;
-use meridian_replica::errors::unavailable;
+use meridian_replica::errors::unavailable_error;
 use meridian_replica::messages::regions::Findings;
 use meridian_replication::currency::view::is_lost_automatically;
 use meridian_replication::replication_status::RegionReplicationStatus;
@@ -22,13 +22,13 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The regions of the cluster and their states.
 pub async fn list_regions(node: &Node, survivors: bool) -> Regions {
-    let global = node.control.global_state();
-    let (voters, is_settled) = global_voters(node);
+    let global = node.context.control.global_state();
+    let (voters, is_settled) = global_voters(&node.context);
     let has_handovers = global.feature_level().allows(Feature::Handovers);
     let regions = global.regions().iter().map(async |(name, region)| {
         let survivors_equal = match region.status {
             RegionStatus::Lost if survivors => {
-                Some(node.replication.survivors_are_equal(&global, name).await)
+                Some(node.replication.survivors_have_same_changes(&global, name).await)
             }
             _ => None,
         };
@@ -51,39 +51,46 @@ pub async fn list_regions(node: &Node, survivors: bool) -> Regions {
             incarnation: region.id.incarnation.into(),
             rebuild_completed: global.has_completed_rebuild(name),
             is_witness: region.is_witness,
-            lost_automatically: is_lost_automatically(node, &global, region),
+            lost_automatically: is_lost_automatically(&node.context, &global, region),
             handover: has_handovers.then_some(&region.handover).map(Into::into),
             target,
             silent_to: silent,
             silent_ms: silent_ms(node, name),
             round_trip_ms: round_trip_ms(node, name),
             votes: Some(global.nodes_of(name).filter(|(id, _)| voters.contains(id)).count()),
-            rival: node.membership.groups.rivals.lock().expect("no holder panics").contains(name),
+            rival: node
+                .membership
+                .groups
+                .rivals
+                .lock()
+                .expect("the lock is not poisoned")
+                .contains(name),
             endpoints: Some(endpoints(&global, name)),
             survivors_equal,
         }
     });
     Regions {
-        own: node.options.region.clone(),
+        own: node.context.options.region.clone(),
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         applied: Some(global.revision()),
         tables_digest: Some(tables_digest(node)),
         votes_settled: Some(is_settled),
-        region_failure_policy: Some(if node.options.auto_fail_ms.is_some() {
+        region_failure_policy: Some(if node.context.options.auto_fail_ms.is_some() {
             FailurePolicy::Auto
         } else {
             FailurePolicy::Manual
         }),
         regions: join_all(regions).await,
-        notices: node.notices.list(),
+        notices: node.context.notices.list(),
         table_routes: super::table_routes::list(&global),
+        records_outages: global.records_outages(),
     }
 }
 
-/// Changes with the names and states of this region's tables, so that routers list them only then.
+/// A hash of the names and states of this region's tables. Routers list the tables only when it changes.
 fn tables_digest(node: &Node) -> String {
     let mut hasher = DefaultHasher::new();
-    let state = node.control.region_state();
+    let state = node.context.control.region_state();
     for table in state.tables().values().filter(|table| table.restore_test().is_none()) {
         (&table.name, TableState::from(table.status).as_str()).hash(&mut hasher);
     }
@@ -92,10 +99,11 @@ fn tables_digest(node: &Node) -> String {
 
 /// The conflicts that this region found in a table.
 pub async fn list_conflicts(node: &Node, table: &str) -> Result<Conflicts, AdminError> {
-    let catalog = node.catalog();
-    let unknown = || AdminError::no_table(table);
+    let catalog = node.context.catalog();
+    let unknown = || AdminError::table_not_found(table);
     let record = catalog.table(table).ok_or_else(unknown)?;
-    let (id, listed) = (record.id, record.retired().chain(record.partitions.iter().copied()));
+    let id = record.id;
+    let listed = record.retired_partitions().chain(record.partitions.iter().copied());
     let partitions = listed.filter_map(|id| catalog.partition(id)).map(|partition| async move {
         node.replication
             .findings(partition.id, &holders(&node.replication, partition), Findings::Conflicts)
@@ -103,8 +111,8 @@ pub async fn list_conflicts(node: &Node, table: &str) -> Result<Conflicts, Admin
     });
     let mut conflicts = Vec::new();
     for records in join_all(partitions).await {
-        for bytes in records.map_err(unavailable)? {
-            let record = ConflictRecord::decode(&bytes).map_err(unavailable)?;
+        for bytes in records.map_err(unavailable_error)? {
+            let record = ConflictRecord::decode(&bytes).map_err(unavailable_error)?;
             conflicts.push(describe_conflict(node, table, id, &record));
         }
     }
@@ -113,58 +121,59 @@ pub async fn list_conflicts(node: &Node, table: &str) -> Result<Conflicts, Admin
 
 fn describe_conflict(node: &Node, table: &str, id: TableId, record: &ConflictRecord) -> Conflict {
     let side = |version: Version, deleted: bool| {
-        let region = node.region_name(version.region.number);
+        let region = node.context.region_name(version.region.number);
         ConflictingWrite { version: version.to_string(), region, deleted }
     };
     Conflict {
         table: table.to_owned(),
-        found_in: node.options.region.clone(),
+        found_in: node.context.options.region.clone(),
         found_ms: record.found_ms,
-        key: node.key_json(id, &record.key),
+        key: node.context.key_json(id, &record.key),
         kept: side(record.kept, record.kept_deleted),
         lost: side(record.lost, record.lost_deleted),
         diverged: record.diverged,
     }
 }
 
-/// How far this region is behind the others: the age of the newest closed version that holds
-/// over a whole table.
+/// The replication lag from each other region: the age of the newest closed timestamp that covers a whole table.
 pub async fn lags(node: &Node) -> Lags {
-    lags_in(node, &node.replication.standing_of(&node.options.region).await)
+    lags_in(node, &node.replication.status_of_region(&node.context.options.region).await)
 }
 
 pub(super) fn lags_in(node: &Node, replication_status: &RegionReplicationStatus) -> Lags {
-    let now_ms = node.options.clock.now_ms();
+    let now_ms = node.context.options.clock.now_ms();
     let lags = replication_status.origins().into_iter().map(|(table, region)| {
         let received = replication_status.received_of(table);
-        let closed = ReceivedTimestamps::new(&received).closed(region, &[], None);
+        let closed = ReceivedTimestamps::new(&received).closed_timestamp(region, &[], None);
         let closed = closed.filter(|closed| closed.0 > 0);
         let parked_ms = replication_status.parked_delay_ms(table, region);
         let lag_ms = closed.map(|closed| lag_ms(closed, now_ms)).max(parked_ms);
-        let (table, origin) = node.names(table, region);
-        Lag { table, origin, target: node.options.region.clone(), lag_ms }
+        let (table, origin) = node.context.table_and_region_names(table, region);
+        Lag { table, origin, target: node.context.options.region.clone(), lag_ms }
     });
     Lags { lag: lags.collect() }
 }
 
-/// For how long no node of a region was heard here, ms; none if never, or for one without nodes.
+/// The time since the last message from any node of a region, or `None` if there was none or the region has no nodes.
 fn silent_ms(node: &Node, region: &str) -> Option<u64> {
-    if region == node.options.region {
+    if region == node.context.options.region {
         return Some(0);
     }
-    let global = node.control.global_state();
-    let silent = global.nodes_of(region).filter_map(|(id, _)| node.peers.link(id).silent).min();
+    let global = node.context.control.global_state();
+    let silent =
+        global.nodes_of(region).filter_map(|(id, _)| node.context.peers.link(id).silent).min();
     silent.map(|silent| u64::try_from(silent.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// The shortest round trip that this node recently measured to another node of a region, ms.
+/// The shortest round trip that this node recently measured to another node of a region.
 fn round_trip_ms(node: &Node, region: &str) -> Option<f64> {
-    let global = node.control.global_state();
-    let shortest = global.nodes_of(region).filter_map(|(id, _)| node.peers.round_trip(id)).min();
+    let global = node.context.control.global_state();
+    let shortest =
+        global.nodes_of(region).filter_map(|(id, _)| node.context.peers.round_trip(id)).min();
     shortest.map(|took| took.as_micros() as f64 / 1000.0)
 }
 
-/// Where the nodes of a region are reached.
+/// The addresses of a region's nodes.
 fn endpoints(global: &GlobalState, region: &str) -> Vec<NodeEndpoints> {
     let endpoint = |(id, node): (NodeId, &NodeRecord)| {
         let addresses = &node.addresses;

@@ -1,10 +1,10 @@
-//! Connects rewinds with access keys and replication, which they do not know.
+//! Gives rewinds access to the authorization checks and to replication, on which the crate `backup` cannot depend.
 
 use crate::auth::bulk_puts::check_caller;
 use crate::node::Node;
 use async_trait::async_trait;
 use meridian_api::check_rewind;
-use meridian_backup::jobs::Stop;
+use meridian_backup::jobs::JobError;
 use meridian_backup::jobs::rewind::Host;
 use meridian_base::PartitionId;
 use meridian_control::region::{BulkCaller, TableRecord};
@@ -20,12 +20,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[async_trait]
 impl Host for Node {
-    async fn authorize_rewind(&self, table: &str, caller: &BulkCaller) -> Result<(), Stop> {
-        let region = &self.options.region;
+    async fn authorize_rewind(&self, table: &str, caller: &BulkCaller) -> Result<(), JobError> {
+        let region = &self.context.options.region;
         let checked =
             check_caller(self, caller, |key| check_rewind(self, region, table, caller, key)).await;
         checked.map_err(|mut stop| {
-            if let Stop::Failed(failure) = &mut stop {
+            if let JobError::Failed(failure) = &mut stop {
                 failure.message += "; a rewind needs Scan, GetItem, PutItem and DeleteItem on the table, \
                                     without conditions on keys or attributes";
             }
@@ -37,30 +37,36 @@ impl Host for Node {
         self.replication.await_earlier_writes(table).await
     }
 
-    async fn missed_writes(&self, partition: PartitionId) -> Result<Vec<MissedWrite>, Stop> {
+    async fn missed_writes(&self, partition: PartitionId) -> Result<Vec<MissedWrite>, JobError> {
         let records = findings(self, partition, Findings::Missed).await?;
-        records.iter().map(|bytes| MissedWrite::decode(bytes).map_err(Stop::again)).collect()
+        records
+            .iter()
+            .map(|bytes| MissedWrite::decode(bytes).map_err(JobError::transient))
+            .collect()
     }
 
-    async fn conflicts(&self, partition: PartitionId) -> Result<Vec<ConflictRecord>, Stop> {
+    async fn conflicts(&self, partition: PartitionId) -> Result<Vec<ConflictRecord>, JobError> {
         let records = findings(self, partition, Findings::Conflicts).await?;
-        records.iter().map(|bytes| ConflictRecord::decode(bytes).map_err(Stop::again)).collect()
+        records
+            .iter()
+            .map(|bytes| ConflictRecord::decode(bytes).map_err(JobError::transient))
+            .collect()
     }
 }
 
 async fn findings(
     node: &Node,
     partition: PartitionId,
-    which: Findings,
-) -> Result<Vec<Vec<u8>>, Stop> {
-    let catalog = node.catalog();
+    kind: Findings,
+) -> Result<Vec<Vec<u8>>, JobError> {
+    let catalog = node.context.catalog();
     let Some(record) = catalog.partition(partition) else { return Ok(Vec::new()) };
     let deadline = rt::now() + ELECTION_TIMEOUT;
     loop {
         let holders = holders(&node.replication, record);
-        match node.replication.findings(partition, &holders, which).await {
+        match node.replication.findings(partition, &holders, kind).await {
             Err(_) if rt::now() < deadline => rt::sleep(RETRY_INTERVAL).await,
-            outcome => return outcome.map_err(Stop::Again),
+            outcome => return outcome.map_err(|error| JobError::Transient(error.to_string())),
         }
     }
 }

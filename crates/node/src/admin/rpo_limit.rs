@@ -10,7 +10,7 @@ use meridian_control::region::RegionState;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_control::table::ReplicaStatus;
 use meridian_control::table_route::RetainedRoute;
-use meridian_replica::errors::refused;
+use meridian_replica::errors::admin_result;
 
 /// Returns once the global group has the limit. Each region then copies it into its catalog; the response names the
 /// regions that are expected to do so now.
@@ -20,15 +20,15 @@ pub(super) async fn table_set_rpo(
     limit: Option<RpoLimit>,
 ) -> Result<RpoLimitSet, AdminError> {
     let retain = |route| RetainedRoute { rpo_limit: limit, ..route };
-    if table_routes::change_retained(node, name, retain).await? {
+    if table_routes::change_retained_route(node, name, retain).await? {
         let rpo_limit_ms = limit.map(RpoLimit::ms);
         return Ok(RpoLimitSet { table: name.to_owned(), rpo_limit_ms, regions: Vec::new() });
     }
     // A stale state would refuse a table that has just become global.
     let global = node.replication.confirmed_state_with(Feature::RpoLimit).await?;
-    let Some(table) = global.tables().get(name) else { return Err(not_global(node, name)) };
+    let Some(table) = global.tables().get(name) else { return Err(not_global_error(node, name)) };
     let command = Command::SetRpoLimit { name: name.to_owned(), table: table.table, limit };
-    refused(node.control.global(&command).await)?;
+    admin_result(node.context.control.global(&command).await)?;
     let shown = limit.map_or_else(|| "off".to_owned(), |limit| limit.to_string());
     tracing::info!(table = name, limit = shown, "the RPO limit of a table was set");
     let regions = table.replicas.iter().filter(|(region, replica)| {
@@ -40,14 +40,14 @@ pub(super) async fn table_set_rpo(
     Ok(RpoLimitSet { table: name.to_owned(), rpo_limit_ms: limit.map(RpoLimit::ms), regions })
 }
 
-fn not_global(node: &Node, name: &str) -> AdminError {
-    if node.control.region_state().tables().get(name).is_none() {
+fn not_global_error(node: &Node, name: &str) -> AdminError {
+    if node.context.control.region_state().tables().get(name).is_none() {
         return AdminError::TableNotFound(format!("there is no global table {name}"));
     }
     AdminError::Refused(format!(
         "table {name} exists only in {}, and an RPO limit needs a replica in another region; add one with \
          UpdateTable first",
-        node.options.region
+        node.context.options.region
     ))
 }
 

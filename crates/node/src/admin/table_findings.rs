@@ -1,6 +1,7 @@
 //! Lists what tables lack, such as a key or a setting of a lost region, and lets an operator accept a loss.
 
 use crate::node::Node;
+use meridian_access::ineffective_statements;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{
     PromoteRequest, Promoted, TableFinding, TableFindingKind, WaiveRequest, Waived,
@@ -8,12 +9,13 @@ use meridian_admin::types::{
 use meridian_base::{TableId, is_ahead_of_clock};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, Expected, GlobalState};
-use meridian_control::region::{self, LocalChange, RegionState};
+use meridian_control::region::{self, LocalChange, RegionState, TableRecord};
 use meridian_control::regional_settings::MissingSetting;
 use meridian_control::table::ReplicaStatus;
 use meridian_control::time::iso_label;
-use meridian_replica::errors::{refused, unavailable};
-use meridian_replica::partitions::table_keys::{KeyGap, key_gap};
+use meridian_replica::errors::{admin_result, unavailable_error};
+use meridian_replica::partitions::table_keys::{KeyMismatch, key_mismatch};
+use meridian_wire::arn::table_arn;
 use std::collections::BTreeMap;
 
 fn names(settings: impl IntoIterator<Item = MissingSetting>) -> Vec<String> {
@@ -21,7 +23,7 @@ fn names(settings: impl IntoIterator<Item = MissingSetting>) -> Vec<String> {
 }
 
 pub(super) fn list(node: &Node, global: &GlobalState, state: &RegionState) -> Vec<TableFinding> {
-    let mut findings = meridian_placement::deletions::stalled(&node.context);
+    let mut findings = meridian_placement::deletions::stalled_deletions(&node.context);
     let mut add = |region: &str, table: &str, kind, settings| {
         findings.push(TableFinding {
             region: region.to_owned(),
@@ -32,7 +34,9 @@ pub(super) fn list(node: &Node, global: &GlobalState, state: &RegionState) -> Ve
     };
     for (name, table) in global.tables() {
         let mut former = table.former_write_regions.iter();
-        if let Some(region) = former.find(|it| global.routable(name, Some(it.as_str())).is_ok()) {
+        if let Some(region) =
+            former.find(|it| global.routable_table(name, Some(it.as_str())).is_ok())
+        {
             let present = Vec::from_iter(table.write_region.region.clone());
             add(region, name, TableFindingKind::DisplacedWriteRegion, present);
         }
@@ -51,21 +55,26 @@ pub(super) fn list(node: &Node, global: &GlobalState, state: &RegionState) -> Ve
             };
             add(state.name(), name, kind, names(table.own.missing.iter().copied()));
         }
+        for (kind, statements) in ineffective_policies(state.name(), table) {
+            if !statements.is_empty() {
+                add(state.name(), name, kind, statements);
+            }
+        }
         let uncopied = global.uncopied_settings(table, state.name());
         if !uncopied.is_empty() {
             add(state.name(), name, TableFindingKind::UncopiedSettings, names(uncopied));
         }
-        match key_gap(&node.context, table).filter(|_| table.index_of.is_none()) {
-            Some(KeyGap::Missing { name: key, nodes }) => {
+        match key_mismatch(&node.context, table).filter(|_| table.index_of.is_none()) {
+            Some(KeyMismatch::Missing { name: key, nodes }) => {
                 let lacks = nodes.iter().map(|id| format!("node {id} lacks the key {key}"));
                 add(state.name(), name, TableFindingKind::MissingKey, lacks.collect());
             }
-            Some(KeyGap::Unused { name: key }) => {
-                let why = format!("no node has the key {key}");
-                add(state.name(), name, TableFindingKind::UnusedKey, vec![why]);
+            Some(KeyMismatch::Unused { name: key }) => {
+                let reason = format!("no node has the key {key}");
+                add(state.name(), name, TableFindingKind::UnusedKey, vec![reason]);
             }
-            // The status reports the silent node itself.
-            Some(KeyGap::Unconfirmed) | None => {}
+            // The key is unconfirmed if a node does not respond, which the status reports separately.
+            Some(KeyMismatch::Unconfirmed) | None => {}
         }
     }
     for (table, newest_ms) in versions_ahead(node) {
@@ -74,18 +83,38 @@ pub(super) fn list(node: &Node, global: &GlobalState, state: &RegionState) -> Ve
             add(state.name(), &table.name, TableFindingKind::VersionsAhead, vec![time]);
         }
     }
+    let now_ms = node.context.options.clock.now_ms();
+    findings.extend(meridian_backup::completeness::results::findings(state, now_ms));
     findings
+}
+
+/// The statements of a table's policies that can never match, by the kind of their finding.
+fn ineffective_policies(region: &str, table: &TableRecord) -> [(TableFindingKind, Vec<String>); 2] {
+    let mut denies = Vec::new();
+    let mut allows = Vec::new();
+    for (stream, policy) in table.own.policies() {
+        // Only the latest stream counts, because the earlier ones expire.
+        if stream.is_some_and(|label| table.stream_label().as_deref() != Some(label)) {
+            continue;
+        }
+        let owner = if stream.is_some() { "its stream's" } else { "its" };
+        for it in ineffective_statements(&policy.text, &table_arn(region, &table.name), stream) {
+            let list = if it.is_deny { &mut denies } else { &mut allows };
+            list.push(format!("in {owner} resource policy, {}", it.description));
+        }
+    }
+    [(TableFindingKind::IneffectiveDeny, denies), (TableFindingKind::IneffectiveAllow, allows)]
 }
 
 /// The newest timestamp of each table whose replicas on this node are ahead of the clock.
 fn versions_ahead(node: &Node) -> BTreeMap<TableId, u64> {
-    let awake = node.hosting.partitions().into_iter().map(|hosted| {
+    let awake = node.context.hosting.partitions().into_iter().map(|hosted| {
         let header = hosted.replica.header();
         (hosted.spec.table, header.last.ms().max(header.committed_ms))
     });
-    let asleep = node.hosting.sleeping_partitions().into_iter();
+    let asleep = node.context.hosting.sleeping_partitions().into_iter();
     let asleep = asleep.map(|sleeping| (sleeping.spec.table, sleeping.newest.ms()));
-    let now_ms = node.options.clock.now_ms();
+    let now_ms = node.context.options.clock.now_ms();
     let mut tables = BTreeMap::new();
     for (table, newest_ms) in awake.chain(asleep) {
         if is_ahead_of_clock(newest_ms, now_ms) {
@@ -101,18 +130,20 @@ pub(super) async fn waive(
     WaiveRequest { table }: WaiveRequest,
 ) -> Result<Waived, AdminError> {
     let state = node
-        .region_as_of_now()
+        .context
+        .confirmed_region_state()
         .await
-        .ok_or_else(|| unavailable("the region group has no quorum"))?;
-    let record = state.tables().get(&table).ok_or_else(|| AdminError::no_table(&table))?;
+        .ok_or_else(|| unavailable_error("the region group has no quorum"))?;
+    let record = state.tables().get(&table).ok_or_else(|| AdminError::table_not_found(&table))?;
     let settings = names(record.own.missing.iter().copied());
     if !settings.is_empty() {
-        let (name, at_ms) = (table.clone(), node.options.clock.now_ms());
+        let name = table.clone();
+        let at_ms = node.context.options.clock.now_ms();
         let waive = region::Command::ChangeOwn { name, change: LocalChange::Waive, at_ms };
-        refused(node.control.region(&waive.only_for(record)).await)?;
+        admin_result(node.context.control.region(&waive.only_for(record)).await)?;
         tracing::warn!(table, ?settings, "missing settings were waived");
     }
-    Ok(Waived { region: node.options.region.clone(), table, settings })
+    Ok(Waived { region: node.context.options.region.clone(), table, settings })
 }
 
 /// Promotes all partial replicas together, so that they exchange the items that they have.
@@ -123,7 +154,7 @@ pub async fn promote(
     let global = node.replication.confirmed_state_with(Feature::Fencing).await?;
     let Some(table) = global.tables().get(&name) else {
         // A promoted table with one replica is regional.
-        node.catalog().table(&name).ok_or_else(|| AdminError::no_table(&name))?;
+        node.context.catalog().table(&name).ok_or_else(|| AdminError::table_not_found(&name))?;
         return Ok(Promoted { table: name, regions: Vec::new() });
     };
     let regions: Vec<String> = global.stranded_backfills(table).into_iter().cloned().collect();
@@ -136,7 +167,7 @@ pub async fn promote(
         }
         return Ok(Promoted { table: name, regions });
     }
-    let at_ms = node.options.clock.now_ms();
+    let at_ms = node.context.options.clock.now_ms();
     let activate = |region: &String| Command::ReplicaActive {
         name: name.clone(),
         region: region.clone(),
@@ -145,9 +176,9 @@ pub async fn promote(
     // A failback must either prevent the promotion or find it complete.
     let epochs = global.regions().iter();
     let epochs = epochs.map(|(name, it)| Expected::Region { name: name.clone(), epoch: it.epoch });
-    let expected = epochs.chain([global.table_unchanged(&name)]).collect();
+    let expected = epochs.chain([global.table_version_precondition(&name)]).collect();
     let commands = regions.iter().map(activate).collect();
-    refused(node.control.global(&Command::If { expected, commands }).await)?;
+    admin_result(node.context.control.global(&Command::If { expected, commands }).await)?;
     tracing::warn!(table = name, ?regions, "partial replicas were promoted, and may lack items");
     Ok(Promoted { table: name, regions })
 }

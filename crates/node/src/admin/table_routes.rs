@@ -8,7 +8,7 @@ use meridian_admin::types::{
 use meridian_control::global::{Command, GlobalState};
 use meridian_control::region;
 use meridian_control::table_route::{ReadShare, RetainedRoute};
-use meridian_replica::errors::refused;
+use meridian_replica::errors::admin_result;
 use meridian_replication::failover::table_move::route_error;
 
 pub(super) fn list(global: &GlobalState) -> Vec<TableRoute> {
@@ -25,18 +25,19 @@ pub(super) fn list(global: &GlobalState) -> Vec<TableRoute> {
 }
 
 /// Changes the route of a table that has lost its other replicas. Returns false if this region has no such table.
-pub(super) async fn change_retained(
+pub(super) async fn change_retained_route(
     node: &Node,
     name: &str,
     change: impl Fn(RetainedRoute) -> RetainedRoute,
 ) -> Result<bool, AdminError> {
-    let catalog = node.catalog();
+    let catalog = node.context.catalog();
     let table =
         catalog.table(name).filter(|table| !table.is_shared() && !table.retained.is_empty());
     let Some(table) = table else { return Ok(false) };
-    let (table, expected) = (table.id, table.retained);
+    let expected = table.retained;
+    let table = table.id;
     let retain = region::Command::Retain { table, expected, route: change(expected) };
-    refused(node.control.region(&retain).await).map(|_| true)
+    admin_result(node.context.control.region(&retain).await).map(|_| true)
 }
 
 pub async fn move_tables(
@@ -45,8 +46,8 @@ pub async fn move_tables(
 ) -> Result<TablesMoved, AdminError> {
     let retain = |route| RetainedRoute { has_write_region: write_region.is_some(), ..route };
     if let [name] = tables.as_slice()
-        && write_region.as_ref().is_none_or(|region| *region == node.options.region)
-        && change_retained(node, name, retain).await?
+        && write_region.as_ref().is_none_or(|region| *region == node.context.options.region)
+        && change_retained_route(node, name, retain).await?
     {
         return Ok(TablesMoved { tables, write_region, took_ms: Some(0) });
     }
@@ -59,13 +60,16 @@ pub async fn share_reads(
 ) -> Result<ReadsShared, AdminError> {
     let global = node.replication.state_for_routes(&tables).await?;
     let share = read_share.clone().map(|it| ReadShare { region: it.region, percent: it.percent });
-    let (mut expected, mut commands) = (Vec::new(), Vec::new());
+    let mut expected = Vec::new();
+    let mut commands = Vec::new();
     for name in &tables {
-        global.routable(name, share.as_ref().map(|it| it.region.as_str())).map_err(route_error)?;
-        expected.push(global.table_unchanged(name));
+        global
+            .routable_table(name, share.as_ref().map(|it| it.region.as_str()))
+            .map_err(route_error)?;
+        expected.push(global.table_version_precondition(name));
         commands.push(Command::ShareReads { name: name.clone(), share: share.clone() });
     }
-    refused(node.control.global(&Command::If { expected, commands }).await)?;
+    admin_result(node.context.control.global(&Command::If { expected, commands }).await)?;
     tracing::info!(?tables, ?share, "the read share of tables was set");
     Ok(ReadsShared { tables, read_share })
 }

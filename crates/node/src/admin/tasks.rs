@@ -6,12 +6,12 @@ use meridian_replica::tasks::task_board::TaskState;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Failing tasks that are listed, those that have failed for longest.
+/// The most failing tasks that are listed. Those that have been failing the longest come first.
 const FAILING_MAX: usize = 100;
 
-/// How many tasks of a name stand how.
+/// The number of tasks with one name in each state.
 #[derive(Default)]
-struct Count {
+struct StateCounts {
     working: u64,
     waiting: u64,
     failing: u64,
@@ -22,22 +22,22 @@ struct Count {
 }
 
 pub(crate) fn list_tasks(node: &Node) -> Tasks {
-    let mut counts: BTreeMap<&'static str, Count> = BTreeMap::new();
+    let mut counts: BTreeMap<&'static str, StateCounts> = BTreeMap::new();
     let mut failing = Vec::new();
-    let hosted = node.hosting.partitions();
-    let boards = hosted.iter().map(|one| (Some(&one.spec), &one.tasks));
-    for (spec, board) in boards.chain([(None, &node.tasks)]) {
+    let hosted = node.context.hosting.partitions();
+    let boards = hosted.iter().map(|replica| (Some(&replica.spec), &replica.tasks));
+    for (spec, board) in boards.chain([(None, &node.context.tasks)]) {
         for task in board.all() {
             let count = counts.entry(task.name).or_default();
             count.panics += task.panics;
             count.last_error = count.last_error.take().into_iter().chain(task.last_error).min();
             match task.state {
                 TaskState::Finished => count.finished += 1,
-                TaskState::Waits => count.waiting += 1,
-                TaskState::Works => count.working += 1,
-                TaskState::Fails { why, times, since } => {
+                TaskState::Idle => count.waiting += 1,
+                TaskState::Running => count.working += 1,
+                TaskState::Failing { error: why, attempts: times, since } => {
                     count.failing += 1;
-                    let table = spec.map(|spec| node.table_name(spec.table));
+                    let table = spec.map(|spec| node.context.table_name(spec.table));
                     failing.push((
                         since,
                         table,
@@ -54,7 +54,7 @@ pub(crate) fn list_tasks(node: &Node) -> Tasks {
     failing.sort_by_key(|(since, ..)| std::cmp::Reverse(*since));
     let failing = failing.into_iter().take(FAILING_MAX);
     let failing = failing.map(|(since, table, partition, task, about, times, error)| FailingTask {
-        node: node.id().0,
+        node: node.context.id().0,
         task: task.to_owned(),
         about,
         table,

@@ -1,29 +1,29 @@
-//! The admin calls that only `admin archive recover` needs. Each can be repeated.
+//! The admin calls that only a recovery from a vault or an archive needs. Each can be repeated.
 //!
 //! Tested by `tests/operations/backup/test_vault_recovery.py`.
 
+use super::conversion::{begin, named_table, refusal, strong_record};
 use crate::node::Node;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{
     KinesisPrecision, KinesisState, RecoverKinesisRequest, RecoverStrongRequest, RecoveredKinesis,
-    RecoveredTable, RecoveredTables, RestoredCopy, StrongConversion,
+    RecoveredTable, RecoveredTables, RestoredCopy, RestoredHistory, StrongConversion,
 };
-use meridian_api::backend::ChangeError;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     Command, KinesisChange, KinesisDestination, KinesisStatus, Precision, TableRecord,
 };
 use meridian_control::rpo_limit::RpoLimit;
-use meridian_control::strong::{Phase, REGIONS};
-use meridian_replica::errors::{refused, unavailable};
-use std::collections::BTreeSet;
+use meridian_replica::errors::admin_result;
+use meridian_replication::global_tables::strong::OtherRegions;
 
 pub(super) async fn tables(node: &Node) -> Result<RecoveredTables, AdminError> {
-    let state = node.await_region_quorum().await?;
+    let state = node.context.await_region_quorum().await?;
     let tables = state.tables().values().filter(|it| it.is_visible()).map(|table| RecoveredTable {
         name: table.name.clone(),
         is_ready: table.serves() && !state.is_incomplete(table),
         copy: copy_of(table),
+        history: history_of(table),
         rpo_limit_ms: table.rpo_limit().map(RpoLimit::ms),
         kinesis: table.own.kinesis.as_ref().map(destination),
     });
@@ -41,6 +41,16 @@ fn copy_of(table: &TableRecord) -> Option<RestoredCopy> {
     })
 }
 
+fn history_of(table: &TableRecord) -> Option<RestoredHistory> {
+    let source = &table.restore.as_ref().filter(|_| !table.is_scratch())?.source;
+    let owner = source.owner.as_ref().filter(|_| source.backup.is_none())?;
+    Some(RestoredHistory {
+        cluster: owner.cluster.clone(),
+        table_id: source.table.0,
+        at_ms: source.at_ms,
+    })
+}
+
 fn destination(kinesis: &KinesisDestination) -> RecoveredKinesis {
     let (state, error) = match &kinesis.status {
         KinesisStatus::Enabling => (KinesisState::Enabling, None),
@@ -52,70 +62,49 @@ fn destination(kinesis: &KinesisDestination) -> RecoveredKinesis {
     RecoveredKinesis { stream_arn: kinesis.stream_arn.clone(), state, error }
 }
 
-/// Unlike `UpdateTable`, which follows DynamoDB, this accepts a table with items. The other regions receive them as snapshots.
+/// Converts a table whose replicas the recovery configures itself. Below `Feature::OrdinaryStrongTables`, this is the
+/// only way to convert a table with items.
 pub(super) async fn make_strong(
     node: &Node,
     RecoverStrongRequest { table: name, replicas, witness, check_only }: RecoverStrongRequest,
 ) -> Result<StrongConversion, AdminError> {
     let global = node.replication.confirmed_state_with(Feature::VaultRecovery).await?;
-    let state = node.await_region_quorum().await?;
-    let table = state.tables().get(&name).ok_or_else(|| AdminError::no_table(&name))?;
-    let refuse = |reason: &str| Err(AdminError::Refused(format!("table {name} {reason}")));
-    if let Some(record) = global.tables().get(&name).filter(|it| it.table == table.id) {
-        return match record.strong.as_ref().map(|it| &it.phase) {
-            Some(Phase::Shared) => {
-                Ok(StrongConversion { is_complete: !record.snapshot().is_changing_mode() })
-            }
-            Some(_) => refuse("is becoming a regional table again"),
-            None => refuse("has asynchronous replicas; remove them with UpdateTable first"),
-        };
+    let state = node.context.await_region_quorum().await?;
+    let table = named_table(&state, &name)?;
+    if let Some(record) = strong_record(&global, &table)? {
+        let is_complete = !record.snapshot().is_changing_consistency();
+        return Ok(StrongConversion { is_complete, progress: None });
     }
     if check_only {
-        return refuse("is not becoming strong, or that was cancelled");
+        return Err(refusal(&table, "is not becoming strong, or that was cancelled"));
     }
-    if copy_of(table).is_none() {
-        return refuse("was not restored from a vault; use UpdateTable");
+    if copy_of(&table).is_none() && !global.feature_level().allows(Feature::OrdinaryStrongTables) {
+        return Err(refusal(&table, "was not restored from a vault; use UpdateTable"));
     }
-    if table.definition.ttl.is_some() || !table.definition.local_indexes.is_empty() {
-        return refuse("has time to live or a local index, which a strong table cannot have");
-    }
-    let others = Vec::from_iter(replicas.iter().chain(&witness));
-    let mut known = BTreeSet::from_iter(others.iter().copied());
-    known.retain(|it| **it != node.options.region && global.regions().contains_key(*it));
-    if others.len() + 1 != REGIONS || known.len() != others.len() {
-        return Err(AdminError::Invalid(
-            "`replicas` and `witness` must name two other regions of this cluster".to_owned(),
-        ));
-    }
-    match node.replication.make_strong(&name, replicas, witness).await {
-        Ok(()) => Ok(StrongConversion { is_complete: false }),
-        Err(error @ (ChangeError::Backend(_) | ChangeError::SilentThere(_))) => {
-            Err(unavailable(error))
-        }
-        Err(error) => Err(AdminError::Refused(error.to_string())),
-    }
+    begin(node, &[table], OtherRegions { replicas, witness }, Default::default()).await
 }
 
 pub(super) async fn change_kinesis(
     node: &Node,
     RecoverKinesisRequest { table: name, stream, enable }: RecoverKinesisRequest,
 ) -> Result<(), AdminError> {
-    let allowed = node.feature_level().require(Feature::VaultRecovery);
+    let allowed = node.context.feature_level().require(Feature::VaultRecovery);
     allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
-    let state = node.await_region_quorum().await?;
+    let state = node.context.await_region_quorum().await?;
     let table = state.tables().get(&name).filter(|it| it.is_visible());
-    let table = table.ok_or_else(|| AdminError::no_table(&name))?;
+    let table = table.ok_or_else(|| AdminError::table_not_found(&name))?;
     let stream_arn = stream.stream_arn;
     let precision = stream.precision.map(|precision| match precision {
         KinesisPrecision::Millisecond => Precision::Millisecond,
         KinesisPrecision::Microsecond => Precision::Microsecond,
     });
-    let change = if enable && table.live_kinesis().is_none() {
-        KinesisChange::Enable { stream_arn, precision, at_ms: node.options.clock.now_ms() }
+    let change = if enable && table.enabled_kinesis_destination().is_none() {
+        KinesisChange::Enable { stream_arn, precision, at_ms: node.context.options.clock.now_ms() }
     } else if table.own.kinesis.is_none() {
         KinesisChange::Record { stream_arn, precision }
     } else {
         return Ok(());
     };
-    refused(node.control.region(&Command::Kinesis { table: table.id, change }).await).map(drop)
+    admin_result(node.context.control.region(&Command::Kinesis { table: table.id, change }).await)
+        .map(drop)
 }

@@ -21,10 +21,10 @@ use meridian_base::{LogIndex, NodeId};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, GlobalState, Refusal as GlobalRefusal};
 use meridian_control::identities::{
-    AccessKey, AdminPermission, Change, Holder, Holding, Identities, Kind, Refusal,
+    AccessKey, AdminPermission, Change, Grants, Holder, Identities, Kind, Refusal,
 };
 use meridian_control::time::iso_label;
-use meridian_replica::errors::refused;
+use meridian_replica::errors::admin_result;
 use meridian_runtime as rt;
 use meridian_transport::IDENTITIES;
 use meridian_wire::sigv4::Credential;
@@ -34,48 +34,50 @@ use std::collections::BTreeSet;
 /// Maximum validity of a temporary key, in seconds: a week.
 const SECONDS_MAX: u64 = 7 * 24 * 3600;
 /// Alphabets of ids and of secrets; their lengths are powers of two.
-const OF_IDS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
-const OF_SECRETS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-/// How ids begin: of keys without an end, and of temporary ones.
-const PREFIXES: (&str, &str) = ("MDAK", "MDTK");
-/// Random characters of an id, a secret and a session token.
+const ID_ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+const SECRET_ALPHABET: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+/// The prefix of the id of an access key that does not expire.
+const PERMANENT_ID_PREFIX: &str = "MDAK";
+const TEMPORARY_ID_PREFIX: &str = "MDTK";
+/// The number of random characters in an id, a secret and a session token.
 const ID_CHARACTERS: usize = 16;
 const SECRET_CHARACTERS: usize = 40;
 const TOKEN_CHARACTERS: usize = 64;
 
 fn random_text(length: usize, alphabet: &[u8]) -> String {
     let mut bytes = vec![0; length];
-    rt::fill(&mut bytes);
-    // Each letter is as likely as the others: the length of the alphabet divides 256.
+    rt::fill_random(&mut bytes);
+    // Every letter is equally likely, because the length of the alphabet divides 256.
     let letter = |byte: &u8| alphabet.get(usize::from(*byte) % alphabet.len()).copied();
     bytes.iter().filter_map(letter).map(char::from).collect()
 }
 
-/// The nodes that are not known to know identities, with what to do about each.
-fn unaware(
+/// Describes each node that may not support identities, and what the operator should do about it.
+fn nodes_without_identity_support(
     state: &GlobalState,
     own: NodeId,
     protocol: impl Fn(NodeId) -> Option<u32>,
 ) -> Vec<String> {
     let others = state.nodes().iter().filter(|(id, node)| **id != own && !node.state.is_removed());
-    let unaware = others.filter_map(|(id, node)| match protocol(*id) {
+    let unsupported = others.filter_map(|(id, node)| match protocol(*id) {
         Some(version) if version >= IDENTITIES => None,
         Some(_) => {
             Some(format!("node {} of {} runs an older release: upgrade it", id.0, node.region))
         }
         None => Some(format!("node {} of {} is not connected: start it", id.0, node.region)),
     });
-    unaware.collect()
+    unsupported.collect()
 }
 
-/// Checks what the state takes as it is.
-fn check(change: &Change) -> Result<(), String> {
+/// Validates the parts of a change that the state machine does not check.
+fn validate(change: &Change) -> Result<(), String> {
     match change {
         Change::Add { holder, .. } => check_name(holder.kind.name(), &holder.name),
         Change::PutPolicy { name, document, .. } => {
             check_name("policy", name)?;
-            let read = Policy::of_identity(document);
-            read.map(drop).map_err(|error| format!("the policy {name}: {error}"))
+            let parsed = Policy::of_identity(document);
+            parsed.map(drop).map_err(|error| format!("the policy {name}: {error}"))
         }
         Change::Remove { .. }
         | Change::SetAdmin { .. }
@@ -102,35 +104,35 @@ fn holder_name(holder: &Holder) -> HolderName {
     HolderName { user: name(Kind::User), group: name(Kind::Group), role: name(Kind::Role) }
 }
 
-/// What was changed.
-fn done(change: &Change) -> Value {
-    let of = |holder, state: Option<&str>, admin| {
+/// Builds the response that describes an applied change.
+fn change_response(change: &Change) -> Value {
+    let holder_changed = |holder, state: Option<&str>, admin| {
         HolderChanged { holder: holder_name(holder), state: state.map(str::to_owned), admin }
             .to_json()
     };
-    let of_policy = |name: &str, holder: &Option<Holder>, state: &str| {
+    let policy_changed = |name: &str, holder: &Option<Holder>, state: &str| {
         let holder = holder.as_ref().map(holder_name).unwrap_or_default();
         PolicyChanged { policy: name.to_owned(), state: state.to_owned(), holder }.to_json()
     };
-    let of_key = |id: &str, state: &str| {
+    let key_changed = |id: &str, state: &str| {
         KeyChanged { access_key_id: id.to_owned(), state: state.to_owned() }.to_json()
     };
     match change {
-        Change::Add { holder, .. } => of(holder, Some("added"), None),
-        Change::Remove { holder } => of(holder, Some("removed"), None),
-        Change::SetAdmin { holder, admin } => of(holder, None, Some(names(admin))),
+        Change::Add { holder, .. } => holder_changed(holder, Some("added"), None),
+        Change::Remove { holder } => holder_changed(holder, Some("removed"), None),
+        Change::SetAdmin { holder, admin } => holder_changed(holder, None, Some(names(admin))),
         Change::Join { user, group, is_member } => {
             MembershipChanged { user: user.clone(), group: group.clone(), member: *is_member }
                 .to_json()
         }
-        Change::PutPolicy { name, holder, .. } => of_policy(name, holder, "stored"),
-        Change::RemovePolicy { name, holder } => of_policy(name, holder, "removed"),
+        Change::PutPolicy { name, holder, .. } => policy_changed(name, holder, "stored"),
+        Change::RemovePolicy { name, holder } => policy_changed(name, holder, "removed"),
         Change::Attach { policy, holder, is_attached } => {
             let state = if *is_attached { "attached" } else { "detached" };
-            of_policy(policy, &Some(holder.clone()), state)
+            policy_changed(policy, &Some(holder.clone()), state)
         }
-        Change::SwitchKey { id, is_on } => of_key(id, if *is_on { "on" } else { "off" }),
-        Change::RemoveKey { id } => of_key(id, "removed"),
+        Change::SwitchKey { id, is_on } => key_changed(id, if *is_on { "on" } else { "off" }),
+        Change::RemoveKey { id } => key_changed(id, "removed"),
         Change::Begin { .. }
         | Change::Rewrap { .. }
         | Change::Reset { .. }
@@ -138,9 +140,9 @@ fn done(change: &Change) -> Value {
     }
 }
 
-/// Everything but secrets.
+/// Lists all identities, policies and access keys, without their secrets.
 fn list(state: &Identities, now_ms: u64) -> types::Identities {
-    let common = |kind: Kind, name: &String, holding: &Holding| {
+    let principal = |kind: Kind, name: &String, holding: &Grants| {
         let owner = Holder { kind, name: name.clone() };
         let keys = state.keys().values().filter(|key| key.owner == owner);
         Principal {
@@ -154,12 +156,12 @@ fn list(state: &Identities, now_ms: u64) -> types::Identities {
             keys: (kind != Kind::Group).then(|| keys.count()),
         }
     };
-    let all = |kind| {
-        let rows = state.of(kind).iter().map(|(name, holding)| common(kind, name, holding));
+    let principals = |kind| {
+        let rows = state.of(kind).iter().map(|(name, holding)| principal(kind, name, holding));
         rows.collect()
     };
     let shared = state.policies().iter().map(|(name, document)| {
-        let holders = state.with_policy(name).map(|holder| holder.to_string());
+        let holders = state.holders_with_policy(name).map(|holder| holder.to_string());
         StoredPolicy {
             name: name.clone(),
             of: holders.collect(),
@@ -180,9 +182,9 @@ fn list(state: &Identities, now_ms: u64) -> types::Identities {
     });
     let keys = state.keys().iter().map(|(id, key)| key_row(id, key, now_ms));
     types::Identities {
-        users: all(Kind::User),
-        groups: all(Kind::Group),
-        roles: all(Kind::Role),
+        users: principals(Kind::User),
+        groups: principals(Kind::Group),
+        roles: principals(Kind::Role),
         policies: shared.chain(inline).collect(),
         keys: keys.collect(),
     }
@@ -209,17 +211,19 @@ impl Authentication {
     pub async fn manage_identities(&self, call: IdentityCall) -> Result<Value, AdminError> {
         match call {
             IdentityCall::List => {
-                let state = self.control.global_state();
-                Ok(list(state.identities(), self.options.clock.now_ms()).to_json())
+                let state = self.context.control.global_state();
+                Ok(list(state.identities(), self.context.options.clock.now_ms()).to_json())
             }
             IdentityCall::Change(change) => {
-                check(&change).map_err(AdminError::Invalid)?;
+                validate(&change).map_err(AdminError::Invalid)?;
                 self.check_level(&change)?;
-                self.check_first(&change)?;
-                self.begin_identities().await?;
-                let answer = done(&change);
-                refused(self.control.global(&Command::ChangeIdentities(change)).await)?;
-                Ok(answer)
+                self.check_first_change(&change)?;
+                self.create_identity_key().await?;
+                let response = change_response(&change);
+                admin_result(
+                    self.context.control.global(&Command::ChangeIdentities(change)).await,
+                )?;
+                Ok(response)
             }
             IdentityCall::ResetKeys => Ok(self.reset_keys().await?.to_json()),
             IdentityCall::AddKey { owner, session, seconds } => {
@@ -230,9 +234,9 @@ impl Authentication {
 
     /// Replaces an identity key that no node can decrypt.
     async fn reset_keys(&self) -> Result<KeysReset, AdminError> {
-        let allowed = self.feature_level().require(Feature::IdentityReset);
+        let allowed = self.context.feature_level().require(Feature::IdentityReset);
         allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
-        let state = self.control.global_state();
+        let state = self.context.control.global_state();
         let identities = state.identities();
         let Some(from) = identities.identity_key() else {
             let text = "nothing was reset, because the cluster has no access keys";
@@ -241,12 +245,12 @@ impl Authentication {
         self.confirm_key_loss(&state).await?;
         let reset =
             Change::Reset { from: from.clone(), to: self.keys.wrap(&IdentityKey::random()) };
-        refused(self.control.global(&Command::ChangeIdentities(reset)).await)?;
+        admin_result(self.context.control.global(&Command::ChangeIdentities(reset)).await)?;
         tracing::info!(
             keys = identities.keys().len(),
             "replaced the identity key and removed all access keys"
         );
-        let now_ms = self.options.clock.now_ms();
+        let now_ms = self.context.options.clock.now_ms();
         Ok(KeysReset {
             removed: identities.keys().iter().map(|(id, key)| key_row(id, key, now_ms)).collect(),
         })
@@ -256,17 +260,17 @@ impl Authentication {
     fn check_level(&self, change: &Change) -> Result<(), AdminError> {
         if let Change::PutPolicy { name, document, .. } = change
             && let Ok(policy) = Policy::of_identity(document)
-            && let Err(error) = policy_level::check(&policy, self.feature_level())
+            && let Err(error) = policy_level::check(&policy, self.context.feature_level())
         {
             return Err(AdminError::Refused(format!("the policy {name}: {error}")));
         }
         Ok(())
     }
 
-    /// Rejects a change that cannot be the first one. After the first change, no node can be
+    /// Checks that a change can be the cluster's first change of identities. After that change, no node can be
     /// downgraded to a release without identities.
-    fn check_first(&self, change: &Change) -> Result<(), AdminError> {
-        let state = self.control.global_state();
+    fn check_first_change(&self, change: &Change) -> Result<(), AdminError> {
+        let state = self.context.control.global_state();
         if !state.identities().is_unused() {
             return Ok(());
         }
@@ -274,31 +278,33 @@ impl Authentication {
         let identity_key = self.keys.wrap(&IdentityKey::random());
         for change in [Change::Begin { identity_key }, change.clone()] {
             let next = LogIndex(trial.revision() + 1);
-            refused(Ok(trial.apply(next, &Command::ChangeIdentities(change))))?;
+            admin_result(Ok(trial.apply(next, &Command::ChangeIdentities(change))))?;
         }
         Ok(())
     }
 
-    /// Makes the identity key of the cluster, if there is none.
-    async fn begin_identities(&self) -> Result<(), AdminError> {
-        let state = self.control.global_state();
+    /// Creates the cluster's identity key if it has none.
+    async fn create_identity_key(&self) -> Result<(), AdminError> {
+        let state = self.context.control.global_state();
         if !state.identities().is_unused() {
             return Ok(());
         }
-        let unaware = unaware(&state, self.id(), |node| self.peers.protocol(node));
-        if !unaware.is_empty() {
+        let unsupported = nodes_without_identity_support(&state, self.context.id(), |node| {
+            self.context.peers.protocol(node)
+        });
+        if !unsupported.is_empty() {
             return Err(AdminError::Refused(format!(
                 "the first identity needs every node of the cluster, with a release that supports \
                  identities; {}",
-                unaware.join("; ")
+                unsupported.join("; ")
             )));
         }
         let identity_key = self.keys.wrap(&IdentityKey::random());
         let begin = Command::ChangeIdentities(Change::Begin { identity_key });
-        match self.control.global(&begin).await {
-            // Another call was faster.
+        match self.context.control.global(&begin).await {
+            // A concurrent call has created the key.
             Ok(Err(GlobalRefusal::Identities(Refusal::KeyChanged))) => Ok(()),
-            other => refused(other).map(drop),
+            other => admin_result(other).map(drop),
         }
     }
 
@@ -325,31 +331,36 @@ impl Authentication {
         if let Some(session) = &session {
             check_name("session", session).map_err(AdminError::Invalid)?;
         }
-        let state = self.control.global_state();
+        let state = self.context.control.global_state();
         if state.identities().is_unused() {
-            let nobody = GlobalRefusal::Identities(Refusal::NoHolder(owner));
-            return Err(AdminError::Refused(nobody.to_string()));
+            let refusal = GlobalRefusal::Identities(Refusal::NoHolder(owner));
+            return Err(AdminError::Refused(refusal.to_string()));
         }
         let identity_key = self.keys.open(state.identities()).map_err(AdminError::Refused)?;
-        let created_ms = self.options.clock.now_ms();
+        let created_ms = self.context.options.clock.now_ms();
         let until_ms = seconds.map(|seconds| created_ms.saturating_add(seconds * 1000));
-        let prefix = if until_ms.is_some() { PREFIXES.1 } else { PREFIXES.0 };
-        let id = format!("{prefix}{}", random_text(ID_CHARACTERS, OF_IDS));
-        let credential = Credential {
-            secret: random_text(SECRET_CHARACTERS, OF_SECRETS),
-            token: until_ms.map(|_| random_text(TOKEN_CHARACTERS, OF_SECRETS)),
-        };
+        let prefix = if until_ms.is_some() { TEMPORARY_ID_PREFIX } else { PERMANENT_ID_PREFIX };
+        let id = format!("{prefix}{}", random_text(ID_CHARACTERS, ID_ALPHABET));
+        let credential = Credential::new(
+            random_text(SECRET_CHARACTERS, SECRET_ALPHABET),
+            until_ms.map(|_| random_text(TOKEN_CHARACTERS, SECRET_ALPHABET)),
+        );
         let secret = identity_key.seal(&id, &credential);
         let key = AccessKey { owner, session, secret, is_on: true, created_ms, until_ms };
-        let answer = NewKey {
+        let response = NewKey {
             access_key_id: id.clone(),
-            secret_access_key: credential.secret,
+            secret_access_key: credential.secret().to_owned(),
             owner: holder_name(&key.owner),
-            session_token: credential.token,
+            session_token: credential.token().map(str::to_owned),
             ends: until_ms.map(|end| format!("{}Z", iso_label(end))),
         };
-        refused(self.control.global(&Command::ChangeIdentities(Change::AddKey { id, key })).await)?;
-        Ok(answer)
+        admin_result(
+            self.context
+                .control
+                .global(&Command::ChangeIdentities(Change::AddKey { id, key }))
+                .await,
+        )?;
+        Ok(response)
     }
 }
 
@@ -380,7 +391,7 @@ mod tests {
             3 => Some(1),
             _ => None,
         };
-        let named = unaware(&state, NodeId(1), protocol);
+        let named = nodes_without_identity_support(&state, NodeId(1), protocol);
         let expected = [
             "node 3 of eu runs an older release: upgrade it",
             "node 4 of eu is not connected: start it",
@@ -391,8 +402,9 @@ mod tests {
     #[test]
     fn names_and_documents_are_checked() {
         let put = |name: &str, document: &str| {
-            let (name, document) = (name.to_owned(), document.to_owned());
-            check(&Change::PutPolicy { name, document, holder: None })
+            let name = name.to_owned();
+            let document = document.to_owned();
+            validate(&Change::PutPolicy { name, document, holder: None })
         };
         let reads =
             r#"{"Statement":{"Effect":"Allow","Action":"dynamodb:GetItem","Resource":"*"}}"#;
@@ -401,12 +413,12 @@ mod tests {
         let wrong = put("reads", &reads.replace("GetItem", "Get")).unwrap_err();
         assert!(wrong.starts_with("the policy reads: Statement 1: "), "{wrong}");
         let holder = Holder { kind: Kind::Group, name: String::new() };
-        assert!(check(&Change::Add { holder, admin: BTreeSet::new() }).is_err());
+        assert!(validate(&Change::Add { holder, admin: BTreeSet::new() }).is_err());
     }
 
     #[test]
     fn random_texts_have_their_length_and_differ() {
-        let [one, two] = [(); 2].map(|()| random_text(SECRET_CHARACTERS, OF_SECRETS));
+        let [one, two] = [(); 2].map(|()| random_text(SECRET_CHARACTERS, SECRET_ALPHABET));
         assert_eq!((one.len(), two.len()), (40, 40));
         assert_ne!(one, two);
     }

@@ -13,7 +13,6 @@ use meridian_replica::context::NodeContext;
 use meridian_replica::control::freshness::Freshness;
 use meridian_replication::context::Replication;
 use meridian_runtime as rt;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Follows the identities of the cluster; runs until the node stops.
 pub async fn follow(node: Arc<Authentication>) {
-    let mut states = node.control.watch_global();
+    let mut states = node.context.control.watch_global();
     loop {
         node.keys.follow(|| states.borrow_and_update().identities().clone());
         if states.changed().await.is_err() {
@@ -34,14 +33,14 @@ pub async fn follow(node: Arc<Authentication>) {
 /// Persists changes, rewraps the identity key after the cluster secret has changed, and records the
 /// age of the state. Runs until the node stops.
 pub async fn maintain(node: Arc<Authentication>) {
-    let mut stored = node.control.global_state().identities().clone();
+    let mut stored = node.context.control.global_state().identities().clone();
     loop {
-        let state = node.control.global_state();
+        let state = node.context.control.global_state();
         if !state.identities().is_unused() {
-            if let Some(group) = node.hosting.global()
+            if let Some(group) = node.context.hosting.global()
                 && stored != *state.identities()
             {
-                group.persist_soon().await;
+                group.trigger_persist().await;
                 stored = state.identities().clone();
             }
             node.rewrap_identity_key(&state).await;
@@ -53,56 +52,51 @@ pub async fn maintain(node: Arc<Authentication>) {
 
 /// The access keys with which this node authenticates clients.
 pub struct Authentication {
+    pub(crate) context: Arc<NodeContext>,
     pub(crate) replication: Arc<Replication>,
     pub(crate) membership: Arc<Membership>,
-    /// Those that the cluster keeps.
+    /// The access keys that are stored in the cluster.
     pub keys: KnownKeys,
     pub(crate) file_keys: FileKeys,
     pub(crate) require_admin_nonces: Option<bool>,
 }
 
-impl Deref for Authentication {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.replication
-    }
-}
-
 impl Authentication {
     /// Whether a signed admin call without TLS needs a nonce.
     pub fn requires_nonces(&self) -> bool {
-        self.require_admin_nonces.unwrap_or_else(|| self.control.global_state().has_safe_defaults())
+        self.require_admin_nonces
+            .unwrap_or_else(|| self.context.control.global_state().has_safe_defaults())
     }
 
     /// Whether the admin listener may accept a call that an eavesdropper could replay.
     pub(crate) fn accepts_replays(&self) -> bool {
-        let state = self.control.global_state();
+        let state = self.context.control.global_state();
         let identities = state.identities();
-        let mut holdings =
-            identities.keys().values().flat_map(|key| identities.holdings(&key.owner));
-        !self.requires_nonces() && holdings.any(|holding| !holding.admin.is_empty())
+        let mut grants = identities.keys().values().flat_map(|key| identities.grants(&key.owner));
+        !self.requires_nonces() && grants.any(|holding| !holding.admin.is_empty())
     }
 
-    /// The access key of an id among those that the cluster keeps; none if there is no such key, or it is off.
+    /// Looks up an access key that is stored in the cluster. Returns `None` if it does not exist or is disabled.
     ///
     /// # Errors
     ///
-    /// Why this node cannot tell.
+    /// The reason why this node cannot determine whether the key exists.
     pub fn access_key(&self, id: &str) -> Result<Option<Arc<KnownKey>>, String> {
-        // Read before the keys, which are updated before it is raised.
-        match (self.control.global_freshness.get(), self.keys.key(id)) {
+        // Read the freshness first, because the keys are updated before the freshness is raised.
+        match (self.context.control.global_freshness.get(), self.keys.key(id)) {
             (Freshness::Stored | Freshness::Confirmed, Some(key)) => Ok(Some(key)),
             (Freshness::Confirmed, None) if self.keys.is_unreadable(id) => Err(format!(
                 "node {} cannot decrypt the cluster's access keys; see `meridian admin status`",
-                self.id()
+                self.context.id()
             )),
-            // A node that was removed hears of no new keys.
-            (Freshness::Confirmed, None) => self.membership.excluded().map_or(Ok(None), Err),
-            _ => Err(self.membership.not_joined().unwrap_or_else(|| {
+            // A removed node receives no new keys.
+            (Freshness::Confirmed, None) => {
+                self.membership.exclusion_reason().map_or(Ok(None), Err)
+            }
+            _ => Err(self.membership.not_joined_reason().unwrap_or_else(|| {
                 format!(
                     "node {} has not caught up with the cluster's access keys since it started",
-                    self.id()
+                    self.context.id()
                 )
             })),
         }
@@ -111,24 +105,26 @@ impl Authentication {
     /// Wraps the identity key with this node's cluster secret, if the node leads the global group and another
     /// secret has wrapped it.
     async fn rewrap_identity_key(&self, state: &GlobalState) {
-        let leads = self.hosting.global().is_some_and(|g| g.leading().is_some());
-        let Some(from) = state.identities().identity_key().filter(|_| leads) else { return };
-        if self.keys.is_wrapped_so(from) {
+        let is_leader =
+            self.context.hosting.global().is_some_and(|group| group.leader_term().is_some());
+        let Some(from) = state.identities().identity_key().filter(|_| is_leader) else { return };
+        if self.keys.has_current_wrapping(from) {
             return;
         }
         let Ok(key) = self.keys.open(state.identities()) else { return };
-        let (from, to) = (from.clone(), self.keys.wrap(&key));
+        let from = from.clone();
+        let to = self.keys.wrap(&key);
         let rewrap = Command::ChangeIdentities(Change::Rewrap { from, to });
         // The next check detects a failure.
-        if let Ok(Ok(_)) = self.control.global(&rewrap).await {
+        if let Ok(Ok(_)) = self.context.control.global(&rewrap).await {
             tracing::info!("re-encrypted the identity key with the new cluster secret");
         }
     }
 
     async fn confirm_identities(&self) {
-        let asked = rt::now();
+        let requested_at = rt::now();
         if self.replication.confirm_global().await {
-            self.keys.confirm(asked);
+            self.keys.confirm(requested_at);
         }
         let usable = f64::from(u8::from(self.keys.problem().is_none()));
         metrics::gauge!("meridian_identities_usable").set(usable);

@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// What the cluster secret wraps here.
+/// The purpose string with which the wrapping key is derived from the cluster secret.
 const PURPOSE: &str = "meridian identity key";
 /// The name of the wrapped key in errors.
 const OBJECT: &str = "the identity key";
@@ -41,10 +41,10 @@ pub struct IdentityKey {
 }
 
 impl IdentityKey {
-    /// A new one.
+    /// Generates a new key.
     pub fn random() -> Self {
         let mut secret = [0; 32];
-        rt::fill(&mut secret);
+        rt::fill_random(&mut secret);
         IdentityKey::new(DataKey::new(
             u32::try_from(rt::random() >> 32).unwrap_or_default(),
             secret,
@@ -52,14 +52,14 @@ impl IdentityKey {
     }
 
     fn new(key: DataKey) -> Self {
-        let same = meridian_storage::DataKey { number: key.number(), secret: *key.secret() };
-        IdentityKey { key, cipher: Cipher::new(&same, &[], rt::fill) }
+        let storage_key = meridian_storage::DataKey { number: key.number(), secret: *key.secret() };
+        IdentityKey { key, cipher: Cipher::new(&storage_key, &[], rt::fill_random) }
     }
 
-    /// Seals what proves an access key.
+    /// Encrypts the secret and the session token of an access key.
     pub fn seal(&self, id: &str, credential: &Credential) -> Sealed {
-        let token = credential.token.iter().flat_map(|token| ["\n", token]);
-        let parts = std::iter::once(credential.secret.as_str()).chain(token);
+        let token = credential.token().into_iter().flat_map(|token| ["\n", token]);
+        let parts = std::iter::once(credential.secret()).chain(token);
         let mut text: Vec<u8> = parts.flat_map(str::bytes).collect();
         self.cipher.encrypt(&mut text, 0, id.as_bytes());
         Sealed(text)
@@ -73,36 +73,36 @@ impl IdentityKey {
             Some((secret, token)) => (secret, Some(token.to_owned())),
             None => (text.as_str(), None),
         };
-        Some(Credential { secret: secret.to_owned(), token })
+        Some(Credential::new(secret.to_owned(), token))
     }
 }
 
-/// What the last state came to.
+/// The access keys that were decrypted from the latest state.
 #[derive(Default)]
-struct Learned {
+struct KeyCache {
     from: Shared<Identities>,
     keys: BTreeMap<String, Arc<KnownKey>>,
     /// Why the access keys cannot be used.
     problem: Option<String>,
-    /// When this node last had all that the global group had decided.
-    confirmed: Option<rt::Instant>,
+    /// When this node's replica of the global group was last confirmed to be current.
+    confirmed_at: Option<rt::Instant>,
 }
 
 /// The access keys of the cluster.
 pub struct KnownKeys {
-    /// Made of the cluster secret.
+    /// Derived from the cluster secret.
     wrapping: MasterKey,
-    /// The last key that was opened, with its generation. It stays usable under an unknown wrapping.
+    /// The last decrypted identity key and its generation. It remains usable if it is rewrapped with an unknown secret.
     key: Mutex<Option<(u32, IdentityKey)>>,
-    learned: Mutex<Learned>,
-    following: Mutex<()>,
+    cache: Mutex<KeyCache>,
+    update_lock: Mutex<()>,
 }
 
 impl KnownKeys {
-    /// Those of a cluster with this secret.
+    /// Creates an empty set of keys for a cluster with this secret.
     pub fn new(secret: Option<&Secret>) -> Self {
         let derived = |text: &str| MasterKey::derived(PURPOSE, text);
-        // What was made before there was a secret is opened too.
+        // The empty secret decrypts an identity key that was wrapped before the cluster had a secret.
         let (first, older) = match secret {
             None => (derived(""), Vec::new()),
             Some(secret) => {
@@ -110,65 +110,74 @@ impl KnownKeys {
                 (derived(secret.reveal()), others.map(derived).collect())
             }
         };
-        let wrapping = first.after(older);
+        let wrapping = first.with_previous_keys(older);
         KnownKeys {
             wrapping,
             key: Mutex::default(),
-            learned: Mutex::default(),
-            following: Mutex::default(),
+            cache: Mutex::default(),
+            update_lock: Mutex::default(),
         }
     }
 
-    fn learned(&self) -> MutexGuard<'_, Learned> {
-        self.learned.lock().expect("no holder panics")
+    fn cache(&self) -> MutexGuard<'_, KeyCache> {
+        self.cache.lock().expect("the lock is not poisoned")
     }
 
-    /// The access key of an id, if it is on. It may have ended.
+    /// Looks up an enabled access key. The key may have expired.
     pub fn key(&self, id: &str) -> Option<Arc<KnownKey>> {
-        self.learned().keys.get(id).cloned()
+        self.cache().keys.get(id).cloned()
+    }
+
+    /// The identity of each enabled access key that has not expired.
+    pub(crate) fn identities(&self, now_ms: u64) -> Vec<Arc<Identity>> {
+        let cache = self.cache();
+        let valid = cache.keys.values().filter(|key| key.until_ms.is_none_or(|ms| now_ms < ms));
+        valid.map(|key| Arc::clone(&key.identity)).collect()
     }
 
     /// Why this node cannot use the access keys of the cluster.
     pub fn problem(&self) -> Option<String> {
-        self.learned().problem.clone()
+        self.cache().problem.clone()
     }
 
     /// Whether the cluster has this access key, and this node cannot decrypt it.
     pub fn is_unreadable(&self, id: &str) -> bool {
-        let learned = self.learned();
-        learned.problem.is_some() && learned.from.keys().contains_key(id)
+        let cache = self.cache();
+        cache.problem.is_some() && cache.from.keys().contains_key(id)
     }
 
-    /// How long ago this node had all that the global group had decided; none when that was never so.
+    /// The time since the keys were last confirmed to be current, or `None` if they never were.
     pub fn age(&self) -> Option<Duration> {
-        self.learned().confirmed.map(|at| at.elapsed())
+        self.cache().confirmed_at.map(|at| at.elapsed())
     }
 
-    /// Notes that it had all of that at a time.
+    /// Records that the keys were current at the given time.
     pub fn confirm(&self, at: rt::Instant) {
-        self.learned().confirmed = Some(at);
+        self.cache().confirmed_at = Some(at);
     }
 
-    /// Whether this node would wrap the identity key as it is wrapped.
-    pub fn is_wrapped_so(&self, wrapped: &Sealed) -> bool {
-        let wrapper = MasterKey::wrapper_of(OBJECT, &wrapped.0);
+    /// Whether the identity key is wrapped with this node's current cluster secret.
+    pub fn has_current_wrapping(&self, wrapped: &Sealed) -> bool {
+        let wrapper = MasterKey::wrapping_key_id(OBJECT, &wrapped.0);
         wrapper.is_ok_and(|wrapper| wrapper == self.wrapping.id())
     }
 
     pub fn wrap(&self, key: &IdentityKey) -> Sealed {
         let mut nonce = [0; NONCE_BYTES];
-        rt::fill(&mut nonce);
+        rt::fill_random(&mut nonce);
         Sealed(self.wrapping.wrap(&key.key, nonce))
     }
 
-    /// The identity key of a state.
+    /// Decrypts the identity key of a state.
     ///
     /// # Errors
     ///
-    /// Why it cannot be opened, and what to do.
+    /// A message that says why the key cannot be decrypted, and what to do.
     pub fn open(&self, state: &Identities) -> Result<IdentityKey, String> {
-        let mut last = self.key.lock().expect("no holder panics");
-        if let Some((_, key)) = last.as_ref().filter(|(of, _)| *of == state.generation()) {
+        let mut last = self.key.lock().expect("the lock is not poisoned");
+        if let Some((_, key)) =
+            last.as_ref().filter(|(generation, _)| *generation == state.generation())
+        {
             return Ok(key.clone());
         }
         let wrapped = state.identity_key().ok_or("the cluster has no identity key yet")?;
@@ -184,17 +193,17 @@ impl KnownKeys {
         Ok(last.insert((state.generation(), IdentityKey::new(opened))).1.clone())
     }
 
-    /// Takes over the state that `newest` returns. Calls take turns, so an older state never replaces a newer one.
+    /// Loads the state that `newest` returns. Calls are serialized, so an older state never replaces a newer one.
     pub(crate) fn follow(&self, newest: impl FnOnce() -> Shared<Identities>) {
-        let _turn = self.following.lock().expect("no holder panics");
+        let _guard = self.update_lock.lock().expect("the lock is not poisoned");
         self.learn(&newest());
     }
 
-    /// Takes over a state.
+    /// Replaces the cached access keys with those of `state`.
     pub fn learn(&self, state: &Shared<Identities>) {
         let is_known = {
-            let learned = self.learned();
-            learned.from == *state && learned.problem.is_none()
+            let cache = self.cache();
+            cache.from == *state && cache.problem.is_none()
         };
         if is_known || state.is_unused() {
             return;
@@ -204,73 +213,75 @@ impl KnownKeys {
             Ok(key) => (known_keys(state, &key), None),
             Err(problem) => (BTreeMap::new(), Some(problem)),
         };
-        let mut learned = self.learned();
-        if let Some(why) = problem.as_ref().filter(|_| learned.problem != problem) {
+        let mut cache = self.cache();
+        if let Some(why) = problem.as_ref().filter(|_| cache.problem != problem) {
             tracing::error!(%why, "this node cannot use the access keys stored in the cluster");
         }
-        (learned.from, learned.keys, learned.problem) = (state.clone(), keys, problem);
+        (cache.from, cache.keys, cache.problem) = (state.clone(), keys, problem);
     }
 }
 
-/// The access keys that are on, with what their owners may do.
+/// Decrypts the enabled access keys, and attaches their owners' permissions.
 fn known_keys(state: &Identities, key: &IdentityKey) -> BTreeMap<String, Arc<KnownKey>> {
-    let mut policies = Policies { state, shared: BTreeMap::new(), of: BTreeMap::new() };
+    let mut policies = Policies { state, shared: BTreeMap::new(), by_owner: BTreeMap::new() };
     let mut known = BTreeMap::new();
     for (id, stored) in state.keys().iter().filter(|(_, stored)| stored.is_on) {
         let Some(credential) = key.open(id, &stored.secret) else {
             tracing::error!(id, "an access key stored in the cluster is damaged: remove it");
             continue;
         };
-        let (user, policies) = (user(id, stored), Some(policies.of(&stored.owner)));
+        let user = user(id, stored);
+        let policies = Some(policies.of_owner(&stored.owner));
         let identity = Arc::new(Identity { user, policies });
-        let permissions = state.holdings(&stored.owner).flat_map(|holding| &holding.admin);
+        let permissions = state.grants(&stored.owner).flat_map(|holding| &holding.admin);
         let admin = permissions.copied().collect();
-        let one = KnownKey { credential, identity, until_ms: stored.until_ms, admin };
-        known.insert(id.clone(), Arc::new(one));
+        let known_key = KnownKey { credential, identity, until_ms: stored.until_ms, admin };
+        known.insert(id.clone(), Arc::new(known_key));
     }
     known
 }
 
-/// As whom an access key signs.
+/// The user that an access key authenticates.
 fn user(id: &str, key: &AccessKey) -> User {
     let name = &key.owner.name;
     match key.owner.kind {
         Kind::Role => User::of_role(ACCOUNT_ID, name, key.session.as_deref().unwrap_or(id)),
-        // The name was checked when the user was made.
+        // The name was validated when the user was created.
         Kind::User | Kind::Group => User::unnamed(ACCOUNT_ID, name),
     }
 }
 
-/// The policies of a state, each read once.
+/// Caches the parsed policies of a state.
 struct Policies<'s> {
     state: &'s Identities,
     shared: BTreeMap<&'s str, Arc<Policy>>,
-    of: BTreeMap<&'s Holder, Vec<Arc<Policy>>>,
+    by_owner: BTreeMap<&'s Holder, Vec<Arc<Policy>>>,
 }
 
 impl<'s> Policies<'s> {
-    fn of(&mut self, owner: &'s Holder) -> Vec<Arc<Policy>> {
-        if let Some(known) = self.of.get(owner) {
+    fn of_owner(&mut self, owner: &'s Holder) -> Vec<Arc<Policy>> {
+        if let Some(known) = self.by_owner.get(owner) {
             return known.clone();
         }
-        let (state, mut policies) = (self.state, Vec::new());
-        for holding in state.holdings(owner) {
-            policies.extend(holding.inline.iter().map(|(name, text)| read(name, text)));
+        let state = self.state;
+        let mut policies = Vec::new();
+        for holding in state.grants(owner) {
+            policies.extend(holding.inline.iter().map(|(name, text)| parse_policy(name, text)));
             for name in &holding.attached {
                 let text = state.policies().get(name).map(String::as_str).unwrap_or_default();
-                let policy = self.shared.entry(name).or_insert_with(|| read(name, text));
+                let policy = self.shared.entry(name).or_insert_with(|| parse_policy(name, text));
                 policies.push(Arc::clone(policy));
             }
         }
-        self.of.insert(owner, policies.clone());
+        self.by_owner.insert(owner, policies.clone());
         policies
     }
 }
 
-fn read(name: &str, text: &str) -> Arc<Policy> {
+fn parse_policy(name: &str, text: &str) -> Arc<Policy> {
     let policy = Policy::of_identity(text).unwrap_or_else(|error| {
         tracing::error!(name, %error, "a policy cannot be read, and denies everything until it is replaced");
-        Policy::of_identity(DENIES_ALL).expect("it is a policy")
+        Policy::of_identity(DENIES_ALL).expect("DENIES_ALL is a valid policy")
     });
     Arc::new(policy)
 }
@@ -290,8 +301,10 @@ mod tests {
 
     /// What was wrapped with one secret, opened with another; the problem if it cannot be.
     fn opened(wrapped: Option<&str>, with: Option<&str>) -> Option<String> {
-        let (one, other) = (wrapped.map(secret), with.map(secret));
-        let (one, other) = (KnownKeys::new(one.as_ref()), KnownKeys::new(other.as_ref()));
+        let one = wrapped.map(secret);
+        let other = with.map(secret);
+        let one = KnownKeys::new(one.as_ref());
+        let other = KnownKeys::new(other.as_ref());
         let key = IdentityKey::random();
         let mut state = GlobalState::new();
         let begin = Command::ChangeIdentities(Change::Begin { identity_key: one.wrap(&key) });
@@ -302,14 +315,14 @@ mod tests {
         }
         other.learn(state.identities());
         // The key that was opened first must not outlive a reset.
-        let (from, key) =
-            (state.identities().identity_key().unwrap().clone(), IdentityKey::random());
+        let from = state.identities().identity_key().unwrap().clone();
+        let key = IdentityKey::random();
         let reset = Command::ChangeIdentities(Change::Reset { from, to: one.wrap(&key) });
         state.apply(meridian_base::LogIndex(3), &reset).unwrap();
         other.learn(state.identities());
         let found = other.open(state.identities());
         assert_eq!(found.is_ok(), other.problem().is_none());
-        let credential = Credential { secret: "hush".to_owned(), token: Some("t".to_owned()) };
+        let credential = Credential::new("hush".to_owned(), Some("t".to_owned()));
         let sealed = key.seal("A", &credential);
         if let Ok(found) = &found {
             assert_eq!(found.open("A", &sealed), Some(credential));
@@ -320,12 +333,10 @@ mod tests {
 
     #[test]
     fn the_identity_key_opens_while_the_cluster_secret_is_changed() {
-        let (old, both, other_way, new) = (
-            "the-old-secret-of-it",
-            "the-old-secret-of-it\nthe-new-secret-of-it",
-            "the-new-secret-of-it\nthe-old-secret-of-it",
-            "the-new-secret-of-it",
-        );
+        let old = "the-old-secret-of-it";
+        let both = "the-old-secret-of-it\nthe-new-secret-of-it";
+        let other_way = "the-new-secret-of-it\nthe-old-secret-of-it";
+        let new = "the-new-secret-of-it";
         let rounds = [old, both, other_way, new];
         for round in rounds.windows(2) {
             for (one, two) in [(round[0], round[1]), (round[1], round[0])] {
@@ -340,6 +351,9 @@ mod tests {
 
     #[test]
     fn a_policy_that_cannot_be_read_denies_everything() {
-        assert_eq!(read("new", r#"{"Statement":"later"}"#), read("all", DENIES_ALL));
+        assert_eq!(
+            parse_policy("new", r#"{"Statement":"later"}"#),
+            parse_policy("all", DENIES_ALL)
+        );
     }
 }

@@ -8,9 +8,9 @@
 //! - A wrong or missing master key or named key changes nothing on disk and is never mistaken for
 //!   damage.
 //! - A data key is stored on disk in two copies before anything is encrypted with it.
-//! - The data key of a named key is removed from the file only when neither the log nor the engine
-//!   has data encrypted with it. A copy is kept next to the file, because they may have been
-//!   damaged or not mounted.
+//! - The data key of a named key is removed from the file only when neither the log nor the engine has data encrypted
+//!   with it. A copy is kept next to the file, because the log or the engine may have been damaged or not mounted
+//!   during that check.
 //!
 //! Tested below, and by `cluster_tests/security/encryption.rs` with whole nodes.
 
@@ -30,17 +30,17 @@ use std::path::{Path, PathBuf};
 
 const FILE: &str = "keys";
 const COPY: &str = "keys.copy";
-/// With its number: the data key of a name that was removed, as its named key encrypts it.
-const RETIRED: &str = "keys.retired-";
+/// Followed by a key number, names the file that holds the encrypted data key of a removed named key.
+const RETIRED_PREFIX: &str = "keys.retired-";
 const MAGIC: &[u8; 8] = b"MERIKEYS";
 /// Format of a file without named keys.
-const UNNAMED: u32 = 1;
-/// Format of one with them.
-const NAMED: u32 = 2;
+const FORMAT_UNNAMED: u32 = 1;
+/// Format of a file with named keys.
+const FORMAT_NAMED: u32 = 2;
 /// Length of an encrypted data key.
 const WRAPPED_BYTES: usize = 81;
 
-/// Why the data of a node cannot be decrypted, or not be encrypted. Nothing was changed.
+/// The errors that prevent a node from decrypting or encrypting its data. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
     #[error(
@@ -85,19 +85,19 @@ pub enum KeysError {
     Storage(#[from] StorageError),
 }
 
-/// The data keys that a directory holds, and what they are encrypted with.
+/// The data keys of a directory, and the master key and named keys that encrypt them.
 #[derive(Default)]
 pub struct NodeKeys {
     dir: PathBuf,
     master: Option<MasterKey>,
-    /// None in a directory that is not encrypted yet.
+    /// Empty if the directory is not encrypted yet.
     keys: Vec<meridian_archive::DataKey>,
     /// The named keys, each with its data key.
     named: BTreeMap<String, (MasterKey, meridian_archive::DataKey)>,
-    /// Those that have no data key yet.
+    /// The named keys that have no data key yet.
     unused: BTreeMap<String, MasterKey>,
-    /// Those that are not configured any more.
-    retiring: Vec<WrappedNamed>,
+    /// The data keys of named keys that are no longer configured.
+    retiring: Vec<WrappedNamedKey>,
     /// False if the files must be rewritten.
     is_stored: bool,
 }
@@ -116,27 +116,29 @@ impl NodeKeys {
     ) -> Result<NodeKeys, KeysError> {
         let DataDir::Path(dir) = data else { return Ok(NodeKeys::default()) };
         let dir = dir.clone();
-        let (first, copy) = (read(&dir.join(FILE))?, read(&dir.join(COPY))?);
-        let Wrapped { own: stored, named: of_names } = match (&first, &copy) {
-            // One may have been put back from before a name was added.
-            (Stored::Whole(keys), Stored::Whole(other)) => {
-                let is_new =
-                    |one: &&WrappedNamed| keys.named.iter().all(|known| known.name != one.name);
+        let first = read(&dir.join(FILE))?;
+        let copy = read(&dir.join(COPY))?;
+        let WrappedKeys { own: stored, named: stored_named } = match (&first, &copy) {
+            // One file may have been restored from a copy that predates a named key.
+            (StoredKeyFile::Valid(keys), StoredKeyFile::Valid(other)) => {
+                let is_new = |candidate: &&WrappedNamedKey| {
+                    keys.named.iter().all(|known| known.name != candidate.name)
+                };
                 let named = keys.named.iter().chain(other.named.iter().filter(is_new));
-                Wrapped { own: keys.own.clone(), named: named.cloned().collect() }
+                WrappedKeys { own: keys.own.clone(), named: named.cloned().collect() }
             }
-            (Stored::Whole(keys), _) | (_, Stored::Whole(keys)) => keys.clone(),
-            (Stored::Missing, Stored::Missing) => Wrapped::default(),
-            (Stored::Unreadable(why), _) | (_, Stored::Unreadable(why)) => {
+            (StoredKeyFile::Valid(keys), _) | (_, StoredKeyFile::Valid(keys)) => keys.clone(),
+            (StoredKeyFile::Missing, StoredKeyFile::Missing) => WrappedKeys::default(),
+            (StoredKeyFile::Unreadable(why), _) | (_, StoredKeyFile::Unreadable(why)) => {
                 return Err(KeysError::NoDataKey { dir, why: format!("unreadable: {why}") });
             }
         };
-        let named = dir.join(FILE).display().to_string();
+        let file_name = dir.join(FILE).display().to_string();
         let damaged = |e: ArchiveError| KeysError::NoDataKey {
             dir: dir.clone(),
             why: format!("unreadable: {e}"),
         };
-        let wrapper = |key: &Vec<u8>| MasterKey::wrapper_of(&named, key).map_err(damaged);
+        let wrapper = |key: &Vec<u8>| MasterKey::wrapping_key_id(&file_name, key).map_err(damaged);
         let wrappers = stored.iter().map(wrapper).collect::<Result<Vec<KeyId>, KeysError>>()?;
         let Some(master) = master else {
             return match wrappers.first() {
@@ -148,7 +150,7 @@ impl NodeKeys {
             return Err(KeysError::Sled);
         }
         let unwrap = |key: &Vec<u8>| {
-            master.unwrap(&named, key).map_err(|e| match e {
+            master.unwrap(&file_name, key).map_err(|e| match e {
                 ArchiveError::WrongKey { needed, given } => {
                     KeysError::WrongMasterKey { dir: dir.clone(), needed, given }
                 }
@@ -159,27 +161,27 @@ impl NodeKeys {
         let is_stored = first == copy && wrappers.iter().all(|wrapper| *wrapper == master.id());
         let mut keys =
             NodeKeys { dir, master: Some(master), keys, unused, is_stored, ..NodeKeys::default() };
-        keys.check_named(of_names)?;
+        keys.check_named(stored_named)?;
         Ok(keys)
     }
 
-    fn check_named(&mut self, stored: Vec<WrappedNamed>) -> Result<(), KeysError> {
+    fn check_named(&mut self, stored: Vec<WrappedNamedKey>) -> Result<(), KeysError> {
         let mut in_use = None;
-        for WrappedNamed { name, number, key } in stored {
+        for WrappedNamedKey { name, number, key } in stored {
             let dir = self.dir.clone();
             let damaged =
                 |e| KeysError::NoDataKey { dir: dir.clone(), why: format!("unreadable: {e}") };
-            let needed = MasterKey::wrapper_of(FILE, &key).map_err(damaged)?;
+            let needed = MasterKey::wrapping_key_id(FILE, &key).map_err(damaged)?;
             let Some(given) = self.unused.remove(&name) else {
                 let in_use = match &mut in_use {
                     Some(known) => known,
-                    none => none.insert(self.in_use()?),
+                    none => none.insert(self.key_numbers_in_use()?),
                 };
                 if BTreeSet::contains(in_use, &number) {
                     return Err(KeysError::NoNamedKey { dir, name, needed });
                 }
                 self.is_stored = false;
-                self.retiring.push(WrappedNamed { name, number, key });
+                self.retiring.push(WrappedNamedKey { name, number, key });
                 continue;
             };
             let key = match given.unwrap(FILE, &key) {
@@ -194,10 +196,10 @@ impl NodeKeys {
         Ok(())
     }
 
-    /// The numbers of the data keys that log and engine need.
-    fn in_use(&self) -> Result<BTreeSet<u32>, StorageError> {
+    /// The numbers of the data keys that the log and the engine use.
+    fn key_numbers_in_use(&self) -> Result<BTreeSet<u32>, StorageError> {
         let own = self.keys.last().expect("a file without a key is unreadable");
-        let own = Cipher::new(&for_storage(own), &[], rt::fill);
+        let own = Cipher::new(&to_storage_key(own), &[], rt::fill_random);
         let mut numbers = engine_data_keys(&Store::Engine.dir(&self.dir), own)?;
         let log = Store::Log.dir(&self.dir);
         if exists(&log)? {
@@ -217,10 +219,10 @@ impl NodeKeys {
 
     /// The data key that a named key had before its name was removed.
     fn retired(&self, key: &MasterKey) -> Result<Option<meridian_archive::DataKey>, StorageError> {
-        let unlisted = |e| StorageError::io("list", &self.dir, e);
-        for entry in std::fs::read_dir(&self.dir).map_err(unlisted)? {
-            let entry = entry.map_err(unlisted)?;
-            if !entry.file_name().to_string_lossy().starts_with(RETIRED) {
+        let list_error = |e| StorageError::io("list", &self.dir, e);
+        for entry in std::fs::read_dir(&self.dir).map_err(list_error)? {
+            let entry = entry.map_err(list_error)?;
+            if !entry.file_name().to_string_lossy().starts_with(RETIRED_PREFIX) {
                 continue;
             }
             let file = entry.path();
@@ -236,7 +238,7 @@ impl NodeKeys {
 
     fn new_key(&self) -> meridian_archive::DataKey {
         let mut secret = [0; 32];
-        rt::fill(&mut secret);
+        rt::fill_random(&mut secret);
         loop {
             let number = u32::try_from(rt::random() >> 32).unwrap_or_default();
             if self.all().all(|key| key.number() != number) {
@@ -274,81 +276,82 @@ impl NodeKeys {
                     }
                 }
                 Err(error) if is_new => return Err(error),
-                // On a full disk: what is there was just read, and it is tried again at the next start.
+                // The disk may be full. The existing files are readable, and the next start retries.
                 Err(error) => tracing::warn!(%error, "cannot rewrite the data keys"),
             }
         }
-        let noted = identity.encrypt();
-        noted.map_err(|why| KeysError::File { file: self.dir.clone(), why })?;
-        let mut keys: Vec<DataKey> = self.all().map(for_storage).collect();
-        let current = keys.pop().expect("one was made where there was none");
-        Ok(Some(Cipher::new(&current, &keys, rt::fill)))
+        let recorded = identity.record_encrypted();
+        recorded
+            .map_err(|error| KeysError::File { file: self.dir.clone(), why: error.to_string() })?;
+        let mut keys: Vec<DataKey> = self.all().map(to_storage_key).collect();
+        let current = keys.pop().expect("a data key was created if none existed");
+        Ok(Some(Cipher::new(&current, &keys, rt::fill_random)))
     }
 
-    fn wrapped(&self, master: &MasterKey) -> Wrapped {
+    fn wrap_keys(&self, master: &MasterKey) -> WrappedKeys {
         let wrap = |wrapper: &MasterKey, key| {
             let mut nonce = [0; NONCE_BYTES];
-            rt::fill(&mut nonce);
+            rt::fill_random(&mut nonce);
             wrapper.wrap(key, nonce)
         };
-        let named = self.named.iter().map(|(name, (wrapper, key))| WrappedNamed {
+        let named = self.named.iter().map(|(name, (wrapper, key))| WrappedNamedKey {
             name: name.clone(),
             number: key.number(),
             key: wrap(wrapper, key),
         });
-        Wrapped {
+        WrappedKeys {
             own: self.keys.iter().map(|key| wrap(master, key)).collect(),
             named: named.collect(),
         }
     }
 
     fn store(&self, master: &MasterKey) -> Result<(), KeysError> {
-        let bytes = self.wrapped(master).encode();
-        let retired = |number: u32| self.dir.join(format!("{RETIRED}{number}"));
-        let retiring = self.retiring.iter().map(|one| (retired(one.number), &one.key));
+        let bytes = self.wrap_keys(master).encode();
+        let retired = |number: u32| self.dir.join(format!("{RETIRED_PREFIX}{number}"));
+        let retiring = self.retiring.iter().map(|named| (retired(named.number), &named.key));
         for (file, bytes) in retiring.chain([FILE, COPY].map(|name| (self.dir.join(name), &bytes)))
         {
             replace_bytes(&file, bytes).map_err(|e| StorageError::io("write", &file, e))?;
         }
         for number in self.numbers().into_values() {
-            // Only one that has come back has such a file.
+            // The file exists only if the named key was removed and then configured again.
             let _ = std::fs::remove_file(retired(number));
         }
         Ok(())
     }
 }
 
-fn for_storage(key: &meridian_archive::DataKey) -> DataKey {
+fn to_storage_key(key: &meridian_archive::DataKey) -> DataKey {
     DataKey { number: key.number(), secret: *key.secret() }
 }
 
-/// What the file holds: data keys, encrypted.
+/// The contents of a key file: the encrypted data keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Wrapped {
-    /// By the master key.
+struct WrappedKeys {
+    /// The data keys that the master key encrypts.
     own: Vec<Vec<u8>>,
-    named: Vec<WrappedNamed>,
+    named: Vec<WrappedNamedKey>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct WrappedNamed {
+struct WrappedNamedKey {
     name: String,
     number: u32,
     key: Vec<u8>,
 }
 
-impl Wrapped {
+impl WrappedKeys {
     fn encode(&self) -> Vec<u8> {
         let count = |keys| u32::try_from(keys).expect("a node has few keys").to_be_bytes();
-        let format = if self.named.is_empty() { UNNAMED } else { NAMED };
+        let format = if self.named.is_empty() { FORMAT_UNNAMED } else { FORMAT_NAMED };
         let mut out = MAGIC.to_vec();
         out.extend(format.to_be_bytes());
         out.extend(count(self.own.len()));
         out.extend(self.own.concat());
-        if format == NAMED {
+        if format == FORMAT_NAMED {
             out.extend(count(self.named.len()));
         }
-        for WrappedNamed { name, number, key } in &self.named {
+        for WrappedNamedKey { name, number, key } in &self.named {
             put_bytes(&mut out, name.as_bytes());
             out.extend(number.to_be_bytes());
             out.extend(key);
@@ -357,51 +360,54 @@ impl Wrapped {
         out
     }
 
-    /// Reads what follows the format.
-    fn read(mut reader: Reader<'_>, format: u32) -> Result<Wrapped, DecodeError> {
-        let mut keys = Wrapped::default();
+    /// Decodes the part of the file after the format number.
+    fn read(mut reader: Reader<'_>, format: u32) -> Result<WrappedKeys, DecodeError> {
+        let mut keys = WrappedKeys::default();
         for _ in 0..reader.u32()? {
             keys.own.push(reader.take(WRAPPED_BYTES)?.to_vec());
         }
-        let names = if format == NAMED { reader.u32()? } else { 0 };
+        let names = if format == FORMAT_NAMED { reader.u32()? } else { 0 };
         for _ in 0..names {
             let name = String::from_utf8_lossy(reader.bytes()?).into_owned();
-            let (number, key) = (reader.u32()?, reader.take(WRAPPED_BYTES)?.to_vec());
-            keys.named.push(WrappedNamed { name, number, key });
+            let number = reader.u32()?;
+            let key = reader.take(WRAPPED_BYTES)?.to_vec();
+            keys.named.push(WrappedNamedKey { name, number, key });
         }
         reader.end()?;
         Ok(keys)
     }
 }
 
-/// What one of the two files is.
+/// The result of reading one of the two key files.
 #[derive(Debug, PartialEq, Eq)]
-enum Stored {
-    Whole(Wrapped),
+enum StoredKeyFile {
+    Valid(WrappedKeys),
     Missing,
-    /// Why.
+    /// Holds the reason.
     Unreadable(String),
 }
 
-fn read(file: &Path) -> Result<Stored, StorageError> {
+fn read(file: &Path) -> Result<StoredKeyFile, StorageError> {
     match std::fs::read(file) {
-        Ok(bytes) => Ok(decode(&bytes).map_or_else(Stored::Unreadable, Stored::Whole)),
-        Err(e) if e.kind() == ErrorKind::NotFound => Ok(Stored::Missing),
+        Ok(bytes) => {
+            Ok(decode(&bytes).map_or_else(StoredKeyFile::Unreadable, StoredKeyFile::Valid))
+        }
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(StoredKeyFile::Missing),
         Err(e) => Err(StorageError::io("read", file, e)),
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<Wrapped, String> {
+fn decode(bytes: &[u8]) -> Result<WrappedKeys, String> {
     let (body, sum) = bytes.split_last_chunk::<4>().ok_or("it is truncated")?;
     if !body.starts_with(MAGIC) || u32::from_be_bytes(*sum) != crc32fast::hash(body) {
         return Err("its checksum does not match".into());
     }
     let mut reader = Reader::new(&body[MAGIC.len()..]);
     let format = reader.u32().map_err(|e| e.to_string())?;
-    if ![UNNAMED, NAMED].contains(&format) {
-        return Err(format!("it has format {format}, and this release reads up to {NAMED}"));
+    if ![FORMAT_UNNAMED, FORMAT_NAMED].contains(&format) {
+        return Err(format!("it has format {format}, and this release reads up to {FORMAT_NAMED}"));
     }
-    let keys = Wrapped::read(reader, format).ok().filter(|keys| !keys.own.is_empty());
+    let keys = WrappedKeys::read(reader, format).ok().filter(|keys| !keys.own.is_empty());
     keys.ok_or_else(|| "its list of keys is malformed".into())
 }
 
@@ -462,21 +468,22 @@ mod tests {
         let dir = Dir::new();
         assert!(dir.open(None).unwrap().is_none());
         let text = encrypted(&dir.open(Some(master(1))).unwrap().unwrap());
-        let (one, two) = (master(1).id().to_string(), master(2).id().to_string());
+        let one = master(1).id().to_string();
+        let two = master(2).id().to_string();
         let wrong = dir.refusal(Some(master(2)));
         assert!(wrong.contains(&one) && wrong.contains(&two), "{wrong}");
         let none = dir.refusal(None);
         assert!(none.contains(&one) && none.contains("encryption_key_file"), "{none}");
-        assert!(dir.open(Some(master(1))).unwrap().unwrap().knows(&text));
+        assert!(dir.open(Some(master(1))).unwrap().unwrap().has_key_for(&text));
     }
 
     #[test]
     fn another_master_key_takes_over_the_data_keys() {
         let dir = Dir::new();
         let text = encrypted(&dir.open(Some(master(1))).unwrap().unwrap());
-        let both = master(2).after(vec![master(1)]);
-        assert!(dir.open(Some(both)).unwrap().unwrap().knows(&text));
-        assert!(dir.open(Some(master(2))).unwrap().unwrap().knows(&text));
+        let both = master(2).with_previous_keys(vec![master(1)]);
+        assert!(dir.open(Some(both)).unwrap().unwrap().has_key_for(&text));
+        assert!(dir.open(Some(master(2))).unwrap().unwrap().has_key_for(&text));
         assert!(dir.refusal(Some(master(1))).contains(&master(2).id().to_string()));
     }
 
@@ -487,7 +494,7 @@ mod tests {
             let read = decode(sample).unwrap();
             assert_eq!((read.encode().as_slice(), read.named.len()), (sample, names));
             assert_eq!(master(1).unwrap(FILE, &read.own[0]).unwrap().secret(), &[11; 32]);
-            for WrappedNamed { name, number, key } in read.named {
+            for WrappedNamedKey { name, number, key } in read.named {
                 assert!(master(1).unwrap(FILE, &key).is_err());
                 assert_eq!((&*name, master(2).unwrap(FILE, &key).unwrap().number()), ("a", number));
             }
@@ -504,10 +511,10 @@ mod tests {
         with(master(2)).unwrap();
         let first = data_key(master(2)).unwrap();
         assert_eq!(data_key(master(1)), None);
-        with(master(3).after(vec![master(2)])).unwrap();
+        with(master(3).with_previous_keys(vec![master(2)])).unwrap();
         assert_eq!((data_key(master(2)), data_key(master(3))), (None, Some(first.clone())));
         dir.open(Some(master(1))).unwrap();
-        assert_eq!(file()[8..12], UNNAMED.to_be_bytes());
+        assert_eq!(file()[8..12], FORMAT_UNNAMED.to_be_bytes());
         // Its data may only have been out of reach.
         let older = file();
         with(master(3)).unwrap();
@@ -530,10 +537,10 @@ mod tests {
                 assert!(decode(&damaged).is_err() && decode(&whole[..at]).is_err(), "{at}");
             }
             std::fs::write(path(name), &whole[1..]).unwrap();
-            assert!(dir.open(Some(master(1))).unwrap().unwrap().knows(&text));
+            assert!(dir.open(Some(master(1))).unwrap().unwrap().has_key_for(&text));
             assert_eq!(decode(&std::fs::read(path(name)).unwrap()).unwrap().own.len(), 1);
             std::fs::remove_file(path(name)).unwrap();
-            assert!(dir.open(Some(master(1))).unwrap().unwrap().knows(&text));
+            assert!(dir.open(Some(master(1))).unwrap().unwrap().has_key_for(&text));
         }
         for master in [None, Some(master(1))] {
             [FILE, COPY].iter().for_each(|name| std::fs::write(path(name), b"nothing").unwrap());

@@ -19,29 +19,31 @@ use std::time::Duration;
 /// Interval between checks of how much data remains to be encrypted.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until the node stops; at once where nothing is to be encrypted.
-pub async fn watch(node: Arc<LocalReplicas>) {
-    let DataDir::Path(dir) = node.options.data.clone() else { return };
-    let Some(cipher) = node.options.cipher.clone() else { return };
-    let mut before = None;
+/// Runs until the node stops. Returns immediately if the node does not encrypt data on disk.
+pub async fn watch(replicas: Arc<LocalReplicas>) {
+    let DataDir::Path(dir) = replicas.node.options.data.clone() else { return };
+    let Some(cipher) = replicas.node.options.cipher.clone() else { return };
+    let mut previous_bytes = None;
     let mut choice = None;
     loop {
-        node.table_keys.release(&node, || node.is_idle());
+        replicas.table_keys.release(&replicas.node, || replicas.is_idle());
         if std::mem::replace(&mut choice, cipher.choice()) != choice {
             // The log picks up the key choice on its next write.
-            let _ = node.log.write_durably(Vec::new()).await;
+            let _ = replicas.node.log.write_durably(Vec::new()).await;
         }
-        if node.log.held().plain_bytes > 0 {
-            log_limit::trim_while(&node, |held| held.plain_bytes > 0).await;
-            // A segment that no group holds goes with the next write. A log that cannot be written ends the process.
-            let _ = node.log.write_durably(Vec::new()).await;
+        if replicas.node.log.usage().plain_bytes > 0 {
+            log_limit::trim_while(&replicas.node, |held| held.plain_bytes > 0).await;
+            // The next write deletes the segments that no group needs. A failed log write ends the process.
+            let _ = replicas.node.log.write_durably(Vec::new()).await;
         }
-        let place = dir.clone();
-        let quarantined = rt::blocking(move || plain_folders(&place)).await;
+        let data_dir = dir.clone();
+        let quarantined = rt::blocking(move || unencrypted_quarantines(&data_dir)).await;
         let quarantined_bytes: u64 = quarantined.iter().map(|(_, bytes)| bytes).sum();
-        let left = node.log.held().plain_bytes + node.engine.plain_bytes() + quarantined_bytes;
-        metrics::gauge!("meridian_unencrypted_bytes").set(left as f64);
-        if before.is_none() && !quarantined.is_empty() {
+        let remaining_bytes = replicas.node.log.usage().plain_bytes
+            + replicas.node.engine.plain_bytes()
+            + quarantined_bytes;
+        metrics::gauge!("meridian_unencrypted_bytes").set(remaining_bytes as f64);
+        if previous_bytes.is_none() && !quarantined.is_empty() {
             let folders: Vec<PathBuf> = quarantined.into_iter().map(|(folder, _)| folder).collect();
             tracing::warn!(
                 ?folders,
@@ -50,16 +52,16 @@ pub async fn watch(node: Arc<LocalReplicas>) {
                  docs/operations/damaged-data.md"
             );
         }
-        if left == 0 && before.is_some_and(|before| before > 0) {
+        if remaining_bytes == 0 && previous_bytes.is_some_and(|bytes| bytes > 0) {
             tracing::info!("all data of the node is encrypted");
         }
-        before = Some(left);
+        previous_bytes = Some(remaining_bytes);
         rt::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The quarantined directories that are not encrypted, with their sizes in bytes.
-fn plain_folders(dir: &Path) -> Vec<(PathBuf, u64)> {
+fn unencrypted_quarantines(dir: &Path) -> Vec<(PathBuf, u64)> {
     let folders = Store::ALL.iter().flat_map(|store| store.quarantines(dir).unwrap_or_default());
     let plain = folders.map(|folder| (folder.clone(), plain_bytes(&folder)));
     plain.filter(|(_, bytes)| *bytes > 0).collect()

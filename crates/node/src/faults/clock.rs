@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //!
-//! - The cluster has one clock fault at a time, on one node or on all nodes of one region, and that is a minority.
+//! - The cluster has one clock fault at a time. It affects one node or all nodes of one region, and always a minority.
 //! - A node does not adjust its time while it has a clock fault, nor shortly afterwards.
 //!
 //! Tested below, and with real nodes by `cluster_tests/faults/clocks.rs`.
@@ -14,11 +14,11 @@ use super::Faults;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::fault::{Fault, FaultKind, Location, Target};
-use meridian_base::{CLOCK_APART_MS_MAX, NodeId};
+use meridian_base::{CLOCK_SKEW_MS_MAX, NodeId};
 use meridian_monitors::clocks;
 use std::collections::BTreeSet;
 
-/// Fewest clocks, or regions, among which one is a minority.
+/// The smallest number of clocks, or regions, among which a single one is a minority.
 const VOTES_MIN: usize = 3;
 
 impl Faults {
@@ -28,8 +28,8 @@ impl Faults {
             _ => None,
         });
         let offset_ms = offsets.fold(0, i64::saturating_add);
-        self.clock_hold.set(offset_ms != 0 && !self.options.rehearses);
-        self.clock.set_fault(offset_ms);
+        self.clock_hold.set(offset_ms != 0 && !self.context.options.rehearses);
+        self.context.clock.set_fault(offset_ms);
     }
 
     /// Accepts a target that is a minority, if every other node's wall clock is known to be
@@ -38,17 +38,18 @@ impl Faults {
         let refused = |reason: String| {
             AdminError::Refused(format!("the fault could move the cluster's agreed time: {reason}"))
         };
-        let nodes: Vec<Location> = self.members().into_iter().map(|one| one.location).collect();
+        let nodes: Vec<Location> =
+            self.members().into_iter().map(|member| member.location).collect();
         check_minority(target, &nodes).map_err(refused)?;
-        let others = nodes.iter().filter(|at| !target.contains(at));
-        let checks: Vec<_> = others.map(|at| self.check_wall_clock(at.node)).collect();
+        let others = nodes.iter().filter(|location| !target.contains(location));
+        let checks: Vec<_> = others.map(|location| self.check_wall_clock(location.node)).collect();
         join_all(checks).await.into_iter().collect::<Result<(), String>>().map_err(refused)
     }
 
     async fn check_wall_clock(&self, node: u64) -> Result<(), String> {
-        let reading = clocks::ask(self, NodeId(node)).await;
-        match reading.filter(|reading| reading.doubt_ms < CLOCK_APART_MS_MAX) {
-            Some(reading) if reading.is_within(CLOCK_APART_MS_MAX) => Ok(()),
+        let reading = clocks::measure_offset(&self.context, NodeId(node)).await;
+        match reading.filter(|reading| reading.uncertainty_ms < CLOCK_SKEW_MS_MAX) {
+            Some(reading) if reading.is_within(CLOCK_SKEW_MS_MAX) => Ok(()),
             Some(_) => Err(format!(
                 "the clock of node {node} is already wrong; see `meridian admin fault list`"
             )),
@@ -60,10 +61,11 @@ impl Faults {
 }
 
 fn check_minority(target: &Target, nodes: &[Location]) -> Result<(), String> {
-    let targets: Vec<&Location> = nodes.iter().filter(|at| target.contains(at)).collect();
+    let targets: Vec<&Location> =
+        nodes.iter().filter(|location| target.contains(location)).collect();
     let first = targets.first().ok_or_else(|| format!("the cluster has no node in {target}"))?;
-    let in_region = nodes.iter().filter(|at| at.region == first.region).count();
-    let regions = nodes.iter().map(|at| &at.region).collect::<BTreeSet<_>>().len();
+    let in_region = nodes.iter().filter(|location| location.region == first.region).count();
+    let regions = nodes.iter().map(|location| &location.region).collect::<BTreeSet<_>>().len();
     if targets.len() > 1 && targets.len() < in_region {
         return Err(format!(
             "{target} has several nodes, which the rest of the region could follow; choose one node or the whole \
@@ -86,18 +88,19 @@ mod tests {
     /// Regions `0`, `1`, … of these sizes. Nodes are numbered from 1 and alternate between zones `0` and `1`.
     fn cluster(sizes: &[u64]) -> Vec<Location> {
         let places = sizes.iter().enumerate().flat_map(|(r, size)| (0..*size).map(move |n| (r, n)));
-        let at = |((region, n), node): ((usize, u64), u64)| Location {
+        let location = |((region, n), node): ((usize, u64), u64)| Location {
             node,
             region: region.to_string(),
             zone: (n % 2).to_string(),
         };
-        places.zip(1..).map(at).collect()
+        places.zip(1..).map(location).collect()
     }
 
     #[test]
     fn only_one_node_or_one_region_that_is_a_minority_is_accepted() {
         let accepts = |target: &Target, sizes| check_minority(target, &cluster(sizes)).is_ok();
-        let (node, region) = (Target::Node { node: 1 }, Target::Region { region: "0".into() });
+        let node = Target::Node { node: 1 };
+        let region = Target::Region { region: "0".into() };
         let zone = |zone: &str| Target::Zone { region: "0".into(), zone: zone.into() };
         assert!(accepts(&node, &[3]) && accepts(&node, &[1, 1, 1]));
         assert!(!accepts(&node, &[1]) && !accepts(&node, &[2]) && !accepts(&node, &[1, 3]));

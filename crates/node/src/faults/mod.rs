@@ -11,33 +11,29 @@ use meridian_replica::context::NodeContext;
 use meridian_replica::options::DataDir;
 use meridian_replication::context::Replication;
 use meridian_runtime as rt;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 
-/// Groups that are made to write when the disk becomes full. Each holds a blocking thread until the fault ends, and
-/// all share one engine, so a few are enough.
+/// The number of groups that are forced to write when the disk becomes full. Each holds a blocking thread until the
+/// fault ends, and all share one engine, so a few are enough.
 const FULL_DISK_GROUPS: usize = 4;
 
 pub struct Faults {
+    context: Arc<NodeContext>,
     replication: Arc<Replication>,
     pub(crate) clock_hold: ClockHold,
     has_full_disk_fault: AtomicBool,
 }
 
-impl Deref for Faults {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.replication
-    }
-}
-
 impl Faults {
     pub fn new(replication: Arc<Replication>) -> Self {
-        let (clock_hold, has_full_disk_fault) = Default::default();
-        Faults { replication, clock_hold, has_full_disk_fault }
+        Faults {
+            context: Arc::clone(&replication.node),
+            replication,
+            clock_hold: ClockHold::default(),
+            has_full_disk_fault: AtomicBool::new(false),
+        }
     }
 
     /// Makes exactly these faults effective, except for crashes and black holes, which belong to the process.
@@ -50,7 +46,7 @@ impl Faults {
     /// Refuses a fault that names something the cluster does not have, or that could move its agreed time.
     pub async fn check_fault(&self, fault: &Fault) -> Result<(), AdminError> {
         match &fault.kind {
-            FaultKind::Clock { .. } if !self.options.rehearses => {
+            FaultKind::Clock { .. } if !self.context.options.rehearses => {
                 self.check_clock_fault(&fault.target).await
             }
             FaultKind::PauseReplication { tables } => self.check_paused_tables(fault, tables),
@@ -63,7 +59,7 @@ impl Faults {
 
     /// The nodes of the cluster that have not been removed.
     pub fn members(&self) -> Vec<Member> {
-        let global = self.control.global_state();
+        let global = self.context.control.global_state();
         let nodes = global.nodes().iter().filter(|(_, node)| !node.state.is_removed());
         let members = nodes.map(|(id, node)| Member {
             location: Location { node: id.0, region: node.region.clone(), zone: node.zone.clone() },
@@ -73,7 +69,7 @@ impl Faults {
     }
 
     fn check_link(&self, peer_region: &str) -> Result<(), AdminError> {
-        let allowed = self.feature_level().require(Feature::LinkFaults);
+        let allowed = self.context.feature_level().require(Feature::LinkFaults);
         allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
         if !self.members().iter().any(|member| member.location.region == peer_region) {
             return Err(AdminError::Invalid(format!("the cluster has no region {peer_region}")));
@@ -85,7 +81,7 @@ impl Faults {
         if !self.members().iter().any(|member| fault.target.contains(&member.location)) {
             return Err(AdminError::Invalid(format!("the cluster has no region {}", fault.target)));
         }
-        let global = self.control.global_state();
+        let global = self.context.control.global_state();
         if let Some((name, ..)) = global.strong_tables().find(|(name, ..)| tables.contains(name)) {
             return Err(AdminError::Invalid(format!(
                 "{name} is a strong table, whose replication cannot be paused; use the fault `isolate`"
@@ -98,17 +94,17 @@ impl Faults {
     }
 
     fn set_disk_full(&self, is_full: bool) {
-        let DataDir::Path(dir) = &self.options.data else { return };
+        let DataDir::Path(dir) = &self.context.options.data else { return };
         if self.has_full_disk_fault.swap(is_full, Ordering::Relaxed) == is_full {
             return;
         }
         meridian_storage::fault::set_full(dir, is_full);
         if is_full {
-            // Otherwise nothing may write to the disk for a while.
-            let groups = self.hosting.groups();
+            // Force some writes, because an idle node would not notice the full disk for a while.
+            let groups = self.context.hosting.groups();
             rt::spawn(async move {
                 for group in groups.into_iter().take(FULL_DISK_GROUPS) {
-                    group.persist_soon().await;
+                    group.trigger_persist().await;
                 }
             });
         }

@@ -25,8 +25,9 @@ use std::time::Duration;
 impl Faults {
     /// Enforces the network faults among `faults`, and ends all others.
     pub fn set_network_faults(&self, faults: &[Fault]) {
-        let (region, zone) = (self.options.region.clone(), self.options.zone.clone());
-        let own = Location { node: self.id().0, region, zone };
+        let region = self.context.options.region.clone();
+        let zone = self.context.options.zone.clone();
+        let own = Location { node: self.context.id().0, region, zone };
         let is_enforced = |fault: &&Fault| {
             (matches!(fault.kind, FaultKind::Isolate { .. } | FaultKind::Delay { .. })
                 || fault.kind.peer_region().is_some())
@@ -34,20 +35,21 @@ impl Faults {
         };
         let enforced: Vec<Fault> = faults.iter().filter(is_enforced).cloned().collect();
         let rules = (!enforced.is_empty()).then(|| {
-            let nodes = self.members().iter().filter(|it| it.location.region == own.region).count();
-            let limits = shares(&enforced, nodes).into_iter();
+            let nodes =
+                self.members().iter().filter(|member| member.location.region == own.region).count();
+            let limits = bandwidth_shares(&enforced, nodes).into_iter();
             let limits =
                 limits.map(|(peer, share)| (peer, Arc::new(Bandwidth::new(share)))).collect();
-            let node = Arc::downgrade(&self.replication.node);
-            Arc::new(Rules { faults: enforced, limits, node }) as _
+            let node = Arc::downgrade(&self.context);
+            Arc::new(NetworkFaultRules { faults: enforced, limits, node }) as _
         });
-        self.options.switch.set_rules(rules);
+        self.context.options.switch.set_rules(rules);
         self.replication.regions.pauses.set(faults.iter().filter_map(pause).collect());
     }
 }
 
 /// The bytes per second that each of a region's `nodes` may use, by the region at the other end of a limited link.
-fn shares(faults: &[Fault], nodes: usize) -> BTreeMap<String, u64> {
+fn bandwidth_shares(faults: &[Fault], nodes: usize) -> BTreeMap<String, u64> {
     let mut shares: BTreeMap<String, u64> = BTreeMap::new();
     for fault in faults {
         if let FaultKind::Bandwidth { peer_region, bytes_per_s } = &fault.kind {
@@ -72,15 +74,15 @@ fn pause(fault: &Fault) -> Option<ReplicationPause> {
 }
 
 /// The network faults whose targets contain this node.
-struct Rules {
+struct NetworkFaultRules {
     faults: Vec<Fault>,
-    /// By the region at the other end of the link.
+    /// The bandwidth limits, keyed by the region at the other end of the link.
     limits: BTreeMap<String, Arc<Bandwidth>>,
     /// Weak, because the node owns the switch that owns the rules.
     node: Weak<NodeContext>,
 }
 
-impl Rules {
+impl NetworkFaultRules {
     fn is_inside(&self, target: &Target, peer: NodeId, peer_region: &str) -> bool {
         match target {
             Target::Node { node } => *node == peer.0,
@@ -98,21 +100,22 @@ impl Rules {
     }
 }
 
-impl FaultRules for Rules {
+impl FaultRules for NetworkFaultRules {
     fn peer(&self, node: NodeId, region: &str) -> Impairment {
-        let mut sum = Impairment::default();
-        for fault in self.faults.iter().filter(|it| !self.is_inside(&it.target, node, region)) {
+        let mut impairment = Impairment::default();
+        for fault in self.faults.iter().filter(|fault| !self.is_inside(&fault.target, node, region))
+        {
             if let FaultKind::Isolate { traffic } = fault.kind {
-                sum.inbound.is_cut |= matches!(traffic, Traffic::Both | Traffic::Inbound);
-                sum.outbound.is_cut |= matches!(traffic, Traffic::Both | Traffic::Outbound);
+                impairment.inbound.is_cut |= matches!(traffic, Traffic::Both | Traffic::Inbound);
+                impairment.outbound.is_cut |= matches!(traffic, Traffic::Both | Traffic::Outbound);
             }
             if matches!(&fault.kind, FaultKind::Cut { peer_region } if peer_region == region) {
-                (sum.inbound.is_cut, sum.outbound.is_cut) = (true, true);
+                (impairment.inbound.is_cut, impairment.outbound.is_cut) = (true, true);
             }
-            sum.inbound.delay += round_trip(fault) / 2;
-            sum.outbound.delay += round_trip(fault) / 2;
+            impairment.inbound.delay += round_trip_delay(fault) / 2;
+            impairment.outbound.delay += round_trip_delay(fault) / 2;
         }
-        sum
+        impairment
     }
 
     fn bandwidth(&self, region: &str) -> Option<Arc<Bandwidth>> {
@@ -120,7 +123,7 @@ impl FaultRules for Rules {
     }
 
     fn client_delay(&self) -> Duration {
-        self.faults.iter().map(round_trip).sum()
+        self.faults.iter().map(round_trip_delay).sum()
     }
 
     fn drops(&self, kind: Kind, payload: &[u8]) -> bool {
@@ -129,8 +132,8 @@ impl FaultRules for Rules {
     }
 }
 
-/// What a fault adds to a round trip.
-fn round_trip(fault: &Fault) -> Duration {
+/// The delay that a fault adds to a round trip.
+fn round_trip_delay(fault: &Fault) -> Duration {
     match fault.kind {
         FaultKind::Delay { delay_ms } => Duration::from_millis(delay_ms),
         _ => Duration::ZERO,
@@ -172,6 +175,6 @@ mod tests {
         };
         let faults = [("b", 900), ("b", 300), ("b", 600), ("c", 900)].map(limit);
         let expected = BTreeMap::from([("b".to_owned(), 100), ("c".to_owned(), 300)]);
-        assert_eq!(shares(&faults, 3), expected);
+        assert_eq!(bandwidth_shares(&faults, 3), expected);
     }
 }

@@ -14,7 +14,7 @@ use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_runtime as rt;
 use std::sync::Arc;
 
-/// Waits until an index has what the partitions that this node leads have acknowledged.
+/// Waits until an index has applied the acknowledged writes of the partitions that this node leads.
 pub async fn await_writes(node: &NodeContext, table: &TableRecord, index: &IndexRecord) {
     let limit = node.options.index_read_wait;
     if limit.is_zero() {
@@ -24,31 +24,36 @@ pub async fn await_writes(node: &NodeContext, table: &TableRecord, index: &Index
         let hosted = node
             .hosting
             .partition(*id)
-            .filter(|one| one.group.leading().is_some() && one.strong.is_none())?;
+            .filter(|hosted| hosted.group.leader_term().is_some() && hosted.strong.is_none())?;
         let written = *hosted.position().borrow();
-        (!has_taken(&hosted, index.id, written)).then_some((hosted, written))
+        (!has_applied(&hosted, index.id, written)).then_some((hosted, written))
     });
     let behind: Vec<(Arc<HostedPartition>, Position)> = behind.collect();
     if behind.is_empty() {
         return;
     }
+    for (hosted, written) in &behind {
+        hosted.pacing.indexes.hurry(*written);
+    }
     let began = rt::now();
-    let taken = async {
+    let applied = async {
         for (hosted, written) in &behind {
             let mut indexed = hosted.indexed.subscribe();
-            let taken = indexed.wait_for(|all| all.get(&index.id).is_some_and(|at| at >= written));
-            if taken.await.is_err() {
+            let applied = indexed.wait_for(|positions| {
+                positions.get(&index.id).is_some_and(|position| position >= written)
+            });
+            if applied.await.is_err() {
                 return;
             }
         }
     };
-    // What is late is read without.
-    let _ = rt::timeout(limit, taken).await;
+    // After the timeout, the read proceeds without the missing writes.
+    let _ = rt::timeout(limit, applied).await;
     let labels = [("table", table.name.clone()), ("index", index.name().to_owned())];
     metrics::histogram!("meridian_index_read_wait_seconds", &labels)
         .record(began.elapsed().as_secs_f64());
 }
 
-fn has_taken(hosted: &HostedPartition, index: TableId, written: Position) -> bool {
-    hosted.indexed.borrow().get(&index).is_some_and(|at| *at >= written)
+fn has_applied(hosted: &HostedPartition, index: TableId, written: Position) -> bool {
+    hosted.indexed.borrow().get(&index).is_some_and(|position| *position >= written)
 }

@@ -16,7 +16,7 @@ use meridian_replica::options::{DataDir, Options};
 use meridian_replica::volume::Directory;
 use meridian_storage::{RealDisk, Store};
 
-/// The data directory of a member of a cluster. Errors are messages for the operator.
+/// The data directory of a stopped cluster member. The errors of its methods are messages for the operator.
 pub struct StoppedNode {
     pub(super) options: Options,
     pub(super) identity: IdentityFile,
@@ -43,7 +43,7 @@ impl StoppedNode {
         stores::check_access(&options).map_err(|e| e.to_string())?;
         let identity = IdentityFile::open(&options.data, options.node, &options.region);
         let identity = identity.map_err(|e| e.to_string())?;
-        identity.founding().ok_or_else(no_member)?;
+        identity.bootstrap_record().ok_or_else(no_member)?;
         let keys = NodeKeys::check(&options.data, options.engine, master_key, named_keys);
         options.cipher =
             keys.and_then(|mut keys| keys.open(&identity)).map_err(|e| e.to_string())?;
@@ -60,14 +60,16 @@ impl StoppedNode {
                 self.options.node
             ));
         }
-        self.identity.declare_loss(self.options.clock.now_ms())
+        self.identity
+            .record_new_log_loss(self.options.clock.now_ms())
+            .map_err(|error| error.to_string())
     }
 
     /// Lets a node vote although its directory was rolled back. Returns the evidence that is discarded.
     pub fn accept_rollback(self) -> Result<String, String> {
-        let evidence = self.starts.evidence();
+        let evidence = self.starts.rollback_evidence();
         let evidence = evidence
             .ok_or("no rollback of this data directory has been detected: start the node")?;
-        self.starts.renew(self.options.clock.now_ms()).map(|()| evidence)
+        self.starts.start_new_history(self.options.clock.now_ms()).map(|()| evidence)
     }
 }

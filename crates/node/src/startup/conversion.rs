@@ -19,11 +19,11 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 
 /// Bytes converted between two progress lines in the log.
-const TOLD_BYTES: u64 = 1_000_000_000;
-/// How long peers may take to hear the last answers.
+const PROGRESS_LOG_BYTES: u64 = 1_000_000_000;
+/// How long the temporary peer server may take to send its last responses.
 const STOP_GRACE: Duration = Duration::from_millis(500);
 
-/// Answers peers that nothing is served yet.
+/// Responds to every peer request with an error that says that the node is starting.
 struct Starting;
 
 #[async_trait]
@@ -33,7 +33,7 @@ impl Handler for Starting {
     }
 }
 
-/// Converts where there is anything to convert; gives the listener back.
+/// Converts the engine's files if they have an older format, and returns the listener.
 pub async fn run(
     options: &Options,
     has_peers: bool,
@@ -49,16 +49,17 @@ pub async fn run(
         "converting the engine's data from an older release; the node will serve requests afterwards"
     );
     let listener = listener.into_std().map_err(StartError::Listen)?;
-    let during =
+    let temporary_listener =
         listener.try_clone().and_then(TcpListener::from_std).map_err(StartError::Listen)?;
-    let server = serve(during, Arc::new(Starting), config.clone()).map_err(StartError::Listen)?;
+    let server = serve(temporary_listener, Arc::new(Starting), config.clone())
+        .map_err(StartError::Listen)?;
     let engine_options = stores::engine_options(options, has_peers);
     let converted = rt::blocking(move || {
-        let mut next = TOLD_BYTES;
+        let mut next_log_at = PROGRESS_LOG_BYTES;
         convert_engine(&dir, &engine_options, &mut |done, all| {
-            if done >= next {
+            if done >= next_log_at {
                 tracing::info!(done, all, "the engine's data is being converted");
-                next = done + TOLD_BYTES;
+                next_log_at = done + PROGRESS_LOG_BYTES;
             }
         })
     })

@@ -29,22 +29,15 @@ impl LeaderTasks {
         let stream = factory(node, StreamConsumer::new);
         let archive = factory(&self.archive, ArchiveSupervisor::new);
         let triggers = factory(&self.delivery, DeliverySupervisor::new);
-        let (source, recovery) =
-            (factory(&self.replication, Source::new), factory(node, Recovery::new));
+        let source = factory(&self.replication, Source::new);
+        let expiry = factory(&self.replication, Expiry::new);
+        let recovery = factory(node, Recovery::new);
         let mut tasks = if hosted.strong.is_some() {
             steward_tasks::start(node, hosted, vec![indexes, stream, triggers, archive]);
-            // The source has no regions to send to, and only trims the change log.
-            vec![source, recovery]
+            // The replication source has no regions to send to, and only trims the change log.
+            vec![source, expiry, recovery]
         } else {
-            vec![
-                source,
-                indexes,
-                factory(&self.replication, Expiry::new),
-                stream,
-                triggers,
-                archive,
-                recovery,
-            ]
+            vec![source, indexes, expiry, stream, triggers, archive, recovery]
         };
         if hosted.spec.partition.is_cluster_wide() {
             tasks.push(factory(node, StrongLeader::new));

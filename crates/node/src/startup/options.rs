@@ -7,39 +7,36 @@ use meridian_backup::buckets::Buckets;
 use meridian_delivery::destination::Destination;
 use meridian_replica::options::Options;
 use std::collections::BTreeMap;
-use std::ops::{Deref, DerefMut};
+
+/// Lists the ids of the access keys in the credentials file.
+type FileKeyIds = std::sync::Arc<dyn Fn() -> Vec<String> + Send + Sync>;
+
+/// How the process around the node serves clients. The node only reports this, as evidence for readiness.
+#[derive(Default)]
+pub struct ClientService {
+    pub requires_keys: bool,
+    pub file_key_ids: Option<FileKeyIds>,
+    pub cpu_quota_cores: Option<f64>,
+}
 
 /// The startup options of a node.
 pub struct NodeOptions {
     pub options: Options,
-    /// Where the point-in-time archive is; none is kept without it.
+    /// The location of the point-in-time archive. `None` disables archiving.
     pub archive: Option<ArchiveOptions>,
     /// The buckets of exports and imports.
     pub buckets: Buckets,
     pub vaults: BTreeMap<String, Vault>,
     /// Where triggers and Kinesis destinations may deliver.
     pub destinations: BTreeMap<String, Destination>,
-    /// Opens the keys by which the data is encrypted; none leaves it as it is.
+    /// Encrypts the node's data keys. With `None`, the data is not encrypted.
     pub master_key: Option<MasterKey>,
-    /// The same for the tables that name one of them. They need a master key.
+    /// Encrypt the data keys of the tables that select them by name. Named keys require a master key.
     pub named_keys: BTreeMap<String, MasterKey>,
     pub file_keys: FileKeys,
+    pub clients: ClientService,
     /// Whether a signed admin call without TLS needs a nonce. None for the default of the cluster.
     pub require_admin_nonces: Option<bool>,
     /// Whether a `KMSMasterKeyId` that would have no effect is refused. None for the default of the cluster.
     pub require_named_keys: Option<bool>,
-}
-
-impl Deref for NodeOptions {
-    type Target = Options;
-
-    fn deref(&self) -> &Options {
-        &self.options
-    }
-}
-
-impl DerefMut for NodeOptions {
-    fn deref_mut(&mut self) -> &mut Options {
-        &mut self.options
-    }
 }

@@ -14,6 +14,7 @@ use crate::faults::Faults;
 use crate::handler;
 use crate::item_access::ItemAccess;
 use crate::node::Node;
+use crate::router_heartbeats::RouterHeartbeats;
 use crate::startup::leader_tasks::LeaderTasks;
 use crate::startup::options::NodeOptions;
 use crate::startup::readiness::Readiness;
@@ -66,11 +67,11 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-/// How long handing over leaderships may take when a node stops.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a stopping node waits for its leadership transfers.
+const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between checks for detected damage.
 const DAMAGE_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long requests of other nodes may take to end when a node stops.
+/// How long a stopping node waits for running peer requests to finish.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
 fn open_machine<S: meridian_replica::control::control_machine::ControlState>(
@@ -98,6 +99,7 @@ impl Node {
     ) -> Result<Arc<Node>, StartError> {
         let NodeOptions {
             file_keys,
+            clients,
             mut options,
             archive,
             buckets,
@@ -137,17 +139,17 @@ impl Node {
             },
         };
         let peers = Peers::new(config.clone());
-        if let Some(founding) = identity_file.founding() {
+        if let Some(founding) = identity_file.bootstrap_record() {
             identity.set_cluster(ClusterId(founding.cluster));
         }
         let mut log = stores::open_log(&options, &identity_file)?;
         stores::remove_snapshots(&options);
         let findings = rollback::check(&options, &identity_file, &peers, &starts, &log.1).await;
-        // The peers that were just asked have reported any later incarnation.
+        // The handshakes of the preceding check have reported any later incarnation of this node.
         identity.check_incarnation()?;
         let findings = findings?;
-        if let Some(why) = &findings.rollback {
-            log = stores::forget(&options, &identity_file, log, why)?;
+        if let Some(reason) = &findings.rollback {
+            log = stores::discard_log(&options, &identity_file, log, reason)?;
         }
         findings.count_start(&options, &identity_file, &peers, &starts).await;
         let has_peers = stores::has_region_peers(&options, &identity_file);
@@ -174,8 +176,8 @@ impl Node {
         let regions =
             Arc::new(Regions::new(options.region.clone(), Arc::clone(&hosting), global_state));
         let gate: Arc<Regions> = Arc::clone(&regions);
-        let (disk_space, replica_health) =
-            (Arc::new(DiskSpace::default()), Arc::new(ReplicaHealth::default()));
+        let disk_space = Arc::new(DiskSpace::default());
+        let replica_health = Arc::new(ReplicaHealth::default());
         let items = Items::new(
             &options,
             Arc::clone(&hosting),
@@ -190,9 +192,11 @@ impl Node {
             Arc::clone(&hosting.admission),
             options.snapshot_bytes_per_s_max,
         ));
-        let (is_enabled, levels) = (options.read_leases, control.watch_global());
-        let uses_leases =
-            move || is_enabled && levels.borrow().feature_level().allows(Feature::ReadLeases);
+        let is_enabled = options.read_leases;
+        let global_states = control.watch_global();
+        let uses_leases = move || {
+            is_enabled && global_states.borrow().feature_level().allows(Feature::ReadLeases)
+        };
         let context = Arc::new(NodeContext {
             has_archive: archive.is_some(),
             liveness_round: Default::default(),
@@ -231,7 +235,7 @@ impl Node {
             delivery: delivery.clone(),
         };
         let start_tasks = Box::new(move |hosted: &_| tasks.start(hosted));
-        let loader = meridian_backup::restore::loader::of(&archive);
+        let loader = meridian_backup::restore::loader::for_archive(&archive);
         let replicas = Arc::new(LocalReplicas::new(
             replication.clone(),
             table_keys.clone(),
@@ -240,23 +244,29 @@ impl Node {
         ));
         let groups = Arc::new(ControlGroups::new(replication.clone(), global, region));
         let membership = Arc::new(Membership::new(groups.clone(), starts));
-        replication.performance.record_named_keys(replication.id(), table_keys.names().to_vec());
-        let readiness = Arc::new(Readiness::new(membership.clone(), table_keys.clone()));
+        replication
+            .node
+            .performance
+            .record_named_keys(replication.node.id(), table_keys.names().to_vec());
+        let readiness =
+            Arc::new(Readiness::new(context.clone(), membership.clone(), table_keys.clone()));
         let restores = Arc::new(Restores { archive: archive.clone(), table_keys });
         let regions = Box::new(BackupRegions(replication.clone()));
         let node = Arc::new(Node {
             identities: Arc::new(Authentication {
+                context: context.clone(),
                 replication: replication.clone(),
                 membership: membership.clone(),
                 keys: known_keys,
                 require_admin_nonces,
                 file_keys,
             }),
+            clients,
             item_access: ItemAccess::new(&context),
             recent_requests: RecentRequests::default(),
             splits: Arc::new(Splits::new(context.clone())),
             comparator: Arc::new(Comparator::open(replicas.clone())),
-            upgrade: Arc::new(Upgrade { groups }),
+            upgrade: Arc::new(Upgrade::new(groups)),
             regions: Arc::new(RegionOperations::new(membership.clone())),
             plans: Arc::new(Plans {
                 archive: archive.clone(),
@@ -264,6 +274,7 @@ impl Node {
                 regions,
             }),
             faults: Faults::new(replication.clone()),
+            heartbeats: RouterHeartbeats::new(),
             server: Mutex::default(),
             context,
             readiness,
@@ -274,26 +285,27 @@ impl Node {
             restores,
             delivery,
         });
-        node.begin(listener, config).await?;
+        node.start_services(listener, config).await?;
         Ok(node)
     }
 
-    async fn begin(
+    async fn start_services(
         self: &Arc<Self>,
         listener: Listener,
         config: PeerConfig,
     ) -> Result<(), StartError> {
-        let handler = Arc::new(handler::PeerHandler(Arc::clone(self)));
+        let handler = Arc::new(handler::PeerHandler { node: Arc::clone(self) });
         let server =
             meridian_transport::serve(listener, handler, config).map_err(StartError::Listen)?;
-        *self.server.lock().expect("no holder panics") = Some(server);
-        let loss = self.identity_file.loss();
-        if self.options.alone && self.identity_file.cluster().is_none() {
-            let nodes = std::iter::once((self.id().0, self.founder())).collect();
-            let founded = record::plan(nodes, rt::random(), self.options.clock.now_ms());
+        *self.server.lock().expect("the lock is not poisoned") = Some(server);
+        let loss = self.context.identity_file.log_loss_id();
+        if self.context.options.alone && self.context.identity_file.cluster().is_none() {
+            let nodes =
+                std::iter::once((self.context.id().0, self.context.bootstrap_node())).collect();
+            let founded = record::plan(nodes, rt::random(), self.context.options.clock.now_ms());
             self.membership
                 .groups
-                .found(&founded)
+                .store_bootstrap_and_open(&founded)
                 .await
                 .map_err(|why| OpenError { group: GroupId::Region, why })?;
         } else if let Some(loss) = loss {
@@ -302,74 +314,79 @@ impl Node {
             self.membership.groups.open_control_groups().await?;
         }
         catch_up::start(&self.identities, loss.is_some());
-        self.spawn_critical("control rebuild", &self.membership.groups, rebuild_control);
+        self.context.spawn_critical("control rebuild", &self.membership.groups, rebuild_control);
         background_tasks::start(self);
         Ok(())
     }
 
-    /// `Ok` when the node serves clients; otherwise what it waits for.
+    /// Returns `Ok` if the node is ready for clients, and otherwise the reason why it is not.
     pub fn ready(&self) -> Result<(), String> {
         self.readiness.ready()
     }
 
-    /// Returns when the process has to be started again, with the reason: the engine is damaged, and the
-    /// region's other nodes can make up for it, or a replica has stopped by itself. A node that is alone
-    /// goes on serving what it can read of a damaged engine.
-    pub async fn broken(&self) -> String {
+    /// Waits until the process must be restarted, and returns the reason: the node was displaced, a replica has
+    /// stopped unexpectedly, or the engine is damaged and can be rebuilt from the region's other nodes. A node without
+    /// peers continues to serve what it can read from a damaged engine.
+    pub async fn await_fatal_error(&self) -> String {
         loop {
-            if let Some(why) = self.membership.guard.displaced() {
-                return why;
+            if let Some(reason) = self.membership.guard.exit_reason() {
+                return reason;
             }
-            if let Some(why) = self.engine.damage()
-                && stores::has_region_peers(&self.options, &self.identity_file)
+            if let Some(reason) = self.context.engine.damage()
+                && stores::has_region_peers(&self.context.options, &self.context.identity_file)
             {
                 return format!(
-                    "the engine is damaged, and will be rebuilt at the next start: {why}"
+                    "the engine is damaged, and will be rebuilt at the next start: {reason}"
                 );
             }
-            let stopped = self.hosting.map_groups(|group| Some((group.id(), group.stopped()?)));
-            if let Some((group, why)) = stopped.into_iter().next()
-                && !*self.stop.borrow()
-                && self.hosting.group(group).is_some()
+            let stopped =
+                self.context.hosting.map_groups(|group| Some((group.id(), group.stop_reason()?)));
+            if let Some((group, reason)) = stopped.into_iter().next()
+                && !*self.context.stop.borrow()
+                && self.context.hosting.group(group).is_some()
             {
-                return format!("the replica of {} has stopped: {why}", self.describe_group(group));
+                return format!(
+                    "the replica of {} has stopped: {reason}",
+                    self.context.describe_group(group)
+                );
             }
             rt::tick(DAMAGE_POLL_INTERVAL).await;
         }
     }
 
-    /// Hands leaderships over, so that nobody has to find out that they are gone. Returns the groups that this node
-    /// still leads after [`HAND_OVER_TIMEOUT`].
+    /// Transfers the node's leaderships, so that its groups need not wait for an election timeout. Returns the groups
+    /// that have no successor after [`LEADERSHIP_TRANSFER_TIMEOUT`].
     #[boxed]
     pub async fn hand_over(&self) -> Vec<GroupId> {
-        let groups = self.hosting.groups();
-        let leaving: Vec<_> = groups
+        let groups = self.context.hosting.groups();
+        let transfers: Vec<_> = groups
             .iter()
-            .filter(|group| group.leading().is_some() && group.status().voters.len() > 1)
+            .filter(|group| group.leader_term().is_some() && group.status().voters.len() > 1)
             .map(async |group| {
-                let has_stepped_down = group.step_down(HAND_OVER_TIMEOUT).await;
+                let has_stepped_down = group.step_down(LEADERSHIP_TRANSFER_TIMEOUT).await;
                 // A leader also steps down when its transfer fails, as it must without a majority.
                 let voters: Vec<_> = group.status().voters.into_iter().collect();
-                let has_successor = group.leader().is_some() || self.majority_answers(&voters);
+                let has_successor =
+                    group.leader().is_some() || self.context.is_majority_alive(&voters);
                 (!(has_stepped_down && has_successor)).then_some(group.id())
             })
             .collect();
-        futures_util::future::join_all(leaving).await.into_iter().flatten().collect()
+        futures_util::future::join_all(transfers).await.into_iter().flatten().collect()
     }
 
     #[boxed]
     pub async fn stop(&self) {
-        self.stop.send_replace(true);
+        self.context.stop.send_replace(true);
         self.hand_over().await;
-        for group in &self.hosting.groups() {
+        for group in &self.context.hosting.groups() {
             group.shutdown().await;
         }
-        let server = self.server.lock().expect("no holder panics").take();
+        let server = self.server.lock().expect("the lock is not poisoned").take();
         if let Some(server) = server {
             server.stop(STOP_GRACE).await;
         }
-        let (engine, starts) =
-            (Arc::clone(&self.engine), Arc::clone(&self.membership.guard.starts));
+        let engine = Arc::clone(&self.context.engine);
+        let starts = Arc::clone(&self.membership.guard.starts);
         rt::blocking(move || starts.store()).await;
         if let Err(error) = rt::blocking(move || engine.persist()).await {
             tracing::warn!(%error, "cannot persist the engine; the missing writes remain in the Raft log");

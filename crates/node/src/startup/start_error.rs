@@ -10,22 +10,22 @@ use meridian_transport::Superseded;
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Its data directory is not its own, or cannot be used.
+    /// The data directory belongs to another node, or cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Its data cannot be decrypted.
+    /// The data cannot be decrypted.
     #[error(transparent)]
     Keys(#[from] KeysError),
-    /// Its log or engine cannot be opened.
+    /// The log or the engine cannot be opened.
     #[error("the data directory cannot be used")]
     Storage(#[from] StorageError),
-    /// A file of its data directory cannot be read or written; the text names it.
+    /// A file in the data directory cannot be read or written. The message names the file.
     #[error("{0}")]
     File(String),
-    /// Its log was lost, and it cannot be noted.
+    /// The log was lost, and the loss cannot be recorded.
     #[error("cannot record the loss of the Raft log: {0}")]
     Loss(String),
-    /// Its data directory is a copy of a running node, or was rolled back.
+    /// The data directory is a copy of a running node's, or was rolled back.
     #[error(transparent)]
     Check(#[from] CheckError),
     /// A later incarnation of this node has joined.
@@ -34,7 +34,7 @@ pub enum StartError {
     /// A control group cannot be opened.
     #[error(transparent)]
     Group(#[from] OpenError),
-    /// It cannot listen to its peers.
+    /// The node cannot listen for peer connections.
     #[error("cannot listen for peers")]
     Listen(#[source] std::io::Error),
 }

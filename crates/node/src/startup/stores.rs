@@ -26,9 +26,9 @@ use std::sync::{Arc, OnceLock};
 
 /// The log and the engine of a node.
 pub struct Stores {
-    /// The log of all its replicas.
+    /// The Raft log that all replicas of the node share.
     pub log: NodeLog,
-    /// The engine of all its replicas.
+    /// The storage engine that all replicas of the node share.
     pub engine: Arc<dyn Engine>,
 }
 
@@ -54,12 +54,13 @@ pub fn open_log(options: &Options, identity: &IdentityFile) -> Result<OpenedLog,
     let Some(volume) = options.data.volume() else {
         return Ok(SegmentedLog::open(Arc::new(SimDisk::new("log")), LogOptions::default())?);
     };
-    match read_log(options, volume.as_ref(), !identity.log_made()) {
+    match read_log(options, volume.as_ref(), !identity.is_log_created()) {
         Err(error @ StorageError::Corrupt { .. }) if has_region_peers(options, identity) => {
-            lose(options, identity, volume.as_ref(), &error.to_string())
+            quarantine_and_reopen(options, identity, volume.as_ref(), &error.to_string())
         }
-        // A node opens no group between a loss and its return, so this is still the log that was given up.
-        Ok(opened) if identity.loss().is_some() && !opened.1.is_empty() => forget(
+        // A node opens no group between losing its log and rejoining, so a log with entries is still the one that was
+        // declared lost.
+        Ok(opened) if identity.log_loss_id().is_some() && !opened.1.is_empty() => discard_log(
             options,
             identity,
             opened,
@@ -76,7 +77,7 @@ pub fn remove_snapshots(options: &Options) {
         let name = entry.file_name().to_string_lossy().into_owned();
         let number = name.strip_prefix("snapshot-").and_then(|rest| rest.strip_suffix(".part"));
         if number.is_some_and(|number| number.parse::<u64>().is_ok()) {
-            // One that stays only takes space, and is tried again at the next start.
+            // A leftover file only takes space, and the next start retries its removal.
             let _ = std::fs::remove_file(entry.path());
         }
     }
@@ -84,26 +85,26 @@ pub fn remove_snapshots(options: &Options) {
 
 /// Quarantines on-disk data that can no longer be trusted and starts empty. The node leaves its
 /// groups and rejoins as a learner.
-pub fn forget(
+pub fn discard_log(
     options: &Options,
     identity: &IdentityFile,
     opened: OpenedLog,
-    why: &str,
+    reason: &str,
 ) -> Result<OpenedLog, StartError> {
     let Some(volume) = options.data.volume() else { return Ok(opened) };
-    // It holds the directory.
+    // The open log holds the lock on the directory.
     drop(opened);
-    lose(options, identity, volume.as_ref(), why)
+    quarantine_and_reopen(options, identity, volume.as_ref(), reason)
 }
 
-fn lose(
+fn quarantine_and_reopen(
     options: &Options,
     identity: &IdentityFile,
     volume: &dyn Volume,
     why: &str,
 ) -> Result<OpenedLog, StartError> {
     let loss = options.clock.now_ms();
-    identity.lose_log(loss).map_err(StartError::Loss)?;
+    identity.record_log_loss(loss).map_err(|error| StartError::Loss(error.to_string()))?;
     let engine = volume.quarantine(Store::Engine, loss)?.unwrap_or_default();
     let log = volume.quarantine(Store::Log, loss)?.unwrap_or_default();
     tracing::warn!(why, log = %log.display(), engine = %engine.display(),
@@ -120,13 +121,13 @@ pub fn open(
 ) -> Result<Stores, StartError> {
     let (engine, writer) = match options.data.volume() {
         Some(volume) => {
-            identity.make_log().map_err(StartError::File)?;
+            identity.record_log_created().map_err(|error| StartError::File(error.to_string()))?;
             (open_or_replace_engine(options, identity, volume.as_ref())?, volume.log_writer())
         }
         None => (Arc::new(MemoryEngine::volatile()) as Arc<dyn Engine>, writer_thread()),
     };
-    let (log, found) = log;
-    Ok(Stores { log: NodeLog::start(log, found, writer), engine })
+    let (log, groups) = log;
+    Ok(Stores { log: NodeLog::start(log, groups, writer), engine })
 }
 
 pub fn read_log(
@@ -138,13 +139,13 @@ pub fn read_log(
     volume.open_log(LogOptions { create, cipher, ..LogOptions::default() })
 }
 
-/// True when other nodes of the region hold what this one lost.
+/// Whether the region has other nodes, from which this node could recover its data.
 pub fn has_region_peers(options: &Options, identity: &IdentityFile) -> bool {
     let members = identity.members();
     members.iter().any(|(id, member)| *id != options.node.0 && member.region == options.region)
 }
 
-/// How the engine is run; `has_peers` says whether other nodes hold the same.
+/// Returns the engine's options. `has_peers` is true if other nodes hold copies of the data.
 pub fn engine_options(options: &Options, has_peers: bool) -> EngineOptions {
     EngineOptions {
         memory_bytes: options.engine_memory_bytes,

@@ -14,14 +14,14 @@ use meridian_control::feature_level::Feature;
 use meridian_control::region::{Command, Rollover};
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::item_error;
-use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
-use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::messages::items::{ItemRequest, ItemResponse};
+use meridian_replica::tasks::leader_tasks::NextTick;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// DynamoDB's shards last about as long.
+/// The lifetime of a shard, which is about the same as in DynamoDB.
 const SHARD_INTERVAL_MS: u64 = 4 * 3600 * 1000;
 
 /// Repeats [`enable_rollover`] until it has succeeded.
@@ -37,16 +37,17 @@ impl EnableRollover {
 
 #[async_trait]
 impl RegionTask for EnableRollover {
-    async fn tick(&mut self, _: u64) -> Result<Next, String> {
+    async fn tick(&mut self, _: u64) -> Result<NextTick, String> {
         enable_rollover(&self.node).await;
-        Ok((!self.node.control.region_state().rolls_shards()).then_some(Duration::from_secs(1)))
+        Ok((!self.node.control.region_state().has_shard_rollover())
+            .then_some(Duration::from_secs(1)))
     }
 }
 
-/// Makes the region's shards roll over, once the feature level allows it. The region's leader does so within a
-/// second, and a request for a stream does not wait for that.
+/// Enables shard rollover in the region, once the feature level allows it. The region's leader calls this every
+/// second. A request that enables a stream also calls it, so that it need not wait for the leader.
 pub async fn enable_rollover(node: &NodeContext) {
-    if node.control.region_state().rolls_shards()
+    if node.control.region_state().has_shard_rollover()
         || !node.feature_level().allows(Feature::ShardRollover)
         || node.clock.is_wrong()
     {
@@ -70,12 +71,12 @@ pub async fn close_shard(
 ) -> Result<Option<Position>, BackendError> {
     match node
         .items
-        .at_partition(table, partition, &ItemRequest::CloseShard(end_ms))
+        .send_to_partition(table, partition, &ItemRequest::CloseShard(end_ms))
         .await
         .map_err(item_error)?
     {
-        ItemAnswer::ShardClosed(last) => Ok(last),
-        other => Err(item_error(other.unexpected())),
+        ItemResponse::ShardClosed(last) => Ok(last),
+        other => Err(item_error(other.unexpected_response_error())),
     }
 }
 
@@ -87,21 +88,21 @@ pub async fn page(
     read: StreamRead,
 ) -> Result<StreamPage, BackendError> {
     let request = ItemRequest::Changes(read.after, read.limit);
-    let answer = node.items.at_partition(table, partition, &request).await;
-    let ItemAnswer::Changes(answer) = answer.map_err(item_error)? else {
+    let response = node.items.send_to_partition(table, partition, &request).await;
+    let ItemResponse::Changes(response) = response.map_err(item_error)? else {
         return Err(BackendError::Internal);
     };
-    let images = answer.records.iter().flat_map(|record| record.old.iter().chain(&record.new));
+    let images = response.records.iter().flat_map(|record| record.old.iter().chain(&record.new));
     let bytes = images.map(Bytes::len).sum();
     let decode = || {
-        answer
+        response
             .records
             .iter()
             .map(StreamChange::decode)
             .collect::<Option<_>>()
             .ok_or(BackendError::Internal)
     };
-    let is_long = is_long_work(answer.records.len(), bytes);
+    let is_long = is_long_work(response.records.len(), bytes);
     let changes = if is_long { rt::long_work::run(decode).await } else { decode() }?;
-    Ok(StreamPage { kept_after: answer.kept_after, end: answer.end, changes, bytes })
+    Ok(StreamPage { kept_after: response.kept_after, end: response.end, changes, bytes })
 }

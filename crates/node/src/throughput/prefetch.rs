@@ -1,76 +1,77 @@
 //! Throughput tokens that this node has prefetched from the token buckets for future requests.
 
 use meridian_base::TableId;
-use meridian_replica::throughput_buckets::{Access, Limit, Milli, milli};
+use meridian_replica::throughput_buckets::{Access, Limit, MilliUnits, milli};
 use meridian_runtime as rt;
 use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// Tokens are taken for as long as this.
-const AHEAD_MS: u64 = 100;
-/// Tokens that were not used for so long are forgotten: another node may need them.
-const KEPT: Duration = Duration::from_secs(1);
-/// After the bucket was found empty it is not asked again for so long.
+/// A prefetch requests the tokens that the limit allows in this time.
+const PREFETCH_MS: u64 = 100;
+/// Unused tokens expire after this time, because another node may need the capacity.
+const TOKEN_LIFETIME: Duration = Duration::from_secs(1);
+/// How long the node waits before it requests tokens from an empty bucket again.
 const BACKOFF: Duration = Duration::from_millis(50);
 
-/// What this node holds of one bucket.
-struct Held {
-    /// May be below zero: owed.
-    units: Milli,
-    until: rt::Instant,
-    /// Until then the bucket is known to be empty.
-    paused: Option<rt::Instant>,
+/// This node's prefetched tokens of one bucket.
+struct Balance {
+    /// Negative if requests have consumed more than was prefetched.
+    units: MilliUnits,
+    expires_at: rt::Instant,
+    /// Requests are refused until this time, because the bucket was empty.
+    empty_until: Option<rt::Instant>,
 }
 
-/// What this node holds of every bucket that its clients use.
+/// This node's balance for each bucket that its clients use.
 #[derive(Default)]
-pub struct TokensAhead {
-    held: Mutex<HashMap<(TableId, Access), Held>>,
+pub struct PrefetchedTokens {
+    balances: Mutex<HashMap<(TableId, Access), Balance>>,
 }
 
 /// What to do with a request.
 pub enum Admission {
-    Pass,
+    Admit,
     Refuse,
-    /// Ask for so much.
-    Ask(Milli),
+    /// Request this many tokens from the bucket before deciding.
+    Prefetch(MilliUnits),
 }
 
-impl TokensAhead {
+impl PrefetchedTokens {
     pub fn check(&self, id: TableId, access: Access, limit: Limit) -> Admission {
-        let mut held = self.held.lock().expect("no holder panics");
+        let mut balances = self.balances.lock().expect("the lock is not poisoned");
         let now = rt::now();
-        let fresh = || Held { units: 0, until: now, paused: None };
-        let one = held.entry((id, access)).or_insert_with(fresh);
-        if one.units > 0 && one.until <= now {
-            one.units = 0;
+        let empty = || Balance { units: 0, expires_at: now, empty_until: None };
+        let balance = balances.entry((id, access)).or_insert_with(empty);
+        if balance.units > 0 && balance.expires_at <= now {
+            balance.units = 0;
         }
-        if one.units > 0 {
-            return Admission::Pass;
+        if balance.units > 0 {
+            return Admission::Admit;
         }
-        if one.paused.is_some_and(|until| until > now) {
+        if balance.empty_until.is_some_and(|until| until > now) {
             return Admission::Refuse;
         }
-        let ahead = Milli::try_from(limit.rate.saturating_mul(AHEAD_MS)).unwrap_or(Milli::MAX);
-        Admission::Ask(ahead.max(1000).saturating_sub(one.units))
+        let prefetch =
+            MilliUnits::try_from(limit.rate.saturating_mul(PREFETCH_MS)).unwrap_or(MilliUnits::MAX);
+        Admission::Prefetch(prefetch.max(1000).saturating_sub(balance.units))
     }
 
-    /// Takes what the bucket gave; true when there is something to use then.
-    pub fn take(&self, id: TableId, access: Access, given: Milli) -> bool {
-        let mut held = self.held.lock().expect("no holder panics");
-        let Some(one) = held.get_mut(&(id, access)) else { return true };
+    /// Adds the tokens that the bucket granted. Returns whether the request may be admitted.
+    pub fn add_granted(&self, id: TableId, access: Access, granted: MilliUnits) -> bool {
+        let mut balances = self.balances.lock().expect("the lock is not poisoned");
+        let Some(balance) = balances.get_mut(&(id, access)) else { return true };
         let now = rt::now();
-        one.units = one.units.saturating_add(given);
-        one.until = now + KEPT;
-        one.paused = (one.units <= 0).then(|| now + BACKOFF);
-        one.units > 0
+        balance.units = balance.units.saturating_add(granted);
+        balance.expires_at = now + TOKEN_LIFETIME;
+        balance.empty_until = (balance.units <= 0).then(|| now + BACKOFF);
+        balance.units > 0
     }
 
-    pub fn use_up(&self, id: TableId, access: Access, units: f64) {
-        let mut held = self.held.lock().expect("no holder panics");
-        if let Some(one) = held.get_mut(&(id, access)) {
-            one.units = one.units.saturating_sub(milli(units));
+    pub fn consume(&self, id: TableId, access: Access, units: f64) {
+        let mut balances = self.balances.lock().expect("the lock is not poisoned");
+        if let Some(balance) = balances.get_mut(&(id, access)) {
+            balance.units = balance.units.saturating_sub(milli(units));
         }
     }
 }

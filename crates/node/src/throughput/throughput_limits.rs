@@ -15,7 +15,7 @@
 //! Tested by `cluster_tests/tables/throughput_limits.rs` and `replica/src/throughput_buckets.rs`.
 
 use crate::throughput::prefetch::Admission;
-use crate::throughput::prefetch::TokensAhead;
+use crate::throughput::prefetch::PrefetchedTokens;
 use meridian_api::backend::{BackendError, Exceeded};
 use meridian_api::items::capacity::Consumed;
 use meridian_api::transactions::transact::CancelReason;
@@ -25,11 +25,10 @@ use meridian_control::replica_settings::ReadOverride;
 use meridian_control::table::{BillingMode, IndexStatus, OnDemandMaximum, Throughput};
 use meridian_monitors::diagnosis::window::Window;
 use meridian_replica::context::NodeContext;
-use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
-use meridian_replica::throughput_buckets::{Access, Lease, Limit, Milli};
+use meridian_replica::messages::items::{ItemRequest, ItemResponse};
+use meridian_replica::throughput_buckets::{Access, Lease, Limit, MilliUnits};
 use meridian_wire::arn::{index_arn, table_arn};
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
 /// The limit of a table or index with this billing mode and these settings.
@@ -51,9 +50,10 @@ fn limit(
 
 fn table_limit(table: &TableRecord, access: Access, region: &str) -> Option<Limit> {
     let definition = &table.definition;
-    let own = definition.overrides.get(region).map(|own| own.read);
-    let units = (definition.throughput, definition.on_demand);
-    overridden(limit(definition.billing, units.0, units.1, access), own, access)
+    let overrides = definition.overrides.get(region).map(|overrides| overrides.read);
+    let definition_limit =
+        limit(definition.billing, definition.throughput, definition.on_demand, access);
+    apply_read_override(definition_limit, overrides, access)
 }
 
 fn index_limit(
@@ -63,16 +63,21 @@ fn index_limit(
     region: &str,
 ) -> Option<Limit> {
     let definition = &index.definition;
-    let own = table.definition.overrides.get(region);
-    let own = own.and_then(|own| own.indexes.get(index.name()).copied());
-    let units = (definition.throughput, definition.on_demand);
-    overridden(limit(table.definition.billing, units.0, units.1, access), own, access)
+    let overrides = table.definition.overrides.get(region);
+    let overrides = overrides.and_then(|overrides| overrides.indexes.get(index.name()).copied());
+    let definition_limit =
+        limit(table.definition.billing, definition.throughput, definition.on_demand, access);
+    apply_read_override(definition_limit, overrides, access)
 }
 
-/// The limit of reads that the region has of its own. Which of the two there can be follows from the
-/// billing mode.
-fn overridden(limit: Option<Limit>, own: Option<ReadOverride>, access: Access) -> Option<Limit> {
-    match (own, access) {
+/// Applies the region's override of the read limit, if it has one. The billing mode determines which
+/// kind of override can be set.
+fn apply_read_override(
+    limit: Option<Limit>,
+    overrides: Option<ReadOverride>,
+    access: Access,
+) -> Option<Limit> {
+    match (overrides, access) {
         (Some(ReadOverride { provisioned: Some(rate), .. }), Access::Read) => {
             Some(Limit { rate, on_demand: false })
         }
@@ -88,24 +93,20 @@ type Units = BTreeMap<(TableId, Access), f64>;
 
 pub struct ThroughputLimits {
     node: Arc<NodeContext>,
-    tokens_ahead: TokensAhead,
+    prefetched: PrefetchedTokens,
     consumed: Mutex<Window<Units>>,
-}
-
-impl Deref for ThroughputLimits {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.node
-    }
 }
 
 impl ThroughputLimits {
     pub fn new(node: Arc<NodeContext>) -> Self {
-        ThroughputLimits { node, tokens_ahead: TokensAhead::default(), consumed: Mutex::default() }
+        ThroughputLimits {
+            node,
+            prefetched: PrefetchedTokens::default(),
+            consumed: Mutex::default(),
+        }
     }
 
-    /// Lets a request on a table, or on a global index of it, through, or refuses it.
+    /// Admits or throttles a request for a table or one of its global indexes.
     pub async fn admit(
         &self,
         table: &TableRecord,
@@ -113,24 +114,28 @@ impl ThroughputLimits {
         access: Access,
     ) -> Result<(), BackendError> {
         let (id, limit) = match index {
-            None => (table.id, table_limit(table, access, &self.options.region)),
-            Some(index) => (index.id, index_limit(table, index, access, &self.options.region)),
+            None => (table.id, table_limit(table, access, &self.node.options.region)),
+            Some(index) => (index.id, index_limit(table, index, access, &self.node.options.region)),
         };
         let Some(limit) = limit else { return Ok(()) };
-        let passes = match self.tokens_ahead.check(id, access, limit) {
-            Admission::Pass => true,
+        let is_admitted = match self.prefetched.check(id, access, limit) {
+            Admission::Admit => true,
             Admission::Refuse => false,
-            Admission::Ask(units) => {
+            Admission::Prefetch(units) => {
                 match Box::pin(self.lease(id, Lease { access, limit, units })).await {
-                    Some(given) => self.tokens_ahead.take(id, access, given),
+                    Some(granted) => self.prefetched.add_granted(id, access, granted),
                     None => true,
                 }
             }
         };
-        if passes { Ok(()) } else { Err(self.exceeded(table, index, access, limit)) }
+        if is_admitted {
+            Ok(())
+        } else {
+            Err(self.limit_exceeded_error(table, index, access, limit))
+        }
     }
 
-    /// Lets a write through, or refuses it: for the table, or for an index that it may change.
+    /// Admits a write, unless the table or an index that the write may change has exceeded its limit.
     pub async fn admit_write(&self, table: &TableRecord) -> Result<(), BackendError> {
         self.admit(table, None, Access::Write).await?;
         for index in table.indexes.iter().filter(|index| index.status != IndexStatus::Deleting) {
@@ -139,8 +144,8 @@ impl ThroughputLimits {
         Ok(())
     }
 
-    /// Lets the parts of a transaction through, or tells of each whether a limit stops it.
-    pub async fn stopped(
+    /// Returns `None` if every action of a transaction is admitted, and otherwise each action's cancellation reason.
+    pub async fn admit_transaction(
         &self,
         tables: &[Arc<TableRecord>],
         access: Access,
@@ -162,41 +167,42 @@ impl ThroughputLimits {
 
     /// Whether the table or one of its indexes has a limit.
     pub fn is_limited(&self, table: &TableRecord, access: Access) -> bool {
-        let region = &self.options.region;
+        let region = &self.node.options.region;
         table_limit(table, access, region).is_some()
             || table.indexes.iter().any(|index| index_limit(table, index, access, region).is_some())
     }
 
-    /// Notes what a request used, which is worked out only where there is a limit.
+    /// Charges the capacity that a request consumed. `used` is called only if a limit applies.
     pub fn charge(&self, table: &TableRecord, access: Access, used: impl FnOnce() -> Consumed) {
         if !self.is_limited(table, access) {
             return;
         }
         let used = used();
-        if table_limit(table, access, &self.options.region).is_some() {
+        if table_limit(table, access, &self.node.options.region).is_some() {
             let units = used.table + used.local.values().sum::<f64>();
-            self.use_up(table.id, access, units);
+            self.consume(table.id, access, units);
         }
         for (name, units) in &used.global {
             if let Some(index) = table.index(name)
-                && index_limit(table, index, access, &self.options.region).is_some()
+                && index_limit(table, index, access, &self.node.options.region).is_some()
             {
-                self.use_up(index.id, access, *units);
+                self.consume(index.id, access, *units);
             }
         }
     }
 
-    fn use_up(&self, id: TableId, access: Access, units: f64) {
-        self.tokens_ahead.use_up(id, access, units);
-        let mut consumed = self.consumed.lock().expect("no holder panics");
+    fn consume(&self, id: TableId, access: Access, units: f64) {
+        self.prefetched.consume(id, access, units);
+        let mut consumed = self.consumed.lock().expect("the lock is not poisoned");
         *consumed.current().entry((id, access)).or_default() += units;
     }
 
     /// The units per second that were charged to each limit in the last 30 to 60 seconds.
     pub fn consumed_per_s(&self) -> Units {
-        let mut consumed = self.consumed.lock().expect("no holder panics");
+        let mut consumed = self.consumed.lock().expect("the lock is not poisoned");
         let (periods, window_ms) = consumed.read();
-        let (seconds, mut rates) = ((window_ms as f64 / 1000.0).max(1.0), Units::new());
+        let seconds = (window_ms as f64 / 1000.0).max(1.0);
+        let mut rates = Units::new();
         for (key, units) in periods.flatten() {
             *rates.entry(*key).or_default() += *units / seconds;
         }
@@ -205,42 +211,46 @@ impl ThroughputLimits {
 
     /// The limits of a table and of its indexes in this region, in units per second.
     pub fn rates_of(&self, table: &TableRecord) -> Vec<(TableId, Access, u64)> {
-        let (region, mut rates) = (&self.options.region, Vec::new());
+        let region = &self.node.options.region;
+        let mut rates = Vec::new();
         for access in [Access::Read, Access::Write] {
-            rates.extend(table_limit(table, access, region).map(|it| (table.id, access, it.rate)));
+            rates.extend(
+                table_limit(table, access, region).map(|limit| (table.id, access, limit.rate)),
+            );
             for index in &table.indexes {
                 let limit = index_limit(table, index, access, region);
-                rates.extend(limit.map(|it| (index.id, access, it.rate)));
+                rates.extend(limit.map(|limit| (index.id, access, limit.rate)));
             }
         }
         rates
     }
 
-    /// Asks the bucket; none where it gives no answer.
-    async fn lease(&self, id: TableId, lease: Lease) -> Option<Milli> {
-        let catalog = self.catalog();
+    /// Requests tokens from the bucket. Returns `None` if its leader does not respond with a grant.
+    async fn lease(&self, id: TableId, lease: Lease) -> Option<MilliUnits> {
+        let catalog = self.node.catalog();
         let first = catalog.partition_at(id, &[])?.id;
         let request = ItemRequest::Lease(lease);
-        match self.items.at_partition(id, first, &request).await {
-            Ok(ItemAnswer::Leased(given)) => Some(given),
+        match self.node.items.send_to_partition(id, first, &request).await {
+            Ok(ItemResponse::Leased(granted)) => Some(granted),
             Ok(_) | Err(_) => None,
         }
     }
 
-    fn exceeded(
+    fn limit_exceeded_error(
         &self,
         table: &TableRecord,
         index: Option<&IndexRecord>,
         access: Access,
         limit: Limit,
     ) -> BackendError {
-        let region = &self.options.region;
+        let region = &self.node.options.region;
         let name = table.name.clone();
-        let of = match access {
+        let access_label = match access {
             Access::Read => "read",
             Access::Write => "write",
         };
-        metrics::counter!("meridian_throttled_total", "table" => name, "access" => of).increment(1);
+        metrics::counter!("meridian_throttled_total", "table" => name, "access" => access_label)
+            .increment(1);
         let resource = match index {
             None => table_arn(region, &table.name),
             Some(index) => index_arn(region, &table.name, index.name()),

@@ -78,15 +78,24 @@ async fn tables_deleted_in_one_millisecond_leave_backups_that_are_told_apart() {
     let backup = Some(LastBackup { at_ms: served.node().now_ms(), items: 1, bytes: 7 });
     for name in ["first", "second"] {
         let delete = Command::DeleteTable { name: name.to_owned(), force: false, backup };
-        let delete = delete.only_for(&served.node().record(name).unwrap());
-        served.node().control.region(&delete).await.expect("an answer").expect("it is deleted");
+        let delete = delete.only_for(&served.node().context.record(name).unwrap());
+        served
+            .node()
+            .context
+            .control
+            .region(&delete)
+            .await
+            .expect("an answer")
+            .expect("it is deleted");
     }
     eventually("both are gone", async || served.node().table_names(None, 1).is_empty()).await;
-    let (mut seen, mut after) = (Vec::new(), String::new());
+    let mut seen = Vec::new();
+    let mut after = String::new();
     for _ in 0..2 {
         let body = format!(r#"{{"BackupType":"SYSTEM","Limit":1{after}}}"#);
         let page = told(&served, Operation::ListBackups, &body).await;
-        let (shown, last) = (&page["BackupSummaries"][0], &page["LastEvaluatedBackupArn"]);
+        let shown = &page["BackupSummaries"][0];
+        let last = &page["LastEvaluatedBackupArn"];
         after = format!(r#","ExclusiveStartBackupArn":{last}"#);
         let body = format!(r#"{{"BackupArn":{}}}"#, shown["BackupArn"]);
         let described: Value = told(&served, Operation::DescribeBackup, &body).await;

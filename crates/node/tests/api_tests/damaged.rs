@@ -2,8 +2,8 @@
 
 use crate::api_tests::golden::files;
 use crate::api_tests::{Served, ask, context, make_table};
-use meridian_api::golden::{Part, parse};
 use meridian_api::handle;
+use meridian_transcripts::{Part, parse};
 use meridian_wire::{Fault, Operation};
 
 /// Damages a text at a few places: removes, repeats, or replaces a character by one that JSON or

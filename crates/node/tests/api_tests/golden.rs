@@ -4,10 +4,10 @@
 use crate::api_tests::{Served, context};
 use crate::cluster_tests::harness::testing::TIMEOUT;
 use async_trait::async_trait;
-use meridian_api::golden::{Answering, differences, parse, render, run, status_of};
 use meridian_api::handle;
 use meridian_node::Node;
 use meridian_runtime as rt;
+use meridian_transcripts::{Responder, differences, parse, render, run, status_of};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +15,26 @@ use std::time::Duration;
 /// The region that is asked.
 struct Asked {
     node: Arc<Node>,
+    others: Vec<Arc<Node>>,
     until: rt::Instant,
 }
 
+impl Asked {
+    /// A replica whose removal is held stays DELETING.
+    fn hold_removals(&self, is_held: bool) {
+        for node in &self.others {
+            node.context.tasks.set_suspended("global tables", is_held);
+        }
+    }
+}
+
 #[async_trait]
-impl Answering for Asked {
+impl Responder for Asked {
     async fn call(&mut self, target: &str, body: &str) -> (u16, String) {
+        // The exchanges up to the next `@until` see the removal in progress, however slowly they are sent.
+        if body.contains(r#""Delete":{"RegionName""#) {
+            self.hold_removals(true);
+        }
         let (status, body) =
             match handle(&*self.node, &context(0), None, target, body.as_bytes(), None).await {
                 Ok(body) => (200, body),
@@ -30,6 +44,7 @@ impl Answering for Asked {
     }
 
     async fn pause(&mut self) -> bool {
+        self.hold_removals(false);
         rt::sleep(Duration::from_millis(20)).await;
         rt::now() < self.until
     }
@@ -56,7 +71,8 @@ async fn check(folder: &str, regions: u64) {
         let text = std::fs::read_to_string(&path).expect("a readable file");
         let parts = parse(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         let node = Arc::clone(served.node());
-        let now = run(&parts, &mut Asked { node, until: rt::now() + TIMEOUT }).await;
+        let others = served.cluster.nodes[1..].to_vec();
+        let now = run(&parts, &mut Asked { node, others, until: rt::now() + TIMEOUT }).await;
         let now = now.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         if rewrite {
             std::fs::write(&path, render(&now)).expect("a writable file");

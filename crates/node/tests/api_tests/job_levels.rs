@@ -8,7 +8,8 @@ use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ion_and_filters_are_refused_by_name_before_finalizing() {
-    let cluster = Cluster::start_at(FeatureLevel(2), 1, |it| it.region = REGIONS[0].to_owned());
+    let cluster =
+        Cluster::start_at(FeatureLevel(2), 1, |it| it.options.region = REGIONS[0].to_owned());
     let served = Served { cluster: cluster.await };
     let arn = "arn:aws:dynamodb:eu-test-1:000000000000:table/table";
     let ion = json!({"TableArn": arn, "S3Bucket": "bucket", "ExportFormat": "ION"});

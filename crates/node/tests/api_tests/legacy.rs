@@ -231,7 +231,8 @@ fn map_of<T>(parts: &[(&'static str, T)], stated: impl Fn(&T) -> Value) -> Value
 fn add_legacy<T>(
     request: &mut Value,
     parameter: &str,
-    (parts, any): (&[(&'static str, T)], Option<bool>),
+    parts: &[(&'static str, T)],
+    any: Option<bool>,
     stated: impl Fn(&T) -> Value,
 ) {
     if parts.is_empty() {
@@ -258,7 +259,8 @@ fn update_expression(changes: &[(&'static str, Change)], values: &mut Values) ->
             (_, None) => (1, (*name).to_owned()),
             // ADD of an expression takes no lists.
             (Some("ADD"), Some(value)) if value.get("L").is_some() => {
-                let (none, value) = (values.put(&json!({"L": []})), values.put(value));
+                let none = values.put(&json!({"L": []}));
+                let value = values.put(value);
                 (0, format!("{name} = list_append(if_not_exists({name}, {none}), {value})"))
             }
             (Some("ADD"), Some(value)) => (2, format!("{name} {}", values.put(value))),
@@ -323,7 +325,8 @@ proptest! {
         let key = json!({"a": {"S": "k"}, "s": {"S": "x"}});
         let mut legacy = json!({"TableName": "both", "ReturnValues": "ALL_OLD"});
         legacy[if operation == Operation::PutItem { "Item" } else { "Key" }] = key;
-        let (mut modern, mut values) = (legacy.clone(), Values::default());
+        let mut modern = legacy.clone();
+        let mut values = Values::default();
         if operation == Operation::UpdateItem {
             legacy["AttributeUpdates"] = map_of(&changes, |change| {
                 let mut stated = json!({});
@@ -333,12 +336,13 @@ proptest! {
             });
             modern["UpdateExpression"] = json!(update_expression(&changes, &mut values));
         }
-        add_legacy(&mut legacy, "Expected", (&expected, any), Expectation::stated);
+        add_legacy(&mut legacy, "Expected", &expected, any, Expectation::stated);
         let parts = expected.iter().map(|(name, one)| one.expression(name, &mut values));
         let parts: Vec<String> = parts.collect();
         add_expression(&mut modern, "ConditionExpression", &parts, any);
         values.add_to(&mut modern);
-        let (one, other) = (outcome(&items, operation, &legacy), outcome(&items, operation, &modern));
+        let one = outcome(&items, operation, &legacy);
+        let other = outcome(&items, operation, &modern);
         prop_assert_eq!(one, other, "{} {}", legacy, modern);
     }
 
@@ -351,7 +355,8 @@ proptest! {
         scans: bool,
     ) {
         let mut legacy = json!({"TableName": "both"});
-        let (mut modern, mut values) = (legacy.clone(), Values::default());
+        let mut modern = legacy.clone();
+        let mut values = Values::default();
         let (operation, parameter) = match scans {
             true => (Operation::Scan, "ScanFilter"),
             false => (Operation::Query, "QueryFilter"),
@@ -371,12 +376,13 @@ proptest! {
             let keys: Vec<String> = keys.collect();
             add_expression(&mut modern, "KeyConditionExpression", &keys, None);
         }
-        add_legacy(&mut legacy, parameter, (&filter, any), Comparison::stated);
+        add_legacy(&mut legacy, parameter, &filter, any, Comparison::stated);
         let parts = filter.iter().map(|(name, one)| one.expression(name, &mut values));
         let parts: Vec<String> = parts.collect();
         add_expression(&mut modern, "FilterExpression", &parts, any);
         values.add_to(&mut modern);
-        let (one, other) = (outcome(&items, operation, &legacy), outcome(&items, operation, &modern));
+        let one = outcome(&items, operation, &legacy);
+        let other = outcome(&items, operation, &modern);
         prop_assert!(one.0.starts_with('{'), "{} {}", one.0, legacy);
         prop_assert_eq!(one, other, "{} {}", legacy, modern);
     }

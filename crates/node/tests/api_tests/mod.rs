@@ -69,10 +69,10 @@ impl Served {
     ) -> Served {
         let clock = Arc::new(SinceBegin(rt::now()));
         let cluster = Cluster::start_with(regions, |options| {
-            options.clock = Arc::clone(&clock) as Arc<dyn Clock>;
-            let number = usize::try_from(options.node.0).unwrap() - 1;
-            options.region = REGIONS[number].to_owned();
-            options.partitions = 4;
+            options.options.clock = Arc::clone(&clock) as Arc<dyn Clock>;
+            let number = usize::try_from(options.options.node.0).unwrap() - 1;
+            options.options.region = REGIONS[number].to_owned();
+            options.options.partitions = 4;
             options.named_keys = names
                 .iter()
                 .map(|name| ((*name).to_owned(), MasterKey::derived("", name)))
@@ -81,7 +81,7 @@ impl Served {
                 store.clone().map(|store| ArchiveOptions::new(store, MasterKey::new([7; 32])));
             options.buckets = Buckets::in_memory();
             // None is ever late, however busy the machine is.
-            options.index_read_wait = TIMEOUT;
+            options.options.index_read_wait = TIMEOUT;
         });
         Served { cluster: cluster.await }
     }
@@ -98,7 +98,7 @@ impl Served {
     }
 
     fn is_held(&self) -> bool {
-        self.cluster.nodes.iter().any(|node| node.tasks.is_suspended("planner"))
+        self.cluster.nodes.iter().any(|node| node.context.tasks.is_suspended("planner"))
     }
 
     /// Ends that.
@@ -111,7 +111,8 @@ impl Served {
             let nodes = &self.cluster.nodes;
             eventually("every table is settled", async || {
                 // A region that has not applied the last global change would appear settled.
-                let states: Vec<_> = nodes.iter().map(|one| one.control.global_state()).collect();
+                let states: Vec<_> =
+                    nodes.iter().map(|one| one.context.control.global_state()).collect();
                 states.windows(2).all(|pair| pair[0].tables() == pair[1].tables())
                     && nodes.iter().all(|one| is_settled(one))
             })
@@ -122,8 +123,9 @@ impl Served {
 
 /// Whether no table of a region changes, and each is what it is in all regions.
 fn is_settled(node: &Node) -> bool {
-    let (region, global) = (node.control.region_state(), node.control.global_state());
-    let catalog = node.catalog();
+    let region = node.context.control.region_state();
+    let global = node.context.control.global_state();
+    let catalog = node.context.catalog();
     region.tables().values().all(|table| {
         let is_active = |index: &IndexRecord| index.status == IndexStatus::Active;
         let replicas = table.global.iter().flat_map(|global| global.replicas.values());

@@ -18,7 +18,7 @@ async fn a_probe_commits_an_entry_in_each_partition_and_is_no_write() {
     assert_eq!(probe(3).await, 3);
     assert_eq!(probe(16).await, 4);
 
-    let hosting = &served.node().hosting;
+    let hosting = &served.node().context.hosting;
     let partitions = hosting.partitions();
     let applied = || {
         let groups = partitions.iter().map(|hosted| GroupId::Partition(hosted.spec.partition));
@@ -46,7 +46,8 @@ async fn a_probe_commits_an_entry_in_each_partition_and_is_no_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_probe_is_refused_before_finalizing() {
-    let cluster = Cluster::start_at(FeatureLevel(3), 1, |it| it.region = REGIONS[0].to_owned());
+    let cluster =
+        Cluster::start_at(FeatureLevel(3), 1, |it| it.options.region = REGIONS[0].to_owned());
     let served = Served { cluster: cluster.await };
     make_table(&served, "table").await;
     let error = ask(&served, ProbeTable, r#"{"TableName":"table"}"#).await.unwrap_err();

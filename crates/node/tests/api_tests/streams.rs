@@ -81,7 +81,8 @@ async fn shards_and_a_scan_in_progress_continue_across_splits() {
     let served = Served::start(1).await;
     make_table(&served, "table").await;
     let arn = turn(&served, json!({"StreamEnabled": true, "StreamViewType": "KEYS_ONLY"})).await;
-    let (mut scan, mut scanned) = (json!({"TableName": "table", "Limit": 7}), Vec::new());
+    let mut scan = json!({"TableName": "table", "Limit": 7});
+    let mut scanned = Vec::new();
     for round in 0..3 {
         for key in 0..20 {
             let item = json!({"a": {"S": key.to_string()}, "round": {"N": round.to_string()}});

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 /// The only table of a node, which may be a witness.
 fn table_id(node: &Node) -> TableId {
-    node.catalog().partitions().next().unwrap().table
+    node.context.catalog().partitions().next().unwrap().table
 }
 
 fn encoded(key: &str) -> Vec<u8> {
@@ -34,25 +34,26 @@ fn encoded(key: &str) -> Vec<u8> {
 }
 
 fn partition_of(node: &Node, key: &str) -> PartitionId {
-    node.catalog().partition_at(table_id(node), &encoded(key)).unwrap().id
+    node.context.catalog().partition_at(table_id(node), &encoded(key)).unwrap().id
 }
 
 /// Waits until a node's engine has an item, and returns its record.
 async fn record(node: &Node, key: &str) -> Vec<u8> {
     let at = layout::item_key(table_id(node), &encoded(key));
-    answered(async || node.engine.get(&at).unwrap().ok_or("the item is absent")).await
+    answered(async || node.context.engine.get(&at).unwrap().ok_or("the item is absent")).await
 }
 
 /// Replaces or removes the record of an item, bypassing the log.
 async fn plant(node: &Node, key: &str, planted: Option<Vec<u8>>) {
     record(node, key).await;
-    let (at, mut batch) = (layout::item_key(table_id(node), &encoded(key)), Batch::new());
+    let at = layout::item_key(table_id(node), &encoded(key));
+    let mut batch = Batch::new();
     match planted {
         Some(planted) => batch.put(at, planted),
         None => batch.delete(at),
     }
-    node.engine.write(batch).unwrap();
-    node.engine.persist().unwrap();
+    node.context.engine.write(batch).unwrap();
+    node.context.engine.persist().unwrap();
 }
 
 /// The results of a node's region, once every comparison has one and none is pending.
@@ -136,8 +137,9 @@ async fn a_leader_that_differs_is_reported_and_replaced_under_load() {
     assert!(matches!(replace(node, id, 1).await, Err(AdminError::NotFound(_))));
 
     under_load(&[node, region.node(2)], async {
-        let leader =
-            async || node.hosting.partition(id).and_then(|it| it.group.leader()).ok_or("no leader");
+        let leader = async || {
+            node.context.hosting.partition(id).and_then(|it| it.group.leader()).ok_or("no leader")
+        };
         let leader = answered(leader).await.0;
         plant(region.node(leader), "lost", None).await;
         assert_eq!(minorities(&compare(node).await), [(id.0, vec![leader])]);
@@ -163,7 +165,7 @@ async fn a_replacement_that_would_lose_the_majority_is_refused() {
     let stopped = coordinator % 3 + 1;
     region.stop_node(stopped).await;
     let node = region.node(coordinator);
-    eventually("the node is silent", async || !node.answers(NodeId(stopped))).await;
+    eventually("the node is silent", async || !node.context.is_alive(NodeId(stopped))).await;
     let refusal = answered(async || match replace(node, id, coordinator).await {
         Err(AdminError::NotFound(why)) => Err(why),
         other => Ok(other),
@@ -210,7 +212,8 @@ async fn a_comparison_ends_a_difference_that_only_other_nodes_know() {
     let coordinator = id.0 % 3 + 1;
     let other = coordinator % 3 + 1;
     let node = region.node(other);
-    let (right, wrong) = (record(node, "a").await, record(node, "b").await);
+    let right = record(node, "a").await;
+    let wrong = record(node, "b").await;
     plant(node, "a", Some(wrong)).await;
     assert_eq!(minorities(&compare(node).await), [(id.0, vec![other])]);
 
@@ -221,7 +224,7 @@ async fn a_comparison_ends_a_difference_that_only_other_nodes_know() {
     region.start_node(coordinator).await;
     region.is_ready().await;
     let restarted = region.node(coordinator);
-    eventually("the nodes are connected", async || restarted.answers(NodeId(other))).await;
+    eventually("the nodes are connected", async || restarted.context.is_alive(NodeId(other))).await;
     assert_equal(&compare(region.node(other)).await);
     region.stop().await;
 }
@@ -233,7 +236,8 @@ async fn sleeping_replicas_are_compared_asleep_and_the_result_survives_a_restart
     let id = partition_of(region.node(1), "lost");
     fall_asleep(region.nodes.values()).await;
     plant(region.node(2), "lost", None).await;
-    let editions = || Vec::from_iter(region.nodes.values().map(|node| node.hosting.edition()));
+    let editions =
+        || Vec::from_iter(region.nodes.values().map(|node| node.context.hosting.edition()));
     eventually("a comparison wakes no replica", async || {
         // On a busy machine, the planner may wake a partition to balance the leaders.
         fall_asleep(region.nodes.values()).await;
@@ -258,17 +262,18 @@ async fn sleeping_replicas_are_compared_asleep_and_the_result_survives_a_restart
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_schedule_finds_a_difference_in_a_witness() {
     let cluster = Cluster::start_with(3, |options| {
-        options.partitions = 1;
-        options.comparison.interval = Some(Duration::from_millis(300));
+        options.options.partitions = 1;
+        options.options.comparison.interval = Some(Duration::from_millis(300));
     });
     let cluster = cluster.await;
-    let (node, witness) = (cluster.node(1), cluster.node(3));
+    let node = cluster.node(1);
+    let witness = cluster.node(3);
     cluster.make_table().await;
     let convert =
         async || node.make_strong("t", vec!["region-2".into()], Some("region-3".into())).await;
     change(convert, || node.table("t").unwrap().strong().is_some()).await;
     let has_joined =
-        || node.table("t").unwrap().global.as_ref().is_some_and(|it| !it.is_changing_mode());
+        || node.table("t").unwrap().global.as_ref().is_some_and(|it| !it.is_changing_consistency());
     eventually("all regions have joined", async || has_joined()).await;
     put(node, "lost", "v").await;
     let id = partition_of(node, "lost");
@@ -285,7 +290,8 @@ async fn the_schedule_finds_a_difference_in_a_witness() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn between_regions_outdated_items_are_repaired_and_others_only_reported() {
     let cluster = Cluster::global_table(2).await;
-    let (intact, damaged) = (cluster.node(1), cluster.node(2));
+    let intact = cluster.node(1);
+    let damaged = cluster.node(2);
     // The partition maps differ, and a partition has several pages.
     split_all(intact, "t").await;
     for n in 0..12 {
@@ -303,13 +309,15 @@ async fn between_regions_outdated_items_are_repaired_and_others_only_reported() 
         // On a busy machine, a missed liveness round wakes partitions.
         fall_asleep(&cluster.nodes).await;
         assert_equal(&compare(damaged).await);
-        cluster.nodes.iter().all(|node| node.hosting.partitions().is_empty())
+        cluster.nodes.iter().all(|node| node.context.hosting.partitions().is_empty())
     })
     .await;
-    let (table, written_ms) = (table_id(damaged), damaged.now_ms() + 500);
+    let table = table_id(damaged);
+    let written_ms = damaged.now_ms() + 500;
     eventually("the writes are stable", async || {
         let received = damaged.replication.regions.received_of(table);
-        let stable = meridian_geo::ReceivedTimestamps::new(&received).stable(1, &[], None);
+        let stable =
+            meridian_geo::ReceivedTimestamps::new(&received).stable_timestamp(1, &[], None);
         stable.is_some_and(|stable| stable.ms() > written_ms)
     })
     .await;
@@ -342,12 +350,13 @@ async fn between_regions_outdated_items_are_repaired_and_others_only_reported() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_splits_and_leader_changes_cause_no_report() {
     let cluster = Cluster::start_with(4, |options| {
-        options.region = format!("region-{}", options.node.0.div_ceil(3));
-        options.partitions = 1;
-        options.comparison.interval = Some(Duration::from_millis(200));
+        options.options.region = format!("region-{}", options.options.node.0.div_ceil(3));
+        options.options.partitions = 1;
+        options.options.comparison.interval = Some(Duration::from_millis(200));
     });
     let cluster = cluster.await;
-    let (near, far) = (cluster.node(1), cluster.node(4));
+    let near = cluster.node(1);
+    let far = cluster.node(4);
     cluster.make_table().await;
     let add =
         async || near.update_replicas("t", vec![ReplicaChange::Create("region-2".into())]).await;
@@ -355,7 +364,7 @@ async fn writes_splits_and_leader_changes_cause_no_report() {
     eventually("the replica serves", async || far.table("t").is_some_and(|it| it.serves())).await;
     let disturb = async {
         for splitting in [near, far, near] {
-            for hosted in cluster.nodes.iter().flat_map(|node| node.hosting.partitions()) {
+            for hosted in cluster.nodes.iter().flat_map(|node| node.context.hosting.partitions()) {
                 hosted.group.step_down(Duration::from_secs(1)).await;
             }
             split_all(splitting, "t").await;

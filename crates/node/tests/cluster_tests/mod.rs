@@ -79,9 +79,9 @@ async fn a_cut_off_region_comes_back_with_its_writes_and_its_conflicts() {
     for reader in [2, 3] {
         cluster.shows(reader, "both", "before").await;
     }
-    cluster.node(1).options.switch.set(true);
+    cluster.node(1).context.options.switch.set(true);
     eventually("the others notice", async || {
-        !cluster.node(2).peers.link(cluster.node(1).id()).connected
+        !cluster.node(2).context.peers.link(cluster.node(1).context.id()).connected
     })
     .await;
     // It still takes writes of its own, as do the others.
@@ -104,7 +104,7 @@ async fn a_cut_off_region_comes_back_with_its_writes_and_its_conflicts() {
         cluster.node(2).call(AdminCall::RegionRestore { region: region(), force: false }).await;
     assert!(matches!(early, Err(AdminError::Unavailable(_))), "{early:?}");
 
-    cluster.node(1).options.switch.set(false);
+    cluster.node(1).context.options.switch.set(false);
     let mut restored = Value::Null;
     eventually("it is restored", async || {
         match cluster
@@ -183,7 +183,7 @@ async fn an_evacuated_region_hands_every_write_over() {
     let history = cluster.node(1).call(AdminCall::RecoveryHistory).await.unwrap();
     assert!(list(&history, "outages").is_empty(), "an evacuation is no outage: {history}");
     eventually("it takes writes again", async || {
-        let hosted = cluster.node(1).hosting.partitions();
+        let hosted = cluster.node(1).context.hosting.partitions();
         hosted.iter().all(|hosted| hosted.replica.marks().freeze.is_none())
     })
     .await;
@@ -202,7 +202,7 @@ async fn nodes_that_have_one_seed_in_common_found_a_cluster() {
         let peer = listener.local_addr().unwrap().to_string();
         let mut options = options(id, peer.clone());
         seeds.push(peer);
-        options.seeds = seeds[..1].to_vec();
+        options.options.seeds = seeds[..1].to_vec();
         nodes.push(Node::start(options, listener).await.unwrap());
     }
     // By one that knows the seed alone; the seed knows who has called it.

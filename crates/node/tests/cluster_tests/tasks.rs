@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_node::Node;
 use meridian_replica::options::DataDir;
-use meridian_replica::tasks::leader_tasks::{self, LeaderTask, Next};
+use meridian_replica::tasks::leader_tasks::{self, LeaderTask, NextTick};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -47,13 +47,16 @@ async fn row(node: &Node, list: &str, task: &str) -> Value {
 async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
     let of_node = [
         "admission",
+        "archive audit",
         "archive expiry",
+        "archive receipts",
         "automatic failback",
         "backup cleanup",
         "backup manifests",
         "backup metrics",
         "backup plans",
         "backup scrub",
+        "backup waits",
         "bundle cleanup",
         "clocks",
         "comparison",
@@ -66,6 +69,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "drill metrics",
         "drill tables",
         "duplicate check",
+        "earlier archives",
         "encryption",
         "eviction",
         "exports and imports",
@@ -83,6 +87,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "performance",
         "node lifecycles",
         "operation deadlines",
+        "outage records",
         "operations",
         "planner",
         "region catch-up",
@@ -104,6 +109,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "splits",
         "start report",
         "state changes",
+        "strong splits",
         "trigger metrics",
         "vault checks",
         "vault copies",
@@ -148,7 +154,8 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_task_that_panics_is_reported_and_restarted() {
-    let (folder, free) = (tempfile::tempdir().unwrap(), Arc::new(AtomicU64::new(u64::MAX)));
+    let folder = tempfile::tempdir().unwrap();
+    let free = Arc::new(AtomicU64::new(u64::MAX));
     let node = start(folder.path(), &free).await;
     free.store(PANICS, Ordering::Relaxed);
     eventually("it panics repeatedly", async || {
@@ -157,7 +164,8 @@ async fn a_node_task_that_panics_is_reported_and_restarted() {
     .await;
     put(&node, "k", "the node still serves").await;
     free.store(FREE_BYTES_MIN - 1, Ordering::Relaxed);
-    eventually("it watches the disk again", async || node.disk_space.refuses()).await;
+    eventually("it watches the disk again", async || node.context.disk_space.refuses_writes())
+        .await;
     assert_eq!(row(&node, "failing", "disk space").await, Value::Null);
     let row = row(&node, "tasks", "disk space").await;
     assert!(row["working"] == 1 && row["panics"].as_u64() >= Some(2), "{row}");
@@ -176,7 +184,7 @@ impl LeaderTask for Fragile {
         "fragile"
     }
 
-    async fn tick(&mut self, _: Option<u64>) -> Result<Next, String> {
+    async fn tick(&mut self, _: Option<u64>) -> Result<NextTick, String> {
         assert!(!self.is_first, "as the test asks");
         Ok(None)
     }
@@ -194,7 +202,7 @@ async fn a_leader_task_that_panics_is_replaced_by_a_new_instance() {
     let mut used = None;
     eventually("a partition is in use", async || {
         put(&node, "k", "v").await;
-        let mut open = node.hosting.partitions().into_iter();
+        let mut open = node.context.hosting.partitions().into_iter();
         used = open.find(|one| one.uses.load(Ordering::Relaxed) > 0);
         used.is_some()
     })

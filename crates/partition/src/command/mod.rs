@@ -1,13 +1,13 @@
-//! Log commands of a partition: what the leader decided, for every replica to apply.
+//! The commands in a partition's Raft log, which the leader evaluates and every replica applies.
 //!
-//! There are two commands. `Begin` opens a pipeline incarnation, and a `Batch` carries all
-//! decisions of one drain. Everything that must be ordered with writes (cursors, announcements,
-//! freezes, trims) is a mutation in a batch, so the same fence applies to it.
+//! There are two commands. `Begin` starts a pipeline incarnation, and a `Batch` carries the mutations of a group of
+//! requests. Everything that must be ordered with writes (cursors, announcements, freezes, trims) is a mutation in a
+//! batch, so the same fence applies to it.
 //!
 //! # Invariants
 //!
 //! - A command contains the resolved values to store, so applying it reads no item.
-//! - An encoded command decodes to an equal one; any other bytes give an error, never a panic.
+//! - An encoded command decodes to an equal one. Any other bytes cause an error, never a panic.
 //!
 //! Tested by `command/tests.rs` and the samples.
 
@@ -20,86 +20,87 @@ use crate::record::{ConflictRecord, Image, ItemState, MissedWrite, ParkedChange,
 use crate::split::SealMutation;
 use crate::transact::{Decision, Intent, TokenRecord, TransactId};
 use meridian_base::{
-    Cause, Hlc, Incarnation, Origin, PartitionId, Position, Received, RegionId, Sequence, Version,
-    VersionVector,
+    Announcement, Cause, Hlc, Incarnation, Origin, PartitionId, Position, RegionId, Sequence,
+    Version, VersionVector,
 };
 
-/// A committed instruction.
+/// The payload of a Raft log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Opens a pipeline incarnation; accepted when it is greater than every one before.
+    /// Starts a pipeline incarnation. The fence accepts it if the incarnation exceeds all earlier ones.
     Begin {
         /// The incarnation that begins.
         incarnation: Incarnation,
-        /// Every version that the new pipeline stamps is greater: above everything that an earlier
-        /// one can have stamped or promised.
+        /// An exclusive lower bound for the versions that the new pipeline assigns. It is at least every version
+        /// that an earlier pipeline can have assigned or closed.
         floor: Hlc,
-        /// The region that stamps.
+        /// The region in the versions that the pipeline assigns.
         region: RegionId,
     },
-    /// The decisions of one drain; accepted when it is the successor of the last one accepted.
+    /// The fence accepts a batch only if it directly follows the last accepted one.
     Batch(Batch),
 }
 
-/// All decisions of one drain of the pipeline.
+/// The mutations of the requests that the pipeline evaluated together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
-    /// The pipeline that decided.
+    /// The incarnation of the pipeline that proposed the batch.
     pub incarnation: Incarnation,
-    /// The number of this decision, from 1 in each incarnation.
+    /// The number of the batch, which starts at 1 in each incarnation.
     pub sequence: Sequence,
-    /// When the leader sealed it, ms since the epoch.
+    /// When the leader sealed the batch, ms since the epoch.
     pub commit_ms: u64,
-    /// What to do, in order.
+    /// The mutations, in the order in which replicas apply them.
     pub mutations: Vec<Mutation>,
 }
 
-/// One thing that every replica does.
+/// An evaluated change, which every replica applies unconditionally.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mutation {
-    /// Stores an item or its delete, with its change record.
+    /// Stores or deletes an item, and appends its change record.
     Item(ItemMutation),
-    /// Stores an item again with a greater base. No change record: the item is the same.
+    /// Stores an item again with a larger causal context. It appends no change record, because the attributes are
+    /// unchanged.
     Rebase {
         key: Vec<u8>,
         /// The state to store.
         state: ItemState,
     },
     Conflict(ConflictRecord),
-    /// Records what became of a stranded write.
+    /// Records the outcome of a stranded write.
     Stranded(StrandedRecord),
     /// Records a write that the change log lacks. Requires feature level 4.
     Missed(MissedWrite),
-    /// Keeps a replicated change from the future.
+    /// Stores a replicated change whose version is ahead of the clock, to be merged later.
     Park(ParkedChange),
     /// Removes a parked change that was applied.
     Unpark {
         version: Version,
         key: Vec<u8>,
     },
-    /// Keeps when an item expires; nothing is changed of the item.
+    /// Moves an item's entry in the expiry index, without changing the item.
     Expiry {
         key: Vec<u8>,
-        /// When it was to expire, seconds since the epoch; none where that is not kept.
+        /// The previous expiry time in seconds since the epoch, if the index has an entry.
         from: Option<u64>,
-        /// When it is to expire; none when it is not.
+        /// The new expiry time, or `None` if the item does not expire.
         to: Option<u64>,
     },
-    /// Holds an item for a transaction, or lets it go.
+    /// Stores or removes a transaction's intent on an item.
     Intent {
         key: Vec<u8>,
-        /// What the transaction makes of it; none lets it go.
+        /// `None` removes the intent.
         intent: Option<Intent>,
     },
-    /// Keeps how a transaction was decided.
+    /// Records the commit or abort of a transaction.
     Decision {
         id: TransactId,
         decision: Decision,
     },
-    /// Forgets how a transaction was decided.
+    /// Removes the decision of a transaction.
     Forget {
         id: TransactId,
-        /// The token that it committed.
+        /// The client's token with which the transaction committed.
         token: Option<String>,
     },
     /// Stores a token record and logs it at a position of the change log.
@@ -113,48 +114,66 @@ pub enum Mutation {
         token: String,
         key: Vec<u8>,
     },
+    /// Stores a source's position under its own key, and removes it from the marks. Requires feature level 5.
+    SourcePosition {
+        source: PartitionId,
+        position: Position,
+    },
     /// Ends the partition and creates its two children. No mutation of an item follows.
     Seal(Box<SealMutation>),
-    /// What is ordered with writes but touches no item.
+    /// A change that is ordered with writes but affects no item.
     Note(Note),
+}
+
+impl Mutation {
+    /// The key of the item that the mutation writes, locks or schedules, which the partition must own.
+    pub(crate) fn item_key(&self) -> Option<&[u8]> {
+        match self {
+            Mutation::Item(ItemMutation { key, .. })
+            | Mutation::Rebase { key, .. }
+            | Mutation::Expiry { key, .. }
+            | Mutation::Intent { key, .. } => Some(key),
+            Mutation::Park(parked) => Some(&parked.change.key),
+            _ => None,
+        }
+    }
 }
 
 /// A mutation of the partition's marks or logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Note {
-    /// Sets how far a reader has read the change log; the first one starts the log.
+    /// Advances a consumer's cursor. The first cursor enables the change log.
     Cursor {
-        reader: Consumer,
-        /// The last position it is done with.
+        consumer: Consumer,
+        /// The last position that the consumer has processed.
         position: Position,
     },
-    /// Removes a reader; without any the change log ends.
+    /// Removes a consumer's cursor. Without any cursor, changes are no longer logged.
     DropCursor {
-        /// Who no longer reads.
-        reader: Consumer,
+        consumer: Consumer,
     },
-    /// Notes what an origin partition announced.
-    Received(Received),
+    /// Records the announcement of a partition in another region.
+    Announcement(Announcement),
     /// Forgets the announcements of a region's partitions.
     ForgetRegion {
-        /// The region, by number: all its incarnations.
+        /// The region's number, which covers all its incarnations.
         region: u16,
     },
-    /// Takes no more writes.
+    /// Stops accepting writes.
     Freeze {
         epoch: u64,
-        /// Where writes go from now on.
+        /// The region that serves the writes from now on.
         target: RegionId,
     },
-    /// Takes writes again, if the freeze is of this epoch or an earlier one.
+    /// Accepts writes again, if the freeze is of this epoch or an earlier one.
     Thaw {
         epoch: u64,
     },
-    /// Sets how far a partition of an index has taken the changes of a partition of its table.
+    /// Records in the marks how far an index partition has applied the changes of a partition of its table.
     Indexed {
         /// The partition of the table.
         source: PartitionId,
-        /// The last position that is taken.
+        /// The last applied position of the source.
         position: Position,
     },
     TrimChanges {
@@ -165,7 +184,7 @@ pub enum Note {
         keys: Vec<Vec<u8>>,
     },
     /// Raises one of [`crate::Marks::resend_limits`]. Requires feature level 2.
-    ResendLimit(Received),
+    ResendLimit(Announcement),
     /// Replaces [`crate::Marks::generations`]. Requires feature level 3.
     Generations(crate::generations::Generations),
     /// Requires feature level 3.
@@ -174,12 +193,16 @@ pub enum Note {
     JobFence(meridian_base::JobToken),
     /// Requires feature level 4.
     KeepTombstones(bool),
+    /// Sets [`crate::Marks::time_to_live`]. Requires feature level 5.
+    TimeToLive(Option<crate::TimeToLive>),
     /// Sets one of [`crate::Marks::acknowledged`]. Requires feature level 4.
     Acknowledged {
         region: u16,
         closed: Hlc,
     },
-    /// Drops the positions of an index partition's sources that have left the catalog. Requires feature level 4.
+    /// Replaces [`crate::Marks::placement`]. Requires feature level 5.
+    Placement(crate::transact::Placement),
+    /// Drops the positions of an index partition's sources that have left the catalog. Only release 0.5.0 proposes it.
     RemoveSources {
         removed: Vec<PartitionId>,
         /// All partitions of the table in that catalog.
@@ -195,23 +218,22 @@ pub struct ItemMutation {
     pub image: Option<Image>,
     /// Its size as DynamoDB counts it, bytes; 0 for a delete.
     pub bytes: u64,
-    /// The encoded item before, where old images are kept.
+    /// The encoded item before the write, if the partition keeps old images.
     pub old: Option<Image>,
     /// The size of the item before, bytes; `None` when there was none.
     pub old_bytes: Option<u64>,
-    /// Whether a tombstone may stand for the item, which is to be removed with the item's return.
+    /// Whether the key may have a tombstone, which storing the item must remove.
     pub may_have_tombstone: bool,
     /// The version of the write.
     pub version: Version,
-    /// The base of the state to store: the merged one of a replicated change.
+    /// The causal context to store. For a replicated change, it is the merged context.
     pub base: VersionVector,
-    /// Where a replicated change was written; `None` for a write of this partition, whose origin
-    /// is this partition at the position that applying gives it.
+    /// Where a replicated change was written. `None` for a local write, whose origin is this partition at the position
+    /// that the write receives when it is applied.
     pub origin: Option<Origin>,
     pub cause: Cause,
-    /// The commit time of a transaction over several partitions, ms since the epoch; none where the
-    /// batch's counts.
+    /// The commit time of a multi-partition transaction, ms since the epoch. `None` if the batch's commit time applies.
     pub transacted_ms: Option<u64>,
-    /// See [`crate::ChangeRecord::overtakes`]. The evaluator sets it when it adds the mutation to a batch.
-    pub overtakes: Option<Hlc>,
+    /// See [`crate::ChangeRecord::older_reserved_version`]. The evaluator sets it when it adds the mutation to a batch.
+    pub older_reserved_version: Option<Hlc>,
 }

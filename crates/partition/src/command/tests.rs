@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::transact::{
-    Decision, Intended, Intent, Place, Token, TokenRecord, TransactId, TransactRef,
+    Decision, IntendedWrite, Intent, Participant, Placement, Token, TokenRecord, TransactId,
+    TransactRef,
 };
 use meridian_base::TableId;
 use meridian_base::{Change, PartitionId};
@@ -35,7 +36,7 @@ pub(crate) fn every_mutation(n: u64) -> Vec<Mutation> {
     let base: VersionVector = [version(n), version(n + 1)].into_iter().collect();
     let origin = change(n).origin;
     let state = ItemState { version: version(n), base: base.clone(), image: None, bytes: n };
-    let received = Received {
+    let received = Announcement {
         region: RegionId::new(2),
         partition: PartitionId(n),
         start: key.clone(),
@@ -56,7 +57,7 @@ pub(crate) fn every_mutation(n: u64) -> Vec<Mutation> {
             origin: (n % 2 == 1).then_some(origin),
             cause: Cause::Replicated,
             transacted_ms: None,
-            overtakes: (n > u64::MAX / 2).then_some(Hlc(n)),
+            older_reserved_version: (n > u64::MAX / 2).then_some(Hlc(n)),
         }),
         Mutation::Rebase { key: key.clone(), state },
         Mutation::Conflict(ConflictRecord {
@@ -81,24 +82,27 @@ pub(crate) fn every_mutation(n: u64) -> Vec<Mutation> {
             key: key.clone(),
             version: version(n),
             kept: version(n + 1),
-            ends_gap: true,
+            may_lack_earlier_writes: true,
             found_ms: n,
         }),
-        Mutation::Park(ParkedChange { change: change(n), late: true }),
+        Mutation::Park(ParkedChange { change: change(n), is_stranded: true }),
         Mutation::Unpark { version: version(n), key: key.clone() },
-        Mutation::Note(Note::Cursor { reader: Consumer::Region(3), position: Position(n) }),
-        Mutation::Note(Note::DropCursor { reader: Consumer::Index(n) }),
+        Mutation::Note(Note::Cursor { consumer: Consumer::Region(3), position: Position(n) }),
+        Mutation::Note(Note::DropCursor { consumer: Consumer::Index(n) }),
         Mutation::Note(Note::ResendLimit(received.clone())),
-        Mutation::Note(Note::Received(received)),
+        Mutation::Note(Note::Announcement(received)),
         Mutation::Note(Note::ForgetRegion { region: 7 }),
         Mutation::Note(Note::Freeze { epoch: n, target: RegionId::new(2) }),
         Mutation::Note(Note::Thaw { epoch: n }),
         Mutation::Intent { key: key.clone(), intent: None },
-        Mutation::Intent { key: key.clone(), intent: Some(intent(n, Intended::Same)) },
-        Mutation::Intent { key: key.clone(), intent: Some(intent(n, Intended::Becomes(None))) },
+        Mutation::Intent { key: key.clone(), intent: Some(intent(n, IntendedWrite::Unchanged)) },
         Mutation::Intent {
             key: key.clone(),
-            intent: Some(intent(n, Intended::Becomes(Some((vec![7].into(), n))))),
+            intent: Some(intent(n, IntendedWrite::NewState(None))),
+        },
+        Mutation::Intent {
+            key: key.clone(),
+            intent: Some(intent(n, IntendedWrite::NewState(Some((vec![7].into(), n))))),
         },
         Mutation::Decision { id: TransactId(n.into()), decision: decision(n) },
         Mutation::Forget { id: TransactId(n.into()), token: Some("token".to_owned()) },
@@ -106,20 +110,22 @@ pub(crate) fn every_mutation(n: u64) -> Vec<Mutation> {
         Mutation::DropTokenRecord { position: Position(n), token: "t".into(), key: key.clone() },
         Mutation::Expiry { key: key.clone(), from: None, to: Some(n) },
         Mutation::Expiry { key: key.clone(), from: Some(n), to: None },
+        Mutation::SourcePosition { source: PartitionId(n), position: Position(9) },
         Mutation::Note(Note::Indexed { source: PartitionId(n), position: Position(9) }),
         Mutation::Note(Note::Acknowledged { region: 2, closed: Hlc(n) }),
         Mutation::Note(Note::RemoveSources { removed: vec![PartitionId(n)], remaining: vec![] }),
+        Mutation::Note(Note::Placement(Placement { since_ms: n, round: 2, is_shared: true })),
         Mutation::Note(Note::TrimChanges { upto: Position(n) }),
         Mutation::Note(Note::DropTombstones { keys: vec![key, vec![]] }),
     ]
 }
 
-fn intent(n: u64, intended: Intended) -> Intent {
-    let home = Place { table: TableId(n), partition: PartitionId(n) };
+fn intent(n: u64, intended: IntendedWrite) -> Intent {
+    let home = Participant { table: TableId(n), partition: PartitionId(n) };
     Intent {
-        head: TransactRef { id: TransactId(n.into()), home, began_ms: n },
+        transaction: TransactRef { id: TransactId(n.into()), home, began_ms: n },
         intended,
-        held_ms: n + 1,
+        prepared_ms: n + 1,
         version: (n > u64::MAX / 2).then_some(Hlc(n)),
         token: decision(n).token.filter(|_| n % 2 == 1),
     }
@@ -132,8 +138,8 @@ fn token_record(n: u64) -> TokenRecord {
 
 fn decision(n: u64) -> Decision {
     let token = Some(Token { token: "token".to_owned(), fingerprint: n });
-    let places = vec![Place { table: TableId(n), partition: PartitionId(n) }];
-    Decision { committed: true, at_ms: n, token, places }
+    let participants = vec![Participant { table: TableId(n), partition: PartitionId(n) }];
+    Decision { committed: true, at_ms: n, token, participants }
 }
 
 fn batch(n: u64, mutations: Vec<Mutation>) -> Command {
@@ -206,7 +212,9 @@ fn the_first_format_is_still_read() {
             mutation,
             Mutation::Note(Note::Indexed { .. } | Note::ResendLimit(_))
                 | Mutation::Note(Note::Acknowledged { .. } | Note::RemoveSources { .. })
+                | Mutation::Note(Note::Placement(_))
                 | Mutation::Missed(_)
+                | Mutation::SourcePosition { .. }
                 | Mutation::Expiry { .. }
                 | Mutation::Intent { .. }
                 | Mutation::Decision { .. }

@@ -12,7 +12,7 @@
 mod tests;
 
 use crate::layout::{self, PartitionSpec};
-use crate::read::{Digest, digest};
+use crate::read::{Digest, item_digest, tombstone_digest};
 use crate::record::decode_item_record;
 use crate::{Command, Header, PartitionError};
 use meridian_base::{Cause, Change, Hlc, Incarnation, LogIndex, Origin, RegionId};
@@ -24,11 +24,11 @@ use xxhash_rust::xxh64::Xxh64;
 
 /// The bytes that one step reads.
 pub const STEP_BYTES: usize = 1 << 20;
-/// These bound the message that lists a page.
+/// The limits on a page's items and key bytes, which bound the size of its message.
 const PAGE_ITEMS_MAX: usize = 512;
 const PAGE_KEY_BYTES_MAX: usize = 32 * 1024;
-/// The incarnation in the origin of a repair. No pipeline reaches it.
-const REPAIR: Incarnation = Incarnation(u64::MAX);
+/// The pipeline incarnation that marks a change as a repair. No real pipeline has this incarnation.
+const REPAIR_INCARNATION: Incarnation = Incarnation(u64::MAX);
 
 /// A command that identifies a log index. The fence always skips it, because incarnations start at 1.
 pub fn marker(id: u64) -> Vec<u8> {
@@ -37,7 +37,7 @@ pub fn marker(id: u64) -> Vec<u8> {
 }
 
 /// The log index of a view; `None` if the replica is empty, incomplete or sealed there.
-pub fn complete_at(
+pub fn log_index_if_complete(
     view: &dyn View,
     spec: &PartitionSpec,
 ) -> Result<Option<LogIndex>, PartitionError> {
@@ -52,7 +52,8 @@ pub fn complete_at(
     Ok(header.applied.map(|at| at.index))
 }
 
-/// Hashes the items, tombstones, local index entries, transactions, expiry entries, marks and header in one view.
+/// Hashes the items, tombstones, local index entries, transactions, expiry entries, source positions, marks and
+/// header in one view.
 pub struct StateHasher {
     hasher: Xxh64,
     ranges: VecDeque<Range>,
@@ -64,9 +65,17 @@ impl StateHasher {
     pub fn new(view: &dyn View, spec: &PartitionSpec) -> Result<Self, PartitionError> {
         let id = spec.partition;
         let owns_items = view.get(&layout::disowned_key(id))?.is_none();
-        let own = [layout::decisions(id), layout::intents(id), layout::expiries(id, None)];
-        let ranges =
-            layout::table_ranges(spec).into_iter().filter(|_| owns_items).chain(own).collect();
+        let partition_ranges = [
+            layout::decisions(id),
+            layout::intents(id),
+            layout::expiries(id, None),
+            layout::source_positions(id),
+        ];
+        let ranges = layout::table_ranges(spec)
+            .into_iter()
+            .filter(|_| owns_items)
+            .chain(partition_ranges)
+            .collect();
         let mut trailer = view.get(&layout::marks_key(id))?.unwrap_or_default();
         trailer.extend(view.get(&layout::header_key(id))?.unwrap_or_default());
         Ok(StateHasher { hasher: Xxh64::new(0), ranges, trailer })
@@ -114,7 +123,8 @@ pub struct DigestPage {
 }
 
 impl DigestPage {
-    /// Reads from the start of `range`, which must be in the partition, until either ends or the page is full.
+    /// Reads from the start of `range`, which must be in the partition, until the range or the partition ends or the
+    /// page is full.
     pub fn read(
         view: &dyn View,
         spec: &PartitionSpec,
@@ -123,9 +133,10 @@ impl DigestPage {
         let end = range.end.iter().chain(&spec.range.end).min().cloned();
         let keys = KeyRange { start: range.start.clone(), end: end.clone() };
         let mut page = DigestPage { digests: Vec::new(), end, bytes: 0 };
-        let (mut key_bytes, mut outcome) = (0, Ok(()));
+        let mut key_bytes = 0;
+        let mut outcome = Ok(());
         view.scan(layout::items(spec.table, &keys), &mut |key, value| {
-            let key = layout::encoded_of(key);
+            let key = layout::encoded_key_of(key);
             if page.digests.len() >= PAGE_ITEMS_MAX
                 || page.bytes >= STEP_BYTES
                 || key_bytes >= PAGE_KEY_BYTES_MAX
@@ -135,7 +146,7 @@ impl DigestPage {
             }
             key_bytes += key.len();
             page.bytes += key.len() + value.len();
-            outcome = digest(false, key, value).map(|digest| page.digests.push(digest));
+            outcome = item_digest(key, value).map(|digest| page.digests.push(digest));
             if outcome.is_ok() { Control::Continue(()) } else { Control::Break(()) }
         })?;
         outcome.map(|()| page)
@@ -165,10 +176,10 @@ pub fn digest_of(
     key: &[u8],
 ) -> Result<Option<Digest>, PartitionError> {
     if let Some(item) = view.get(&layout::item_key(spec.table, key))? {
-        return digest(false, key, &item).map(Some);
+        return item_digest(key, &item).map(Some);
     }
     let tombstone = view.get(&layout::tombstone_key(spec.table, key))?;
-    tombstone.map(|tombstone| digest(true, key, &tombstone)).transpose()
+    tombstone.map(|tombstone| tombstone_digest(key, &tombstone)).transpose()
 }
 
 /// Whether the partition has acknowledged changes that it has not merged yet.
@@ -182,7 +193,7 @@ pub fn has_parked(view: &dyn View, spec: &PartitionSpec) -> Result<bool, Partiti
 }
 
 /// A live item as a change that another region merges only if it has an item or a tombstone with that key.
-pub fn repair_of(
+pub fn repair_change(
     view: &dyn View,
     spec: &PartitionSpec,
     key: &[u8],
@@ -194,12 +205,16 @@ pub fn repair_of(
         image: state.image,
         version: state.version,
         base: state.base,
-        origin: Origin { region: state.version.region, incarnation: REPAIR, ..Origin::default() },
+        origin: Origin {
+            region: state.version.region,
+            incarnation: REPAIR_INCARNATION,
+            ..Origin::default()
+        },
         cause: Cause::Write,
         commit_ms: state.version.hlc.ms(),
     }))
 }
 
 pub(crate) fn is_repair(change: &Change) -> bool {
-    change.origin.incarnation == REPAIR
+    change.origin.incarnation == REPAIR_INCARNATION
 }

@@ -47,13 +47,17 @@ fn pages_cover_every_item_once_and_an_equal_copy_fits_one_page() {
 
 #[test]
 fn a_repair_replaces_an_older_item_but_creates_none() {
-    let (mut source, mut target) = (Leader::new(2), filled(1, 1));
+    let mut source = Leader::new(2);
+    let mut target = filled(1, 1);
     source.now_ms += 10_000;
     for n in 0..2 {
         source.done(&put(n, "new"));
         let view = source.replica.engine().view().unwrap();
-        let repair = repair_of(view.as_ref(), &spec_in(2), &key(n).encode().into_bytes());
-        target.evaluator.replicated(repair.unwrap().unwrap(), false, source.now_ms).unwrap();
+        let repair = repair_change(view.as_ref(), &spec_in(2), &key(n).encode().into_bytes());
+        target
+            .evaluator
+            .evaluate_replicated(repair.unwrap().unwrap(), false, source.now_ms)
+            .unwrap();
         target.flush();
     }
     assert_eq!((target.get(0), target.get(1)), (Some(item(0, "new")), None));

@@ -11,46 +11,47 @@
 //! Tested by `evaluator/tests/expiry.rs`.
 
 use super::Evaluator;
-use crate::PartitionError;
-use crate::command::{ItemMutation, Mutation};
+use crate::command::{ItemMutation, Mutation, Note};
 use crate::layout;
-use crate::record::{Image, ItemState, item_of};
+use crate::record::{Image, ItemState, decode_image};
+use crate::{PartitionError, TimeToLive};
 use meridian_base::{Cause, Change, Sequence};
 use meridian_model::{AttributeValue, Item};
 use meridian_storage::{Control, Engine, Range, View};
 use std::ops::Bound;
 
-/// An item that is further in the past is not taken away: its attribute is no time (AWS: five years).
+/// An item whose expiry time is older than this is not deleted, because the attribute is probably not a timestamp (AWS:
+/// five years).
 const PAST_MAX_S: u64 = 5 * 365 * 24 * 3600;
 
-/// When an item was to expire and is to, seconds since the epoch.
+/// An item's expiry time before and after a write, in seconds since the epoch.
 pub(super) type ExpiryMove = (Option<u64>, Option<u64>);
 
-/// When an item expires by this attribute; none where it holds no number of seconds.
-pub fn due_s(item: &Item, attribute: &str) -> Option<u64> {
+/// Returns the expiry time in an item's TTL attribute, or `None` if the attribute is not a number of seconds.
+pub fn expiry_time_s(item: &Item, attribute: &str) -> Option<u64> {
     match item.get(attribute)? {
         AttributeValue::N(number) => number.floor_u64(),
         _ => None,
     }
 }
 
-/// Whether time to live deletes an item that it finds at this time.
+/// Whether time to live would delete the item at `now_ms`.
 pub fn is_expired(item: &Item, attribute: &str, now_ms: u64) -> bool {
     let now_s = now_ms / 1000;
-    due_s(item, attribute)
+    expiry_time_s(item, attribute)
         .is_some_and(|due| (now_s.saturating_sub(PAST_MAX_S)..=now_s).contains(&due))
 }
 
-/// An item that is due: its time and its encoded key.
-pub type Due = (u64, Vec<u8>);
+/// An entry of the expiry index: the expiry time in seconds, and the item's encoded key.
+pub type ExpiryEntry = (u64, Vec<u8>);
 
-/// What a partition keeps as due at a time, oldest first, at most `limit`.
+/// Returns at most `limit` entries of the expiry index that are due at `now_s`, oldest first.
 pub fn due_items(
     view: &dyn View,
     partition: meridian_base::PartitionId,
     now_s: u64,
     limit: usize,
-) -> Result<Vec<Due>, PartitionError> {
+) -> Result<Vec<ExpiryEntry>, PartitionError> {
     let mut found = Vec::new();
     view.scan(layout::expiries(partition, Some(now_s)), &mut |key, _| {
         found.extend(layout::expiry_of(key).map(|(due, encoded)| (due, encoded.to_vec())));
@@ -59,11 +60,7 @@ pub fn due_items(
     Ok(found)
 }
 
-/// When the first item of a partition is due.
-///
-/// # Errors
-///
-/// As the engine's.
+/// Returns the earliest time in a partition's expiry index.
 pub fn next_expiry_s(
     engine: &dyn Engine,
     partition: meridian_base::PartitionId,
@@ -76,67 +73,96 @@ pub fn next_expiry_s(
     Ok(first)
 }
 
-/// Items whose attribute holds a time that is not kept yet, after a key; with the key to go on after.
-pub fn unscheduled(
+/// Scans at most `limit` items after a key for expiry times that the expiry index lacks. Also returns the key after
+/// which the scan resumes.
+pub fn find_unindexed_expiries(
     view: &dyn View,
     spec: &crate::PartitionSpec,
     attribute: &str,
     after: Option<&[u8]>,
     limit: usize,
-) -> Result<(Vec<Due>, Option<Vec<u8>>), PartitionError> {
+) -> Result<(Vec<ExpiryEntry>, Option<Vec<u8>>), PartitionError> {
     let whole = layout::items(spec.table, &spec.range);
     let range = match after {
         None => whole,
         Some(key) => Range { start: Bound::Excluded(layout::item_key(spec.table, key)), ..whole },
     };
-    let (mut found, mut next, mut read, mut damage) = (Vec::new(), None, 0usize, None);
+    let mut found = Vec::new();
+    let mut next = None;
+    let mut scanned = 0usize;
+    let mut scan_error = None;
     view.scan(range, &mut |key, value| {
-        let encoded = layout::encoded_of(key);
-        let due = crate::indexes::index::stored(value).map(|item| due_s(&item, attribute));
-        let kept = due.and_then(|due| match due {
+        let encoded = layout::encoded_key_of(key);
+        let due = crate::indexes::index::decode_stored_item(value)
+            .map(|item| expiry_time_s(&item, attribute));
+        let missing_entry = due.and_then(|due| match due {
             None => Ok(None),
             Some(due) => {
-                let at = layout::expiry_key(spec.partition, due, encoded);
-                Ok(view.get(&at)?.is_none().then_some(due))
+                let entry_key = layout::expiry_key(spec.partition, due, encoded);
+                Ok(view.get(&entry_key)?.is_none().then_some(due))
             }
         });
-        match kept {
+        match missing_entry {
             Ok(Some(due)) => found.push((due, encoded.to_vec())),
             Ok(None) => {}
             Err(error) => {
-                damage = Some(error);
+                scan_error = Some(error);
                 return Control::Break(());
             }
         }
-        read += 1;
-        if read < limit {
+        scanned += 1;
+        if scanned < limit {
             return Control::Continue(());
         }
         next = Some(encoded.to_vec());
         Control::Break(())
     })?;
-    damage.map_or(Ok((found, next)), Err)
+    scan_error.map_or(Ok((found, next)), Err)
 }
 
 impl Evaluator {
-    /// What a write changes of an item's expiry.
+    pub(super) fn ttl_attribute(&self) -> Option<&str> {
+        match &self.marks.time_to_live {
+            Some(setting) => setting.attribute.as_deref(),
+            None => self.ttl.as_deref(),
+        }
+    }
+
+    /// Sets [`crate::Marks::time_to_live`]. Returns `None` if that changes nothing, or if the stored version is higher.
+    /// A sweep stays valid for as long as the attribute stays the same.
+    pub fn record_time_to_live(&mut self, mut next: Option<TimeToLive>) -> Option<Sequence> {
+        if let Some(stored) = &self.marks.time_to_live
+            && let Some(next) = &mut next
+        {
+            if next.version < stored.version {
+                return None;
+            }
+            next.is_swept |= stored.is_swept && stored.attribute == next.attribute;
+        }
+        if self.marks.time_to_live == next {
+            return None;
+        }
+        Some(self.push_note(Note::TimeToLive(next)))
+    }
+
+    /// Returns the expiry times of an item before and after a write.
     pub(super) fn expiry_move(&self, before: Option<&Item>, after: Option<&Item>) -> ExpiryMove {
-        let Some(attribute) = &self.ttl else { return (None, None) };
-        let due = |item: Option<&Item>| item.and_then(|item| due_s(item, attribute));
+        let Some(attribute) = self.ttl_attribute() else { return (None, None) };
+        let due = |item: Option<&Item>| item.and_then(|item| expiry_time_s(item, attribute));
         (due(before), due(after))
     }
 
-    /// What a replicated change changes of an item's expiry.
-    pub(super) fn replicated_expiry(
+    /// Returns the expiry times of an item before and after a replicated change.
+    pub(super) fn replicated_expiry_move(
         &self,
         change: &Change,
         stored: Option<&ItemState>,
     ) -> Result<ExpiryMove, PartitionError> {
-        if self.ttl.is_none() {
+        if self.ttl_attribute().is_none() {
             return Ok((None, None));
         }
         let read = |image: Option<&Image>| {
-            let item = image.map(|image| item_of(image)).transpose();
+            let item = image.map(|image| decode_image(image)).transpose();
             item.map_err(PartitionError::corrupt("replicated image"))
         };
         let before = read(stored.and_then(|state| state.image.as_ref()))?;
@@ -144,8 +170,9 @@ impl Evaluator {
         Ok(self.expiry_move(before.as_ref(), after.as_ref()))
     }
 
-    /// Adds to the open drain what a write changes of an item's expiry.
-    pub(super) fn move_expiry(&mut self, key: &[u8], (from, to): ExpiryMove) {
+    /// Adds the update of an item's expiry entry to the open batch, if the time has changed.
+    pub(super) fn move_expiry(&mut self, key: &[u8], expiry: ExpiryMove) {
+        let (from, to) = expiry;
         if from != to {
             self.push(Mutation::Expiry { key: key.to_vec(), from, to }, key.len());
         }
@@ -155,59 +182,69 @@ impl Evaluator {
     /// others. Returns `None` if there is nothing to do.
     pub fn expire(
         &mut self,
-        due: Vec<Due>,
+        due: Vec<ExpiryEntry>,
         now_ms: u64,
     ) -> Result<Option<Sequence>, PartitionError> {
         let now_s = now_ms / 1000;
         let mut sequence = None;
-        for (kept, key) in due {
-            let held = self.marks.freeze.is_some() || self.transactions.holds(&key);
-            if held || self.foreign::<()>(&key).is_some() || self.is_over_limit(now_ms) {
+        for (scheduled_s, key) in due {
+            let is_blocked = self.marks.freeze.is_some() || self.transactions.has_intent(&key);
+            if is_blocked
+                || self.refusal_for_key::<()>(&key).is_some()
+                || self.is_over_limit(now_ms)
+            {
                 continue;
             }
-            let (state, _) = self.current(&key)?;
+            let (state, _) = self.latest_state(&key)?;
             let image = state.as_ref().and_then(|state| state.image.as_ref());
-            let item = image.map(|image| item_of(image)).transpose();
+            let item = image.map(|image| decode_image(image)).transpose();
             let item = item.map_err(PartitionError::corrupt("item"))?;
-            let (says, _) = self.expiry_move(item.as_ref(), None);
-            let past = now_s.saturating_sub(PAST_MAX_S);
-            // The caller has checked only up to `kept` that no renewal from another region is outstanding.
-            let is_expired = says.is_some_and(|due| due <= now_s.min(kept) && due >= past);
-            let to = says.filter(|due| !is_expired && *due != kept && *due >= past);
-            sequence = Some(
-                self.push(Mutation::Expiry { key: key.clone(), from: Some(kept), to }, key.len()),
-            );
+            let (attribute_s, _) = self.expiry_move(item.as_ref(), None);
+            let oldest_s = now_s.saturating_sub(PAST_MAX_S);
+            // The caller has checked only up to `scheduled_s` that no renewal from another region is outstanding.
+            let is_expired =
+                attribute_s.is_some_and(|due| due <= now_s.min(scheduled_s) && due >= oldest_s);
+            let to =
+                attribute_s.filter(|due| !is_expired && *due != scheduled_s && *due >= oldest_s);
+            sequence = Some(self.push(
+                Mutation::Expiry { key: key.clone(), from: Some(scheduled_s), to },
+                key.len(),
+            ));
             if is_expired && let Some(state) = state {
-                let version = self.stamp(Some(&state), now_ms);
-                sequence = Some(self.decide(ItemMutation {
+                let version = self.next_version(Some(&state), now_ms);
+                sequence = Some(self.push_local_write(ItemMutation {
                     key,
                     image: None,
                     bytes: 0,
                     old_bytes: Some(state.bytes),
-                    base: state.seen(),
-                    old: state.image.filter(|_| self.keeps_old()),
+                    base: state.successor_context(),
+                    old: state.image.filter(|_| self.keeps_old_images()),
                     may_have_tombstone: false,
                     version,
                     origin: None,
                     cause: Cause::Ttl,
                     transacted_ms: None,
-                    overtakes: None,
+                    older_reserved_version: None,
                 }));
             }
         }
         Ok(sequence)
     }
 
-    /// Keeps when these items expire, as far as they still say so. None when there is nothing to do.
-    pub fn schedule(&mut self, items: Vec<Due>) -> Result<Option<Sequence>, PartitionError> {
+    /// Adds expiry entries for the items whose TTL attribute still holds the given time. Returns `None` if there is
+    /// nothing to do.
+    pub fn index_expiries(
+        &mut self,
+        items: Vec<ExpiryEntry>,
+    ) -> Result<Option<Sequence>, PartitionError> {
         let mut sequence = None;
         for (due, key) in items {
-            if self.foreign::<()>(&key).is_some() {
+            if self.refusal_for_key::<()>(&key).is_some() {
                 continue;
             }
-            let (state, _) = self.current(&key)?;
+            let (state, _) = self.latest_state(&key)?;
             let image = state.as_ref().and_then(|state| state.image.as_ref());
-            let item = image.map(|image| item_of(image)).transpose();
+            let item = image.map(|image| decode_image(image)).transpose();
             let item = item.map_err(PartitionError::corrupt("item"))?;
             if self.expiry_move(item.as_ref(), None).0 == Some(due) {
                 let bytes = key.len();

@@ -1,25 +1,24 @@
-//! Turns requests into decisions: the leader's half of a partition.
+//! Turns requests into mutations on the leader of a partition.
 //!
-//! Requests are evaluated sequentially against an overlay of decided but unapplied mutations on top
-//! of the engine. The decisions of one drain are sealed into one command.
+//! Requests are evaluated sequentially against the engine and an overlay of the mutations that are not yet applied.
+//! Their mutations collect in the *open batch*, which the pipeline seals into one command and proposes.
 //!
 //! # Invariants
 //!
 //! - Versions assigned here increase strictly, and exceed the clock, the item's stored version,
 //!   every version applied here, the `Begin` floor and every closed version announced. A version that is
-//!   reserved at a prepare can enter the change log after greater ones, and is not closed before.
-//! - A response names the last decision that it depends on, and may be sent only once that decision
-//!   is applied. If the request writes nothing, leadership must also have been confirmed after it
-//!   arrived.
-//! - A closed version never exceeds an unapplied local write, nor both the clock and every applied
-//!   version, so a successor's floor can exceed it.
-//! - No client write or expiry is stamped at or above the version limit, except the writes of a transaction that
+//!   reserved at a prepare can enter the change log after greater versions, and is not closed until it has entered.
+//! - A response names the last batch that it depends on, and may be sent only once that batch is applied. If the
+//!   request writes nothing, leadership must also have been confirmed after it arrived.
+//! - A closed timestamp is below every unapplied local write, and is at most the greater of the clock and the highest
+//!   applied version. The next leader can therefore choose a floor above it.
+//! - No client write or expiry gets a version at or above the version limit, except the writes of a transaction that
 //!   was already committed.
 //! - Commit times never decrease within a partition, even across leaders. The exception is
 //!   multi-partition transactions, whose writes share one commit time; the commit times of a single
 //!   item still never decrease. No commit time is assigned at or below a closed one.
 //!
-//! Tested by `evaluator/tests.rs`, against a naive model, with applied and dropped decisions.
+//! Tested by `evaluator/tests.rs`, against a naive model, with applied and dropped batches.
 
 mod claims;
 mod expiry;
@@ -27,6 +26,7 @@ mod notes;
 mod overlay;
 mod replicated;
 mod reservations;
+mod sources;
 mod split;
 mod stored;
 #[cfg(test)]
@@ -35,7 +35,9 @@ mod token_records;
 mod transact;
 mod write;
 
-pub use expiry::{Due, due_items, due_s, is_expired, next_expiry_s, unscheduled};
+pub use expiry::{
+    ExpiryEntry, due_items, expiry_time_s, find_unindexed_expiries, is_expired, next_expiry_s,
+};
 pub use replicated::{Outcome as ReplicatedOutcome, Replicated};
 
 use crate::PartitionError;
@@ -48,59 +50,60 @@ use meridian_base::{Hlc, Incarnation, Position, Sequence, TableId, Version};
 use meridian_model::{GlobalIndex, IndexedVectors, SecondaryIndex};
 use meridian_storage::{Control, Engine};
 use overlay::Overlay;
-use split::Splitting;
+use sources::Sources;
+use split::SplitState;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use stored::Ceiling;
+use stored::GreatestKey;
 use transact::Transactions;
 
-/// What evaluating a request gave.
+/// The result of evaluating a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Evaluated<T> {
-    /// A decision to write: answered when the sequence is applied and accepted. When it is fenced,
-    /// the request is evaluated again by the next incarnation.
+    /// The request produced mutations. The response is sent once their batch is applied and accepted. If the batch is
+    /// fenced, the next incarnation evaluates the request again.
     Write {
         outcome: T,
-        /// The sequence that carries the decision.
+        /// The batch that contains the mutations.
         sequence: Sequence,
     },
-    /// Nothing to write: a read. Answered when leadership was confirmed at or after the arrival
-    /// and, if there is one, that sequence is applied and accepted.
-    Answer {
+    /// The request produced no mutation. The response is sent once leadership has been confirmed since the request
+    /// arrived, and the batch `after` is applied and accepted.
+    ReadOnly {
         outcome: T,
-        /// The last decision that the answer depends on.
+        /// The last unapplied batch that the response depends on.
         after: Option<Sequence>,
     },
     /// The partition is frozen: the request belongs to the target region.
-    Held(Freeze),
+    Frozen(Freeze),
     /// The key is not in this partition's range, or the partition is sealed: the sender's partition map is stale.
-    Elsewhere,
-    /// A transaction holds what it is about, or the partition waits for transactions to end: nothing
-    /// was decided of it that may not be decided again. Ask again.
+    WrongPartition,
+    /// The request must be retried, which is safe. For example, a transaction holds one of its items, or the partition
+    /// is waiting for transactions to end.
     Busy,
-    /// The write would get a version at or above the [limit](Evaluator::set_version_limit). Nothing was decided.
+    /// The write would get a version at or above the [limit](Evaluator::set_version_limit). It had no effect.
     OverLimit,
 }
 
-/// A sealed drain.
+/// A batch that is ready to be proposed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sealed {
+pub struct SealedBatch {
     pub sequence: Sequence,
     /// The encoded [`Command::Batch`], to be proposed.
     pub command: Vec<u8>,
 }
 
-/// A closed version: no write of this partition at or below it is missing from the change log
-/// up to the position, and none will follow.
+/// A closed timestamp. The change log up to `position` contains every local write at or below `version`, and no such
+/// write will follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClosedTimestamp {
     pub version: Hlc,
-    /// A receiver that has everything up to here may be told W.
+    /// `version` may be announced to a receiver that has all changes up to this position.
     pub position: Position,
 }
 
-/// A closed commit time: what was committed at or before it is applied, and stands in the change log
-/// up to the position; nothing more will be.
+/// A closed commit time. Every change that was committed at or before `commit_ms` is applied and is in the change log
+/// up to `position`, and no such change will follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClosedCommitTime {
     /// The time, ms since the epoch.
@@ -114,103 +117,111 @@ pub struct Evaluator {
     engine: Arc<dyn Engine>,
     spec: PartitionSpec,
     /// The table's global indexes, by the tables that keep their entries.
-    global: Vec<(TableId, GlobalIndex)>,
+    global_indexes: Vec<(TableId, GlobalIndex)>,
     vectors: IndexedVectors,
-    /// The attribute that says when an item expires, where time to live is on.
+    /// The TTL attribute, if time to live is enabled.
     ttl: Option<String>,
     version_limit: Option<Hlc>,
     reserves_versions: bool,
     records_missed_writes: bool,
+    keys_source_positions: bool,
     incarnation: Incarnation,
-    /// The sequence of the open drain.
+    /// The sequence of the open batch.
     sequence: Sequence,
-    /// At least every version stamped, applied or promised.
+    /// An upper bound of the versions that were assigned, applied or closed.
     last: Hlc,
-    /// At least every version applied; at most what a successor reads in the header.
+    /// An upper bound of the applied versions. It never exceeds the version that the next leader reads from the header.
     last_applied: Hlc,
+    /// The highest timestamp that this incarnation has closed.
+    last_closed: Hlc,
     /// The position that the last evaluated item mutation will have.
     position: Position,
-    /// That of the last write of this region.
-    own_position: Position,
+    /// The position of the last write of this region.
+    last_local_position: Position,
     marks: Marks,
-    /// At least every commit time given out; more than every one promised to be over.
+    /// No assigned commit time exceeds this, and every closed commit time is below it.
     commit_ms: u64,
-    /// That of the last sealed drain.
-    sealed: Position,
+    /// The last position of the last sealed batch.
+    sealed_position: Position,
     parked: BTreeSet<(Version, Vec<u8>)>,
     overlay: Overlay<ItemState>,
     /// Token records that are not applied yet, by engine key.
     token_records: Overlay<TokenRecord>,
-    ceiling: Ceiling,
+    greatest_key: GreatestKey,
     transactions: Transactions,
-    splitting: Splitting,
+    split_state: SplitState,
+    sources: Sources,
     open: Vec<Mutation>,
     open_bytes: usize,
-    open_first: Option<(Hlc, Position)>,
-    /// The earliest commit time of a transaction's write in the open drain, ms.
+    open_first_write: Option<(Hlc, Position)>,
+    /// The earliest commit time of a transaction's write in the open batch, ms.
     open_transacted_ms: Option<u64>,
-    in_flight: VecDeque<Flight>,
+    in_flight: VecDeque<InFlightBatch>,
 }
 
-/// A sealed drain that is not applied yet.
-struct Flight {
+/// A sealed batch that is not applied yet.
+struct InFlightBatch {
     sequence: Sequence,
     /// Version and position of its first write of this region.
-    first: Option<(Hlc, Position)>,
+    first_write: Option<(Hlc, Position)>,
     last: Hlc,
-    /// The earliest commit time in it, ms.
+    /// The earliest commit time in the batch, ms.
     earliest_ms: u64,
-    /// The last position of the drain before it.
-    before: Position,
+    /// The last position of the preceding batch.
+    previous_position: Position,
 }
 
 impl Evaluator {
-    /// An evaluator that has no incarnation yet: [`Evaluator::reset`] comes before all else.
+    /// Creates an evaluator without an incarnation. [`Evaluator::reset`] must be called before it evaluates a request.
     pub fn new(engine: Arc<dyn Engine>, spec: PartitionSpec) -> Self {
         Evaluator {
             engine,
-            global: Vec::new(),
+            global_indexes: Vec::new(),
             vectors: IndexedVectors::default(),
             ttl: None,
             version_limit: None,
             reserves_versions: false,
             records_missed_writes: false,
+            keys_source_positions: false,
             spec,
             incarnation: Incarnation(0),
             sequence: Sequence(1),
             last: Hlc(0),
             last_applied: Hlc(0),
+            last_closed: Hlc(0),
             position: Position(0),
-            own_position: Position(0),
+            last_local_position: Position(0),
             marks: Marks::default(),
             commit_ms: 0,
-            sealed: Position(0),
+            sealed_position: Position(0),
             parked: BTreeSet::new(),
             overlay: Overlay::default(),
             token_records: Overlay::default(),
-            ceiling: Ceiling::default(),
+            greatest_key: GreatestKey::default(),
             transactions: Transactions::default(),
-            splitting: Splitting::default(),
+            split_state: SplitState::default(),
+            sources: Sources::default(),
             open: Vec::new(),
             open_bytes: 0,
-            open_first: None,
+            open_first_write: None,
             open_transacted_ms: None,
             in_flight: VecDeque::new(),
         }
     }
 
-    /// What the partition is.
     pub fn spec(&self) -> &PartitionSpec {
         &self.spec
     }
 
-    /// Sets the global indexes whose keys writes are checked against and of which they tell the cost.
-    pub fn set_global_indexes(&mut self, global: Vec<(TableId, GlobalIndex)>) {
-        self.vectors = IndexedVectors::of(global.iter().filter_map(|(_, index)| index.vector()));
-        self.global = global;
+    /// Sets the global indexes. The evaluator validates writes against their keys, and reports each write's cost in
+    /// them.
+    pub fn set_global_indexes(&mut self, global_indexes: Vec<(TableId, GlobalIndex)>) {
+        self.vectors =
+            IndexedVectors::of(global_indexes.iter().filter_map(|(_, index)| index.vector()));
+        self.global_indexes = global_indexes;
     }
 
-    /// Sets the attribute that says when an item expires; none turns time to live off.
+    /// Sets the TTL attribute. `None` disables time to live. [`Marks::time_to_live`] overrides it.
     pub fn set_ttl(&mut self, attribute: Option<String>) {
         self.ttl = attribute;
     }
@@ -234,75 +245,80 @@ impl Evaluator {
         self.version_limit.is_some_and(|limit| Hlc::next(self.last, now_ms) >= limit)
     }
 
-    /// Whether the change log gets old images: whoever moves index entries needs them.
-    fn keeps_old(&self) -> bool {
+    /// Whether change records include the old image, which streams and index maintenance need.
+    fn keeps_old_images(&self) -> bool {
         !self.spec.local.is_empty() || self.marks.needs_old_images()
     }
 
     /// Whether a write must know the whole item before and after.
     fn needs_items(&self) -> bool {
-        !self.spec.local.is_empty() || !self.global.is_empty() || self.ttl.is_some()
+        !self.spec.local.is_empty()
+            || !self.global_indexes.is_empty()
+            || self.ttl_attribute().is_some()
     }
 
     /// The table's indexes, local ones first.
     fn indexes(&self) -> impl Iterator<Item = &dyn SecondaryIndex> {
         let local = self.spec.local.iter().map(|index| index as &dyn SecondaryIndex);
-        local.chain(self.global.iter().map(|(_, index)| index as &dyn SecondaryIndex))
+        local.chain(self.global_indexes.iter().map(|(_, index)| index as &dyn SecondaryIndex))
     }
 
-    /// Starts over for an incarnation whose `Begin` with this floor was applied and accepted. All
-    /// decisions that were not applied are forgotten.
+    /// Restarts for an incarnation whose `Begin` with this floor was applied and accepted. Discards all unapplied
+    /// mutations.
     ///
     /// # Errors
     ///
-    /// [`PartitionError::Incarnation`] when the engine is not at that incarnation: a later one has
-    /// begun, and this pipeline has lost.
+    /// [`PartitionError::Incarnation`] if the header has another incarnation, because a later pipeline has superseded
+    /// this one.
     pub fn reset(&mut self, incarnation: Incarnation, floor: Hlc) -> Result<(), PartitionError> {
         let header = Header::load(self.engine.as_ref(), &self.spec)?;
         if header.incarnation != incarnation {
-            let (asked, stored) = (incarnation.0, header.incarnation.0);
+            let asked = incarnation.0;
+            let stored = header.incarnation.0;
             return Err(PartitionError::Incarnation { asked, stored });
         }
         self.incarnation = incarnation;
         self.sequence = Sequence(header.sequence.0.saturating_add(1));
         self.last = header.last.max(floor);
         self.last_applied = header.last;
+        self.last_closed = Hlc(0);
         self.position = header.position;
-        self.own_position = header.position;
+        self.last_local_position = header.position;
         self.marks = Marks::load(self.engine.as_ref(), &self.spec)?;
         self.commit_ms = header.committed_ms;
-        self.sealed = header.position;
+        self.sealed_position = header.position;
         self.parked = self.load_parked()?;
         self.overlay = Overlay::default();
         self.token_records = Overlay::default();
-        self.ceiling = Ceiling::default();
+        self.greatest_key = GreatestKey::default();
         self.transactions = self.load_transactions()?;
-        self.splitting = Splitting::default();
+        self.split_state = SplitState::default();
+        self.sources = self.load_sources()?;
         self.open.clear();
         self.open_bytes = 0;
-        self.open_first = None;
+        self.open_first_write = None;
         self.open_transacted_ms = None;
         self.in_flight.clear();
         Ok(())
     }
 
-    /// About how many bytes the open drain's command will have.
+    /// The approximate encoded size of the open batch.
     pub fn open_bytes(&self) -> usize {
         self.open_bytes
     }
 
-    /// The sequence that the open drain will have.
+    /// The sequence of the open batch.
     pub fn open_sequence(&self) -> Sequence {
         self.sequence
     }
 
-    /// The newest decision that is not applied: what an answer about the state as decided, such as
-    /// "the reader reads already", depends on. None when all is applied.
-    pub fn pending(&self) -> Option<Sequence> {
+    /// Returns the newest unapplied batch, or `None` if all are applied. A response that is based on the evaluator's
+    /// state, such as "the consumer already exists", depends on that batch.
+    pub fn last_unapplied_batch(&self) -> Option<Sequence> {
         if !self.open.is_empty() {
             return Some(self.sequence);
         }
-        self.in_flight.back().map(|flight| flight.sequence)
+        self.in_flight.back().map(|batch| batch.sequence)
     }
 
     /// The freeze, as of the last request evaluated.
@@ -315,13 +331,13 @@ impl Evaluator {
         &self.marks
     }
 
-    /// Closes the open drain, with a commit time that is not before the last one; none when it
-    /// decided nothing.
-    pub fn seal(&mut self, now_ms: u64) -> Option<Sealed> {
+    /// Seals the open batch with a commit time that is not before the previous one. Returns `None` if the batch is
+    /// empty.
+    pub fn seal(&mut self, now_ms: u64) -> Option<SealedBatch> {
         if self.open.is_empty() {
             return None;
         }
-        let commit_ms = self.commit_now(now_ms);
+        let commit_ms = self.assign_commit_ms(now_ms);
         if let Some(seal) = &mut self.marks.seal
             && self.open.iter().any(|mutation| matches!(mutation, Mutation::Seal(_)))
         {
@@ -331,92 +347,122 @@ impl Evaluator {
         let earliest_ms = transacted_ms.map_or(commit_ms, |ms| ms.min(commit_ms));
         let sequence = self.sequence;
         let mutations = std::mem::take(&mut self.open);
+        debug_assert_eq!(
+            mutations.iter().filter(|mutation| matches!(mutation, Mutation::Item(_))).count()
+                as u64,
+            self.position.0 - self.sealed_position.0,
+            "replicas would assign other change log positions than the evaluator"
+        );
         self.open_bytes = 0;
-        let first = self.open_first.take();
-        let (last, before) = (self.last, self.sealed);
-        self.sealed = self.position;
-        self.in_flight.push_back(Flight { sequence, first, last, earliest_ms, before });
+        let first_write = self.open_first_write.take();
+        let last = self.last;
+        let previous_position = self.sealed_position;
+        self.sealed_position = self.position;
+        self.in_flight.push_back(InFlightBatch {
+            sequence,
+            first_write,
+            last,
+            earliest_ms,
+            previous_position,
+        });
         self.sequence = Sequence(sequence.0.saturating_add(1));
         let batch = Batch { incarnation: self.incarnation, sequence, commit_ms, mutations };
-        Some(Sealed { sequence, command: Command::Batch(batch).encode() })
+        Some(SealedBatch { sequence, command: Command::Batch(batch).encode() })
     }
 
-    /// Notes that a sequence, and with it all before, was applied and accepted.
-    pub fn applied(&mut self, sequence: Sequence) {
-        while self.in_flight.front().is_some_and(|flight| flight.sequence <= sequence)
-            && let Some(flight) = self.in_flight.pop_front()
+    /// Records that a batch was applied and accepted, which implies the same for all earlier batches.
+    pub fn record_applied(&mut self, sequence: Sequence) {
+        debug_assert!(sequence < self.sequence, "applied a batch that was not sealed");
+        while self.in_flight.front().is_some_and(|batch| batch.sequence <= sequence)
+            && let Some(batch) = self.in_flight.pop_front()
         {
-            self.last_applied = self.last_applied.max(flight.last);
+            self.last_applied = self.last_applied.max(batch.last);
         }
-        self.overlay.applied(sequence);
-        self.token_records.applied(sequence);
-        self.transactions.applied(sequence);
-        self.splitting.applied(sequence);
+        self.overlay.record_applied(sequence);
+        self.token_records.record_applied(sequence);
+        self.transactions.record_applied(sequence);
+        self.split_state.record_applied(sequence);
     }
 
-    /// Promises that no write at or below the version given will follow.
+    /// Closes a timestamp, which promises that no later write will have a version at or below it.
     ///
-    /// The promise holds against the partition's next leader only if this node is still its leader
-    /// after `now_ms` was read: confirm leadership before announcing it.
-    pub fn close(&mut self, now_ms: u64) -> ClosedTimestamp {
-        let open = self.open_first;
-        let first = self.in_flight.iter().find_map(|flight| flight.first).or(open);
-        let mut safe = self.last_applied.max(Hlc::from_ms(now_ms));
+    /// The partition's next leader keeps the promise only if this node was still the leader
+    /// after `now_ms` was read: confirm leadership before announcing the timestamp.
+    pub fn close_timestamp(&mut self, now_ms: u64) -> ClosedTimestamp {
+        let open = self.open_first_write;
+        let first = self.in_flight.iter().find_map(|batch| batch.first_write).or(open);
+        let mut closable = self.last_applied.max(Hlc::from_ms(now_ms));
         if let Some(seal) = &self.marks.seal {
             // Later versions belong to the children.
-            safe = safe.min(seal.last);
+            closable = closable.min(seal.last);
         }
         if let Some(reserved) = self.transactions.reservations.oldest_unapplied() {
-            safe = safe.min(Hlc(reserved.0.saturating_sub(1)));
+            closable = closable.min(Hlc(reserved.0.saturating_sub(1)));
         }
-        match first {
+        let closed = match first {
             Some((version, position)) => ClosedTimestamp {
-                version: Hlc(version.0.saturating_sub(1)).min(safe),
+                version: Hlc(version.0.saturating_sub(1)).min(closable),
                 position: Position(position.0.saturating_sub(1)),
             },
             None => {
-                self.last = self.last.max(safe);
-                ClosedTimestamp { version: safe, position: self.own_position }
+                self.last = self.last.max(closable);
+                ClosedTimestamp { version: closable, position: self.last_local_position }
             }
-        }
+        };
+        self.last_closed = self.last_closed.max(closed.version);
+        closed
     }
 
-    /// A commit time for what is decided now: not before any that was given out, behind every one
-    /// that was closed.
-    fn commit_now(&mut self, now_ms: u64) -> u64 {
+    /// Assigns a commit time that is not before any assigned one, and is after every closed one.
+    fn assign_commit_ms(&mut self, now_ms: u64) -> u64 {
         self.commit_ms = self.commit_ms.max(now_ms);
         self.commit_ms
     }
 
-    /// Promises that nothing will be committed at or before a time: `at_ms`, or one before what is
-    /// under way or held by a transaction. `at_ms` lies so far back that no leader's clock, now or later, shows it. As with
-    /// [`Evaluator::close`], confirm leadership before relying on the promise.
+    /// Closes a commit time, which promises that nothing will be committed at or before it. The closed time is `at_ms`,
+    /// or earlier if an unapplied batch or a prepared transaction may commit by then. `at_ms` must be so far in the
+    /// past that the clock of every current or future leader has passed it. As with [`Evaluator::close_timestamp`],
+    /// confirm leadership before relying on the promise.
     pub fn close_commit_time(&mut self, at_ms: u64) -> ClosedCommitTime {
         let at_ms = self.marks.seal.as_ref().map_or(at_ms, |seal| at_ms.min(seal.commit_ms));
         self.commit_ms = self.commit_ms.max(at_ms.saturating_add(1));
-        let under_way = self.in_flight.iter().map(|flight| flight.earliest_ms);
-        let under_way = under_way.chain(self.open_transacted_ms);
-        let under_way = under_way.chain(self.transactions.held_since_ms()).min();
+        let pending_ms = self.in_flight.iter().map(|batch| batch.earliest_ms);
+        let pending_ms = pending_ms.chain(self.open_transacted_ms);
+        let pending_ms = pending_ms.chain(self.transactions.oldest_prepare_ms()).min();
         ClosedCommitTime {
-            commit_ms: under_way.map_or(at_ms, |ms| at_ms.min(ms.saturating_sub(1))),
-            position: self.in_flight.front().map_or(self.sealed, |first| first.before),
+            commit_ms: pending_ms.map_or(at_ms, |ms| at_ms.min(ms.saturating_sub(1))),
+            position: self
+                .in_flight
+                .front()
+                .map_or(self.sealed_position, |batch| batch.previous_position),
         }
     }
 
-    /// Adds an item mutation to the open drain and to the overlay.
-    pub(crate) fn decide(&mut self, mut item: ItemMutation) -> Sequence {
+    /// Adds a client's write or an expiry, whose version this partition has assigned, to the open batch.
+    fn push_local_write(&mut self, item: ItemMutation) -> Sequence {
+        debug_assert!(self.marks.freeze.is_none(), "a frozen partition accepted a write");
+        debug_assert!(
+            item.version.hlc > self.last_closed,
+            "a write is not above a closed timestamp"
+        );
+        self.push_item(item)
+    }
+
+    /// Adds an item mutation to the open batch and to the overlay.
+    pub(crate) fn push_item(&mut self, mut item: ItemMutation) -> Sequence {
+        debug_assert!(!self.transactions.has_intent(&item.key), "wrote an item that has an intent");
         self.position = self.position.next();
         self.last = self.last.max(item.version.hlc);
         self.record_for_split(&item);
         if item.origin.is_none() {
             let reserved = self.transactions.reservations.oldest();
-            item.overtakes = reserved.filter(|reserved| *reserved < item.version.hlc);
-            self.own_position = self.position;
-            self.open_first.get_or_insert((item.version.hlc, self.position));
+            item.older_reserved_version = reserved.filter(|reserved| *reserved < item.version.hlc);
+            self.last_local_position = self.position;
+            self.open_first_write.get_or_insert((item.version.hlc, self.position));
         }
         if let Some(ms) = item.transacted_ms {
             self.open_transacted_ms =
-                Some(self.open_transacted_ms.map_or(ms, |least| least.min(ms)));
+                Some(self.open_transacted_ms.map_or(ms, |earliest| earliest.min(ms)));
         }
         let state = ItemState {
             version: item.version,
@@ -424,7 +470,7 @@ impl Evaluator {
             image: item.image.clone(),
             bytes: item.bytes,
         };
-        self.ceiling.raise(&item.key);
+        self.greatest_key.raise(&item.key);
         self.overlay.put(item.key.clone(), self.sequence, state);
         let images =
             item.image.as_ref().map_or(0, Image::len) + item.old.as_ref().map_or(0, Image::len);
@@ -432,19 +478,24 @@ impl Evaluator {
     }
 
     fn push(&mut self, mutation: Mutation, bytes: usize) -> Sequence {
+        if let Some(key) = mutation.item_key() {
+            debug_assert!(self.spec.range.contains(key), "changed an item of another partition");
+            debug_assert!(self.marks.seal.is_none(), "changed an item after the seal");
+        }
         self.open_bytes = self.open_bytes.saturating_add(bytes).saturating_add(64);
         self.open.push(mutation);
         self.sequence
     }
 
-    /// The version of a write over `stored`.
-    fn stamp(&self, stored: Option<&ItemState>, now_ms: u64) -> Version {
+    /// Returns the version for a write that replaces `stored`.
+    fn next_version(&self, stored: Option<&ItemState>, now_ms: u64) -> Version {
         let floor = stored.map_or(self.last, |state| self.last.max(state.version.hlc));
         Version { hlc: Hlc::next(floor, now_ms), region: self.spec.region }
     }
 
     fn load_parked(&self) -> Result<BTreeSet<(Version, Vec<u8>)>, PartitionError> {
-        let (mut parked, mut damage) = (BTreeSet::new(), None);
+        let mut parked = BTreeSet::new();
+        let mut scan_error = None;
         self.engine.scan(layout::parked(self.spec.partition), &mut |_, value| {
             match crate::record::ParkedChange::decode(value) {
                 Ok(found) => {
@@ -452,12 +503,12 @@ impl Evaluator {
                     Control::Continue(())
                 }
                 Err(source) => {
-                    damage = Some(source);
+                    scan_error = Some(source);
                     Control::Break(())
                 }
             }
         })?;
-        match damage {
+        match scan_error {
             Some(source) => Err(PartitionError::Corrupt { what: "parked change", source }),
             None => Ok(parked),
         }

@@ -14,18 +14,20 @@ pub(super) struct Reservations(BTreeMap<Hlc, Option<Sequence>>);
 
 impl Reservations {
     pub(super) fn reserve(&mut self, version: Hlc) {
-        self.0.insert(version, None);
+        let previous = self.0.insert(version, None);
+        debug_assert!(previous.is_none(), "reserved a version twice");
     }
 
     pub(super) fn release(&mut self, version: Hlc, sequence: Sequence) {
-        self.0.insert(version, Some(sequence));
+        let previous = self.0.insert(version, Some(sequence));
+        debug_assert_eq!(previous, Some(None), "released a version that was not reserved");
     }
 
-    pub(super) fn applied(&mut self, upto: Sequence) {
+    pub(super) fn record_applied(&mut self, upto: Sequence) {
         self.0.retain(|_, released| released.is_none_or(|sequence| sequence > upto));
     }
 
-    /// The oldest version that a write after those decided so far can get.
+    /// The oldest reserved version that a future write can still use.
     pub(super) fn oldest(&self) -> Option<Hlc> {
         self.0.iter().find(|(_, released)| released.is_none()).map(|(version, _)| *version)
     }

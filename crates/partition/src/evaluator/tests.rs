@@ -32,7 +32,7 @@ fn requests_see_decisions_in_flight_and_depend_on_them() {
     let first = sequence(&leader.write(&put(1, "a")));
     // In the same drain, then in a later one, then applied.
     let answer = |e: Evaluated<WriteOutcome>| match e {
-        Evaluated::Answer { outcome, after } => (refused(&outcome), after),
+        Evaluated::ReadOnly { outcome, after } => (refused(&outcome), after),
         other => panic!("{other:?}"),
     };
     assert_eq!(answer(leader.write(&when(put(1, "b"), absent()))), (true, Some(first)));
@@ -40,9 +40,9 @@ fn requests_see_decisions_in_flight_and_depend_on_them() {
     assert_eq!(sealed.sequence, first);
     assert_eq!(answer(leader.write(&when(put(1, "b"), absent()))), (true, Some(first)));
     assert_eq!(leader.seal(), None);
-    assert_eq!(leader.evaluator.pending(), Some(first));
+    assert_eq!(leader.evaluator.last_unapplied_batch(), Some(first));
     leader.commit(&sealed);
-    assert_eq!(leader.evaluator.pending(), None);
+    assert_eq!(leader.evaluator.last_unapplied_batch(), None);
     assert_eq!(answer(leader.write(&when(put(1, "b"), absent()))), (true, None));
     assert_eq!(leader.get(1), Some(item(1, "a")));
 }
@@ -103,7 +103,7 @@ fn what_changes_nothing_is_a_read() {
     leader.done(&put(1, "a"));
     for write in [put(1, "a"), delete(2), update(1, "SET v = :v", &[(":v", text("a"))])] {
         match leader.write(&write) {
-            Evaluated::Answer { outcome: WriteOutcome::Done(_), after: None } => {}
+            Evaluated::ReadOnly { outcome: WriteOutcome::Done(_), after: None } => {}
             other => panic!("{other:?}"),
         }
     }
@@ -117,7 +117,7 @@ fn in_a_global_table_an_unchanged_item_gets_a_newer_version() {
     leader.evaluator.start_consumer(Consumer::Region(2)).unwrap();
     leader.done(&put(1, "a"));
     sequence(&leader.write(&put(1, "a")));
-    assert!(matches!(leader.write(&delete(2)), Evaluated::Answer { .. }));
+    assert!(matches!(leader.write(&delete(2)), Evaluated::ReadOnly { .. }));
 }
 
 #[test]
@@ -178,12 +178,14 @@ fn the_base_of_a_write_is_what_it_overwrote() {
     let mut leader = Leader::new(1);
     leader.evaluator.start_consumer(Consumer::Region(2)).unwrap();
     leader.done(&put(1, "a"));
-    let (first, _) = leader.evaluator.current(&key(1).encode().0).unwrap();
+    let (first, _) = leader.evaluator.latest_state(&key(1).encode().0).unwrap();
     leader.done(&delete(1));
-    let (tombstone, _) = leader.evaluator.current(&key(1).encode().0).unwrap();
+    let (tombstone, _) = leader.evaluator.latest_state(&key(1).encode().0).unwrap();
     leader.done(&put(1, "b"));
-    let (second, _) = leader.evaluator.current(&key(1).encode().0).unwrap();
-    let (first, tombstone, second) = (first.unwrap(), tombstone.unwrap(), second.unwrap());
+    let (second, _) = leader.evaluator.latest_state(&key(1).encode().0).unwrap();
+    let first = first.unwrap();
+    let tombstone = tombstone.unwrap();
+    let second = second.unwrap();
     assert!(first.base.is_empty());
     assert!(tombstone.image.is_none() && tombstone.base.covers(first.version));
     assert!(second.base.covers(tombstone.version));
@@ -217,7 +219,7 @@ fn tombstones_are_dropped_only_while_they_are_the_ones_meant() {
         leader.done(&delete(n));
     }
     let version = |leader: &Leader, n: i64| {
-        leader.evaluator.current(&key(n).encode().0).unwrap().0.unwrap().version
+        leader.evaluator.latest_state(&key(n).encode().0).unwrap().0.unwrap().version
     };
     let stones: Vec<_> =
         (1..5).map(|n| (key(n).encode().into_bytes(), version(&leader, n))).collect();
@@ -241,16 +243,16 @@ fn tombstones_are_dropped_only_while_they_are_the_ones_meant() {
 fn a_freeze_holds_every_later_write() {
     let mut leader = Leader::new(1);
     leader.write(&put(1, "before"));
-    let frozen = leader.evaluator.freeze_for(5, RegionId::new(2)).unwrap();
+    let frozen = leader.evaluator.freeze_writes(5, RegionId::new(2)).unwrap();
     let held = |leader: &mut Leader| match leader.write(&put(1, "after")) {
-        Evaluated::Held(freeze) => freeze,
+        Evaluated::Frozen(freeze) => freeze,
         other => panic!("{other:?}"),
     };
     assert_eq!(held(&mut leader).target, RegionId::new(2));
     assert_eq!(leader.seal().map(|s| (s.sequence, leader.commit(&s)).0), Some(frozen));
     let applied = leader.replica.marks().freeze.unwrap();
     assert_eq!((applied.epoch, applied.position), (5, Position(1)));
-    assert_eq!(leader.evaluator.freeze_for(5, RegionId::new(3)), None);
+    assert_eq!(leader.evaluator.freeze_writes(5, RegionId::new(3)), None);
     // A new leader knows of it, and only a later epoch undoes it.
     leader.begin();
     assert_eq!(held(&mut leader).position, Position(1));
@@ -267,7 +269,7 @@ fn keys_of_other_partitions_are_not_evaluated() {
     spec.range.start = key(5).encode().into_bytes();
     let engine = std::sync::Arc::new(meridian_storage::MemoryEngine::new());
     let mut leader = Leader::on(engine, spec);
-    assert_eq!(leader.write(&put(4, "x")), Evaluated::Elsewhere);
+    assert_eq!(leader.write(&put(4, "x")), Evaluated::WrongPartition);
     sequence(&leader.write(&put(5, "x")));
 }
 
@@ -284,22 +286,22 @@ fn closed_versions_wait_for_what_is_in_flight() {
     let mut leader = Leader::new(1);
     leader.now_ms = 2_000;
     leader.done(&put(1, "a"));
-    let idle = leader.evaluator.close(3_000);
+    let idle = leader.evaluator.close_timestamp(3_000);
     assert_eq!((idle.version, idle.position), (Hlc::from_ms(3_000), Position(1)));
     // What is stamped later is later, though the clock went back.
     leader.write(&put(1, "b"));
     let sealed = leader.seal().unwrap();
-    let busy = leader.evaluator.close(9_000);
+    let busy = leader.evaluator.close_timestamp(9_000);
     assert_eq!((busy.version, busy.position), (idle.version, Position(1)));
     leader.write(&put(1, "c"));
-    assert_eq!(leader.evaluator.close(9_000), busy);
+    assert_eq!(leader.evaluator.close_timestamp(9_000), busy);
     leader.commit(&sealed);
-    let (second, _) = leader.evaluator.current(&key(1).encode().0).unwrap();
-    let now = leader.evaluator.close(9_000);
+    let (second, _) = leader.evaluator.latest_state(&key(1).encode().0).unwrap();
+    let now = leader.evaluator.close_timestamp(9_000);
     assert_eq!(now.version, Hlc(second.unwrap().version.hlc.0 - 1));
     assert_eq!(now.position, Position(2));
     leader.flush();
-    let last = leader.evaluator.close(9_000);
+    let last = leader.evaluator.close_timestamp(9_000);
     assert_eq!((last.version, last.position), (Hlc::from_ms(9_000), Position(3)));
 }
 
@@ -321,8 +323,9 @@ fn an_update_of_what_exists_makes_no_item() {
 fn a_replacement_takes_effect_only_on_the_version_that_it_names() {
     use crate::record::decode_item_record;
     use crate::request::{Action, Replacement};
-    let replace = |value: Option<&str>, version, is_of_delete| {
-        let replacement = Replacement { item: value.map(|it| item(1, it)), version, is_of_delete };
+    let replace = |value: Option<&str>, version, replaces_delete| {
+        let replacement =
+            Replacement { item: value.map(|it| item(1, it)), version, replaces_delete };
         Write { action: Action::Replace(Box::new(replacement)), ..delete(1) }
     };
     let stored = |leader: &Leader| {
@@ -349,7 +352,8 @@ fn a_replacement_notices_a_later_delete_while_the_fence_needs_tombstones() {
     use crate::request::{Action, Replacement};
     let recreate = |deleted_ms| {
         let version = Version { hlc: Hlc::from_ms(deleted_ms), region: RegionId::new(1) };
-        let replacement = Replacement { item: Some(item(1, "old")), version, is_of_delete: true };
+        let replacement =
+            Replacement { item: Some(item(1, "old")), version, replaces_delete: true };
         Write { action: Action::Replace(Box::new(replacement)), ..delete(1) }
     };
     let put_and_delete = |leader: &mut Leader, fence, now_ms| {
@@ -365,7 +369,7 @@ fn a_replacement_notices_a_later_delete_while_the_fence_needs_tombstones() {
 
     // The tombstone of the first delete is still stored, and must not protect the item from the next rewind.
     put_and_delete(&mut leader, token.next(), 3000);
-    assert!(!leader.evaluator.marks().remembers_deletes());
+    assert!(!leader.evaluator.marks().needs_tombstones_for_deletes());
     leader.evaluator.fence_jobs(token.next().with_tombstones()).unwrap();
     assert!(!refused(&leader.done(&recreate(3001))));
 }

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - A failed condition, a rejected request and a write that changes nothing store nothing.
-//! - A probe is refused whenever every write would be, and is otherwise answered by a commit.
+//! - A probe is refused whenever every write would be. Otherwise its response waits for a commit.
 //! - In a multi-region table, a put or update is stored even if it changes nothing. Its version
 //!   must beat an older concurrent write from another region, which would otherwise silently undo
 //!   what was acknowledged here. A delete of a missing item is stored only if it has a token
@@ -16,7 +16,7 @@ use super::{Evaluated, Evaluator};
 use crate::PartitionError;
 use crate::command::ItemMutation;
 use crate::indexes::index;
-use crate::record::{Image, ItemState, item_of};
+use crate::record::{Image, ItemState, decode_image};
 use crate::request::{Action, Done, Refusal, Write, WriteOutcome};
 use meridian_base::limits::ITEM_BYTES_MAX;
 use meridian_base::{Cause, Sequence};
@@ -24,17 +24,17 @@ use meridian_expression::{ExpressionError, UpdateError};
 use meridian_model::{Item, Key, SecondaryIndex, encode_item, item_bytes};
 
 /// The item after a write.
-struct After {
+struct ItemAfter {
     image: Image,
     bytes: usize,
-    /// The item itself, where it is at hand and asked for.
+    /// The decoded item, if it is needed.
     item: Option<Item>,
 }
 
 /// The item before a write.
-struct Before {
+struct ItemBefore {
     state: Option<ItemState>,
-    since: Option<Sequence>,
+    depends_on: Option<Sequence>,
     item: Option<Item>,
     bytes: usize,
 }
@@ -42,18 +42,18 @@ struct Before {
 /// What a write would do to an item.
 pub(super) struct Evaluation {
     state: Option<ItemState>,
-    since: Option<Sequence>,
+    depends_on: Option<Sequence>,
     after: Option<(Image, usize)>,
-    nothing: bool,
+    is_no_op: bool,
     expiry: ExpiryMove,
-    /// What it is answered with.
+    /// The response to the write.
     pub(super) done: Done,
 }
 
 impl Evaluation {
-    /// The same, but written even if it changes nothing.
-    pub(super) fn forced(self) -> Self {
-        Evaluation { nothing: false, ..self }
+    /// Makes the evaluation produce a mutation even if the item is unchanged.
+    pub(super) fn with_forced_write(self) -> Self {
+        Evaluation { is_no_op: false, ..self }
     }
 
     /// The item or tombstone before the write.
@@ -61,25 +61,25 @@ impl Evaluation {
         self.state.as_ref()
     }
 
-    /// The item after it: its image and its size; none when there is none.
-    pub(super) fn becomes(&self) -> Option<(Image, u64)> {
+    /// The image and size of the item after the write, or `None` if the item does not exist then.
+    pub(super) fn new_item(&self) -> Option<(Image, u64)> {
         self.after.as_ref().map(|(image, bytes)| (image.clone(), *bytes as u64))
     }
 }
 
 impl Evaluator {
-    /// Evaluates a write against all that was decided before it.
+    /// Evaluates a write against the state that all earlier requests produced.
     pub fn write(
         &mut self,
         write: &Write,
         now_ms: u64,
     ) -> Result<Evaluated<WriteOutcome>, PartitionError> {
         let key = write.key.encode().into_bytes();
-        if let Some(refusal) = self.foreign(&key) {
+        if let Some(refusal) = self.refusal_for_key(&key) {
             return Ok(refusal);
         }
         if let Some(freeze) = self.marks.freeze {
-            return Ok(Evaluated::Held(freeze));
+            return Ok(Evaluated::Frozen(freeze));
         }
         if self.is_over_limit(now_ms) {
             return Ok(Evaluated::OverLimit);
@@ -88,72 +88,74 @@ impl Evaluator {
             let outcome = WriteOutcome::Done(Done::default());
             return Ok(Evaluated::Write { outcome, sequence: self.log_commit_time() });
         }
-        if self.transactions.holds(&key) {
+        if self.transactions.has_intent(&key) {
             let outcome = WriteOutcome::Conflict;
-            return Ok(Evaluated::Answer { outcome, after: self.pending() });
+            return Ok(Evaluated::ReadOnly { outcome, after: self.last_unapplied_batch() });
         }
-        let evaluation = match self.evaluated(write, &key)? {
+        let evaluation = match self.evaluate_with_dependency(write, &key)? {
             Ok(evaluation) => evaluation,
-            Err((outcome, after)) => return Ok(Evaluated::Answer { outcome, after }),
+            Err((outcome, after)) => return Ok(Evaluated::ReadOnly { outcome, after }),
         };
-        let after = evaluation.since;
-        let (done, sequence) = self.carry_out(key, evaluation, now_ms);
+        let after = evaluation.depends_on;
+        let (done, sequence) = self.push_write(key, evaluation, now_ms);
         let outcome = WriteOutcome::Done(done);
         Ok(match sequence {
             Some(sequence) => Evaluated::Write { outcome, sequence },
-            None => Evaluated::Answer { outcome, after },
+            None => Evaluated::ReadOnly { outcome, after },
         })
     }
 
-    /// What a write would do; or what it is refused with.
+    /// Returns the effect that a write would have, or its refusal, without changing any state.
     pub(super) fn evaluate(
         &self,
         write: &Write,
         key: &[u8],
     ) -> Result<Result<Evaluation, WriteOutcome>, PartitionError> {
-        Ok(self.evaluated(write, key)?.map_err(|(outcome, _)| outcome))
+        Ok(self.evaluate_with_dependency(write, key)?.map_err(|(outcome, _)| outcome))
     }
 
-    fn evaluated(
+    fn evaluate_with_dependency(
         &self,
         write: &Write,
         key: &[u8],
     ) -> Result<Result<Evaluation, (WriteOutcome, Option<Sequence>)>, PartitionError> {
-        let before = self.before(write, key)?;
+        let before = self.item_before(write, key)?;
         if let Some(outcome) = refused_by_condition(write, &before) {
-            return Ok(Err((outcome, before.since)));
+            return Ok(Err((outcome, before.depends_on)));
         }
-        Ok(match self.after(write, &before) {
+        Ok(match self.item_after(write, &before) {
             Ok(after) => Ok(self.evaluation(write, key, before, after)),
-            Err(refusal) => Err((WriteOutcome::Refused(refusal), before.since)),
+            Err(refusal) => Err((WriteOutcome::Refused(refusal), before.depends_on)),
         })
     }
 
-    fn before(&self, write: &Write, key: &[u8]) -> Result<Before, PartitionError> {
-        let (state, since) = self.current(key)?;
+    fn item_before(&self, write: &Write, key: &[u8]) -> Result<ItemBefore, PartitionError> {
+        let (state, depends_on) = self.latest_state(key)?;
         let image = state.as_ref().and_then(|state| state.image.as_ref());
-        // A plain put or delete need not know what it replaces.
-        let wanted = match &write.action {
+        // A plain put or delete does not need to decode the old item.
+        let needs_item = match &write.action {
             Action::Update(_) | Action::UpdateExisting(_) | Action::Replace(_) => true,
             Action::Put(_) | Action::Delete | Action::Check | Action::Probe => {
                 write.condition.is_some() || write.returns.old || self.needs_items()
             }
         };
         let item = match image {
-            Some(image) if wanted => Some(item_of(image).map_err(PartitionError::corrupt("item"))?),
+            Some(image) if needs_item => {
+                Some(decode_image(image).map_err(PartitionError::corrupt("item"))?)
+            }
             Some(_) | None => None,
         };
-        let bytes = state.as_ref().map_or(0, |state| size(state.bytes));
-        Ok(Before { state, since, item, bytes })
+        let bytes = state.as_ref().map_or(0, |state| stored_size(state.bytes));
+        Ok(ItemBefore { state, depends_on, item, bytes })
     }
 
-    /// The item after the write; none when the write deletes it.
-    fn after(&self, write: &Write, before: &Before) -> Result<Option<After>, Refusal> {
+    /// Returns the item after the write, or `None` if it does not exist then.
+    fn item_after(&self, write: &Write, before: &ItemBefore) -> Result<Option<ItemAfter>, Refusal> {
         match &write.action {
             Action::Delete => Ok(None),
             Action::Check | Action::Probe => Ok(before.state.as_ref().and_then(|state| {
                 let image = state.image.clone()?;
-                Some(After { image, bytes: before.bytes, item: before.item.clone() })
+                Some(ItemAfter { image, bytes: before.bytes, item: before.item.clone() })
             })),
             Action::Put(_) | Action::Replace(_) => {
                 let Some(item) = write.action.item() else { return Ok(None) };
@@ -162,7 +164,7 @@ impl Evaluator {
                     return Err(Refusal::ItemTooLarge);
                 }
                 let kept = self.keeps_item(write).then(|| item.clone());
-                Ok(Some(After { image: image_of(item, bytes), bytes, item: kept }))
+                Ok(Some(ItemAfter { image: image_of(item, bytes), bytes, item: kept }))
             }
             Action::UpdateExisting(_) if before.item.is_none() => Ok(None),
             Action::Update(update) | Action::UpdateExisting(update) => {
@@ -185,7 +187,11 @@ impl Evaluator {
                     return Err(Refusal::UpdatedItemTooLarge);
                 }
                 let image = image_of(&updated, bytes);
-                Ok(Some(After { image, bytes, item: self.keeps_item(write).then_some(updated) }))
+                Ok(Some(ItemAfter {
+                    image,
+                    bytes,
+                    item: self.keeps_item(write).then_some(updated),
+                }))
             }
         }
     }
@@ -195,39 +201,43 @@ impl Evaluator {
         let local = self.spec.local.iter().map(|index| index as &dyn SecondaryIndex);
         let with_entries = || {
             let key = key.encode().into_bytes();
-            index::are_too_large(&self.spec.schema, local, &key, (item, bytes))
+            index::is_too_large_with_entries(&self.spec.schema, local, &key, item, bytes)
         };
         bytes > ITEM_BYTES_MAX || (!self.spec.local.is_empty() && with_entries())
     }
 
-    /// Whether the item after the write is needed beside its image.
+    /// Whether the decoded item after the write is needed in addition to its image.
     fn keeps_item(&self, write: &Write) -> bool {
         write.returns.new || self.needs_items()
     }
 
     /// The key attribute that an update changed, if it did.
     fn changed_key(&self, key: &Key, updated: &Item) -> Option<String> {
-        let wanted = key.to_item(&self.spec.schema);
-        wanted.into_iter().find(|(name, value)| updated.get(name) != Some(value)).map(|(n, _)| n)
+        let key_attributes = key.to_item(&self.spec.schema);
+        key_attributes
+            .into_iter()
+            .find(|(name, value)| updated.get(name) != Some(value))
+            .map(|(name, _)| name)
     }
 
     fn evaluation(
         &self,
         write: &Write,
         key: &[u8],
-        before: Before,
-        after: Option<After>,
+        before: ItemBefore,
+        after: Option<ItemAfter>,
     ) -> Evaluation {
         let old_image = before.state.as_ref().and_then(|state| state.image.as_ref());
         let unchanged = old_image == after.as_ref().map(|after| &after.image);
-        let nothing = unchanged && (after.is_none() || !self.marks.is_global());
+        let is_no_op = unchanged && (after.is_none() || !self.marks.is_global());
         let new = after.as_ref().and_then(|after| after.item.as_ref());
         let old = before.item.as_ref();
         let cost = |index: &dyn SecondaryIndex| {
             index::write_cost(&self.spec.schema, index, &self.vectors, key, [old, new])
         };
         let local_units = self.spec.local.iter().map(|index| cost(index)).collect();
-        let global_units = self.global.iter().map(|(id, index)| (*id, cost(index))).collect();
+        let global_units =
+            self.global_indexes.iter().map(|(id, index)| (*id, cost(index))).collect();
         let expiry = self.expiry_move(old, new);
         let capacity_bytes = |item: Option<&Item>, bytes| {
             item.map_or(bytes, |it| self.vectors.capacity_bytes(it, bytes))
@@ -246,53 +256,53 @@ impl Evaluator {
             new_bytes,
             new: new.filter(|_| write.returns.new),
         };
-        let Before { state, since, .. } = before;
-        Evaluation { state, since, after, nothing, expiry, done }
+        let ItemBefore { state, depends_on, .. } = before;
+        Evaluation { state, depends_on, after, is_no_op, expiry, done }
     }
 
-    /// Decides what was evaluated; none when it changes nothing.
-    pub(super) fn carry_out(
+    /// Adds the mutations of an evaluated write to the open batch. Returns no sequence if the write changes nothing.
+    pub(super) fn push_write(
         &mut self,
         key: Vec<u8>,
         evaluation: Evaluation,
         now_ms: u64,
     ) -> (Done, Option<Sequence>) {
-        let Evaluation { state, after, nothing, expiry, done, .. } = evaluation;
-        if nothing {
+        let Evaluation { state, after, is_no_op, expiry, done, .. } = evaluation;
+        if is_no_op {
             return (done, None);
         }
         self.move_expiry(&key, expiry);
-        let version = self.stamp(state.as_ref(), now_ms);
-        let base = state.as_ref().map(ItemState::seen).unwrap_or_default();
+        let version = self.next_version(state.as_ref(), now_ms);
+        let base = state.as_ref().map(ItemState::successor_context).unwrap_or_default();
         let may_have_tombstone = state.as_ref().is_some_and(ItemState::is_tombstone);
-        let had = state.filter(|state| !state.is_tombstone());
+        let live = state.filter(|state| !state.is_tombstone());
         let (image, bytes) = after.map_or((None, 0), |(image, bytes)| (Some(image), bytes as u64));
-        let sequence = self.decide(ItemMutation {
+        let sequence = self.push_local_write(ItemMutation {
             key,
             image,
             bytes,
-            old_bytes: had.as_ref().map(|state| state.bytes),
-            old: had.and_then(|state| state.image).filter(|_| self.keeps_old()),
+            old_bytes: live.as_ref().map(|state| state.bytes),
+            old: live.and_then(|state| state.image).filter(|_| self.keeps_old_images()),
             may_have_tombstone,
             version,
             base,
             origin: None,
             cause: Cause::Write,
             transacted_ms: None,
-            overtakes: None,
+            older_reserved_version: None,
         });
         (done, Some(sequence))
     }
 }
 
-fn refused_by_condition(write: &Write, before: &Before) -> Option<WriteOutcome> {
+fn refused_by_condition(write: &Write, before: &ItemBefore) -> Option<WriteOutcome> {
     let is_superseded = match (&write.action, &before.state) {
         // An older tombstone may remain from a time when the partition kept them.
         (Action::Replace(replacement), Some(state)) if state.is_tombstone() => {
-            !replacement.is_of_delete || state.version > replacement.version
+            !replacement.replaces_delete || state.version > replacement.version
         }
         (Action::Replace(replacement), Some(state)) => state.version != replacement.version,
-        (Action::Replace(replacement), None) => !replacement.is_of_delete,
+        (Action::Replace(replacement), None) => !replacement.replaces_delete,
         _ => false,
     };
     let empty = Item::new();
@@ -304,15 +314,15 @@ fn refused_by_condition(write: &Write, before: &Before) -> Option<WriteOutcome> 
     Some(WriteOutcome::ConditionFailed { old, old_bytes: before.bytes })
 }
 
-/// The image of an item of that size.
+/// Encodes an item whose size is `bytes`.
 fn image_of(item: &Item, bytes: usize) -> Image {
-    // With a type and two lengths for each attribute.
+    // Each attribute also needs a type and two lengths.
     let mut image = Vec::with_capacity(bytes + 8 * item.len());
     encode_item(item, &mut image);
     image.into()
 }
 
-/// A stored size, which was counted in memory once.
-fn size(bytes: u64) -> usize {
+/// Converts a stored size, which was originally computed as a `usize`.
+fn stored_size(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }

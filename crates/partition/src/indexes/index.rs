@@ -6,14 +6,14 @@
 //!
 //! - An index that a write does not touch costs nothing.
 //!
-//! Tested by `index/tests.rs`, the entries over random writes too.
+//! Tested by `index/tests.rs`, which also checks the entries after random writes.
 
 #[cfg(test)]
 mod tests;
 
 use crate::PartitionError;
 use crate::layout::{self, PartitionSpec};
-use crate::record::{decode_item_record, item_of};
+use crate::record::{decode_image, decode_item_record};
 use crate::request::Refusal;
 use meridian_base::limits::ITEM_BYTES_MAX;
 use meridian_model::local_index::item_of_entry;
@@ -25,7 +25,7 @@ use meridian_storage::{Control, Range, View};
 const WRITE_UNIT_BYTES: usize = 1024;
 const VECTOR_WRITE_BYTES_MIN: usize = 1024;
 
-/// Refuses an updated item whose index key attribute cannot be one.
+/// Refuses an updated item that has an invalid value in a key attribute of an index.
 pub fn check<'i>(
     mut indexes: impl Iterator<Item = &'i dyn SecondaryIndex>,
     item: &Item,
@@ -38,7 +38,7 @@ pub fn check<'i>(
         KeyError::IndexTooLong { .. } | KeyError::SortTooLong | KeyError::PartitionTooLong => {
             Refusal::IndexKeyTooLong
         }
-        KeyError::Mismatch { .. } | KeyError::Missing(_) | KeyError::NotTheSchema => {
+        KeyError::Mismatch { .. } | KeyError::Missing(_) | KeyError::SchemaMismatch => {
             Refusal::IndexKeyType
         }
     })
@@ -54,7 +54,7 @@ pub fn write_cost(
     images: [Option<&Item>; 2],
 ) -> u32 {
     let [before, after] =
-        images.map(|item| Some((index.entry(key, item?)?, index.content(schema, item?))));
+        images.map(|item| Some((index.entry(key, item?)?, index.projected_item(schema, item?))));
     change_cost(before, after, |content| {
         let bytes = vectors.capacity_bytes(content, item_bytes(content));
         let cost = match index.vector() {
@@ -86,53 +86,54 @@ fn change_cost<T: PartialEq>(
     }
 }
 
-/// Tells whether an item of this size is too large together with its entries in the local indexes
+/// Whether an item of this size is too large together with its entries in the local indexes
 /// (AWS: constraints, item size for tables with local secondary indexes).
-pub fn are_too_large<'i>(
+pub fn is_too_large_with_entries<'i>(
     schema: &KeySchema,
     local: impl Iterator<Item = &'i dyn SecondaryIndex> + Clone,
     key: &[u8],
-    (item, bytes): (&Item, usize),
+    item: &Item,
+    bytes: usize,
 ) -> bool {
     // No entry is larger than its item.
     if bytes.saturating_mul(1 + local.clone().count()) <= ITEM_BYTES_MAX {
         return false;
     }
     let entries = local.filter(|index| index.entry(key, item).is_some());
-    let entries = entries.map(|index| item_bytes(&index.content(schema, item)));
+    let entries = entries.map(|index| item_bytes(&index.projected_item(schema, item)));
     bytes + entries.sum::<usize>() > ITEM_BYTES_MAX
 }
 
-/// The size of the part of an item that an index shows, bytes.
+/// The size of the attributes that an index projects from an item.
 pub fn projected_bytes(schema: &KeySchema, index: &dyn SecondaryIndex, item: &Item) -> u64 {
-    item_bytes(&index.content(schema, item)) as u64
+    item_bytes(&index.projected_item(schema, item)) as u64
 }
 
-/// The attributes of an item that are named.
-pub fn retained(item: &Item, names: &[String]) -> Item {
+/// Returns the named attributes of an item.
+pub fn project(item: &Item, names: &[String]) -> Item {
     let kept = item.iter().filter(|(name, _)| names.contains(name));
     kept.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// How a local index differs from what the items say.
+/// The differences between a local index and the items.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IndexDifference {
     pub index: String,
     /// Items that should have an entry and have none.
     pub missing: u64,
-    /// Entries that no item has.
+    /// Entries that correspond to no item.
     pub stale: u64,
 }
 
-/// Compares the local indexes of a partition with its items, entry by entry, in one view. Reads all.
+/// Compares the local indexes of a partition with its items, entry by entry, in one view. Scans the whole partition.
 pub fn differences(
     view: &dyn View,
     spec: &PartitionSpec,
 ) -> Result<Vec<IndexDifference>, PartitionError> {
     let mut found = Vec::new();
     for (number, index) in layout::local_numbers(spec) {
-        let (missing, stale) =
-            (missing(view, spec, (number, index))?, stale(view, spec, (number, index))?);
+        let missing = count_missing(view, spec, number, index)?;
+        let stale = count_stale(view, spec, number, index)?;
         if missing > 0 || stale > 0 {
             found.push(IndexDifference { index: index.name.clone(), missing, stale });
         }
@@ -140,22 +141,26 @@ pub fn differences(
     Ok(found)
 }
 
-fn missing(
+fn count_missing(
     view: &dyn View,
     spec: &PartitionSpec,
-    (number, index): (u8, &LocalIndex),
+    number: u8,
+    index: &LocalIndex,
 ) -> Result<u64, PartitionError> {
     count(view, layout::items(spec.table, &spec.range), |key, value| {
-        let encoded = layout::encoded_of(key);
-        let Some(entry) = index.entry(encoded, &stored(value)?) else { return Ok(false) };
+        let encoded = layout::encoded_key_of(key);
+        let Some(entry) = index.entry(encoded, &decode_stored_item(value)?) else {
+            return Ok(false);
+        };
         Ok(view.get(&layout::local_key(spec.table, number, &entry))?.is_none())
     })
 }
 
-fn stale(
+fn count_stale(
     view: &dyn View,
     spec: &PartitionSpec,
-    (number, index): (u8, &LocalIndex),
+    number: u8,
+    index: &LocalIndex,
 ) -> Result<u64, PartitionError> {
     count(view, layout::local_entries(spec.table, number, &spec.range), |key, _| {
         let entry = layout::entry_of(key);
@@ -163,32 +168,33 @@ fn stale(
         let Some(value) = view.get(&layout::item_key(spec.table, &encoded))? else {
             return Ok(true);
         };
-        Ok(index.entry(&encoded, &stored(&value)?).as_deref() != Some(entry))
+        Ok(index.entry(&encoded, &decode_stored_item(&value)?).as_deref() != Some(entry))
     })
 }
 
-/// The item of a stored record.
-pub fn stored(value: &[u8]) -> Result<Item, PartitionError> {
+/// Decodes the item in a stored record.
+pub fn decode_stored_item(value: &[u8]) -> Result<Item, PartitionError> {
     let state = decode_item_record(value).map_err(PartitionError::corrupt("item"))?;
-    item_of(&state.image.unwrap_or_default()).map_err(PartitionError::corrupt("item"))
+    decode_image(&state.image.unwrap_or_default()).map_err(PartitionError::corrupt("item"))
 }
 
-/// How many keys of a range are so.
+/// Counts the records in a range that satisfy a predicate.
 fn count(
     view: &dyn View,
     range: Range,
-    is_so: impl Fn(&[u8], &[u8]) -> Result<bool, PartitionError>,
+    predicate: impl Fn(&[u8], &[u8]) -> Result<bool, PartitionError>,
 ) -> Result<u64, PartitionError> {
-    let (mut count, mut damage) = (0, None);
-    view.scan(range, &mut |key, value| match is_so(key, value) {
-        Ok(so) => {
-            count += u64::from(so);
+    let mut count = 0;
+    let mut scan_error = None;
+    view.scan(range, &mut |key, value| match predicate(key, value) {
+        Ok(is_match) => {
+            count += u64::from(is_match);
             Control::Continue(())
         }
         Err(error) => {
-            damage = Some(error);
+            scan_error = Some(error);
             Control::Break(())
         }
     })?;
-    damage.map_or(Ok(count), Err)
+    scan_error.map_or(Ok(count), Err)
 }

@@ -1,5 +1,4 @@
-//! The batches that a table's partition sends to the partitions of a global index, and how those
-//! apply them.
+//! The batches that a table's partition sends to the partitions of a global index, and their evaluation there.
 //!
 //! The leader of a table's partition follows its own change log and sends each change's effect on
 //! the index entries. Each index partition stores the position up to which it has applied changes
@@ -11,8 +10,9 @@
 //! # Invariants
 //!
 //! - The changes of one source are applied in order, each once.
-//! - A backfilled entry is ignored once a change from its source has been applied.
-//! - A delayed batch is ignored once the position of its source has been dropped.
+//! - A backfilled entry is never applied after a change from its source, or from a descendant of that source. Every
+//!   later change of its item is sent to the same partition, so a former leader's late copy never revives an entry.
+//! - A delayed batch is ignored if release 0.5.0 has dropped the position of its source.
 //!
 //! Tested by `index_batch/tests.rs`, against the items, with resends and changes of the leader.
 
@@ -20,24 +20,24 @@
 mod tests;
 
 use crate::PartitionError;
-use crate::command::{ItemMutation, Note};
+use crate::command::ItemMutation;
 use crate::evaluator::{Evaluated, Evaluator};
-use crate::indexes::index::stored;
-use crate::record::{ChangeRecord, Image, ItemState, item_of};
-use meridian_base::change::{put_image, read_image};
-use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var, put_version};
-use meridian_base::{Cause, PartitionId, Position, Sequence, Version, VersionVector};
+use crate::indexes::index::decode_stored_item;
+use crate::record::{ChangeRecord, Image, ItemState, decode_image};
+use meridian_base::change::{put_optional_bytes, read_optional_bytes};
+use meridian_base::codec::{DecodeError, Reader, put_bytes, put_varint, put_version};
+use meridian_base::{Cause, PartitionId, Position, Version, VersionVector};
 use meridian_model::{GlobalIndex, Item, KeySchema, SecondaryIndex, encode_item, item_bytes};
 
 const FORMAT: u8 = 1;
 
-/// What becomes of one entry of an index.
+/// A put or delete of one index entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IndexEntry {
-    /// The position of the change that says so; 0 for a copied one.
+    /// The position of the change that caused it; 0 for a backfilled entry.
     pub position: Position,
     pub key: Vec<u8>,
-    /// The encoded attributes that the index shows; `None` deletes the entry.
+    /// The encoded projected attributes; `None` deletes the entry.
     pub image: Option<Image>,
     /// Their size as DynamoDB counts it, bytes; 0 for a delete.
     pub bytes: u64,
@@ -46,103 +46,121 @@ pub struct IndexEntry {
 }
 
 impl IndexEntry {
-    /// The hash of what the index shows, as in [`crate::read::Digest`].
+    /// The hash of the projected attributes, as in [`crate::read::Digest`].
     pub fn hash(&self) -> Option<u64> {
         self.image.as_ref().map(|image| xxhash_rust::xxh64::xxh64(image, 0))
     }
 }
 
-/// Some entries from one partition of the table.
+/// Index entries from one partition of the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IndexBatch {
     /// The partition of the table.
     pub source: PartitionId,
-    /// All changes up to this position that concern the receiver are in this feed or in an earlier
-    /// one that was acknowledged.
+    /// All changes up to this position that concern the receiver are in this batch or in an earlier one that was
+    /// acknowledged.
     pub upto: Position,
-    /// Entries of items that were there before.
-    pub copy: bool,
+    /// Whether the entries come from the backfill rather than from the change log.
+    pub is_backfill: bool,
     /// The entries, in order of position.
     pub entries: Vec<IndexEntry>,
+}
+
+/// The progress of an index's backfill, according to one catalog, which may be stale. The table does not split until
+/// `unfilled` is empty.
+#[derive(Debug, Clone, Copy)]
+pub struct BackfillProgress<'a> {
+    /// The partitions of the table.
+    pub partitions: &'a [PartitionId],
+    /// Those that have not reported the end of their backfill.
+    pub unfilled: &'a [PartitionId],
 }
 
 impl IndexBatch {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
-        put_var(&mut out, self.source.0);
-        put_var(&mut out, self.upto.0);
-        out.push(u8::from(self.copy));
-        put_var(&mut out, self.entries.len() as u64);
+        put_varint(&mut out, self.source.0);
+        put_varint(&mut out, self.upto.0);
+        out.push(u8::from(self.is_backfill));
+        put_varint(&mut out, self.entries.len() as u64);
         for entry in &self.entries {
-            put_var(&mut out, entry.position.0);
+            put_varint(&mut out, entry.position.0);
             put_bytes(&mut out, &entry.key);
-            put_image(&mut out, entry.image.as_deref());
-            put_var(&mut out, entry.bytes);
+            put_optional_bytes(&mut out, entry.image.as_deref());
+            put_varint(&mut out, entry.bytes);
             put_version(&mut out, entry.version);
         }
         out
     }
 
-    /// Reads the sent form.
+    /// Decodes the result of [`IndexBatch::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         if reader.u8()? != FORMAT {
             return Err(DecodeError::Unknown("feed format"));
         }
-        let (source, upto) = (PartitionId(reader.var()?), Position(reader.var()?));
-        let copy = crate::record::read_flag(&mut reader)?;
+        let source = PartitionId(reader.varint()?);
+        let upto = Position(reader.varint()?);
+        let is_backfill = crate::record::read_flag(&mut reader)?;
         let mut entries = Vec::new();
-        // Grown while reading: a false count reserves nothing.
-        for _ in 0..reader.len()? {
+        // The list is not preallocated, because the count may be corrupt.
+        for _ in 0..reader.length_prefix()? {
             entries.push(IndexEntry {
-                position: Position(reader.var()?),
+                position: Position(reader.varint()?),
                 key: reader.bytes()?.to_vec(),
-                image: read_image(&mut reader)?,
-                bytes: reader.var()?,
+                image: read_optional_bytes(&mut reader)?,
+                bytes: reader.varint()?,
                 version: reader.version()?,
             });
         }
         reader.end()?;
-        Ok(IndexBatch { source, upto, copy, entries })
+        Ok(IndexBatch { source, upto, is_backfill, entries })
     }
 }
 
-/// What a change does to the entries of an index: nothing, one, or two where the entry moves.
+/// Returns the effect of a change on an index: no entry, one entry, or a delete and a put if the index key changes.
 pub fn entries_of_change(
     schema: &KeySchema,
     index: &GlobalIndex,
     record: &ChangeRecord,
 ) -> Result<Vec<IndexEntry>, PartitionError> {
     let read = |image: &Option<Image>| -> Result<Option<Item>, PartitionError> {
-        image.as_deref().map(item_of).transpose().map_err(PartitionError::corrupt("change record"))
+        image
+            .as_deref()
+            .map(decode_image)
+            .transpose()
+            .map_err(PartitionError::corrupt("change record"))
     };
-    let (old, new) = (read(&record.old)?, read(&record.new)?);
-    let at = (record.position, record.version);
+    let old = read(&record.old)?;
+    let new = read(&record.new)?;
+
     let entry = |item: &Option<Item>| {
         let item = item.as_ref()?;
-        entry_of(schema, index, &record.key, item, at)
+        entry_of(schema, index, &record.key, item, record.position, record.version)
     };
-    let (old, new) = (entry(&old), entry(&new));
-    let stays = |old: &IndexEntry| new.as_ref().is_some_and(|new| new.key == old.key);
-    let gone = old.iter().filter(|old| !stays(old));
-    let gone = gone.map(|old| IndexEntry { image: None, bytes: 0, ..old.clone() });
-    let mut entries: Vec<IndexEntry> = gone.collect();
-    let same = |new: &IndexEntry| {
+    let old = entry(&old);
+    let new = entry(&new);
+    let keeps_key = |old: &IndexEntry| new.as_ref().is_some_and(|new| new.key == old.key);
+    let deletes = old.iter().filter(|old| !keeps_key(old));
+    let deletes = deletes.map(|old| IndexEntry { image: None, bytes: 0, ..old.clone() });
+    let mut entries: Vec<IndexEntry> = deletes.collect();
+    let is_unchanged = |new: &IndexEntry| {
         old.as_ref().is_some_and(|old| (&old.key, &old.image) == (&new.key, &new.image))
     };
-    entries.extend(new.clone().filter(|new| !same(new)));
+    entries.extend(new.clone().filter(|new| !is_unchanged(new)));
     Ok(entries)
 }
 
-/// The entry of a stored item, by its encoded key; none when it is not in the index.
+/// Returns the entry for an item, given its encoded key and stored record, or `None` if the item is not in the index.
 pub fn entry_of_stored(
     schema: &KeySchema,
     index: &GlobalIndex,
-    (key, value): (&[u8], &[u8]),
+    key: &[u8],
+    value: &[u8],
 ) -> Result<Option<IndexEntry>, PartitionError> {
     let version = crate::record::decode_item_record(value);
     let version = version.map_err(PartitionError::corrupt("item"))?.version;
-    Ok(entry_of(schema, index, key, &stored(value)?, (Position(0), version)))
+    Ok(entry_of(schema, index, key, &decode_stored_item(value)?, Position(0), version))
 }
 
 fn entry_of(
@@ -150,77 +168,76 @@ fn entry_of(
     index: &GlobalIndex,
     key: &[u8],
     item: &Item,
-    (position, version): (Position, Version),
+    position: Position,
+    version: Version,
 ) -> Option<IndexEntry> {
     let key = index.entry(key, item)?;
-    let shown = &*index.content(schema, item);
+    let projected = &*index.projected_item(schema, item);
     let mut image = Vec::new();
-    encode_item(shown, &mut image);
+    encode_item(projected, &mut image);
     Some(IndexEntry {
         position,
         key,
         image: Some(image.into()),
-        bytes: item_bytes(shown) as u64,
+        bytes: item_bytes(projected) as u64,
         version,
     })
 }
 
 impl Evaluator {
-    /// Drops the positions of sources that have left the catalog. `remaining` are all others, which must have finished
-    /// their backfill.
-    pub fn remove_sources(
+    /// Evaluates a batch on a partition of the index. Entries that were already applied are skipped.
+    pub fn evaluate_index_batch(
         &mut self,
-        removed: Vec<PartitionId>,
-        remaining: Vec<PartitionId>,
-    ) -> Option<Sequence> {
-        let is_news = removed.iter().any(|source| self.marks().fed.contains_key(source));
-        is_news.then(|| self.note(Note::RemoveSources { removed, remaining }))
-    }
-
-    /// Takes entries of an index, on a partition of the index. What was taken before is passed over.
-    pub fn feed(&mut self, feed: IndexBatch) -> Result<Evaluated<()>, PartitionError> {
-        let keys = feed.entries.iter().map(|entry| &entry.key).chain([&self.spec().range.start]);
-        if let Some(refusal) = keys.into_iter().find_map(|key| self.foreign(key)) {
+        batch: IndexBatch,
+        backfill: BackfillProgress<'_>,
+    ) -> Result<Evaluated<()>, PartitionError> {
+        let keys = batch.entries.iter().map(|entry| &entry.key).chain([&self.spec().range.start]);
+        if let Some(refusal) = keys.into_iter().find_map(|key| self.refusal_for_key(key)) {
             return Ok(refusal);
         }
-        if self.marks().is_removed_source(feed.source) {
-            return Ok(Evaluated::Answer { outcome: (), after: self.pending() });
+        let applied = self.source_position(batch.source);
+        let is_removed = applied.is_none() && self.marks().is_removed_source(batch.source);
+        let is_late_copy =
+            batch.is_backfill && (applied.is_some() || !backfill.unfilled.contains(&batch.source));
+        if is_removed || is_late_copy {
+            return Ok(Evaluated::ReadOnly { outcome: (), after: self.last_unapplied_batch() });
         }
-        let fed = self.marks().fed.get(&feed.source).copied();
-        let late = feed.copy && fed.is_some();
+        // The table has split, which the catalog does not show yet. A child of the source may have sent changes.
+        if batch.is_backfill && !self.has_only_sources_among(backfill.partitions) {
+            return Ok(Evaluated::Busy);
+        }
         let mut sequence = None;
-        for entry in feed.entries.into_iter().filter(|_| !late) {
-            if !feed.copy && fed.is_some_and(|fed| entry.position <= fed) {
+        for entry in batch.entries {
+            if !batch.is_backfill && applied.is_some_and(|applied| entry.position <= applied) {
                 continue;
             }
-            let (state, _) = self.current(&entry.key)?;
+            let (state, _) = self.latest_state(&entry.key)?;
             let may_have_tombstone = state.as_ref().is_some_and(ItemState::is_tombstone);
-            let had = state.filter(|state| !state.is_tombstone());
-            if had.is_none() && entry.image.is_none() {
+            let live = state.filter(|state| !state.is_tombstone());
+            if live.is_none() && entry.image.is_none() {
                 continue;
             }
-            sequence = Some(self.decide(ItemMutation {
+            sequence = Some(self.push_item(ItemMutation {
                 key: entry.key,
                 image: entry.image,
                 bytes: entry.bytes,
                 old: None,
                 may_have_tombstone,
-                old_bytes: had.map(|state| state.bytes),
+                old_bytes: live.map(|state| state.bytes),
                 version: entry.version,
                 base: VersionVector::default(),
                 origin: None,
                 cause: Cause::Write,
                 transacted_ms: None,
-                overtakes: None,
+                older_reserved_version: None,
             }));
         }
-        if !feed.copy && fed.is_none_or(|fed| fed < feed.upto) {
-            let (source, position) = (feed.source, feed.upto);
-            sequence = Some(self.note(Note::Indexed { source, position }));
+        if !batch.is_backfill && applied.is_none_or(|applied| applied < batch.upto) {
+            sequence = Some(self.advance_source(batch.source, batch.upto));
         }
         Ok(match sequence {
             Some(sequence) => Evaluated::Write { outcome: (), sequence },
-            None => Evaluated::Answer { outcome: (), after: self.pending() },
+            None => Evaluated::ReadOnly { outcome: (), after: self.last_unapplied_batch() },
         })
     }
 }

@@ -22,43 +22,46 @@ use meridian_storage::{Control, Engine, Range, View};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// How much one reading takes. At least one record is always taken.
+/// The limits of one read. A read returns at least one record, if there is any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadLimits {
     pub records: usize,
-    /// Bytes of stored records after which no more are taken.
+    /// The read ends once the stored records reach this size.
     pub bytes: usize,
 }
 
-/// Some consecutive change records.
+/// Consecutive change records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangesPage {
     pub records: Vec<ChangeRecord>,
-    /// The position of the last one; where reading began when there are none.
+    /// The position of the last record or, if there is none, the position after which the read began.
     pub upto: Position,
 }
 
-/// The change log was trimmed beyond a reader's cursor.
+/// The change log was trimmed beyond a consumer's cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the change log has a gap after position {after}: its first record is {first}")]
-pub struct Gap {
+pub struct ChangeLogGap {
     pub after: Position,
     pub first: Position,
 }
 
-impl Gap {
+impl ChangeLogGap {
     /// Checks records that were read after a position, from a log that had been trimmed up to `trimmed` when the read
     /// ended. Drops the records that follow a later gap, which the next read reports.
     pub fn check(
         records: &mut Vec<ChangeRecord>,
         after: Position,
         trimmed: Position,
-    ) -> Result<(), Gap> {
+    ) -> Result<(), ChangeLogGap> {
         let first = records.first().map_or(trimmed.max(after).next(), |record| record.position);
         if first != after.next() {
-            return Err(Gap { after, first });
+            return Err(ChangeLogGap { after, first });
         }
-        let consecutive = records.iter().zip(first.0..).take_while(|(it, at)| it.position.0 == *at);
+        let consecutive = records
+            .iter()
+            .zip(first.0..)
+            .take_while(|(record, expected)| record.position.0 == *expected);
         records.truncate(consecutive.count());
         Ok(())
     }
@@ -72,12 +75,13 @@ pub fn read_changes(
     limits: ReadLimits,
 ) -> Result<ChangesPage, PartitionError> {
     let mut page = ChangesPage { records: Vec::new(), upto: after };
-    let (mut bytes, mut damage) = (0usize, None);
+    let mut bytes = 0usize;
+    let mut scan_error = None;
     engine.scan(layout::changes_from(partition, after.next()), &mut |_, value| {
         match ChangeRecord::decode(value) {
             Ok(record) => page.records.push(record),
             Err(source) => {
-                damage = Some(source);
+                scan_error = Some(source);
                 return Control::Break(());
             }
         }
@@ -85,7 +89,7 @@ pub fn read_changes(
         let full = page.records.len() >= limits.records || bytes >= limits.bytes;
         if full { Control::Break(()) } else { Control::Continue(()) }
     })?;
-    if let Some(source) = damage {
+    if let Some(source) = scan_error {
         return Err(PartitionError::Corrupt { what: "change record", source });
     }
     if let Some(last) = page.records.last() {
@@ -94,25 +98,25 @@ pub fn read_changes(
     Ok(page)
 }
 
-/// The changes of some records that go to other regions: those written here, not the replicated
-/// ones. With `coalesce`, one change stands for several of an item where nothing is hidden by it.
+/// Returns the changes to send to other regions, which are the local writes among the records. With `coalesce`,
+/// successive changes of an item are merged unless that could hide a conflict.
 pub fn outgoing(records: Vec<ChangeRecord>, coalesce: bool) -> Vec<Change> {
-    let own = records.into_iter().filter(|record| match record.cause {
+    let local_writes = records.into_iter().filter(|record| match record.cause {
         Cause::Write | Cause::Ttl => true,
         Cause::Replicated => false,
     });
-    let own = own.map(ChangeRecord::into_change);
-    if coalesce { joined(own) } else { own.collect() }
+    let local_writes = local_writes.map(ChangeRecord::into_change);
+    if coalesce { coalesce_changes(local_writes) } else { local_writes.collect() }
 }
 
-fn joined(changes: impl Iterator<Item = Change>) -> Vec<Change> {
+fn coalesce_changes(changes: impl Iterator<Item = Change>) -> Vec<Change> {
     let mut kept: Vec<Option<Change>> = Vec::new();
     let mut newest: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
     for mut change in changes {
-        if let Some(at) = newest.insert(change.key.clone(), kept.len())
-            && let Some(slot) = kept.get_mut(at)
-            && slot.as_ref().is_some_and(|older| are_of_one_second(older, &change))
-            && slot.as_ref().is_some_and(|older| nothing_foreign_between(older, &change))
+        if let Some(index) = newest.insert(change.key.clone(), kept.len())
+            && let Some(slot) = kept.get_mut(index)
+            && slot.as_ref().is_some_and(|older| are_in_same_second(older, &change))
+            && slot.as_ref().is_some_and(|older| saw_no_new_foreign_write(older, &change))
             && let Some(older) = slot.take()
         {
             change.base.merge(&older.base);
@@ -123,12 +127,12 @@ fn joined(changes: impl Iterator<Item = Change>) -> Vec<Change> {
     kept.into_iter().flatten().collect()
 }
 
-fn are_of_one_second(older: &Change, newer: &Change) -> bool {
+fn are_in_same_second(older: &Change, newer: &Change) -> bool {
     second_of(older.version.hlc.ms()) == second_of(newer.version.hlc.ms())
 }
 
 /// True when the writer of `newer` had seen no other region's write that `older`'s had not.
-fn nothing_foreign_between(older: &Change, newer: &Change) -> bool {
+fn saw_no_new_foreign_write(older: &Change, newer: &Change) -> bool {
     newer.base.iter().all(|seen| seen.region == newer.version.region || older.base.covers(seen))
 }
 
@@ -138,11 +142,11 @@ enum Part {
     #[default]
     Items,
     Tombstones,
-    /// These are acknowledged, and their origin may be removed before they are due.
+    /// Parked changes are already acknowledged, and their origin may be removed before they are due.
     Parked,
 }
 
-/// Where copying the state of a partition goes on.
+/// The point at which the copy of a partition resumes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CopyFrom {
     part: Part,
@@ -150,26 +154,26 @@ pub struct CopyFrom {
 }
 
 impl CopyFrom {
-    /// True while items are left: they come before the tombstones.
+    /// Whether items remain to be copied. They precede the tombstones.
     pub fn has_items(&self) -> bool {
         self.part == Part::Items
     }
 }
 
-/// Some items and tombstones as changes.
+/// A page of items and tombstones in the form of changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopyPage {
     /// The items, then the tombstones, then the parked changes.
     pub changes: Vec<Change>,
-    /// Where the copy goes on; `None` at the end.
+    /// Where the copy resumes; `None` at the end.
     pub next: Option<CopyFrom>,
 }
 
-/// Reads items and tombstones of a view, for a region that has none yet. They come as changes
-/// without position, to be merged like any other.
+/// Reads a page of the items, tombstones and parked changes of a view, to backfill another region. Items and tombstones
+/// become changes without a position, which the receiver merges like any other.
 ///
-/// A replicator first sets its cursor to the end of the change log, then copies a view that was
-/// opened after, then follows the log.
+/// A replicator first sets its cursor to the end of the change log, then opens a view and copies it, and then follows
+/// the log.
 pub fn copy_page(
     view: &dyn View,
     spec: &PartitionSpec,
@@ -185,11 +189,15 @@ pub fn copy_page(
         None => whole,
         Some(after) => Range { start: Bound::Excluded(after.clone()), ..whole },
     };
-    let (mut changes, mut last, mut bytes, mut damage) = (Vec::new(), None, 0usize, None);
+    let mut changes = Vec::new();
+    let mut last = None;
+    let mut bytes = 0usize;
+    let mut scan_error = None;
     view.scan(range, &mut |key, value| {
         let change = match from.part {
-            Part::Items => copied(spec, false, layout::encoded_of(key), value),
-            Part::Tombstones => copied(spec, true, layout::encoded_of(key), value),
+            Part::Items | Part::Tombstones => {
+                change_of_record(spec, from.part, layout::encoded_key_of(key), value)
+            }
             Part::Parked => ParkedChange::decode(value)
                 .map(|parked| parked.change)
                 .map_err(PartitionError::corrupt("parked change")),
@@ -197,7 +205,7 @@ pub fn copy_page(
         match change {
             Ok(change) => changes.push(change),
             Err(error) => {
-                damage = Some(error);
+                scan_error = Some(error);
                 return Control::Break(());
             }
         }
@@ -208,7 +216,7 @@ pub fn copy_page(
         last = Some(key.to_vec());
         Control::Break(())
     })?;
-    if let Some(error) = damage {
+    if let Some(error) = scan_error {
         return Err(error);
     }
     let next = match last {
@@ -218,16 +226,16 @@ pub fn copy_page(
     Ok(CopyPage { changes, next })
 }
 
-fn copied(
+fn change_of_record(
     spec: &PartitionSpec,
-    tombstone: bool,
+    part: Part,
     key: &[u8],
     value: &[u8],
 ) -> Result<Change, PartitionError> {
-    let (state, commit_ms) = if tombstone {
-        let stone = Tombstone::decode(value).map_err(PartitionError::corrupt("tombstone"))?;
-        let deleted_ms = stone.deleted_ms;
-        (stone.into_state(), deleted_ms)
+    let (state, commit_ms) = if part == Part::Tombstones {
+        let tombstone = Tombstone::decode(value).map_err(PartitionError::corrupt("tombstone"))?;
+        let deleted_ms = tombstone.deleted_ms;
+        (tombstone.into_state(), deleted_ms)
     } else {
         let state = decode_item_record(value).map_err(PartitionError::corrupt("item"))?;
         let written_ms = state.version.hlc.ms();
@@ -262,7 +270,7 @@ pub fn first_parked(
     first.transpose().map_err(PartitionError::corrupt("parked change"))
 }
 
-/// Whether a change that the region with this number wrote is parked. One that cannot be decoded counts as such.
+/// Whether a change that the region with this number wrote is parked. An undecodable change also counts.
 pub fn has_parked_from(
     engine: &dyn Engine,
     partition: PartitionId,
@@ -270,8 +278,8 @@ pub fn has_parked_from(
 ) -> Result<bool, PartitionError> {
     let mut is_found = false;
     engine.scan(layout::parked(partition), &mut |_, value| {
-        is_found =
-            !ParkedChange::decode(value).is_ok_and(|it| it.change.version.region.number != region);
+        is_found = !ParkedChange::decode(value)
+            .is_ok_and(|parked| parked.change.version.region.number != region);
         if is_found { Control::Break(()) } else { Control::Continue(()) }
     })?;
     Ok(is_found)

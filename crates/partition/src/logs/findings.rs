@@ -29,7 +29,7 @@ pub fn conflicts(
     let start = Bound::Included(layout::conflict_key(spec.partition, from));
     let range = Range { start, ..layout::conflicts(spec.partition) };
     let read = |bytes: &[u8]| ConflictRecord::decode(bytes);
-    some(view, range, limit, |key, value| Ok((number(key)?, read(value)?)), "conflict")
+    read_records(view, range, limit, |key, value| Ok((number(key)?, read(value)?)), "conflict")
 }
 
 /// Stranded writes with at least the number `from`, oldest first, at most `limit`. The next number
@@ -43,7 +43,13 @@ pub fn stranded(
     let start = Bound::Included(layout::stranded_key(spec.partition, from));
     let range = Range { start, ..layout::stranded(spec.partition) };
     let read = |bytes: &[u8]| StrandedRecord::decode(bytes);
-    some(view, range, limit, |key, value| Ok((number(key)?, read(value)?)), "stranded write")
+    read_records(
+        view,
+        range,
+        limit,
+        |key, value| Ok((number(key)?, read(value)?)),
+        "stranded write",
+    )
 }
 
 /// Missed writes with at least the number `from`, oldest first, at most `limit`. The next number is
@@ -57,7 +63,7 @@ pub fn missed(
     let start = Bound::Included(layout::missed_key(spec.partition, from));
     let range = Range { start, ..layout::missed(spec.partition) };
     let read = |key: &[u8], value: &[u8]| Ok((number(key)?, MissedWrite::decode(value)?));
-    some(view, range, limit, read, "missed write")
+    read_records(view, range, limit, read, "missed write")
 }
 
 /// Tombstones after an encoded key, at most `limit`, with their encoded keys.
@@ -75,20 +81,21 @@ pub fn tombstones(
         }
     };
     let read = |key: &[u8], value: &[u8]| {
-        Ok((layout::encoded_of(key).to_vec(), Tombstone::decode(value)?))
+        Ok((layout::encoded_key_of(key).to_vec(), Tombstone::decode(value)?))
     };
-    some(view, range, limit, read, "tombstone")
+    read_records(view, range, limit, read, "tombstone")
 }
 
 /// Reads the first records of a range.
-fn some<R>(
+fn read_records<R>(
     view: &dyn View,
     range: Range,
     limit: usize,
     read: impl Fn(&[u8], &[u8]) -> Result<R, DecodeError>,
     what: &'static str,
 ) -> Result<Vec<R>, PartitionError> {
-    let (mut found, mut damage) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut scan_error = None;
     if limit == 0 {
         return Ok(found);
     }
@@ -96,16 +103,16 @@ fn some<R>(
         match read(key, value) {
             Ok(record) => found.push(record),
             Err(source) => {
-                damage = Some(PartitionError::Corrupt { what, source });
+                scan_error = Some(PartitionError::Corrupt { what, source });
                 return Control::Break(());
             }
         }
         if found.len() < limit { Control::Continue(()) } else { Control::Break(()) }
     })?;
-    damage.map_or(Ok(found), Err)
+    scan_error.map_or(Ok(found), Err)
 }
 
 /// The number at the end of the key of a log record.
 fn number(key: &[u8]) -> Result<u64, DecodeError> {
-    meridian_base::codec::Reader::new(layout::encoded_of(key)).u64()
+    meridian_base::codec::Reader::new(layout::encoded_key_of(key)).u64()
 }

@@ -26,13 +26,16 @@ pub fn read_token_log(
     range: Range,
     limits: ReadLimits,
 ) -> Result<TokenPage, PartitionError> {
-    let (mut entries, mut bytes, mut last, mut damage) = (Vec::new(), 0usize, None, None);
+    let mut entries = Vec::new();
+    let mut bytes = 0usize;
+    let mut last = None;
+    let mut scan_error = None;
     engine.scan(range.clone(), &mut |key, value| {
-        let position = layout::logged_at(key).ok_or(DecodeError::Short);
+        let position = layout::token_log_position(key).ok_or(DecodeError::Short);
         match position.and_then(|position| Ok((position, TokenRecord::decode(value)?))) {
             Ok(entry) => entries.push(entry),
             Err(source) => {
-                damage = Some(source);
+                scan_error = Some(source);
                 return Control::Break(());
             }
         }
@@ -43,7 +46,7 @@ pub fn read_token_log(
         last = Some(key.to_vec());
         Control::Break(())
     })?;
-    if let Some(source) = damage {
+    if let Some(source) = scan_error {
         return Err(PartitionError::Corrupt { what: "token record", source });
     }
     let rest = last.map(|key| Range { start: Bound::Excluded(key), ..range });

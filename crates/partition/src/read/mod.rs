@@ -1,4 +1,4 @@
-//! Reads items from the engine: one by key, pages of a range, and digests for comparing.
+//! Reads items from the engine: single items, pages of a range, and digests for comparisons.
 //!
 //! # Invariants
 //!
@@ -12,9 +12,9 @@
 mod tests;
 
 use crate::PartitionError;
-use crate::indexes::index::{retained, stored};
+use crate::indexes::index::{decode_stored_item, project};
 use crate::layout::{self, PartitionSpec};
-use crate::record::{ItemState, Tombstone, decode_item_record, item_of};
+use crate::record::{ItemState, Tombstone, decode_image, decode_item_record};
 use crate::request::{Get, GetOutcome, IndexRead, Page, PageRequest};
 use meridian_base::codec::DecodeError;
 use meridian_base::limits::is_long_work;
@@ -26,14 +26,14 @@ use meridian_storage::{Control, Engine, Range, View};
 use std::ops::Bound;
 use xxhash_rust::xxh64::xxh64;
 
-/// What one unit of a read covers, bytes.
+/// The bytes that one read capacity unit covers.
 const READ_BLOCK_BYTES: usize = 4096;
 /// A page ends when its filter has taken this many steps: about 50 ms, and several times what an ordinary filter needs.
 const FILTER_STEPS_MAX: usize = 16 << 20;
-/// A page whose filter takes more steps is long work.
+/// A page whose filter takes more steps counts as long-running.
 const SHORT_FILTER_STEPS_MAX: usize = 64 << 10;
 
-/// Reads one item: the newest applied one.
+/// Reads the latest applied state of an item.
 pub fn get(
     engine: &dyn Engine,
     spec: &PartitionSpec,
@@ -44,50 +44,51 @@ pub fn get(
         return Ok(GetOutcome::default());
     };
     let state = decode_item_record(&bytes).map_err(PartitionError::corrupt("item"))?;
-    Ok(found(state))
+    Ok(to_get_outcome(state))
 }
 
-fn found(state: ItemState) -> GetOutcome {
+fn to_get_outcome(state: ItemState) -> GetOutcome {
     let item = state.image.map(|image| LazyItem::Encoded(image.into()));
     GetOutcome { item, bytes: usize::try_from(state.bytes).unwrap_or(usize::MAX) }
 }
 
 /// An item as a transaction reads it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stamped {
-    /// The item, if there is one, and its size.
+pub struct StampedItem {
+    /// The item, if it exists, and its size.
     pub found: GetOutcome,
-    /// If it is equal in a later reading, the item was the same all the time between.
+    /// If a later read returns an equal stamp, the item did not change between the two reads.
     pub stamp: Stamp,
     /// True when a transaction holds the item.
     pub held: bool,
 }
 
-/// What stands for the state of an item.
+/// Identifies the state of an item, so that a transaction can validate its read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stamp {
     /// The version of its last write.
     Version(Version),
-    /// There is none, and in this term of the leader none was deleted since this position.
+    /// The item does not exist. The fields are the leader's term and the position of the partition's last delete.
     Absent(u64, Position),
 }
 
-impl Stamped {
-    /// Reads an item of a view; `absent` are the term and the last delete that go with it.
+impl StampedItem {
+    /// Reads an item from a view. `term` and `last_delete` must be those at the time of the view.
     pub fn read(
         view: &dyn View,
         spec: &PartitionSpec,
         key: &Key,
-        absent: (u64, Position),
+        term: u64,
+        last_delete: Position,
     ) -> Result<Self, PartitionError> {
         let EncodedKey(key) = key.encode();
         let held = view.get(&layout::intent_key(spec.partition, &key))?.is_some();
         let Some(bytes) = view.get(&layout::item_key(spec.table, &key))? else {
-            let stamp = Stamp::Absent(absent.0, absent.1);
-            return Ok(Stamped { found: GetOutcome::default(), stamp, held });
+            let stamp = Stamp::Absent(term, last_delete);
+            return Ok(StampedItem { found: GetOutcome::default(), stamp, held });
         };
         let state = decode_item_record(&bytes).map_err(PartitionError::corrupt("item"))?;
-        Ok(Stamped { stamp: Stamp::Version(state.version), found: found(state), held })
+        Ok(StampedItem { stamp: Stamp::Version(state.version), found: to_get_outcome(state), held })
     }
 }
 
@@ -101,7 +102,7 @@ pub fn page(
     page_while(view, spec, request, &mut steps, |_| true)
 }
 
-/// As [`page`], but gives up and returns `None` as soon as the page proves to be long work.
+/// Like [`page`], but returns `None` as soon as the read turns out to be long-running.
 pub fn short_page(
     view: &dyn View,
     spec: &PartitionSpec,
@@ -117,7 +118,7 @@ pub fn short_page(
     Ok((is_short && steps.taken <= steps.limit).then_some(page))
 }
 
-/// `may_continue` is asked before each item. The page is invalid if the filter exceeds the limit of `steps`.
+/// `may_continue` is called before each item. The page is invalid if the filter exceeds the limit of `steps`.
 fn page_while(
     view: &dyn View,
     spec: &PartitionSpec,
@@ -129,46 +130,49 @@ fn page_while(
     if request.limit == Some(0) {
         return Ok(page);
     }
-    let mut damage = None;
-    view.scan(within(spec, request), &mut |key, value| {
+    let mut scan_error = None;
+    view.scan(engine_range(spec, request), &mut |key, value| {
         if steps.taken > steps.limit || !may_continue(&page) {
             return Control::Break(());
         }
         let added = match &request.index {
-            None => add(&mut page, steps, request, layout::encoded_of(key), value),
-            Some(index) => add_entry(&mut page, steps, (view, spec), (request, index), key),
+            None => add_item(&mut page, steps, request, layout::encoded_key_of(key), value),
+            Some(index) => add_entry(&mut page, steps, view, spec, request, index, key),
         };
         added.unwrap_or_else(|error| {
-            damage = Some(error);
+            scan_error = Some(error);
             Control::Break(())
         })
     })?;
-    damage.map_or(Ok(page), Err)
+    scan_error.map_or(Ok(page), Err)
 }
 
 /// Adds the item of an index entry.
 fn add_entry(
     page: &mut Page,
     steps: &mut Steps,
-    (view, spec): (&dyn View, &PartitionSpec),
-    (request, index): (&PageRequest, &IndexRead),
+    view: &dyn View,
+    spec: &PartitionSpec,
+    request: &PageRequest,
+    index: &IndexRead,
     engine_key: &[u8],
 ) -> Result<Control, PartitionError> {
     let entry = layout::entry_of(engine_key);
     let key = item_of_entry(entry).map_err(PartitionError::corrupt("index entry"))?;
     let bytes = view.get(&layout::item_key(spec.table, &key))?;
-    // Item and entry are written in one batch, and a view is of one moment.
+    // The item must exist, because it is written in the same batch as its entry and a view is a consistent snapshot.
     let bytes = bytes.ok_or(PartitionError::Corrupt {
         what: "index entry",
         source: DecodeError::Unknown("item of an index entry"),
     })?;
-    let whole = stored(&bytes)?;
-    let shown = index.shown.as_ref().map(|names| retained(&whole, names));
+    let whole = decode_stored_item(&bytes)?;
+    let projected = index.projection.as_ref().map(|names| project(&whole, names));
     page.scanned = page.scanned.saturating_add(1);
-    page.bytes = page.bytes.saturating_add(item_bytes(shown.as_ref().unwrap_or(&whole)));
-    page.vector_adjustment += request.vectors.adjustment(shown.as_ref().unwrap_or(&whole));
-    let item = match shown {
-        Some(shown) if !index.whole => shown,
+    page.bytes = page.bytes.saturating_add(item_bytes(projected.as_ref().unwrap_or(&whole)));
+    page.vector_adjustment +=
+        request.vectors.capacity_adjustment(projected.as_ref().unwrap_or(&whole));
+    let item = match projected {
+        Some(projected) if !index.whole => projected,
         Some(_) => {
             let bytes = request.vectors.capacity_bytes(&whole, item_bytes(&whole));
             let blocks = bytes.div_ceil(READ_BLOCK_BYTES);
@@ -178,10 +182,10 @@ fn add_entry(
         None => whole,
     };
     keep_matching(page, steps, request, item);
-    Ok(end_of(page, steps.taken, request, entry))
+    Ok(end_if_full(page, steps.taken, request, entry))
 }
 
-fn add(
+fn add_item(
     page: &mut Page,
     steps: &mut Steps,
     request: &PageRequest,
@@ -193,16 +197,16 @@ fn add(
     page.bytes = page.bytes.saturating_add(usize::try_from(state.bytes).unwrap_or(usize::MAX));
     let image = state.image.unwrap_or_default();
     if request.filter.is_some() || !request.vectors.is_empty() {
-        let item = item_of(&image).map_err(PartitionError::corrupt("item"))?;
-        page.vector_adjustment += request.vectors.adjustment(&item);
+        let item = decode_image(&image).map_err(PartitionError::corrupt("item"))?;
+        page.vector_adjustment += request.vectors.capacity_adjustment(&item);
         keep_matching(page, steps, request, item);
     } else {
         keep(page, request, LazyItem::Encoded(image.into()));
     }
-    Ok(end_of(page, steps.taken, request, key))
+    Ok(end_if_full(page, steps.taken, request, key))
 }
 
-/// Answers with an item that the filter lets pass.
+/// Adds an item to the page if it satisfies the filter.
 fn keep_matching(page: &mut Page, steps: &mut Steps, request: &PageRequest, item: Item) {
     if request.filter.as_ref().is_none_or(|filter| filter.matches_counting(&item, steps)) {
         keep(page, request, LazyItem::Decoded(item));
@@ -216,8 +220,8 @@ fn keep(page: &mut Page, request: &PageRequest, item: LazyItem) {
     }
 }
 
-/// Ends the page where it has as much as it may.
-fn end_of(page: &mut Page, steps: usize, request: &PageRequest, last: &[u8]) -> Control {
+/// Ends the page if it has reached one of its limits.
+fn end_if_full(page: &mut Page, steps: usize, request: &PageRequest, last: &[u8]) -> Control {
     let limited = request.limit.is_some_and(|limit| page.scanned >= limit);
     if limited || page.bytes >= request.bytes_max || steps >= FILTER_STEPS_MAX {
         page.resume = Some(last.to_vec());
@@ -227,38 +231,38 @@ fn end_of(page: &mut Page, steps: usize, request: &PageRequest, last: &[u8]) -> 
 }
 
 /// The engine range of a request within the partition. It may be empty.
-fn within(spec: &PartitionSpec, request: &PageRequest) -> Range {
+fn engine_range(spec: &PartitionSpec, request: &PageRequest) -> Range {
     let number = request.index.as_ref().map(|index| index.number);
-    let at = |key: &Vec<u8>| match number {
+    let engine_key = |key: &Vec<u8>| match number {
         None => layout::item_key(spec.table, key),
         Some(number) => layout::local_key(spec.table, number, key),
     };
-    let own = match number {
+    let partition_range = match number {
         None => layout::items(spec.table, &spec.range),
         Some(number) => layout::local_entries(spec.table, number, &spec.range),
     };
-    let start = match (request.start.as_ref().map(at), own.start) {
-        (Bound::Unbounded, own) => own,
-        (asked, Bound::Unbounded) => asked,
-        (Bound::Included(key), Bound::Included(own) | Bound::Excluded(own)) if key < own => {
-            Bound::Included(own)
+    let start = match (request.start.as_ref().map(engine_key), partition_range.start) {
+        (Bound::Unbounded, limit) => limit,
+        (requested, Bound::Unbounded) => requested,
+        (Bound::Included(key), Bound::Included(limit) | Bound::Excluded(limit)) if key < limit => {
+            Bound::Included(limit)
         }
-        (Bound::Excluded(key), Bound::Included(own) | Bound::Excluded(own)) if key < own => {
-            Bound::Included(own)
+        (Bound::Excluded(key), Bound::Included(limit) | Bound::Excluded(limit)) if key < limit => {
+            Bound::Included(limit)
         }
-        (asked, _) => asked,
+        (requested, _) => requested,
     };
-    let end = match (request.end.as_ref().map(at), own.end) {
-        (Bound::Unbounded, own) => own,
-        (Bound::Included(key) | Bound::Excluded(key), Bound::Excluded(own)) if key >= own => {
-            Bound::Excluded(own)
+    let end = match (request.end.as_ref().map(engine_key), partition_range.end) {
+        (Bound::Unbounded, limit) => limit,
+        (Bound::Included(key) | Bound::Excluded(key), Bound::Excluded(limit)) if key >= limit => {
+            Bound::Excluded(limit)
         }
-        (asked, _) => asked,
+        (requested, _) => requested,
     };
     Range { start, end, reverse: request.reverse }
 }
 
-/// One item or tombstone in short, for comparing replicas and regions.
+/// A summary of an item or tombstone, for comparing replicas and regions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Digest {
     pub key: Vec<u8>,
@@ -268,8 +272,8 @@ pub struct Digest {
     pub hash: Option<u64>,
 }
 
-/// Digests of the items, or of the tombstones, after a key, at most `limit`. Fewer come only at the
-/// end.
+/// Returns the digests of at most `limit` items or tombstones after a key. A shorter result means that the partition
+/// has no more.
 pub fn digests(
     view: &dyn View,
     spec: &PartitionSpec,
@@ -286,26 +290,29 @@ pub fn digests(
         None => whole,
         Some(key) => Range { start: Bound::Excluded(start(spec.table, key)), ..whole },
     };
-    let (mut found, mut damage) = (Vec::new(), None);
+    let digest_of = if tombstones { tombstone_digest } else { item_digest };
+    let mut found = Vec::new();
+    let mut scan_error = None;
     view.scan(range, &mut |key, value| {
-        match digest(tombstones, layout::encoded_of(key), value) {
+        match digest_of(layout::encoded_key_of(key), value) {
             Ok(digest) => found.push(digest),
             Err(error) => {
-                damage = Some(error);
+                scan_error = Some(error);
                 return Control::Break(());
             }
         }
         if found.len() < limit { Control::Continue(()) } else { Control::Break(()) }
     })?;
-    damage.map_or(Ok(found), Err)
+    scan_error.map_or(Ok(found), Err)
 }
 
-pub(crate) fn digest(tombstone: bool, key: &[u8], value: &[u8]) -> Result<Digest, PartitionError> {
-    let state = if tombstone {
-        Tombstone::decode(value).map_err(PartitionError::corrupt("tombstone"))?.into_state()
-    } else {
-        decode_item_record(value).map_err(PartitionError::corrupt("item"))?
-    };
+pub(crate) fn item_digest(key: &[u8], record: &[u8]) -> Result<Digest, PartitionError> {
+    let state = decode_item_record(record).map_err(PartitionError::corrupt("item"))?;
     let hash = state.image.as_ref().map(|image| xxh64(image, 0));
     Ok(Digest { key: key.to_vec(), version: state.version, hash })
+}
+
+pub(crate) fn tombstone_digest(key: &[u8], record: &[u8]) -> Result<Digest, PartitionError> {
+    let tombstone = Tombstone::decode(record).map_err(PartitionError::corrupt("tombstone"))?;
+    Ok(Digest { key: key.to_vec(), version: tombstone.version, hash: None })
 }

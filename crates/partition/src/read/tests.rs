@@ -125,7 +125,8 @@ fn only_the_partitions_own_range_is_read() {
     ];
     for (start, end, count) in cases {
         for reverse in [false, true] {
-            let (start, end) = (start.clone(), end.clone());
+            let start = start.clone();
+            let end = end.clone();
             let request = PageRequest { start, end, reverse, ..whole() };
             let page = page(view.as_ref(), &spec, &request).unwrap();
             assert_eq!(page.count, count, "{request:?}");

@@ -14,43 +14,46 @@ mod finding;
 mod missed;
 #[cfg(test)]
 mod tests;
+mod time_to_live;
 
 pub use change::{ChangeRecord, ParkedChange};
 pub use finding::{ConflictRecord, StrandedOutcome, StrandedRecord};
-pub use meridian_model::item_of;
+pub use meridian_model::decode_image;
 pub use missed::MissedWrite;
 pub(crate) use missed::second_of;
+pub use time_to_live::TimeToLive;
 
-use meridian_base::codec::{DecodeError, Reader, put_var, put_vector, put_version};
-use meridian_base::merge::Side;
-use meridian_base::{Version, VersionVector};
+use meridian_base::codec::{DecodeError, Reader, put_varint, put_version, put_version_vector};
+use meridian_base::merge::MergeInput;
+use meridian_base::{Position, Version, VersionVector};
 
-/// Before the body of a record: format version and CRC-32.
-const HEAD_BYTES: usize = 5;
+/// The size of a record's prefix: the format version and the CRC-32.
+const PREFIX_BYTES: usize = 5;
 const ITEM_FORMAT: u8 = 1;
 const TOMBSTONE_FORMAT: u8 = 1;
 
 /// An encoded item ([`meridian_model::encode_item`]).
 pub type Image = bytes::Bytes;
 
-/// Begins a record whose body has so many bytes, about: the body is appended, then it is `checked`.
-pub(crate) fn unfinished(bytes: usize) -> Vec<u8> {
-    let mut record = Vec::with_capacity(HEAD_BYTES + bytes);
-    record.resize(HEAD_BYTES, 0);
+/// Starts a record with capacity for a body of about `bytes`. The caller appends the body, and then calls
+/// [`finish_record`].
+pub(crate) fn begin_record(bytes: usize) -> Vec<u8> {
+    let mut record = Vec::with_capacity(PREFIX_BYTES + bytes);
+    record.resize(PREFIX_BYTES, 0);
     record
 }
 
-/// Puts format version and CRC-32 into the place that an `unfinished` record has for them.
-pub(crate) fn checked(format: u8, mut record: Vec<u8>) -> Vec<u8> {
-    let (head, body) = record.split_at_mut(HEAD_BYTES);
+/// Writes the format version and the CRC-32 into the prefix that [`begin_record`] reserved.
+pub(crate) fn finish_record(format: u8, mut record: Vec<u8>) -> Vec<u8> {
+    let (head, body) = record.split_at_mut(PREFIX_BYTES);
     let (version, sum) = head.split_at_mut(1);
     version.copy_from_slice(&[format]);
     sum.copy_from_slice(&checksum(format, body).to_be_bytes());
     record
 }
 
-/// Checks format version and CRC-32 and gives the body.
-pub(crate) fn unchecked(format: u8, bytes: &[u8]) -> Result<Reader<'_>, DecodeError> {
+/// Verifies the format version and the CRC-32, and returns a reader of the body.
+pub(crate) fn open_record(format: u8, bytes: &[u8]) -> Result<Reader<'_>, DecodeError> {
     let mut reader = Reader::new(bytes);
     let found = reader.u8()?;
     let sum = reader.u32()?;
@@ -67,12 +70,12 @@ fn checksum(format: u8, body: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// What the engine holds of one key: an item or, without image, that it was deleted.
+/// The stored state of a key: an item, or a tombstone if there is no image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ItemState {
     /// The version of the write.
     pub version: Version,
-    /// What is known to have come before it.
+    /// The causal context: the writes that are known to precede this one.
     pub base: VersionVector,
     /// The encoded item; `None` after a delete.
     pub image: Option<Image>,
@@ -81,18 +84,18 @@ pub struct ItemState {
 }
 
 impl ItemState {
-    /// The state as the merge rule sees it.
-    pub fn side(&self) -> Side<'_> {
-        Side { version: self.version, base: &self.base, image: self.image.as_deref() }
+    /// Returns the state as an input of the merge rule.
+    pub fn merge_input(&self) -> MergeInput<'_> {
+        MergeInput { version: self.version, base: &self.base, image: self.image.as_deref() }
     }
 
-    /// Whether it is a tombstone.
+    /// Whether the key's last write was a delete.
     pub fn is_tombstone(&self) -> bool {
         self.image.is_none()
     }
 
-    /// The base of a write over this state: all that it had seen, and it.
-    pub fn seen(&self) -> VersionVector {
+    /// The causal context of a write that replaces this state: this state's context and its version.
+    pub fn successor_context(&self) -> VersionVector {
         let mut seen = self.base.clone();
         seen.observe(self.version);
         seen
@@ -106,31 +109,31 @@ pub fn encode_item_record(
     bytes: u64,
     image: &[u8],
 ) -> Vec<u8> {
-    let mut body = unfinished(32 + image.len());
+    let mut body = begin_record(32 + image.len());
     put_version(&mut body, version);
-    put_vector(&mut body, base);
-    put_var(&mut body, bytes);
+    put_version_vector(&mut body, base);
+    put_varint(&mut body, bytes);
     body.extend_from_slice(image);
-    checked(ITEM_FORMAT, body)
+    finish_record(ITEM_FORMAT, body)
 }
 
 /// Reads the stored form of an item.
 pub fn decode_item_record(bytes: &[u8]) -> Result<ItemState, DecodeError> {
-    let mut reader = unchecked(ITEM_FORMAT, bytes)?;
+    let mut reader = open_record(ITEM_FORMAT, bytes)?;
     Ok(ItemState {
         version: reader.version()?,
-        base: reader.vector()?,
-        bytes: reader.var()?,
+        base: reader.version_vector()?,
+        bytes: reader.varint()?,
         image: Some(Image::copy_from_slice(reader.rest())),
     })
 }
 
-/// A deleted item, remembered until no older write of it can arrive.
+/// The record of a delete, which is kept until no older write of the item can arrive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tombstone {
     /// The version of the delete.
     pub version: Version,
-    /// What is known to have come before it.
+    /// The causal context: the writes that are known to precede the delete.
     pub base: VersionVector,
     /// When it was committed here, ms since the epoch.
     pub deleted_ms: u64,
@@ -138,20 +141,20 @@ pub struct Tombstone {
 
 impl Tombstone {
     pub fn encode(&self) -> Vec<u8> {
-        let mut body = unfinished(32);
+        let mut body = begin_record(32);
         put_version(&mut body, self.version);
-        put_vector(&mut body, &self.base);
-        put_var(&mut body, self.deleted_ms);
-        checked(TOMBSTONE_FORMAT, body)
+        put_version_vector(&mut body, &self.base);
+        put_varint(&mut body, self.deleted_ms);
+        finish_record(TOMBSTONE_FORMAT, body)
     }
 
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = unchecked(TOMBSTONE_FORMAT, bytes)?;
+        let mut reader = open_record(TOMBSTONE_FORMAT, bytes)?;
         let tombstone = Tombstone {
             version: reader.version()?,
-            base: reader.vector()?,
-            deleted_ms: reader.var()?,
+            base: reader.version_vector()?,
+            deleted_ms: reader.varint()?,
         };
         reader.end()?;
         Ok(tombstone)
@@ -160,6 +163,27 @@ impl Tombstone {
     pub fn into_state(self) -> ItemState {
         ItemState { version: self.version, base: self.base, image: None, bytes: 0 }
     }
+}
+
+const SOURCE_POSITION_FORMAT: u8 = 1;
+
+/// Encodes the position up to which an index partition has applied the changes of one source.
+pub(crate) fn encode_source_position(position: Position) -> Vec<u8> {
+    let mut body = begin_record(10);
+    put_varint(&mut body, position.0);
+    finish_record(SOURCE_POSITION_FORMAT, body)
+}
+
+pub(crate) fn decode_source_position(bytes: &[u8]) -> Result<Position, DecodeError> {
+    let mut reader = open_record(SOURCE_POSITION_FORMAT, bytes)?;
+    let position = Position(reader.varint()?);
+    reader.end()?;
+    Ok(position)
+}
+
+/// Returns the bit `flag` if `is_set`, and otherwise 0.
+pub(crate) fn flag_if(is_set: bool, flag: u8) -> u8 {
+    if is_set { flag } else { 0 }
 }
 
 /// Reads a byte that is 0 or 1.

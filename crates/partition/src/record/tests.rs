@@ -1,11 +1,13 @@
 //! Tests of `record`.
 
 use super::*;
-use crate::header::{Consumer, Freeze, Header, Held, LogPosition, Marks};
-use crate::transact::{Intended, Intent, Place, Token, TokenRecord, TransactId, TransactRef};
+use crate::header::{Consumer, EntryTotals, Freeze, Header, LogPosition, Marks};
+use crate::transact::{
+    IntendedWrite, Intent, Participant, Token, TokenRecord, TransactId, TransactRef,
+};
 use meridian_base::{
-    Cause, Hlc, Incarnation, LogIndex, Origin, PartitionId, Position, Received, RegionId, Sequence,
-    TableId,
+    Announcement, Cause, Hlc, Incarnation, LogIndex, Origin, PartitionId, Position, RegionId,
+    Sequence, TableId,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -39,7 +41,7 @@ fn change() -> ChangeRecord {
         cause: Cause::Write,
         commit_ms: 77,
         transacted_ms: None,
-        overtakes: None,
+        older_reserved_version: None,
     }
 }
 
@@ -87,7 +89,7 @@ fn header() -> Header {
 }
 
 fn marks() -> Marks {
-    let received = Received {
+    let received = Announcement {
         region: RegionId::new(2),
         partition: PartitionId(30),
         start: vec![0x40],
@@ -108,13 +110,15 @@ fn marks() -> Marks {
             position: Position(8),
             closed: Hlc(99),
         }),
-        fed: BTreeMap::new(),
+        source_positions: BTreeMap::new(),
         resend_limits: BTreeMap::new(),
         checkpoints: Default::default(),
         job_fences: Default::default(),
         keeps_tombstones: false,
         acknowledged: BTreeMap::new(),
         removed_sources: Default::default(),
+        time_to_live: None,
+        placement: Default::default(),
         generations: Default::default(),
     }
 }
@@ -178,6 +182,32 @@ fn marks_with_removed_sources_match_their_sample() {
 }
 
 #[test]
+fn marks_with_a_placement_match_their_sample() {
+    let mut marks = Marks::decode(include_bytes!("../../samples/marks.v10.bin")).unwrap();
+    marks.placement = crate::transact::Placement { since_ms: 60, round: 2, is_shared: true };
+    let sample = include_bytes!("../../samples/marks.v11.bin");
+    assert_eq!(marks.encode(), sample);
+    assert_eq!(Marks::decode(sample), Ok(marks));
+}
+
+#[test]
+fn a_source_position_matches_its_sample() {
+    let sample = include_bytes!("../../samples/source_position.v1.bin");
+    assert_eq!(encode_source_position(Position(300)), sample);
+    assert_eq!(decode_source_position(sample), Ok(Position(300)));
+}
+
+#[test]
+fn marks_with_a_time_to_live_match_their_sample() {
+    let mut marks = Marks::decode(include_bytes!("../../samples/marks.v9.bin")).unwrap();
+    let attribute = Some("at".to_owned());
+    marks.time_to_live = Some(crate::TimeToLive { version: 7, attribute, is_swept: true });
+    let sample = include_bytes!("../../samples/marks.v10.bin");
+    assert_eq!(marks.encode(), sample);
+    assert_eq!(Marks::decode(sample), Ok(marks));
+}
+
+#[test]
 fn marks_with_resend_limits_match_their_sample() {
     let marks = Marks { resend_limits: marks().received, ..marks() };
     let sample = include_bytes!("../../samples/marks.v4.bin");
@@ -191,7 +221,8 @@ fn marks_keep_every_kind_of_reader() {
     let readers = [Region(u16::MAX), Stream, Index(u64::MAX), Archive, Copy(7)];
     let marks = Marks {
         cursors: readers.into_iter().zip((1..).map(Position)).collect(),
-        fed: [(PartitionId(16), Position(u64::MAX)), (PartitionId(17), Position(0))].into(),
+        source_positions: [(PartitionId(16), Position(u64::MAX)), (PartitionId(17), Position(0))]
+            .into(),
         ..Marks::default()
     };
     assert_eq!(Marks::decode(&marks.encode()), Ok(marks));
@@ -209,7 +240,7 @@ fn a_header_keeps_the_time_of_the_last_commit() {
 #[test]
 fn a_header_keeps_what_local_indexes_hold() {
     let mut header = Header { committed_ms: 1_700_000_000_000, ..header() };
-    header.local[1] = Held { entries: 2, bytes: 300 };
+    header.local[1] = EntryTotals { entries: 2, bytes: 300 };
     let path = format!("{}/samples/header.v3.bin", env!("CARGO_MANIFEST_DIR"));
     let sample = std::fs::read(path).unwrap();
     assert_eq!(Header::decode(&sample), Ok(header));
@@ -218,14 +249,21 @@ fn a_header_keeps_what_local_indexes_hold() {
 
 #[test]
 fn a_missed_write_and_a_header_that_counts_some_match_their_samples() {
-    let (version, kept) = (version(7, 2), version(9, 1));
-    let missed = MissedWrite { key: b"key".to_vec(), version, kept, ends_gap: true, found_ms: 5 };
+    let kept = version(9, 1);
+    let version = version(7, 2);
+    let missed = MissedWrite {
+        key: b"key".to_vec(),
+        version,
+        kept,
+        may_lack_earlier_writes: true,
+        found_ms: 5,
+    };
     let sample = include_bytes!("../../samples/missed.v1.bin");
     assert_eq!(missed.encode(), sample);
     assert_eq!(MissedWrite::decode(sample), Ok(missed));
     let before = Header::decode(include_bytes!("../../samples/header.v3.bin")).unwrap();
-    let (header, sample) =
-        (Header { missed: 6, ..before }, include_bytes!("../../samples/header.v4.bin"));
+    let header = Header { missed: 6, ..before };
+    let sample = include_bytes!("../../samples/header.v4.bin");
     assert_eq!(header.encode(), sample);
     assert_eq!(Header::decode(sample), Ok(header));
 }
@@ -236,8 +274,8 @@ fn token() -> Token {
 
 #[test]
 fn a_change_has_the_oldest_format_that_can_hold_it() {
-    for (format, overtakes) in [(2, None), (3, Some(Hlc(8)))] {
-        let record = ChangeRecord { transacted_ms: Some(70), overtakes, ..change() };
+    for (format, older_reserved_version) in [(2, None), (3, Some(Hlc(8)))] {
+        let record = ChangeRecord { transacted_ms: Some(70), older_reserved_version, ..change() };
         let path = format!("{}/samples/change.v{format}.bin", env!("CARGO_MANIFEST_DIR"));
         let sample = std::fs::read(path).unwrap();
         assert_eq!(record.encode(), sample);
@@ -247,11 +285,17 @@ fn a_change_has_the_oldest_format_that_can_hold_it() {
 
 #[test]
 fn an_intent_has_the_oldest_format_that_can_hold_it() {
-    let home = Place { table: TableId(7), partition: PartitionId(16) };
+    let home = Participant { table: TableId(7), partition: PartitionId(16) };
     let head = TransactRef { id: TransactId(1), home, began_ms: 5 };
     let formats = [(2, None, None), (3, None, Some(token())), (4, Some(Hlc(8)), Some(token()))];
     for (format, version, token) in formats {
-        let intent = Intent { head, intended: Intended::Becomes(None), held_ms: 6, version, token };
+        let intent = Intent {
+            transaction: head,
+            intended: IntendedWrite::NewState(None),
+            prepared_ms: 6,
+            version,
+            token,
+        };
         let path = format!("{}/samples/intent.v{format}.bin", env!("CARGO_MANIFEST_DIR"));
         let sample = std::fs::read(path).unwrap();
         assert_eq!(intent.encode(), sample);
@@ -264,7 +308,7 @@ type Again = fn(&[u8]) -> Result<Vec<u8>, DecodeError>;
 
 /// Each kind of record: its sample's name, its bytes as written now, and how to read them.
 fn every_record() -> Vec<(&'static str, Vec<u8>, Again)> {
-    let parked = ParkedChange { change: change().into_change(), late: true };
+    let parked = ParkedChange { change: change().into_change(), is_stranded: true };
     let stone = Tombstone { version: version(7, 1), base: base(), deleted_ms: 70 };
     let used =
         TokenRecord { token: token(), key: vec![1, 2], version: version(7, 1), expires_ms: 70 };
@@ -332,8 +376,8 @@ proptest! {
         for (_, _, again) in every_record() {
             let _ = again(&bytes);
             // With a valid checksum, the content itself is parsed.
-            let record = [unfinished(0), bytes.clone()].concat();
-            let _ = again(&checked(format, record));
+            let record = [begin_record(0), bytes.clone()].concat();
+            let _ = again(&finish_record(format, record));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Applies resolved mutations to one partition.
 //!
-//! The leader has already decided, so this module evaluates nothing and reads no item. Only the
-//! fence can reject a command.
+//! The leader has already evaluated the requests, so this module evaluates nothing and reads no item. Only the fence
+//! can reject a command.
 //!
 //! # Invariants
 //!
@@ -20,8 +20,8 @@ use crate::indexes::index::projected_bytes;
 use crate::layout::{self, PartitionSpec};
 use crate::load_marker;
 use crate::record::{
-    ChangeRecord, ConflictRecord, Image, MissedWrite, StrandedRecord, Tombstone,
-    encode_item_record, item_of,
+    ChangeRecord, ConflictRecord, Image, MissedWrite, StrandedRecord, Tombstone, decode_image,
+    encode_item_record, encode_source_position,
 };
 use crate::split::counts::Counts;
 use crate::split::{SealMutation, inherit};
@@ -30,32 +30,32 @@ use meridian_model::{Item, SecondaryIndex};
 use meridian_storage as storage;
 use std::sync::Arc;
 
-/// Engine operations after which a call of many entries writes what it has.
+/// [`PartitionReplica::apply`] writes its engine batch once it has this many operations, and starts another.
 const BATCH_OPS: usize = 4096;
-/// Most change records that one trim removes.
+/// The maximum number of change records that one trim removes.
 pub(crate) const TRIM_MAX: u64 = 4096;
-/// Conflict records kept for each partition; the oldest go first.
+/// The number of conflict records that a partition retains. The oldest are removed first.
 pub const CONFLICTS_KEPT: u64 = 100_000;
-/// Missed writes kept for each partition; the oldest go first.
+/// The number of missed writes that a partition retains. The oldest are removed first.
 pub const MISSED_KEPT: u64 = 100_000;
-/// Stranded records kept for each partition; the oldest go first.
-pub(crate) const STRANDED_KEPT: u64 = 1_000_000;
+/// The number of stranded records that a partition retains. The oldest are removed first.
+pub const STRANDED_KEPT: u64 = 1_000_000;
 
 impl PartitionReplica {
-    /// Applies committed entries, in order, and tells what each did.
+    /// Applies committed entries in order, and returns the outcome of each.
     ///
     /// # Errors
     ///
-    /// The engine's failures, and a command that cannot be read. What was applied before the error
-    /// is told by [`PartitionReplica::applied`].
+    /// Fails if the engine fails or a command cannot be decoded. [`PartitionReplica::applied`] then returns the last
+    /// entry that was applied.
     pub fn apply(&mut self, entries: &[Entry<'_>]) -> Result<Vec<ApplyOutcome>, PartitionError> {
         let mut outcomes = Vec::with_capacity(entries.len());
-        let mut staged = Staged::new(self);
+        let mut staged = StagedChanges::new(self);
         for entry in entries {
-            outcomes.push(staged.entry(&self.spec, entry)?);
+            outcomes.push(staged.apply_entry(&self.spec, entry)?);
             if staged.batch.len() >= BATCH_OPS {
                 staged.write(self)?;
-                staged = Staged::new(self);
+                staged = StagedChanges::new(self);
             }
         }
         if staged.header.applied != self.header.applied {
@@ -75,8 +75,25 @@ fn token_keys(spec: &PartitionSpec, position: Position, token: &str, key: &[u8])
     ]
 }
 
+/// Asserts the properties of a header that no sequence of commands can violate.
+fn debug_assert_advances(old: &Header, new: &Header) {
+    let log_index = |header: &Header| header.applied.map(|applied| applied.index);
+    debug_assert!(log_index(new) > log_index(old), "the applied log index did not advance");
+    debug_assert!(
+        (new.incarnation, new.sequence) >= (old.incarnation, old.sequence),
+        "the fence moved backwards"
+    );
+    debug_assert!(new.last >= old.last, "the highest version decreased");
+    debug_assert!(new.committed_ms >= old.committed_ms, "the commit time decreased");
+    debug_assert!(new.position >= old.position, "the change log position decreased");
+    debug_assert!(
+        (old.trimmed..=new.position).contains(&new.trimmed),
+        "the trim position decreased or passed the end of the change log"
+    );
+}
+
 /// The effects of entries before they are written.
-struct Staged {
+struct StagedChanges {
     batch: storage::Batch,
     header: Header,
     marks: Arc<Marks>,
@@ -88,9 +105,9 @@ struct Staged {
     stored_membership: Option<Arc<[u8]>>,
 }
 
-impl Staged {
+impl StagedChanges {
     fn new(replica: &mut PartitionReplica) -> Self {
-        Staged {
+        StagedChanges {
             batch: storage::Batch::new(),
             header: replica.header,
             marks: Arc::clone(&replica.marks),
@@ -104,6 +121,7 @@ impl Staged {
 
     /// Writes one engine batch and makes it the replica's state.
     fn write(mut self, replica: &mut PartitionReplica) -> Result<(), PartitionError> {
+        debug_assert_advances(&replica.header, &self.header);
         let partition = replica.spec.partition;
         if !Arc::ptr_eq(&self.marks, &replica.marks) {
             self.batch.put(layout::marks_key(partition), self.marks.encode());
@@ -132,7 +150,7 @@ impl Staged {
         Ok(())
     }
 
-    fn entry(
+    fn apply_entry(
         &mut self,
         spec: &PartitionSpec,
         entry: &Entry<'_>,
@@ -153,23 +171,30 @@ impl Staged {
             Payload::Command(bytes) => {
                 let command = Command::decode(bytes)
                     .map_err(|source| PartitionError::Command { index, source })?;
-                self.command(spec, command)
+                self.apply_command(spec, command)
             }
         })
     }
 
-    fn command(&mut self, spec: &PartitionSpec, command: Command) -> ApplyOutcome {
+    fn apply_command(&mut self, spec: &PartitionSpec, command: Command) -> ApplyOutcome {
         match command {
-            Command::Begin { incarnation, floor, region } => self.begin(incarnation, floor, region),
-            Command::Batch(batch) if self.follows(&batch) => {
-                self.accept(spec, batch);
+            Command::Begin { incarnation, floor, region } => {
+                self.apply_begin(incarnation, floor, region)
+            }
+            Command::Batch(batch) if self.is_next_batch(&batch) => {
+                self.apply_batch(spec, batch);
                 ApplyOutcome::Accepted
             }
             Command::Batch(_) => ApplyOutcome::Fenced,
         }
     }
 
-    fn begin(&mut self, incarnation: Incarnation, floor: Hlc, region: RegionId) -> ApplyOutcome {
+    fn apply_begin(
+        &mut self,
+        incarnation: Incarnation,
+        floor: Hlc,
+        region: RegionId,
+    ) -> ApplyOutcome {
         if incarnation <= self.header.incarnation {
             return ApplyOutcome::Fenced;
         }
@@ -180,50 +205,51 @@ impl Staged {
         ApplyOutcome::Accepted
     }
 
-    /// The fence: only the successor of the last accepted decision. Before the first `Begin` there is
-    /// none.
-    fn follows(&self, batch: &Batch) -> bool {
+    /// The fence: accepts only the batch that directly follows the last accepted one, and no batch before the first
+    /// `Begin`.
+    fn is_next_batch(&self, batch: &Batch) -> bool {
         self.header.incarnation != Incarnation(0)
             && batch.incarnation == self.header.incarnation
             && self.header.sequence.0.checked_add(1) == Some(batch.sequence.0)
     }
 
-    fn accept(&mut self, spec: &PartitionSpec, batch: Batch) {
+    fn apply_batch(&mut self, spec: &PartitionSpec, batch: Batch) {
         self.header.sequence = batch.sequence;
         self.header.committed_ms = self.header.committed_ms.max(batch.commit_ms);
         for mutation in batch.mutations {
             match mutation {
-                Mutation::Item(item) => self.item(spec, item, batch.commit_ms),
+                Mutation::Item(item) => self.apply_item(spec, item, batch.commit_ms),
                 Mutation::Rebase { key, state } => self.rebase(spec, &key, &state, batch.commit_ms),
-                Mutation::Conflict(record) => self.conflict(spec, &record),
-                Mutation::Stranded(record) => self.stranded(spec, &record),
-                Mutation::Missed(record) => self.missed(spec, &record),
+                Mutation::Conflict(record) => self.append_conflict(spec, &record),
+                Mutation::Stranded(record) => self.append_stranded_write(spec, &record),
+                Mutation::Missed(record) => self.append_missed_write(spec, &record),
                 Mutation::Park(parked) => {
-                    let (version, key) = (parked.change.version, &parked.change.key);
-                    let at = layout::parked_key(spec.partition, version, key);
-                    self.batch.put(at, parked.encode());
+                    let version = parked.change.version;
+                    let key = &parked.change.key;
+                    let engine_key = layout::parked_key(spec.partition, version, key);
+                    self.batch.put(engine_key, parked.encode());
                 }
                 Mutation::Unpark { version, key } => {
                     self.batch.delete(layout::parked_key(spec.partition, version, &key));
                 }
                 Mutation::Intent { key, intent } => {
-                    let at = layout::intent_key(spec.partition, &key);
+                    let engine_key = layout::intent_key(spec.partition, &key);
                     match intent {
                         Some(intent) => {
                             self.header.last =
                                 self.header.last.max(intent.version.unwrap_or_default());
-                            self.batch.put(at, intent.encode());
+                            self.batch.put(engine_key, intent.encode());
                         }
-                        None => self.batch.delete(at),
+                        None => self.batch.delete(engine_key),
                     }
                 }
                 Mutation::Decision { id, decision } => {
                     if let Some(token) = &decision.token {
-                        let at = layout::token_key(spec.partition, &token.token);
-                        self.batch.put(at, id.0.to_be_bytes().to_vec());
+                        let engine_key = layout::token_key(spec.partition, &token.token);
+                        self.batch.put(engine_key, id.0.to_be_bytes().to_vec());
                     }
-                    let at = layout::decision_key(spec.partition, id);
-                    self.batch.put(at, decision.encode());
+                    let engine_key = layout::decision_key(spec.partition, id);
+                    self.batch.put(engine_key, decision.encode());
                 }
                 Mutation::Forget { id, token } => {
                     self.batch.delete(layout::decision_key(spec.partition, id));
@@ -232,13 +258,13 @@ impl Staged {
                     }
                 }
                 Mutation::TokenRecord { position, record } => {
-                    for at in token_keys(spec, position, &record.token.token, &record.key) {
-                        self.batch.put(at, record.encode());
+                    for engine_key in token_keys(spec, position, &record.token.token, &record.key) {
+                        self.batch.put(engine_key, record.encode());
                     }
                 }
                 Mutation::DropTokenRecord { position, token, key } => {
-                    for at in token_keys(spec, position, &token, &key) {
-                        self.batch.delete(at);
+                    for engine_key in token_keys(spec, position, &token, &key) {
+                        self.batch.delete(engine_key);
                     }
                 }
                 Mutation::Expiry { key, from, to } => {
@@ -249,14 +275,21 @@ impl Staged {
                         self.batch.put(layout::expiry_key(spec.partition, due, &key), Vec::new());
                     }
                 }
-                Mutation::Seal(seal) => self.seal(spec, *seal),
-                Mutation::Note(note) => self.note(spec, note),
+                Mutation::SourcePosition { source, position } => {
+                    let engine_key = layout::source_position_key(spec.partition, source);
+                    self.batch.put(engine_key, encode_source_position(position));
+                    if self.marks.source_positions.contains_key(&source) {
+                        Arc::make_mut(&mut self.marks).source_positions.remove(&source);
+                    }
+                }
+                Mutation::Seal(seal) => self.apply_seal(spec, *seal),
+                Mutation::Note(note) => self.apply_note(spec, note),
             }
         }
     }
 
-    /// Creates the children at this log id, if the items are here, and gives up the items.
-    fn seal(&mut self, spec: &PartitionSpec, seal: SealMutation) {
+    /// Creates the children at this log id if the replica owns its items, and gives up that ownership.
+    fn apply_seal(&mut self, spec: &PartitionSpec, seal: SealMutation) {
         let SealMutation { key, children, last, left } = seal;
         self.header.last = self.header.last.max(last);
         let counts = [left, Counts::of(&self.header).minus(left)];
@@ -265,7 +298,7 @@ impl Staged {
             children.into_iter().zip(counts).zip(ranges.iter().flatten())
         {
             let (header, marks) =
-                inherit((spec.partition, &self.header, &self.marks), (child, range), counts);
+                inherit(spec.partition, &self.header, &self.marks, child, range, counts);
             if let Some(membership) =
                 self.membership.as_deref().or(self.stored_membership.as_deref())
             {
@@ -290,7 +323,7 @@ impl Staged {
         }
     }
 
-    fn conflict(&mut self, spec: &PartitionSpec, record: &ConflictRecord) {
+    fn append_conflict(&mut self, spec: &PartitionSpec, record: &ConflictRecord) {
         let number = self.header.conflicts;
         self.header.conflicts = number.saturating_add(1);
         self.batch.put(layout::conflict_key(spec.partition, number), record.encode());
@@ -299,7 +332,7 @@ impl Staged {
         }
     }
 
-    fn stranded(&mut self, spec: &PartitionSpec, record: &StrandedRecord) {
+    fn append_stranded_write(&mut self, spec: &PartitionSpec, record: &StrandedRecord) {
         let number = self.header.stranded;
         self.header.stranded = number.saturating_add(1);
         self.batch.put(layout::stranded_key(spec.partition, number), record.encode());
@@ -308,7 +341,7 @@ impl Staged {
         }
     }
 
-    fn missed(&mut self, spec: &PartitionSpec, record: &MissedWrite) {
+    fn append_missed_write(&mut self, spec: &PartitionSpec, record: &MissedWrite) {
         let number = self.header.missed;
         self.header.missed = number.saturating_add(1);
         self.batch.put(layout::missed_key(spec.partition, number), record.encode());
@@ -317,69 +350,73 @@ impl Staged {
         }
     }
 
-    fn item(&mut self, spec: &PartitionSpec, item: ItemMutation, commit_ms: u64) {
+    fn apply_item(&mut self, spec: &PartitionSpec, item: ItemMutation, commit_ms: u64) {
         let position = self.header.position.next();
         self.header.position = position;
         self.header.last = self.header.last.max(item.version.hlc);
-        self.count(&item);
-        self.changed_keys = self.changed_keys.take().and_then(|keys| keys.with(&item.key));
+        self.update_item_totals(&item);
+        self.changed_keys = self.changed_keys.take().and_then(|keys| keys.with_key(&item.key));
         let origin = item.origin.unwrap_or(Origin {
             region: self.header.region,
             partition: spec.partition,
             incarnation: self.header.incarnation,
             position,
         });
-        let remembers = self.marks.remembers_deletes() || item.cause == Cause::Replicated;
-        let (at, tombstone_key) =
-            (layout::item_key(spec.table, &item.key), layout::tombstone_key(spec.table, &item.key));
+        let keeps_tombstones =
+            self.marks.needs_tombstones_for_deletes() || item.cause == Cause::Replicated;
+        let engine_key = layout::item_key(spec.table, &item.key);
+        let tombstone_key = layout::tombstone_key(spec.table, &item.key);
         match &item.image {
             Some(image) => {
                 self.set_table_key(
-                    at,
+                    engine_key,
                     Some(encode_item_record(item.version, &item.base, item.bytes, image)),
                 );
-                if remembers && item.may_have_tombstone {
+                if keeps_tombstones && item.may_have_tombstone {
                     self.set_table_key(tombstone_key, None);
                 }
             }
             None => {
                 self.last_delete = position;
-                self.set_table_key(at, None);
-                if remembers {
-                    let (version, base) = (item.version, item.base.clone());
+                self.set_table_key(engine_key, None);
+                if keeps_tombstones {
+                    let version = item.version;
+                    let base = item.base.clone();
                     let tombstone = Tombstone { version, base, deleted_ms: commit_ms };
                     self.set_table_key(tombstone_key, Some(tombstone.encode()));
                 }
             }
         }
-        self.index(spec, &item);
+        self.update_local_indexes(spec, &item);
         self.log_change(spec, item, origin, commit_ms);
     }
 
-    /// Moves the item's entries in the local indexes. A table that has some keeps old images, so
-    /// that nothing is read here.
-    fn index(&mut self, spec: &PartitionSpec, item: &ItemMutation) {
+    /// Updates the item's entries in the local indexes. In a table with local indexes, mutations carry the old image,
+    /// so this needs no read.
+    fn update_local_indexes(&mut self, spec: &PartitionSpec, item: &ItemMutation) {
         if spec.local.is_empty() {
             return;
         }
         // An unreadable image was not written by Meridian and has no entries.
-        let read = |image: Option<&Image>| image.and_then(|image| item_of(image).ok());
-        let (before, after) = (read(item.old.as_ref()), read(item.image.as_ref()));
+        let read = |image: Option<&Image>| image.and_then(|image| decode_image(image).ok());
+        let before = read(item.old.as_ref());
+        let after = read(item.image.as_ref());
         for (number, index) in layout::local_numbers(spec) {
             let entry =
                 |state: Option<&Item>| state.and_then(|state| index.entry(&item.key, state));
-            let (old, new) = (entry(before.as_ref()), entry(after.as_ref()));
-            if let Some(held) = self.header.local.get_mut(usize::from(number)) {
+            let old = entry(before.as_ref());
+            let new = entry(after.as_ref());
+            if let Some(index_size) = self.header.local.get_mut(usize::from(number)) {
                 let bytes = |state: Option<&Item>| {
                     state.map_or(0, |state| projected_bytes(&spec.schema, index, state))
                 };
                 if old.is_some() {
-                    held.entries = held.entries.saturating_sub(1);
-                    held.bytes = held.bytes.saturating_sub(bytes(before.as_ref()));
+                    index_size.entries = index_size.entries.saturating_sub(1);
+                    index_size.bytes = index_size.bytes.saturating_sub(bytes(before.as_ref()));
                 }
                 if new.is_some() {
-                    held.entries = held.entries.saturating_add(1);
-                    held.bytes = held.bytes.saturating_add(bytes(after.as_ref()));
+                    index_size.entries = index_size.entries.saturating_add(1);
+                    index_size.bytes = index_size.bytes.saturating_add(bytes(after.as_ref()));
                 }
             }
             if old == new {
@@ -403,7 +440,7 @@ impl Staged {
     ) {
         let position = self.header.position;
         if !self.marks.keeps_changes() {
-            // Nothing stands at this position, so once all older records are gone, so is it.
+            // This position gets no record, so it counts as trimmed if all earlier records are.
             if self.header.trimmed.next() == position {
                 self.header.trimmed = position;
             }
@@ -420,7 +457,7 @@ impl Staged {
             cause: item.cause,
             commit_ms,
             transacted_ms: item.transacted_ms,
-            overtakes: item.overtakes,
+            older_reserved_version: item.older_reserved_version,
         };
         self.batch.put(layout::change_key(spec.partition, position), record.encode());
     }
@@ -438,7 +475,8 @@ impl Staged {
                 Some(encode_item_record(state.version, &state.base, state.bytes, image)),
             ),
             None => {
-                let (version, base) = (state.version, state.base.clone());
+                let version = state.version;
+                let base = state.base.clone();
                 let tombstone = Tombstone { version, base, deleted_ms: commit_ms };
                 self.set_table_key(
                     layout::tombstone_key(spec.table, key),
@@ -448,8 +486,8 @@ impl Staged {
         }
     }
 
-    /// Keeps the number and the size of the items.
-    fn count(&mut self, item: &ItemMutation) {
+    /// Updates the number and size of the items in the header.
+    fn update_item_totals(&mut self, item: &ItemMutation) {
         let header = &mut self.header;
         if let Some(bytes) = item.old_bytes {
             header.items = header.items.saturating_sub(1);
@@ -461,7 +499,7 @@ impl Staged {
         }
     }
 
-    fn note(&mut self, spec: &PartitionSpec, note: Note) {
+    fn apply_note(&mut self, spec: &PartitionSpec, note: Note) {
         match note {
             Note::TrimChanges { upto } => self.trim(spec, upto),
             Note::DropTombstones { keys } => {
@@ -471,20 +509,23 @@ impl Staged {
             }
             Note::Cursor { .. }
             | Note::DropCursor { .. }
-            | Note::Received(_)
+            | Note::Announcement(_)
             | Note::ResendLimit(_)
             | Note::Generations(_)
             | Note::Checkpoint(_)
+            | Note::Placement(_)
             | Note::JobFence(_)
             | Note::KeepTombstones(_)
+            | Note::TimeToLive(_)
             | Note::RemoveSources { .. }
             | Note::Acknowledged { .. }
             | Note::ForgetRegion { .. }
             | Note::Freeze { .. }
             | Note::Indexed { .. }
             | Note::Thaw { .. } => {
-                let (position, closed) = (self.header.position, self.header.last);
-                Arc::make_mut(&mut self.marks).note(note, position, closed);
+                let position = self.header.position;
+                let closed = self.header.last;
+                Arc::make_mut(&mut self.marks).apply_note(note, position, closed);
             }
         }
     }

@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - The same items give the same keys and values on every node.
-//! - The header is stored last, durably. Until then the replica counts as one whose install was interrupted.
+//! - The header is stored last, durably. Until then the replica is treated like one whose snapshot installation was
+//!   interrupted.
 //!
 //! Tested below.
 
@@ -11,15 +12,15 @@ use super::PartitionReplica;
 use crate::header::{Header, LogPosition, Marks};
 use crate::indexes::index::projected_bytes;
 use crate::layout::{self, PartitionSpec};
-use crate::record::{encode_item_record, item_of};
+use crate::record::{decode_image, encode_item_record};
 use crate::{PartitionError, ownership};
-use meridian_base::{CLOCK_APART_MS_MAX, Hlc, Position, Version, VersionVector};
-use meridian_model::codec::{Visited, visit_item};
+use meridian_base::{CLOCK_SKEW_MS_MAX, Hlc, Position, Version, VersionVector};
+use meridian_model::codec::{VisitedValue, visit_item};
 use meridian_model::{SecondaryIndex, value_bytes};
 use meridian_storage::{Batch, Engine, Replacement};
 use std::sync::Arc;
 
-/// Nothing else may write to the partition's keys while it exists.
+/// A bulk load in progress. Nothing else may write to the partition's keys while it exists.
 pub struct BulkLoad {
     spec: PartitionSpec,
     replacement: Replacement,
@@ -30,7 +31,8 @@ pub struct BulkLoad {
 }
 
 impl BulkLoad {
-    /// Removes what an earlier attempt has left. `created_ms` is the time at which the table was created.
+    /// Starts a load, and removes the data of any earlier attempt. `created_ms` is the time at which the table was
+    /// created.
     pub fn begin(
         engine: &Arc<dyn Engine>,
         spec: PartitionSpec,
@@ -40,14 +42,15 @@ impl BulkLoad {
         if ownership::has_state(engine.as_ref(), spec.partition)? || replica.holds_anything()? {
             replica.remove_all()?;
         }
-        let (marker, mut batch) = (layout::installing_key(spec.partition), Batch::new());
+        let marker = layout::installing_key(spec.partition);
+        let mut batch = Batch::new();
         batch.put(marker.clone(), [1]);
         engine.write(batch)?;
         let mut ranges = vec![layout::items(spec.table, &spec.range)];
-        ranges.extend(layout::own_ranges(spec.partition));
+        ranges.extend(layout::partition_ranges(spec.partition));
         Ok(BulkLoad {
             spec,
-            replacement: Replacement::begin(engine, &ranges, &marker)?,
+            replacement: Replacement::begin(engine, &ranges, &marker)?.yielding(),
             header: Header { committed_ms: created_ms, ..Header::default() },
             last_key: Vec::new(),
             entries: Batch::new(),
@@ -66,25 +69,26 @@ impl BulkLoad {
             return Err(PartitionError::Chunk("its keys are out of order or out of range"));
         }
         let mut bytes = 0;
-        let count = |name: &str, value: Visited<'_>| {
+        let count = |name: &str, value: VisitedValue<'_>| {
             let size = match value {
-                Visited::Text(text) => text.len(),
-                Visited::Other(value) => value_bytes(&value),
+                VisitedValue::Text(text) => text.len(),
+                VisitedValue::Other(value) => value_bytes(&value),
             };
             bytes += (name.len() + size) as u64;
         };
         visit_item(image, count).map_err(PartitionError::Change)?;
-        let hlc = version.hlc.min(Hlc::from_ms(header.committed_ms + CLOCK_APART_MS_MAX));
+        let hlc = version.hlc.min(Hlc::from_ms(header.committed_ms + CLOCK_SKEW_MS_MAX));
         let version = Version { hlc, ..version };
         let record = encode_item_record(version, &VersionVector::default(), bytes, image);
         replacement.push(&layout::item_key(spec.table, key), &record)?;
         if !spec.local.is_empty() {
-            let item = item_of(image).map_err(PartitionError::Change)?;
-            for ((number, index), held) in layout::local_numbers(spec).zip(&mut header.local) {
+            let item = decode_image(image).map_err(PartitionError::Change)?;
+            for ((number, index), index_size) in layout::local_numbers(spec).zip(&mut header.local)
+            {
                 let Some(entry) = index.entry(key, &item) else { continue };
                 entries.put(layout::local_key(spec.table, number, &entry), Vec::new());
-                held.entries += 1;
-                held.bytes += projected_bytes(&spec.schema, index, &item);
+                index_size.entries += 1;
+                index_size.bytes += projected_bytes(&spec.schema, index, &item);
             }
         }
         header.items += 1;
@@ -102,8 +106,9 @@ impl BulkLoad {
     /// Makes the items the replica's durable state at a log position.
     pub fn finish(mut self, applied: LogPosition, membership: &[u8]) -> Result<(), PartitionError> {
         debug_assert!(self.entries.is_empty(), "the index entries were written");
-        // As if each item had been written while nothing read the change log.
-        let (partition, position) = (self.spec.partition, Position(self.header.items));
+        // The positions are set as if each item had been written normally while the change log had no consumer.
+        let partition = self.spec.partition;
+        let position = Position(self.header.items);
         let header = Header { applied: Some(applied), position, trimmed: position, ..self.header };
         self.replacement.push(&layout::membership_key(partition), membership)?;
         self.replacement.push(&layout::marks_key(partition), &Marks::default().encode())?;
@@ -146,7 +151,7 @@ mod tests {
         let replica = PartitionReplica::open(Arc::new(memory.crash()), spec_in(1)).unwrap();
         assert_eq!((replica.applied(), replica.header().items), (Some(applied), 10));
         assert_eq!(replica.membership(), Some(&b"members"[..]));
-        assert_eq!(replica.header().last, Hlc::from_ms(1_000 + CLOCK_APART_MS_MAX));
+        assert_eq!(replica.header().last, Hlc::from_ms(1_000 + CLOCK_SKEW_MS_MAX));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use meridian_base::Position;
 
-/// Recording stops when the keys have not been collected at this size.
+/// Recording stops if the keys reach this size before the cache collects them.
 const BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct ChangedKeys {
@@ -17,13 +17,13 @@ impl ChangedKeys {
     }
 
     /// Records the key of the next position.
-    pub fn with(mut self, key: &[u8]) -> Option<Self> {
+    pub fn with_key(mut self, key: &[u8]) -> Option<Self> {
         self.bytes += key.len() + size_of::<Vec<u8>>();
         self.keys.push(key.to_vec());
         (self.bytes <= BYTES_MAX).then_some(self)
     }
 
-    /// The distinct keys, if they are those of all changes between two positions.
+    /// Returns the distinct keys, or `None` unless they cover exactly the changes in `(after, upto]`.
     pub fn between(mut self, after: Position, upto: Position) -> Option<Vec<Vec<u8>>> {
         let is_complete = self.after == after && after.0 + self.keys.len() as u64 == upto.0;
         self.keys.sort_unstable();

@@ -4,27 +4,27 @@
 //!
 //! - An install or a removal is either atomic, or leaves a marker that shows it is incomplete.
 //!
-//! Tested by `replica/tests.rs`, cut short after every chunk.
+//! Tested by `replica/tests.rs`, which interrupts an install after every chunk.
 
 use super::PartitionReplica;
 use crate::PartitionError;
 use crate::header::Header;
-use crate::snapshot::Chunk;
+use crate::replica::snapshot::Chunk;
 use crate::{layout, leftovers, load_marker, ownership};
 use meridian_storage::{Batch, Range, Replacement};
 use std::sync::Arc;
 
-/// An install under way.
+/// A snapshot installation in progress.
 pub(super) struct Installing {
     next: u64,
     complete: bool,
     replacement: Replacement,
-    /// The key that came last.
+    /// The last key received.
     last: Vec<u8>,
 }
 
 impl PartitionReplica {
-    /// Starts an install: what the replica holds goes.
+    /// Starts an installation, which discards the replica's contents.
     pub fn install_begin(&mut self) -> Result<(), PartitionError> {
         let replacement = self.begin_replacement()?;
         let installing = Installing { next: 0, complete: false, replacement, last: Vec::new() };
@@ -32,7 +32,7 @@ impl PartitionReplica {
         Ok(())
     }
 
-    /// Takes the next chunk of [`crate::SnapshotReader`]; true when it was the last.
+    /// Adds the next chunk of a [`crate::SnapshotReader`]. Returns true if it was the last.
     pub fn install_chunk(&mut self, bytes: &[u8]) -> Result<bool, PartitionError> {
         let installing = self.installing.as_mut().ok_or(PartitionError::Chunk("not begun"))?;
         let chunk = Chunk::decode(bytes).map_err(|_| PartitionError::Chunk("it is damaged"))?;
@@ -46,7 +46,7 @@ impl PartitionReplica {
             if key <= installing.last {
                 return Err(PartitionError::Chunk("its keys are out of order"));
             }
-            if self.owns_items || layout::is_own(&key) {
+            if self.owns_items || layout::is_keyed_by_partition(&key) {
                 installing.replacement.push(&key, &value)?;
             }
             installing.last = key;
@@ -56,7 +56,7 @@ impl PartitionReplica {
         Ok(chunk.last)
     }
 
-    /// Ends an install: the replica holds the snapshot, on disk.
+    /// Completes an installation, and makes the snapshot durable.
     pub fn install_end(&mut self) -> Result<(), PartitionError> {
         let installing = self.installing.take().ok_or(PartitionError::Chunk("not begun"))?;
         if !installing.complete {
@@ -83,7 +83,7 @@ impl PartitionReplica {
     /// The items of its range are removed only if they are part of its state: those of an empty or disowned
     /// replica belong to an ancestor or a descendant.
     pub fn destroy(mut self) -> Result<(), PartitionError> {
-        // An engine that could not persist an earlier removal refuses this: the disk still holds it all.
+        // This empty write fails if the engine could not persist an earlier removal, whose data is then still on disk.
         self.engine.write(Batch::new())?;
         if ownership::holds_items(self.engine.as_ref(), self.spec.partition)? {
             self.remove_all()?;
@@ -111,7 +111,7 @@ impl PartitionReplica {
         if self.owns_items {
             layout::ranges(&self.spec)
         } else {
-            layout::own_ranges(self.spec.partition).into()
+            layout::partition_ranges(self.spec.partition).into()
         }
     }
 

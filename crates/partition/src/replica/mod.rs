@@ -7,12 +7,13 @@
 //! - An unfinished install or removal is detected at the next open.
 //! - A disowned replica never writes or deletes a key of its table.
 //!
-//! Tested by `replica/tests.rs` (fence, equal bytes, installs cut short) and by every simulation.
+//! Tested by `replica/tests.rs` (the fence, identical replicas, interrupted installs) and by every simulation.
 
 mod apply;
 mod bulk_load;
 mod changed_keys;
 mod install;
+pub mod snapshot;
 #[cfg(test)]
 mod tests;
 mod token_reuse;
@@ -22,7 +23,7 @@ use crate::header::{Header, LogPosition, Marks};
 use crate::layout::{self, PartitionSpec};
 use crate::{PartitionError, SnapshotReader, ownership};
 pub(crate) use apply::TRIM_MAX;
-pub use apply::{CONFLICTS_KEPT, MISSED_KEPT};
+pub use apply::{CONFLICTS_KEPT, MISSED_KEPT, STRANDED_KEPT};
 pub use bulk_load::BulkLoad;
 use changed_keys::ChangedKeys;
 use install::Installing;
@@ -40,7 +41,7 @@ pub struct Entry<'a> {
 /// The content of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Payload<'a> {
-    /// Nothing: a new leader's first entry.
+    /// The empty first entry of a new leader.
     Blank,
     /// An encoded [`crate::Command`].
     Command(&'a [u8]),
@@ -48,32 +49,36 @@ pub enum Payload<'a> {
     Membership(&'a [u8]),
 }
 
-/// What applying an entry did.
+/// The outcome of applying an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApplyOutcome {
     /// Not a command.
     Blank,
     /// The batch, or the `Begin`, was applied.
     Accepted,
-    /// It was not the successor of the last accepted one: nothing changed. Its clients are retried.
+    /// The command did not follow the last accepted one, and changed nothing. Its requests are retried.
     Fenced,
 }
 
 impl ApplyOutcome {
+    const BLANK: u8 = 0;
+    const ACCEPTED: u8 = 1;
+    const FENCED: u8 = 2;
+
     pub fn to_u8(self) -> u8 {
         match self {
-            ApplyOutcome::Blank => 0,
-            ApplyOutcome::Accepted => 1,
-            ApplyOutcome::Fenced => 2,
+            ApplyOutcome::Blank => Self::BLANK,
+            ApplyOutcome::Accepted => Self::ACCEPTED,
+            ApplyOutcome::Fenced => Self::FENCED,
         }
     }
 
-    /// Reads the sent form.
+    /// Decodes the result of [`ApplyOutcome::to_u8`].
     pub fn from_u8(raw: u8) -> Option<Self> {
         match raw {
-            0 => Some(ApplyOutcome::Blank),
-            1 => Some(ApplyOutcome::Accepted),
-            2 => Some(ApplyOutcome::Fenced),
+            Self::BLANK => Some(ApplyOutcome::Blank),
+            Self::ACCEPTED => Some(ApplyOutcome::Accepted),
+            Self::FENCED => Some(ApplyOutcome::Fenced),
             _ => None,
         }
     }
@@ -86,32 +91,32 @@ pub struct PartitionReplica {
     header: Header,
     marks: Arc<Marks>,
     membership: Option<Arc<[u8]>>,
-    /// The position of the last delete that was applied; that of the last change, when opened.
+    /// The position of the last applied delete. It starts at the last position when the replica is opened.
     last_delete: Position,
     installing: Option<Installing>,
     /// False once the table keys of its range belong to its children.
     owns_items: bool,
-    /// None unless a cache has requested them.
+    /// `None` unless a cache has requested the changed keys.
     changed_keys: Option<ChangedKeys>,
 }
 
 impl PartitionReplica {
-    /// Opens the copy that the engine holds; an empty one when it holds none. A partition without
-    /// header is new: items in its range are of an earlier partition of the table (a replica region
-    /// that was removed and added again keeps its table id) and are removed.
+    /// Opens the replica in the engine, or an empty one if there is none. A partition without a header is new, so any
+    /// items in its range belong to an earlier partition of the table and are removed. They can exist because a table
+    /// replica that was removed and added again keeps its table id.
     ///
     /// # Errors
     ///
-    /// [`PartitionError::Installing`] when an install or a removal was cut short: open with
+    /// [`PartitionError::Installing`] if an install or a removal was interrupted. In that case, open the replica with
     /// [`PartitionReplica::for_install`] and install a snapshot, or destroy it.
     pub fn open(engine: Arc<dyn Engine>, spec: PartitionSpec) -> Result<Self, PartitionError> {
         if engine.get(&layout::installing_key(spec.partition))?.is_some() {
             return Err(PartitionError::Installing(spec.partition));
         }
-        let known = engine.get(&layout::header_key(spec.partition))?.is_some();
+        let has_header = engine.get(&layout::header_key(spec.partition))?.is_some();
         let mut replica = PartitionReplica::for_install(engine, spec);
         replica.load_ownership()?;
-        if known {
+        if has_header {
             replica.reload()?;
         } else if replica.holds_anything()? {
             replica.remove_all()?;
@@ -119,8 +124,8 @@ impl PartitionReplica {
         Ok(replica)
     }
 
-    /// As [`PartitionReplica::open`]; a copy whose install or removal was cut short is emptied, so
-    /// that the log, or a peer where the log does not reach back, can fill it again.
+    /// Like [`PartitionReplica::open`], but empties a replica whose install or removal was interrupted. It is then
+    /// rebuilt from the Raft log, or from a peer's snapshot if the log has been purged.
     pub fn open_or_empty(
         engine: Arc<dyn Engine>,
         spec: PartitionSpec,
@@ -134,7 +139,7 @@ impl PartitionReplica {
         }
     }
 
-    /// A copy that reads nothing of what the engine holds: to install a snapshot, or to destroy.
+    /// Creates a replica without reading the engine, in order to install a snapshot or to destroy it.
     pub fn for_install(engine: Arc<dyn Engine>, spec: PartitionSpec) -> Self {
         PartitionReplica {
             engine,
@@ -154,7 +159,7 @@ impl PartitionReplica {
         Ok(())
     }
 
-    /// False for a sealed parent, and for a replica that was added to one.
+    /// Whether the items in the range belong to this replica. False for every replica of a sealed parent.
     pub fn owns_items(&self) -> bool {
         self.owns_items
     }
@@ -169,12 +174,10 @@ impl PartitionReplica {
         Ok(())
     }
 
-    /// What the partition is.
     pub fn spec(&self) -> &PartitionSpec {
         &self.spec
     }
 
-    /// The engine that holds it.
     pub fn engine(&self) -> &Arc<dyn Engine> {
         &self.engine
     }
@@ -199,8 +202,8 @@ impl PartitionReplica {
         &self.marks
     }
 
-    /// At least the position of the last delete: an item that is not there now was not there at any
-    /// time since this value was the same.
+    /// An upper bound of the position of the last delete. If an item is absent, it has been absent for as long as this
+    /// value has been unchanged.
     pub fn last_delete(&self) -> Position {
         self.last_delete
     }
@@ -210,7 +213,8 @@ impl PartitionReplica {
         self.changed_keys = Some(ChangedKeys::after(self.header.position));
     }
 
-    /// The keys that have changed since a position; none unless all were recorded. Recording then starts again.
+    /// Returns the keys that have changed since a position, or `None` unless all were recorded. Recording then starts
+    /// again.
     pub fn take_changed_keys(&mut self, after: Position) -> Option<Vec<Vec<u8>>> {
         let recorded = self.changed_keys.take();
         self.record_changed_keys();
@@ -222,7 +226,7 @@ impl PartitionReplica {
         Ok(self.engine.persist()?)
     }
 
-    /// Opens a snapshot of this moment.
+    /// Opens a snapshot of the current state.
     pub fn snapshot(&self) -> Result<SnapshotReader, PartitionError> {
         SnapshotReader::open(self.engine.view()?, &self.spec)
     }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::command::tests::every_mutation;
 use crate::command::{Batch, Command, Mutation};
-use crate::snapshot::CHUNK_BYTES;
+use crate::replica::snapshot::CHUNK_BYTES;
 use crate::testing::{Leader, delete, put, spec_in};
 use meridian_base::{Hlc, Incarnation, LogIndex, PartitionId, RegionId, Sequence};
 use meridian_storage::{Control, MemoryEngine, Range};
@@ -196,7 +196,8 @@ fn damaged_missing_and_foreign_chunks_are_refused() {
 fn removing_a_replica_leaves_adjacent_partitions_intact() {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
     let bound = crate::testing::key(5).encode().into_bytes();
-    let (mut left, mut right) = (spec_in(1), spec_in(1));
+    let mut left = spec_in(1);
+    let mut right = spec_in(1);
     left.range.end = Some(bound.clone());
     right.range.start = bound;
     right.partition = PartitionId(17);

@@ -15,13 +15,13 @@ impl Token {
         partition: PartitionId,
         now_ms: u64,
     ) -> Result<bool, PartitionError> {
-        for token in [self, &self.of_claim()] {
+        for token in [self, &self.to_claim_token()] {
             let stored = engine.get(&layout::token_key(partition, &token.token))?;
             let Some(id) = stored.and_then(|bytes| bytes.try_into().ok()) else { continue };
             let key = layout::decision_key(partition, TransactId(u128::from_be_bytes(id)));
             let Some(bytes) = engine.get(&key)? else { continue };
             let decision = Decision::decode(&bytes).map_err(PartitionError::corrupt("decision"))?;
-            if !decision.is_old(now_ms) && decision.token.as_ref() != Some(token) {
+            if !decision.is_removable(now_ms) && decision.token.as_ref() != Some(token) {
                 return Ok(true);
             }
         }

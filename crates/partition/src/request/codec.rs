@@ -11,9 +11,9 @@ use super::{
     Action, Done, Get, GetOutcome, IndexRead, Page, PageRequest, Refusal, Replacement, Returns,
     Write, WriteOutcome,
 };
-use crate::record::read_flag;
+use crate::record::{flag_if, read_flag};
 use meridian_base::TableId;
-use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var, put_version};
+use meridian_base::codec::{DecodeError, Reader, put_bytes, put_varint, put_version};
 use meridian_expression::{Condition, ExpressionSource, Update};
 use meridian_model::{
     IndexedVectors, Item, Key, LazyItem, decode_item, decode_value, encode_item, encode_value,
@@ -26,7 +26,60 @@ const STRING: &str = "string";
 /// bytes are part of the format, and stay as they are if the message is reworded.
 const OPERAND_TYPE: &str = "An operand in the update expression has an incorrect data type";
 
-fn begin(bytes: &[u8]) -> Result<Reader<'_>, DecodeError> {
+/// The tags of a write's action.
+mod action_tag {
+    pub const PUT: u8 = 0;
+    pub const UPDATE: u8 = 1;
+    pub const DELETE: u8 = 2;
+    pub const UPDATE_EXISTING: u8 = 3;
+    pub const CHECK: u8 = 4;
+    pub const REPLACE: u8 = 5;
+    pub const PROBE: u8 = 6;
+}
+
+/// The tags of a write's outcome.
+mod outcome_tag {
+    pub const DONE: u8 = 0;
+    pub const CONDITION_FAILED: u8 = 1;
+    pub const REFUSED: u8 = 2;
+    pub const CONFLICT: u8 = 3;
+}
+
+/// The tags of a refusal.
+mod refusal_tag {
+    pub const ITEM_TOO_LARGE: u8 = 0;
+    pub const UPDATED_ITEM_TOO_LARGE: u8 = 1;
+    pub const KEY_UPDATED: u8 = 2;
+    pub const EXPRESSION: u8 = 3;
+    pub const INDEX_KEY_TYPE: u8 = 4;
+    pub const INDEX_KEY_EMPTY_STRING: u8 = 5;
+    pub const INDEX_KEY_EMPTY_BINARY: u8 = 6;
+    pub const INDEX_KEY_TOO_LONG: u8 = 7;
+    pub const INDEX_PARTITION_KEY_TOO_LONG: u8 = 8;
+}
+
+/// The tags of a bound of a key range.
+mod bound_tag {
+    pub const UNBOUNDED: u8 = 0;
+    pub const INCLUDED: u8 = 1;
+    pub const EXCLUDED: u8 = 2;
+}
+
+/// The flags of [`Returns`].
+const RETURN_OLD: u8 = 1;
+const RETURN_NEW: u8 = 2;
+const RETURN_OLD_ON_FAILURE: u8 = 4;
+
+/// The flags of a [`PageRequest`].
+const REVERSE: u8 = 1;
+const COUNT_ONLY: u8 = 2;
+
+/// The flags of an optional [`IndexRead`].
+const HAS_INDEX: u8 = 1;
+const WHOLE_ITEMS: u8 = 2;
+const HAS_PROJECTION: u8 = 4;
+
+fn open_reader(bytes: &[u8]) -> Result<Reader<'_>, DecodeError> {
     let mut reader = Reader::new(bytes);
     if reader.u8()? == FORMAT { Ok(reader) } else { Err(DecodeError::Unknown("request format")) }
 }
@@ -37,59 +90,65 @@ impl Write {
         put_key(&mut out, &self.key);
         match &self.action {
             Action::Put(item) => {
-                out.push(0);
+                out.push(action_tag::PUT);
                 encode_item(item, &mut out);
             }
             Action::Update(update) => {
-                out.push(1);
+                out.push(action_tag::UPDATE);
                 update.source().encode(&mut out);
             }
-            Action::Delete => out.push(2),
-            Action::Check => out.push(4),
-            Action::Probe => out.push(6),
+            Action::Delete => out.push(action_tag::DELETE),
+            Action::Check => out.push(action_tag::CHECK),
+            Action::Probe => out.push(action_tag::PROBE),
             Action::Replace(replacement) => {
-                out.push(5);
+                out.push(action_tag::REPLACE);
                 put_item(&mut out, replacement.item.as_ref());
                 put_version(&mut out, replacement.version);
-                out.push(u8::from(replacement.is_of_delete));
+                out.push(u8::from(replacement.replaces_delete));
             }
             Action::UpdateExisting(update) => {
-                out.push(3);
+                out.push(action_tag::UPDATE_EXISTING);
                 update.source().encode(&mut out);
             }
         }
         put_condition(&mut out, self.condition.as_ref());
         let Returns { old, new, old_on_failure } = self.returns;
-        out.push(u8::from(old) | (u8::from(new) << 1) | (u8::from(old_on_failure) << 2));
+        out.push(
+            flag_if(old, RETURN_OLD)
+                | flag_if(new, RETURN_NEW)
+                | flag_if(old_on_failure, RETURN_OLD_ON_FAILURE),
+        );
         out
     }
 
-    /// Reads the sent form.
+    /// Decodes the result of [`Write::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = begin(bytes)?;
+        let mut reader = open_reader(bytes)?;
         let write = Write {
             key: read_key(&mut reader)?,
             action: match reader.u8()? {
-                0 => Action::Put(decode_item(&mut reader)?),
-                1 => Action::Update(read_update(&mut reader)?),
-                2 => Action::Delete,
-                4 => Action::Check,
-                6 => Action::Probe,
-                5 => Action::Replace(Box::new(Replacement {
+                action_tag::PUT => Action::Put(decode_item(&mut reader)?),
+                action_tag::UPDATE => Action::Update(read_update(&mut reader)?),
+                action_tag::DELETE => Action::Delete,
+                action_tag::CHECK => Action::Check,
+                action_tag::PROBE => Action::Probe,
+                action_tag::REPLACE => Action::Replace(Box::new(Replacement {
                     item: read_item(&mut reader)?,
                     version: reader.version()?,
-                    is_of_delete: read_flag(&mut reader)?,
+                    replaces_delete: read_flag(&mut reader)?,
                 })),
-                3 => Action::UpdateExisting(read_update(&mut reader)?),
+                action_tag::UPDATE_EXISTING => Action::UpdateExisting(read_update(&mut reader)?),
                 _ => return Err(DecodeError::Unknown("action")),
             },
             condition: read_condition(&mut reader)?,
             returns: match reader.u8()? {
-                flags @ 0..=7 => Returns {
-                    old: flags & 1 != 0,
-                    new: flags & 2 != 0,
-                    old_on_failure: flags & 4 != 0,
-                },
+                flags if flags & !(RETURN_OLD | RETURN_NEW | RETURN_OLD_ON_FAILURE) == 0 => {
+                    Returns {
+                        old: flags & RETURN_OLD != 0,
+                        new: flags & RETURN_NEW != 0,
+                        old_on_failure: flags & RETURN_OLD_ON_FAILURE != 0,
+                    }
+                }
                 _ => return Err(DecodeError::Unknown("returns")),
             },
         };
@@ -103,58 +162,62 @@ impl WriteOutcome {
         let mut out = vec![FORMAT];
         match self {
             WriteOutcome::Done(done) => {
-                out.push(0);
+                out.push(outcome_tag::DONE);
                 put_item(&mut out, done.old.as_ref());
                 put_item(&mut out, done.new.as_ref());
-                put_var(&mut out, done.old_bytes as u64);
-                put_var(&mut out, done.new_bytes as u64);
-                put_var(&mut out, done.local_units.len() as u64);
-                done.local_units.iter().for_each(|units| put_var(&mut out, u64::from(*units)));
-                put_var(&mut out, done.global_units.len() as u64);
+                put_varint(&mut out, done.old_bytes as u64);
+                put_varint(&mut out, done.new_bytes as u64);
+                put_varint(&mut out, done.local_units.len() as u64);
+                done.local_units.iter().for_each(|units| put_varint(&mut out, u64::from(*units)));
+                put_varint(&mut out, done.global_units.len() as u64);
                 for (index, units) in &done.global_units {
-                    put_var(&mut out, index.0);
-                    put_var(&mut out, u64::from(*units));
+                    put_varint(&mut out, index.0);
+                    put_varint(&mut out, u64::from(*units));
                 }
             }
             WriteOutcome::ConditionFailed { old, old_bytes } => {
-                out.push(1);
+                out.push(outcome_tag::CONDITION_FAILED);
                 put_item(&mut out, old.as_ref());
-                put_var(&mut out, *old_bytes as u64);
+                put_varint(&mut out, *old_bytes as u64);
             }
-            WriteOutcome::Conflict => out.push(3),
+            WriteOutcome::Conflict => out.push(outcome_tag::CONFLICT),
             WriteOutcome::Refused(refusal) => {
-                out.push(2);
+                out.push(outcome_tag::REFUSED);
                 match refusal {
-                    Refusal::ItemTooLarge => out.push(0),
-                    Refusal::UpdatedItemTooLarge => out.push(1),
+                    Refusal::ItemTooLarge => out.push(refusal_tag::ITEM_TOO_LARGE),
+                    Refusal::UpdatedItemTooLarge => out.push(refusal_tag::UPDATED_ITEM_TOO_LARGE),
                     Refusal::KeyUpdated(name) => {
-                        out.push(2);
+                        out.push(refusal_tag::KEY_UPDATED);
                         put_bytes(&mut out, name.as_bytes());
                     }
                     Refusal::Expression(text) => {
-                        out.push(3);
+                        out.push(refusal_tag::EXPRESSION);
                         put_bytes(&mut out, text.as_bytes());
                     }
                     Refusal::OperandType => {
-                        out.push(3);
+                        out.push(refusal_tag::EXPRESSION);
                         put_bytes(&mut out, OPERAND_TYPE.as_bytes());
                     }
-                    Refusal::IndexKeyType => out.push(4),
+                    Refusal::IndexKeyType => out.push(refusal_tag::INDEX_KEY_TYPE),
                     Refusal::IndexKeyEmpty(kind) => {
-                        out.push(if *kind == STRING { 5 } else { 6 });
+                        out.push(if *kind == STRING {
+                            refusal_tag::INDEX_KEY_EMPTY_STRING
+                        } else {
+                            refusal_tag::INDEX_KEY_EMPTY_BINARY
+                        });
                     }
-                    Refusal::IndexKeyTooLong => out.push(7),
+                    Refusal::IndexKeyTooLong => out.push(refusal_tag::INDEX_KEY_TOO_LONG),
                 }
             }
         }
         out
     }
 
-    /// Reads the sent form.
+    /// Decodes the result of [`WriteOutcome::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = begin(bytes)?;
+        let mut reader = open_reader(bytes)?;
         let outcome = match reader.u8()? {
-            0 => WriteOutcome::Done(Done {
+            outcome_tag::DONE => WriteOutcome::Done(Done {
                 old: read_item(&mut reader)?,
                 new: read_item(&mut reader)?,
                 old_bytes: read_size(&mut reader)?,
@@ -162,26 +225,28 @@ impl WriteOutcome {
                 local_units: read_units(&mut reader)?,
                 global_units: read_global_units(&mut reader)?,
             }),
-            1 => WriteOutcome::ConditionFailed {
+            outcome_tag::CONDITION_FAILED => WriteOutcome::ConditionFailed {
                 old: read_item(&mut reader)?,
                 old_bytes: read_size(&mut reader)?,
             },
-            2 => WriteOutcome::Refused(match reader.u8()? {
-                0 => Refusal::ItemTooLarge,
-                1 => Refusal::UpdatedItemTooLarge,
-                2 => Refusal::KeyUpdated(reader.str()?.to_owned()),
-                3 => match reader.str()? {
+            outcome_tag::REFUSED => WriteOutcome::Refused(match reader.u8()? {
+                refusal_tag::ITEM_TOO_LARGE => Refusal::ItemTooLarge,
+                refusal_tag::UPDATED_ITEM_TOO_LARGE => Refusal::UpdatedItemTooLarge,
+                refusal_tag::KEY_UPDATED => Refusal::KeyUpdated(reader.str()?.to_owned()),
+                refusal_tag::EXPRESSION => match reader.str()? {
                     OPERAND_TYPE => Refusal::OperandType,
                     text => Refusal::Expression(text.to_owned()),
                 },
-                4 => Refusal::IndexKeyType,
-                5 => Refusal::IndexKeyEmpty(STRING),
-                6 => Refusal::IndexKeyEmpty("binary"),
-                // Earlier versions told a partition key (8) from a sort key (7).
-                7 | 8 => Refusal::IndexKeyTooLong,
+                refusal_tag::INDEX_KEY_TYPE => Refusal::IndexKeyType,
+                refusal_tag::INDEX_KEY_EMPTY_STRING => Refusal::IndexKeyEmpty(STRING),
+                refusal_tag::INDEX_KEY_EMPTY_BINARY => Refusal::IndexKeyEmpty("binary"),
+                // Earlier releases sent a separate tag for a partition key.
+                refusal_tag::INDEX_KEY_TOO_LONG | refusal_tag::INDEX_PARTITION_KEY_TOO_LONG => {
+                    Refusal::IndexKeyTooLong
+                }
                 _ => return Err(DecodeError::Unknown("refusal")),
             }),
-            3 => WriteOutcome::Conflict,
+            outcome_tag::CONFLICT => WriteOutcome::Conflict,
             _ => return Err(DecodeError::Unknown("outcome")),
         };
         reader.end()?;
@@ -196,9 +261,9 @@ impl Get {
         out
     }
 
-    /// Reads the sent form.
+    /// Decodes the result of [`Get::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = begin(bytes)?;
+        let mut reader = open_reader(bytes)?;
         let get = Get { key: read_key(&mut reader)? };
         reader.end()?;
         Ok(get)
@@ -210,13 +275,13 @@ impl GetOutcome {
         let mut out = vec![FORMAT];
         out.push(u8::from(self.item.is_some()));
         self.item.iter().for_each(|item| item.encode(&mut out));
-        put_var(&mut out, self.bytes as u64);
+        put_varint(&mut out, self.bytes as u64);
         out
     }
 
-    /// Reads the sent form.
+    /// Decodes the result of [`GetOutcome::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = begin(bytes)?;
+        let mut reader = open_reader(bytes)?;
         let item = read_item(&mut reader)?.map(LazyItem::Decoded);
         let outcome = GetOutcome { item, bytes: read_size(&mut reader)? };
         reader.end()?;
@@ -229,33 +294,34 @@ impl PageRequest {
         let mut out = vec![FORMAT];
         put_bound(&mut out, &self.start);
         put_bound(&mut out, &self.end);
-        out.push(u8::from(self.reverse) | (u8::from(self.count_only) << 1));
-        // 0 is "no limit": limits are moved up by one.
-        put_var(&mut out, self.limit.map_or(0, |limit| u64::from(limit) + 1));
-        put_var(&mut out, self.bytes_max as u64);
+        out.push(flag_if(self.reverse, REVERSE) | flag_if(self.count_only, COUNT_ONLY));
+        // 0 encodes the absence of a limit, so the limit is stored plus one.
+        put_varint(&mut out, self.limit.map_or(0, |limit| u64::from(limit) + 1));
+        put_varint(&mut out, self.bytes_max as u64);
         put_condition(&mut out, self.filter.as_ref());
         put_index(&mut out, self.index.as_ref());
         for (attribute, dimensions) in &self.vectors.0 {
             put_bytes(&mut out, attribute.as_bytes());
-            put_var(&mut out, *dimensions as u64);
+            put_varint(&mut out, *dimensions as u64);
         }
         out
     }
 
-    /// Reads the sent form.
+    /// Decodes the result of [`PageRequest::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = begin(bytes)?;
-        let (start, end) = (read_bound(&mut reader)?, read_bound(&mut reader)?);
+        let mut reader = open_reader(bytes)?;
+        let start = read_bound(&mut reader)?;
+        let end = read_bound(&mut reader)?;
         let flags = reader.u8()?;
-        if flags > 3 {
+        if flags & !(REVERSE | COUNT_ONLY) != 0 {
             return Err(DecodeError::Unknown("flag"));
         }
         let mut request = PageRequest {
             start,
             end,
-            reverse: flags & 1 != 0,
-            count_only: flags & 2 != 0,
-            limit: match reader.var()?.checked_sub(1) {
+            reverse: flags & REVERSE != 0,
+            count_only: flags & COUNT_ONLY != 0,
+            limit: match reader.varint()?.checked_sub(1) {
                 None => None,
                 Some(limit) => Some(read_u32(limit)?),
             },
@@ -274,32 +340,32 @@ impl PageRequest {
 impl Page {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
-        put_var(&mut out, self.items.len() as u64);
+        put_varint(&mut out, self.items.len() as u64);
         self.items.iter().for_each(|item| item.encode(&mut out));
-        put_var(&mut out, u64::from(self.scanned));
-        put_var(&mut out, u64::from(self.count));
-        put_var(&mut out, self.bytes as u64);
-        put_var(&mut out, u64::from(self.fetched));
-        meridian_base::change::put_image(&mut out, self.resume.as_deref());
-        // Only a request with vectors causes this, so its sender can read it.
+        put_varint(&mut out, u64::from(self.scanned));
+        put_varint(&mut out, u64::from(self.count));
+        put_varint(&mut out, self.bytes as u64);
+        put_varint(&mut out, u64::from(self.fetched));
+        meridian_base::change::put_optional_bytes(&mut out, self.resume.as_deref());
+        // Only a request with vectors leads to an adjustment, and the sender of such a request can decode this field.
         if self.vector_adjustment != 0 {
-            put_var(&mut out, self.capacity_bytes() as u64);
+            put_varint(&mut out, self.capacity_bytes() as u64);
         }
         out
     }
 
-    /// Reads the sent form.
+    /// Decodes the result of [`Page::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = begin(bytes)?;
+        let mut reader = open_reader(bytes)?;
         let mut page = Page::default();
-        for _ in 0..reader.len()? {
+        for _ in 0..reader.length_prefix()? {
             page.items.push(LazyItem::Decoded(decode_item(&mut reader)?));
         }
-        page.scanned = read_u32(reader.var()?)?;
-        page.count = read_u32(reader.var()?)?;
+        page.scanned = read_u32(reader.varint()?)?;
+        page.count = read_u32(reader.varint()?)?;
         page.bytes = read_size(&mut reader)?;
-        page.fetched = read_u32(reader.var()?)?;
-        page.resume = meridian_base::change::read_image(&mut reader)?.map(Vec::from);
+        page.fetched = read_u32(reader.varint()?)?;
+        page.resume = meridian_base::change::read_optional_bytes(&mut reader)?.map(Vec::from);
         if !reader.is_empty() {
             page.vector_adjustment = read_size(&mut reader)?.wrapping_sub(page.bytes).cast_signed();
         }
@@ -364,49 +430,55 @@ pub(crate) fn read_condition(reader: &mut Reader<'_>) -> Result<Option<Condition
 
 fn put_index(out: &mut Vec<u8>, index: Option<&IndexRead>) {
     let Some(index) = index else { return out.push(0) };
-    out.push(1 | (u8::from(index.whole) << 1) | (u8::from(index.shown.is_some()) << 2));
+    out.push(
+        HAS_INDEX
+            | flag_if(index.whole, WHOLE_ITEMS)
+            | flag_if(index.projection.is_some(), HAS_PROJECTION),
+    );
     out.push(index.number);
-    if let Some(names) = &index.shown {
-        put_var(out, names.len() as u64);
+    if let Some(names) = &index.projection {
+        put_varint(out, names.len() as u64);
         names.iter().for_each(|name| put_bytes(out, name.as_bytes()));
     }
 }
 
 fn read_index(reader: &mut Reader<'_>) -> Result<Option<IndexRead>, DecodeError> {
     let flags = reader.u8()?;
-    match flags {
-        0 => return Ok(None),
-        1 | 3 | 5 | 7 => {}
-        _ => return Err(DecodeError::Unknown("index")),
+    if flags == 0 {
+        return Ok(None);
     }
-    let mut index = IndexRead { number: reader.u8()?, shown: None, whole: flags & 2 != 0 };
-    if flags & 4 != 0 {
-        let count = reader.len()?;
+    if flags & !(WHOLE_ITEMS | HAS_PROJECTION) != HAS_INDEX {
+        return Err(DecodeError::Unknown("index"));
+    }
+    let mut index =
+        IndexRead { number: reader.u8()?, projection: None, whole: flags & WHOLE_ITEMS != 0 };
+    if flags & HAS_PROJECTION != 0 {
+        let count = reader.length_prefix()?;
         let names = (0..count).map(|_| reader.str().map(str::to_owned));
-        index.shown = Some(names.collect::<Result<_, _>>()?);
+        index.projection = Some(names.collect::<Result<_, _>>()?);
     }
     Ok(Some(index))
 }
 
 fn read_units(reader: &mut Reader<'_>) -> Result<Vec<u32>, DecodeError> {
-    let count = reader.len()?;
-    (0..count).map(|_| read_u32(reader.var()?)).collect()
+    let count = reader.length_prefix()?;
+    (0..count).map(|_| read_u32(reader.varint()?)).collect()
 }
 
 fn read_global_units(reader: &mut Reader<'_>) -> Result<Vec<(TableId, u32)>, DecodeError> {
-    let count = reader.len()?;
-    (0..count).map(|_| Ok((TableId(reader.var()?), read_u32(reader.var()?)?))).collect()
+    let count = reader.length_prefix()?;
+    (0..count).map(|_| Ok((TableId(reader.varint()?), read_u32(reader.varint()?)?))).collect()
 }
 
 fn put_bound(out: &mut Vec<u8>, bound: &Bound<Vec<u8>>) {
     match bound {
-        Bound::Unbounded => out.push(0),
+        Bound::Unbounded => out.push(bound_tag::UNBOUNDED),
         Bound::Included(key) => {
-            out.push(1);
+            out.push(bound_tag::INCLUDED);
             put_bytes(out, key);
         }
         Bound::Excluded(key) => {
-            out.push(2);
+            out.push(bound_tag::EXCLUDED);
             put_bytes(out, key);
         }
     }
@@ -414,15 +486,15 @@ fn put_bound(out: &mut Vec<u8>, bound: &Bound<Vec<u8>>) {
 
 fn read_bound(reader: &mut Reader<'_>) -> Result<Bound<Vec<u8>>, DecodeError> {
     match reader.u8()? {
-        0 => Ok(Bound::Unbounded),
-        1 => Ok(Bound::Included(reader.bytes()?.to_vec())),
-        2 => Ok(Bound::Excluded(reader.bytes()?.to_vec())),
+        bound_tag::UNBOUNDED => Ok(Bound::Unbounded),
+        bound_tag::INCLUDED => Ok(Bound::Included(reader.bytes()?.to_vec())),
+        bound_tag::EXCLUDED => Ok(Bound::Excluded(reader.bytes()?.to_vec())),
         _ => Err(DecodeError::Unknown("bound")),
     }
 }
 
 fn read_size(reader: &mut Reader<'_>) -> Result<usize, DecodeError> {
-    usize::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("size"))
+    usize::try_from(reader.varint()?).map_err(|_| DecodeError::Unknown("size"))
 }
 
 fn read_u32(value: u64) -> Result<u32, DecodeError> {

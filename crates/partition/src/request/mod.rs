@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - An encoded request or answer decodes to an equal one; any other bytes give an error.
+//! - An encoded request or response decodes to an equal one. Any other bytes cause an error.
 //!
 //! Tested by `request/tests.rs`.
 
@@ -20,9 +20,8 @@ use std::ops::Bound;
 pub struct Write {
     pub key: Key,
     pub action: Action,
-    /// What the item must satisfy; a missing item is an empty one.
+    /// The condition that the item must satisfy. A missing item is treated as an empty one.
     pub condition: Option<Condition>,
-    /// What to answer with.
     pub returns: Returns,
 }
 
@@ -31,12 +30,12 @@ pub struct Write {
 pub enum Action {
     /// Replaces the item. Its key attributes are those of the write's key.
     Put(Item),
-    /// Changes the item, or makes it from its key.
+    /// Updates the item, or creates it from its key.
     Update(Update),
-    /// Changes the item; does nothing where there is none.
+    /// Updates the item, and does nothing if it does not exist.
     UpdateExisting(Update),
     Delete,
-    /// Changes nothing: only the condition counts. In transactions alone.
+    /// Only evaluates the condition. It occurs only in transactions.
     Check,
     /// A put or delete whose condition fails if the item was written again. Requires `Feature::Rewind`.
     Replace(Box<Replacement>),
@@ -53,11 +52,11 @@ pub struct Replacement {
     /// The version of the write to replace.
     pub version: Version,
     /// Whether that write is a delete, which may have left no tombstone.
-    pub is_of_delete: bool,
+    pub replaces_delete: bool,
 }
 
 impl Action {
-    /// The whole item that it stores.
+    /// The item that a put or a replacement stores.
     pub fn item(&self) -> Option<&Item> {
         match self {
             Action::Put(item) => Some(item),
@@ -71,59 +70,59 @@ impl Action {
     }
 }
 
-/// Which items a write answers with.
+/// Which states of the item the response to a write includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Returns {
-    /// The item before.
+    /// The item before the write.
     pub old: bool,
-    /// The item after.
+    /// The item after the write.
     pub new: bool,
     /// The item, when the condition fails.
     pub old_on_failure: bool,
 }
 
-/// The answer to a write.
+/// The response to a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteOutcome {
     Done(Done),
     /// The item does not satisfy the condition.
     ConditionFailed {
-        /// The item, where it was asked for and exists.
+        /// The item, if it was requested and exists.
         old: Option<Item>,
         /// Its size, bytes; 0 when there is none.
         old_bytes: usize,
     },
-    /// The request is the caller's mistake.
+    /// The request is invalid.
     Refused(Refusal),
     /// A transaction holds the item.
     Conflict,
 }
 
-/// A write that was done.
+/// The result of a successful write.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Done {
-    /// The item before, where it was asked for and existed.
+    /// The item before the write, if it was requested and existed.
     pub old: Option<Item>,
-    /// The item after, where it was asked for and exists.
+    /// The item after the write, if it was requested and exists.
     pub new: Option<Item>,
     /// Size of the item before, bytes; 0 when there was none.
     pub old_bytes: usize,
     /// Size of the item after, bytes; 0 when there is none.
     pub new_bytes: usize,
-    /// What the write cost in each local index, write capacity units.
+    /// The write capacity units consumed in each local index.
     pub local_units: Vec<u32>,
-    /// What it cost in each global index, by the table that keeps the index's entries.
+    /// The write capacity units consumed in each global index, by the id of the table that stores the index's entries.
     /// For a vector index, the number counts bytes.
     pub global_units: Vec<(TableId, u32)>,
 }
 
-/// A mistake of the caller that only evaluation finds. Prints DynamoDB's message.
+/// A client error that only evaluation can detect. It displays DynamoDB's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The item to put is over the limit.
     #[error("Item size has exceeded the maximum allowed size")]
     ItemTooLarge,
-    /// The item that the update makes is over the limit.
+    /// The updated item is over the limit.
     #[error("Item size to update has exceeded the maximum allowed size")]
     UpdatedItemTooLarge,
     /// The update writes a key attribute.
@@ -131,7 +130,7 @@ pub enum Refusal {
         "One or more parameter values were invalid: Cannot update attribute {0}. This attribute is part of the key"
     )]
     KeyUpdated(String),
-    /// The update gives the key attribute of an index another type.
+    /// The update sets a key attribute of an index to a value of the wrong type.
     #[error(
         "The update expression attempted to update the secondary index key to unsupported type"
     )]
@@ -149,7 +148,7 @@ pub enum Refusal {
     /// The update reads a value of the wrong type from the item.
     #[error("{}", meridian_expression::UpdateError::OperandType)]
     OperandType,
-    /// The update does not fit the item for another reason; the text is the expression's.
+    /// The update cannot be applied to the item for another reason. The text is that of the expression's error.
     #[error("{0}")]
     Expression(String),
 }
@@ -160,7 +159,7 @@ pub struct Get {
     pub key: Key,
 }
 
-/// The answer to a get.
+/// The response to a [`Get`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GetOutcome {
     /// The item, if there is one.
@@ -173,32 +172,33 @@ pub struct GetOutcome {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IndexRead {
     pub number: u8,
-    /// The attributes that it shows; none when it shows all.
-    pub shown: Option<Vec<String>>,
-    /// Answer with whole items all the same, at the cost of reading each.
+    /// The projected attributes, or `None` if the index projects all.
+    pub projection: Option<Vec<String>>,
+    /// Whether to return whole items despite the projection, which consumes capacity for each item.
     pub whole: bool,
 }
 
 /// Reads a page of the items of a key range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PageRequest {
-    /// The lowest encoded keys.
+    /// The lower bound of the encoded keys.
     pub start: Bound<Vec<u8>>,
-    /// The highest encoded keys.
+    /// The upper bound of the encoded keys.
     pub end: Bound<Vec<u8>>,
-    /// From the highest key to the lowest.
+    /// Whether to read in descending key order.
     pub reverse: bool,
-    /// Most items to read, before the filter.
+    /// The maximum number of items to read, before the filter is applied.
     pub limit: Option<u32>,
-    /// Bytes of items, before the filter, after which no more are read.
+    /// The page ends once the items read, before the filter is applied, reach this size.
     pub bytes_max: usize,
-    /// What the items to answer with must satisfy.
+    /// The condition that the returned items must satisfy.
     pub filter: Option<Condition>,
-    /// Answer with the count only.
+    /// Whether to return only the count.
     pub count_only: bool,
-    /// The local index whose entries the range is of; none for the table.
+    /// The local index to read, or `None` to read the table.
     pub index: Option<IndexRead>,
-    /// Empty unless the capacity is reported or limited, and below `Feature::VectorCapacity`.
+    /// Empty if the capacity is neither reported nor limited, or if the feature level is below
+    /// `Feature::VectorCapacity`.
     pub vectors: IndexedVectors,
 }
 
@@ -211,13 +211,13 @@ pub struct Page {
     pub scanned: u32,
     /// How many satisfy the filter.
     pub count: u32,
-    /// Size of the items that were read, as far as the index shows them, bytes.
+    /// The size of the items that were read. For an index, only the projected attributes count.
     pub bytes: usize,
     /// What the indexed vectors of the request add to `bytes` for capacity; usually negative.
     pub vector_adjustment: isize,
-    /// Blocks of 4 KB of the whole items that were read beside the index.
+    /// The 4 KB blocks of the whole items that were fetched in addition to the index entries.
     pub fetched: u32,
-    /// The encoded key of the last item, or the key of the last entry, read, when a limit ended the page before the range's end.
+    /// The key of the last item or index entry that was read, if a limit ended the page before the end of the range.
     pub resume: Option<Vec<u8>>,
 }
 

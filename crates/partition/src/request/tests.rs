@@ -32,7 +32,8 @@ fn writes_round_trip() {
 #[test]
 fn outcomes_round_trip() {
     let old = Some(item(1, "a"));
-    let (local_units, global_units) = (vec![0, 2], vec![(TableId(9), 3)]);
+    let local_units = vec![0, 2];
+    let global_units = vec![(TableId(9), 3)];
     let done = Done { old, new: None, old_bytes: 9, new_bytes: 0, local_units, global_units };
     let refusals = [
         Refusal::ItemTooLarge,
@@ -70,7 +71,7 @@ fn reads_round_trip() {
             count_only: limit.is_none(),
             index: limit.map(|limit| IndexRead {
                 number: 3,
-                shown: (limit > 0).then(|| vec!["p".to_owned(), "s".to_owned()]),
+                projection: (limit > 0).then(|| vec!["p".to_owned(), "s".to_owned()]),
                 whole: limit > 0,
             }),
             vectors: meridian_model::IndexedVectors(

@@ -27,7 +27,7 @@ const REQUESTS_PERCENT: RangeInclusive<usize> = 25..=75;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Boundary {
     pub key: Vec<u8>,
-    /// What lies before the key.
+    /// The counts of the items before the key.
     pub left: Counts,
     pub position: Position,
 }
@@ -44,9 +44,10 @@ fn count_until(
     range: &KeyRange,
     mut visit: impl FnMut(&[u8], &Counts) -> bool,
 ) -> Result<Counts, PartitionError> {
-    let (mut counts, mut damage) = (Counts::default(), None);
+    let mut counts = Counts::default();
+    let mut scan_error = None;
     view.scan(layout::items(spec.table, range), &mut |key, value| {
-        let key = layout::encoded_of(key);
+        let key = layout::encoded_key_of(key);
         if visit(key, &counts) {
             return Control::Break(());
         }
@@ -56,12 +57,12 @@ fn count_until(
                 Control::Continue(())
             }
             Err(source) => {
-                damage = Some(PartitionError::Corrupt { what: "item", source });
+                scan_error = Some(PartitionError::Corrupt { what: "item", source });
                 Control::Break(())
             }
         }
     })?;
-    damage.map_or(Ok(counts), Err)
+    scan_error.map_or(Ok(counts), Err)
 }
 
 /// The boundary at a given key; none if the key does not divide the range.
@@ -121,7 +122,7 @@ pub fn by_requests(spec: &PartitionSpec, sample: &[Vec<u8>]) -> Option<Vec<u8>> 
     let between = [Some(hash_prefix(median)), next_hash];
     let within = [Some(median), next].map(|key| key.filter(|_| spec.local.is_empty()));
     let is_balanced = |key: &[u8], keys: &[Vec<u8>]| {
-        let before = keys.iter().filter(|one| one.as_slice() < key).count();
+        let before = keys.iter().filter(|sampled| sampled.as_slice() < key).count();
         REQUESTS_PERCENT.contains(&(before * 100 / keys.len().max(1)))
     };
     let mut candidates = between.into_iter().chain(within).flatten();

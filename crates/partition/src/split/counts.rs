@@ -1,33 +1,35 @@
 //! The number and size of items and of local index entries, which a split divides between the children.
 
 use crate::command::ItemMutation;
-use crate::header::{Header, Held};
+use crate::header::{EntryTotals, Header};
 use crate::indexes::index::projected_bytes;
 use crate::layout::{self, PartitionSpec};
-use crate::record::{Image, item_of};
-use meridian_base::codec::{DecodeError, Reader, put_var};
+use crate::record::{Image, decode_image};
+use meridian_base::codec::{DecodeError, Reader, put_varint};
 use meridian_base::limits::LOCAL_INDEXES_MAX;
 use meridian_model::SecondaryIndex;
 
-/// The items first, then each local index.
+/// The counts of the items, followed by those of each local index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Counts([Held; 1 + LOCAL_INDEXES_MAX]);
+pub struct Counts([EntryTotals; 1 + LOCAL_INDEXES_MAX]);
 
 impl Counts {
     pub(crate) fn of(header: &Header) -> Counts {
         let mut counts = Counts::default();
         let [items, local @ ..] = &mut counts.0;
-        *items = Held { entries: header.items, bytes: header.item_bytes };
+        *items = EntryTotals { entries: header.items, bytes: header.item_bytes };
         *local = header.local;
         counts
     }
 
     pub(crate) fn store(self, header: &mut Header) {
         let [items, local @ ..] = self.0;
-        (header.items, header.item_bytes, header.local) = (items.entries, items.bytes, local);
+        header.items = items.entries;
+        header.item_bytes = items.bytes;
+        header.local = local;
     }
 
-    /// Those of one item. The image is needed only for local indexes.
+    /// Returns the counts of one item. The image is needed only for local indexes.
     pub(crate) fn of_item(
         spec: &PartitionSpec,
         key: &[u8],
@@ -36,20 +38,24 @@ impl Counts {
     ) -> Counts {
         let mut counts = Counts::default();
         let [items, local @ ..] = &mut counts.0;
-        *items = Held { entries: 1, bytes };
-        let item = image.filter(|_| !spec.local.is_empty()).and_then(|image| item_of(image).ok());
+        *items = EntryTotals { entries: 1, bytes };
+        let item =
+            image.filter(|_| !spec.local.is_empty()).and_then(|image| decode_image(image).ok());
         if let Some(item) = item {
-            for (held, (_, index)) in local.iter_mut().zip(layout::local_numbers(spec)) {
+            for (size, (_, index)) in local.iter_mut().zip(layout::local_numbers(spec)) {
                 if index.entry(key, &item).is_some() {
-                    *held = Held { entries: 1, bytes: projected_bytes(&spec.schema, index, &item) };
+                    *size = EntryTotals {
+                        entries: 1,
+                        bytes: projected_bytes(&spec.schema, index, &item),
+                    };
                 }
             }
         }
         counts
     }
 
-    /// Those of an item before a mutation, and after it.
-    pub(crate) fn around(spec: &PartitionSpec, item: &ItemMutation) -> (Counts, Counts) {
+    /// Returns the counts of an item before and after a mutation.
+    pub(crate) fn before_and_after(spec: &PartitionSpec, item: &ItemMutation) -> (Counts, Counts) {
         let of = |bytes, image| Counts::of_item(spec, &item.key, bytes, image);
         let before = item.old_bytes.map(|bytes| of(bytes, item.old.as_ref()));
         let after = item.image.as_ref().map(|image| of(item.bytes, Some(image)));
@@ -68,25 +74,27 @@ impl Counts {
         self.combine(other, u64::saturating_sub)
     }
 
-    fn combine(mut self, other: Counts, by: fn(u64, u64) -> u64) -> Counts {
-        for (own, other) in self.0.iter_mut().zip(other.0) {
-            *own =
-                Held { entries: by(own.entries, other.entries), bytes: by(own.bytes, other.bytes) };
+    fn combine(mut self, other: Counts, operation: fn(u64, u64) -> u64) -> Counts {
+        for (totals, other) in self.0.iter_mut().zip(other.0) {
+            *totals = EntryTotals {
+                entries: operation(totals.entries, other.entries),
+                bytes: operation(totals.bytes, other.bytes),
+            };
         }
         self
     }
 
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
-        for held in self.0 {
-            put_var(out, held.entries);
-            put_var(out, held.bytes);
+        for size in self.0 {
+            put_varint(out, size.entries);
+            put_varint(out, size.bytes);
         }
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Counts, DecodeError> {
         let mut counts = Counts::default();
-        for held in &mut counts.0 {
-            *held = Held { entries: reader.var()?, bytes: reader.var()? };
+        for size in &mut counts.0 {
+            *size = EntryTotals { entries: reader.varint()?, bytes: reader.varint()? };
         }
         Ok(counts)
     }

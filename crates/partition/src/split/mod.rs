@@ -14,7 +14,7 @@ pub mod counts;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use crate::header::{Birth, ByOrigin, Consumer, Header, Marks};
+use crate::header::{AnnouncementsByOrigin, Birth, Header, Marks};
 use counts::Counts;
 use meridian_base::{Hlc, Incarnation, PartitionId, Sequence};
 use meridian_model::KeyRange;
@@ -25,20 +25,24 @@ pub struct SealMutation {
     /// The first key of the second child.
     pub key: Vec<u8>,
     pub children: [PartitionId; 2],
-    /// At least every version that the parent has assigned or closed.
+    /// An upper bound of the versions that the parent has assigned or closed.
     pub last: Hlc,
-    /// What the first child holds.
+    /// The counts of the first child.
     pub left: Counts,
 }
 
-/// The header and marks of a child at its birth. `parent` has applied the seal's entry, but not its effects.
+/// Returns the initial header and marks of a child. The parent's header and marks must include the seal's batch up to
+/// the seal itself.
 pub(crate) fn inherit(
-    (id, parent, marks): (PartitionId, &Header, &Marks),
-    (child, range): (PartitionId, &KeyRange),
+    parent_id: PartitionId,
+    parent: &Header,
+    marks: &Marks,
+    child: PartitionId,
+    range: &KeyRange,
     counts: Counts,
 ) -> (Header, Marks) {
     let position = parent.position.next();
-    let birth = Birth { parent: id, position, commit_ms: parent.committed_ms };
+    let birth = Birth { parent: parent_id, position, commit_ms: parent.committed_ms };
     let mut header = Header {
         incarnation: Incarnation(0),
         sequence: Sequence(0),
@@ -51,16 +55,16 @@ pub(crate) fn inherit(
         ..*parent
     };
     counts.store(&mut header);
-    // A stream's cursor marks what is retained. The other consumers stay before the birth position until the
-    // parent has delivered everything, and thereby hold back sleep, forwarding and evacuation.
-    let cursors = marks.cursors.keys().map(|consumer| match consumer.inherited(id, child) {
-        Consumer::Stream => (Consumer::Stream, position),
-        consumer => (consumer, parent.position),
+    // A stream's cursor marks what is retained. The other cursors stay before the birth position until the
+    // parent has delivered all its changes, which delays the child's sleep, forwarding and evacuation.
+    let cursors = marks.cursors.keys().map(|consumer| {
+        let cursor = if consumer.is_stream() { position } else { parent.position };
+        (consumer.inherited(parent_id, child), cursor)
     });
-    let overlapping = |origins: &ByOrigin| {
+    let overlapping = |origins: &AnnouncementsByOrigin| {
         let mut origins = origins.clone();
-        origins.retain(|_, one| {
-            range.overlaps(&KeyRange { start: one.start.clone(), end: one.end.clone() })
+        origins.retain(|_, origin| {
+            range.overlaps(&KeyRange { start: origin.start.clone(), end: origin.end.clone() })
         });
         origins
     };
@@ -68,12 +72,18 @@ pub(crate) fn inherit(
         cursors: cursors.collect(),
         received: overlapping(&marks.received),
         resend_limits: overlapping(&marks.resend_limits),
-        fed: marks.fed.clone(),
+        source_positions: marks.source_positions.clone(),
         removed_sources: marks.removed_sources.clone(),
         generations: marks.generations.clone(),
         job_fences: marks.job_fences.clone(),
         keeps_tombstones: marks.keeps_tombstones,
         acknowledged: marks.acknowledged.clone(),
+        // The expiry index is not inherited.
+        time_to_live: marks
+            .time_to_live
+            .clone()
+            .map(|it| crate::TimeToLive { is_swept: false, ..it }),
+        placement: marks.placement,
         birth: Some(birth),
         ..Marks::default()
     };

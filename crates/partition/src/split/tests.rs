@@ -2,12 +2,13 @@
 
 use super::boundary::{self, Boundary};
 use crate::testing::{Leader, delete, item, key, put, spec_in, text};
-use crate::transact::{Place, Transact, TransactId, TransactRef};
+use crate::transact::{Participant, Transact, TransactId, TransactRef};
 use crate::{
-    Action, Command, Consumer, Evaluated, Marks, PartitionError, PartitionReplica, PartitionSpec,
-    Write, layout, leftovers, load_marker, ownership,
+    Action, Checkpoint, CheckpointEntry, CheckpointKey, Command, Consumer, Evaluated, Marks,
+    PartitionError, PartitionReplica, PartitionSpec, RegionalConsumer, Subscriber, Write, layout,
+    leftovers, load_marker, ownership,
 };
-use meridian_base::{PartitionId, Position, Received, RegionId};
+use meridian_base::{Announcement, PartitionId, Position, RegionId};
 use meridian_model::{IndexProjection, KeyAttribute, KeyKind, KeyRange, LocalIndex};
 use meridian_storage::MemoryEngine;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ fn encoded(n: i64) -> Vec<u8> {
 
 /// An item of a collection of its own.
 fn apart(n: i64) -> Write {
-    let (mut write, mut item) = (put(n, "v"), item(n, "v"));
+    let mut write = put(n, "v");
+    let mut item = item(n, "v");
     write.key.partition = text(&format!("p{n}"));
     item.insert("p".to_owned(), write.key.partition.clone());
     Write { action: Action::Put(item), ..write }
@@ -49,7 +51,7 @@ pub(crate) fn sealed(leader: &mut Leader, boundary: Boundary) -> [Leader; 2] {
             range: ranges[side].clone(),
             ..leader.replica.spec().clone()
         };
-        assert!(ownership::is_newborn(leader.replica.engine().as_ref(), &spec).unwrap());
+        assert!(ownership::is_new_child(leader.replica.engine().as_ref(), &spec).unwrap());
         Leader::on(Arc::clone(leader.replica.engine()), spec)
     })
 }
@@ -70,7 +72,8 @@ fn the_counts_include_the_writes_that_the_scan_missed() {
     parent.write(&put(12, "v"));
     let [left, right] = sealed(&mut parent, boundary);
     for (child, items) in [(&left, 6), (&right, 6)] {
-        let (view, spec) = (child.replica.engine().view().unwrap(), child.replica.spec());
+        let view = child.replica.engine().view().unwrap();
+        let spec = child.replica.spec();
         let whole =
             PartitionSpec { range: KeyRange { end: None, ..spec.range.clone() }, ..spec.clone() };
         let end = spec.range.end.clone().unwrap_or(vec![0xff; 9]);
@@ -87,7 +90,8 @@ fn the_counts_include_the_writes_that_the_scan_missed() {
 fn a_load_marker_passes_to_the_children_and_is_removed_with_its_replica() {
     for is_marked in [false, true] {
         let mut parent = filled(Leader::new(1), (0..4).map(|n| put(n, "v")));
-        let (engine, id) = (Arc::clone(parent.replica.engine()), parent.replica.spec().partition);
+        let engine = Arc::clone(parent.replica.engine());
+        let id = parent.replica.spec().partition;
         let shared = |it: &PartitionReplica| (chunks(it), it.state_hash().unwrap());
         let unmarked = shared(&parent.replica);
         if is_marked {
@@ -103,11 +107,11 @@ fn a_load_marker_passes_to_the_children_and_is_removed_with_its_replica() {
             assert_eq!(load_marker::exists(engine.as_ref(), id).unwrap(), is_marked);
             replica.destroy().unwrap();
         }
-        assert_eq!(leftovers::partitions_held(engine.as_ref()).unwrap(), [].into());
+        assert_eq!(leftovers::stored_partitions(engine.as_ref()).unwrap(), [].into());
 
         // An interrupted removal can leave only the marker.
         load_marker::store(engine.as_ref(), id).unwrap();
-        assert_eq!(leftovers::partitions_held(engine.as_ref()).unwrap(), [id].into());
+        assert_eq!(leftovers::stored_partitions(engine.as_ref()).unwrap(), [id].into());
     }
 }
 
@@ -116,10 +120,11 @@ fn children_continue_after_everything_that_the_parent_promised() {
     let mut parent = filled(Leader::new(1), (0..4).map(|n| put(n, "v")));
     parent.evaluator.start_consumer(Consumer::Stream);
     parent.evaluator.start_consumer(Consumer::Region(2));
-    let closed = parent.evaluator.close(9_000).version;
+    let closed = parent.evaluator.close_timestamp(9_000).version;
     let boundary = prepared(&mut parent).unwrap();
     let [left, _] = sealed(&mut parent, boundary);
-    let (header, marks) = (*left.replica.header(), left.replica.marks());
+    let header = *left.replica.header();
+    let marks = left.replica.marks();
     assert!(header.last >= closed && header.committed_ms > parent.replica.header().committed_ms);
     assert_eq!((header.position, marks.cursors[&Consumer::Stream]), (Position(5), Position(5)));
     assert_eq!(
@@ -129,11 +134,44 @@ fn children_continue_after_everything_that_the_parent_promised() {
     // A later leader of the parent closes no time in which the children write.
     parent.now_ms = 50_000;
     parent.begin();
-    assert_eq!(parent.evaluator.close(60_000).version, closed);
+    assert_eq!(parent.evaluator.close_timestamp(60_000).version, closed);
     assert!(parent.evaluator.close_commit_time(60_000).commit_ms < header.committed_ms);
-    assert_eq!(parent.write(&put(1, "late")), Evaluated::Elsewhere);
+    assert_eq!(parent.write(&put(1, "late")), Evaluated::WrongPartition);
     assert_eq!(parent.evaluator.start_consumer(Consumer::Archive), None);
-    assert_eq!(parent.evaluator.freeze_for(1, RegionId::new(2)), None);
+    assert_eq!(parent.evaluator.freeze_writes(1, RegionId::new(2)), None);
+}
+
+#[test]
+fn the_consumers_of_other_regions_are_treated_like_the_own() {
+    let foreign = |kind| Consumer::Foreign(RegionId::new(2), kind);
+    let mut parent = filled(Leader::new(1), (0..4).map(|n| put(n, "v")));
+    parent.evaluator.start_consumer(foreign(RegionalConsumer::Stream));
+    parent.evaluator.start_consumer(foreign(RegionalConsumer::Backup));
+    let boundary = prepared(&mut parent).unwrap();
+    assert_eq!(parent.evaluator.seal_for_split(boundary.clone(), CHILDREN), None);
+    parent.evaluator.drop_consumer(foreign(RegionalConsumer::Backup));
+    let [left, _] = sealed(&mut parent, boundary);
+    assert_eq!(left.replica.marks().awaited_birth(foreign(RegionalConsumer::Stream)), None);
+    assert!(!parent.replica.marks().is_draining());
+}
+
+#[test]
+fn a_rebuilt_region_resumes_its_deliveries_in_a_sealed_parent() {
+    let mut parent = Leader::new(1);
+    parent.evaluator.start_consumer(Consumer::Stream);
+    let mut parent = filled(parent, (0..4).map(|n| put(n, "v")));
+    let key = CheckpointKey { region: 2, subscriber: Subscriber::Trigger(1) };
+    let checkpoint = Checkpoint { position: Position(2), ..Checkpoint::default() };
+    parent.evaluator.record_checkpoint(CheckpointEntry(key, Some(checkpoint)));
+    let boundary = prepared(&mut parent).unwrap();
+    sealed(&mut parent, boundary);
+    let streams =
+        [2, 3].map(|region| Consumer::Foreign(RegionId::new(region), RegionalConsumer::Stream));
+    for stream in streams {
+        parent.evaluator.start_consumer(stream);
+    }
+    let cursors = streams.map(|stream| parent.evaluator.marks().cursors.get(&stream).copied());
+    assert_eq!(cursors, [Some(Position(2)), None]);
 }
 
 #[test]
@@ -159,7 +197,7 @@ fn closing_the_transactions_reports_a_seal_or_prevents_it() {
         let Evaluated::Write { outcome, .. } = closed else { panic!("{closed:?}") };
         assert_eq!(
             outcome,
-            crate::transact::TransactAnswer::Closed { is_finished: true, is_sealed }
+            crate::transact::TransactResponse::Closed { is_finished: true, is_sealed }
         );
         parent.flush();
         assert_eq!(parent.evaluator.seal_for_split(boundary, CHILDREN), None);
@@ -177,7 +215,7 @@ fn a_seal_needs_a_preparation_and_waits_for_intents() {
     parent.begin();
     assert_eq!(seal(&mut parent), None);
     parent.evaluator.prepare_split(1 << 20);
-    let home = Place { table: spec_in(1).table, partition: PartitionId(16) };
+    let home = Participant { table: spec_in(1).table, partition: PartitionId(16) };
     let head = TransactRef { id: TransactId(1), home, began_ms: 1_000 };
     parent.evaluator.transact(Transact::Prepare(head, vec![put(1, "held")]), 1_000).unwrap();
     assert_eq!(seal(&mut parent), None);
@@ -193,7 +231,8 @@ fn a_sealed_parent_never_changes_the_items_of_its_children() {
     let boundary = prepared(&mut parent).unwrap();
     let [mut left, _] = sealed(&mut parent, boundary);
     left.done(&put(0, "new"));
-    let (engine, after) = (Arc::clone(parent.replica.engine()), chunks(&parent.replica));
+    let engine = Arc::clone(parent.replica.engine());
+    let after = chunks(&parent.replica);
     parent.replica.install(&before).unwrap();
     assert!(matches!(
         parent.replica.snapshot().unwrap().next_chunk(),
@@ -201,7 +240,7 @@ fn a_sealed_parent_never_changes_the_items_of_its_children() {
     ));
     parent.replica.install(&after).unwrap();
     parent.replica.destroy().unwrap();
-    assert_eq!(leftovers::partitions_held(engine.as_ref()).unwrap(), CHILDREN.into());
+    assert_eq!(leftovers::stored_partitions(engine.as_ref()).unwrap(), CHILDREN.into());
     // A replica that is added to the retired parent replays its log from the beginning.
     ownership::disown_if_empty(engine.as_ref(), PartitionId(16)).unwrap();
     filled(Leader::on(Arc::clone(&engine), spec_in(1)), [put(0, "old"), delete(1)].into_iter());
@@ -265,7 +304,7 @@ fn only_load_that_a_boundary_divides_causes_a_split() {
 
 #[test]
 fn the_announcement_of_a_child_supersedes_that_of_its_parent() {
-    let heard = |partition, start: &[u8], closed| Received {
+    let heard = |partition, start: &[u8], closed| Announcement {
         region: RegionId::new(2),
         partition: PartitionId(partition),
         start: start.to_vec(),
@@ -275,7 +314,7 @@ fn the_announcement_of_a_child_supersedes_that_of_its_parent() {
     };
     let mut leader = Leader::new(1);
     for received in [heard(16, b"", 4), heard(21, b"m", 9), heard(16, b"", 5)] {
-        leader.evaluator.received(received);
+        leader.evaluator.record_announcement(received);
     }
     leader.flush();
     assert_eq!(Vec::from_iter(leader.replica.marks().received.values()), [&heard(21, b"m", 9)]);
@@ -290,7 +329,8 @@ fn a_seal_and_its_marks_match_their_samples() {
     let batch = parent.seal().unwrap();
     parent.commit(&batch);
     let stored = |id| parent.replica.engine().get(&layout::marks_key(id)).unwrap().unwrap();
-    let (sealed, born) = (stored(PartitionId(16)), stored(CHILDREN[0]));
+    let sealed = stored(PartitionId(16));
+    let born = stored(CHILDREN[0]);
     assert_eq!(Command::decode(&batch.command).unwrap().encode(), batch.command);
     assert_eq!(&Marks::decode(&sealed).unwrap(), parent.replica.marks().as_ref());
     assert_eq!(Marks::decode(&born).unwrap().encode(), born);

@@ -12,49 +12,52 @@
 //!
 //! - An item has at most one intent; while it has one, nothing else writes it.
 //! - A decision never changes. A commit is refused once the transaction may have been forgotten.
-//! - A token commits once in a region, and never on top of its own writes from another region.
+//! - A token commits at most once in a region, and not at all once its writes have arrived from another region.
 //! - All writes of a transaction have the same commit time on every partition. That time is not
 //!   earlier than any previous write to their items, and no partition has closed it.
 //!
 //! Tested by `transact/tests.rs`.
 
 pub(crate) mod codec;
+mod placement;
 #[cfg(test)]
 mod tests;
+
+pub use placement::Placement;
 
 use crate::record::Image;
 use crate::request::{Done, Refusal, Write};
 use meridian_base::{Hlc, PartitionId, Position, TableId, Version};
 use meridian_model::Item;
 
-/// How long after its beginning a transaction can be committed, ms. Longer than any request lives.
+/// How long after its start a transaction can be committed. It exceeds the deadline of every request.
 pub const COMMIT_MS_MAX: u64 = 30_000;
-/// How long a decision is kept, ms: as long as its token counts (AWS: 10 minutes), and longer than a
-/// commit can come late.
-pub const KEPT_MS: u64 = 600_000;
+/// How long a decision is retained. It equals the validity of a token (AWS: 10 minutes), and exceeds the maximum delay
+/// of a commit.
+pub const DECISION_RETENTION_MS: u64 = 600_000;
 
-/// The number of a transaction; unlike every other one.
+/// The unique id of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactId(pub u128);
 
 /// A partition of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place {
+pub struct Participant {
     pub table: TableId,
     pub partition: PartitionId,
 }
 
-/// A transaction, as every message about it names it.
+/// Identifies a transaction in every message about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TransactRef {
     pub id: TransactId,
-    /// Where it is decided.
-    pub home: Place,
+    /// The partition that records the decision.
+    pub home: Participant,
     /// When it began, ms since the epoch by its coordinator's clock.
     pub began_ms: u64,
 }
 
-/// A client's token, with what makes two requests the same.
+/// A client's idempotency token, with a fingerprint of the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
     pub token: String,
@@ -64,7 +67,7 @@ pub struct Token {
 
 impl Token {
     /// The token under which its claim is stored. The prefix is longer than the 36 characters of a client's token.
-    pub fn of_claim(&self) -> Token {
+    pub fn to_claim_token(&self) -> Token {
         Token { token: format!("the claim of the ClientRequestToken: {}", self.token), ..*self }
     }
 }
@@ -78,7 +81,7 @@ pub struct TokenRecord {
     pub key: Vec<u8>,
     /// The version of the write.
     pub version: Version,
-    /// The last time at which it counts, ms since the epoch.
+    /// The last time at which the record is valid, ms since the epoch.
     pub expires_ms: u64,
 }
 
@@ -88,33 +91,33 @@ impl TokenRecord {
     }
 }
 
-/// What a partition is asked about a transaction.
+/// A request to a partition for one step of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Transact {
-    /// Do all of these, or none: they are all there are.
+    /// Executes a whole single-partition transaction atomically.
     Single(TransactRef, Option<Token>, Vec<Write>),
-    /// Hold these items for the transaction.
+    /// Evaluates the actions and stores their intents.
     Prepare(TransactRef, Vec<Write>),
-    /// Commit it; with the places where it was prepared, and the latest time at which one of them
-    /// held its items, ms since the epoch.
-    Commit(TransactRef, Option<Token>, Vec<Place>, u64),
-    /// Abort it, unless it is committed.
+    /// Commits the transaction. The last two fields are its participants and the latest of their prepare times, ms
+    /// since the epoch.
+    Commit(TransactRef, Option<Token>, Vec<Participant>, u64),
+    /// Aborts the transaction, unless it is committed.
     Abort(TransactRef),
-    /// Do what was prepared here, as of the time when it was committed, ms since the epoch; none lets
-    /// it go.
+    /// Turns the transaction's intents into writes with the given commit time, ms since the epoch. `None` discards the
+    /// intents.
     Resolve(TransactId, Option<u64>),
-    /// Every place has done what was prepared there.
+    /// Records that every participant has resolved its intents.
     Finish(TransactId),
-    /// Forget these decisions, as far as they are old and finished.
+    /// Removes those of the decisions that are finished and have expired.
     Forget(Vec<TransactId>),
     /// [`Transact::Single`] that checks and writes token records. Like the steps below, it requires the feature
     /// level of token records.
     SingleRecorded(TransactRef, Token, Vec<Write>),
     /// [`Transact::Prepare`] that checks the token first; resolving writes token records.
     PrepareRecorded(TransactRef, Token, Vec<Write>),
-    /// Store these records of another region.
+    /// Stores token records from another region.
     StoreTokenRecords(Vec<TokenRecord>),
-    /// Remove these entries of the token log, as far as they have expired.
+    /// Removes those of the entries of the token log that have expired.
     DropTokenRecords(Vec<(Position, TokenRecord)>),
     /// Asks a sealed parent for the decision of a token, or else for its records of these encoded keys.
     Recall(Token, Vec<Vec<u8>>),
@@ -123,20 +126,31 @@ pub enum Transact {
     /// Asks a sealed parent for a page of its token records, after this one. An empty page is the last. Requires
     /// feature level 4.
     ListTokenRecords(Option<TokenRecord>),
-    /// Reserves a token for these parameters, unless it is claimed with others. Requires feature level 4.
+    /// Reserves a token for these parameters, unless it is claimed with different ones. Requires feature level 4.
     Claim(TransactId, Token),
     /// Removes a claim whose request was not applied, unless it has renewed an earlier one. Requires feature level 4.
     Release(TransactId),
+    /// [`Transact::Prepare`] or [`Transact::PrepareRecorded`] for a strong table, with the placement that the
+    /// coordinator's catalog shows. Like the steps below, it requires feature level 5.
+    PrepareShared(TransactRef, Placement, Option<Token>, Vec<Write>),
+    /// Drains the transactions of an earlier placement, and then records this one. It is repeated until it has finished.
+    Place(Placement),
+    /// Asks a sealed parent for a page of its decisions, after this one. An empty page is the last.
+    ListDecisions(Option<TransactId>),
+    /// Stores those of an ancestor's decisions that have a token.
+    StoreDecisions(Vec<DecisionRecord>),
 }
 
 impl Transact {
-    /// Whether a leader that is short of disk refuses it. A transaction that only deletes must get past its token.
+    /// Whether a leader that is short of disk refuses this step. Claims are accepted, because a transaction that only
+    /// deletes items must still be able to claim its token.
     pub fn needs_disk_space(&self) -> bool {
         self.writes().is_some()
             || matches!(
                 self,
                 Transact::Forget(_)
                     | Transact::StoreTokenRecords(_)
+                    | Transact::StoreDecisions(_)
                     | Transact::DropTokenRecords(_)
             )
     }
@@ -147,115 +161,129 @@ impl Transact {
             Transact::Single(.., writes)
             | Transact::SingleRecorded(.., writes)
             | Transact::Prepare(.., writes)
-            | Transact::PrepareRecorded(.., writes) => Some(writes),
+            | Transact::PrepareRecorded(.., writes)
+            | Transact::PrepareShared(.., writes) => Some(writes),
             _ => None,
         }
     }
 }
 
-/// Why an action keeps a transaction from being done.
+/// The reason for which an action cancels its transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Blame {
-    /// Its item does not satisfy its condition; with the item, where it was asked for and exists.
+pub enum CancellationCause {
+    /// The item does not satisfy the condition. It is included if it was requested and exists.
     ConditionFailed(Option<Item>),
-    /// It is the caller's mistake.
+    /// The action is invalid.
     Refused(Refusal),
     /// Another transaction holds its item.
     Conflict,
 }
 
-/// The answer to a [`Transact`].
+/// The response to a [`Transact`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TransactAnswer {
-    /// The actions are done: what each does.
+pub enum TransactResponse {
+    /// The actions were executed, with these results.
     Done(Vec<Done>),
-    /// The actions are held: what each does, and since when, ms since the epoch.
-    Held(Vec<Done>, u64),
-    /// Nothing was done or held: what each action is to blame for.
-    Blamed(Vec<Option<Blame>>),
+    /// The actions are prepared. The fields are their results and the prepare time, ms since the epoch.
+    Prepared(Vec<Done>, u64),
+    /// Nothing was executed or prepared. Each action that failed has its reason.
+    Cancelled(Vec<Option<CancellationCause>>),
     /// The transaction is committed, as of this time, ms since the epoch.
     Committed(u64),
+    /// The transaction is aborted. In response to a prepare, it belongs to another placement than the partition.
     Aborted,
-    /// The token was committed before by a request with these parameters; `true` when every place has
-    /// done it.
-    DoneBefore(bool),
-    /// The token was committed before by a request with other parameters.
-    OtherParameters,
-    /// Nothing was done or held, because token records show an earlier attempt; `true` when all of its writes to
-    /// this partition have arrived.
-    Recorded(bool),
-    /// Done; there is nothing to say.
-    Noted,
-    /// To `ListTokenRecords`, and to `Recall` if the token has no decision there.
+    /// A request with this token and these parameters has already committed.
+    AlreadyCommitted {
+        /// Whether every participant has resolved its intents.
+        is_resolved: bool,
+    },
+    /// The token was already used by a request with other parameters.
+    ParameterMismatch,
+    /// Nothing was executed or prepared, because token records show an earlier attempt.
+    EarlierAttempt {
+        /// Whether all of that attempt's writes to this partition have arrived.
+        has_all_writes: bool,
+    },
+    /// The step succeeded, and has no result.
+    Acknowledged,
+    /// The response to `ListTokenRecords`, and to `Recall` if the partition has no decision for the token.
     Records(Vec<TokenRecord>),
-    /// To `Close`.
+    /// The response to `ListDecisions`.
+    Decisions(Vec<DecisionRecord>),
+    /// The response to `Close` and `Place`.
     Closed {
-        /// Every committed transaction is resolved everywhere.
+        /// Every transaction that the step waits for is resolved everywhere.
         is_finished: bool,
-        /// The partition has split. Otherwise it never will.
+        /// Whether the partition has split. A closed partition that has not split never does.
         is_sealed: bool,
     },
 }
 
-/// What an item becomes when the transaction commits.
+/// The effect on an item if its transaction commits.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Intended {
-    /// Nothing: only its condition counted.
-    Same,
+pub enum IntendedWrite {
+    /// The item stays unchanged, because the action is only a condition check.
+    Unchanged,
     /// The encoded item and its size; `None` deletes it.
-    Becomes(Option<(Image, u64)>),
+    NewState(Option<(Image, u64)>),
 }
 
-/// An item that a transaction holds.
+/// A prepared transaction's pending write, which locks its item.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Intent {
-    pub head: TransactRef,
-    /// What becomes of the item.
-    pub intended: Intended,
-    /// Since when, ms since the epoch. The transaction is committed then or later, and until that is
-    /// known, no time from then on is closed here.
-    pub held_ms: u64,
+    pub transaction: TransactRef,
+    pub intended: IntendedWrite,
+    /// The prepare time, ms since the epoch. The transaction commits at this time or later, so the partition closes
+    /// only earlier commit times until the intent is resolved.
+    pub prepared_ms: u64,
     /// The version reserved for the write. Without one, the write gets its version when it is resolved.
     pub version: Option<Hlc>,
     /// The token to record with the write.
     pub token: Option<Token>,
 }
 
-/// How a transaction was decided, as its home keeps it.
+/// The commit or abort of a transaction, as its home partition stores it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
-    /// Committed, or else aborted.
+    /// Whether the transaction committed rather than aborted.
     pub committed: bool,
-    /// When, ms since the epoch: of one that is committed, the commit time of all of its writes.
+    /// The time of the decision, ms since the epoch. For a commit, it is the commit time of all writes.
     pub at_ms: u64,
-    /// The client's token, of one that is committed.
+    /// The client's token, if the transaction committed.
     pub token: Option<Token>,
-    /// Where intents may still wait for it; empty when it is finished.
-    pub places: Vec<Place>,
+    /// The participants that may still have intents. It is empty once the transaction is finished.
+    pub participants: Vec<Participant>,
 }
 
 impl Decision {
-    /// True when it may be forgotten.
-    pub fn is_old(&self, now_ms: u64) -> bool {
-        self.places.is_empty() && self.at_ms.saturating_add(KEPT_MS) < now_ms
+    /// Whether the decision is finished and has expired, so that it may be removed.
+    pub fn is_removable(&self, now_ms: u64) -> bool {
+        self.participants.is_empty() && self.at_ms.saturating_add(DECISION_RETENTION_MS) < now_ms
     }
 }
 
-/// What somebody has to finish.
+/// A decision with the id of its transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DecisionRecord {
+    pub id: TransactId,
+    pub decision: Decision,
+}
+
+/// The transactions that need recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Abandoned {
-    /// Transactions that hold items here.
+    /// Transactions that have intents in this partition.
     pub held: Vec<TransactRef>,
-    /// Transactions that were committed here and are perhaps not resolved everywhere.
+    /// Transactions that were committed here and may not be resolved on all participants.
     pub unfinished: Vec<Unfinished>,
 }
 
-/// A committed transaction that is perhaps not resolved everywhere.
+/// A committed transaction that may not be resolved on all participants.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unfinished {
     pub id: TransactId,
     /// When it was committed, ms since the epoch.
     pub at_ms: u64,
-    /// Where it may hold items.
-    pub places: Vec<Place>,
+    /// The participants that may still have intents.
+    pub participants: Vec<Participant>,
 }

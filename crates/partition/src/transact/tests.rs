@@ -1,6 +1,7 @@
 //! Tests of `transact`: steps one by one, and transfers whose steps are mixed, lost and repeated.
 
 mod claims;
+mod placement;
 mod reservations;
 mod token_records;
 
@@ -17,7 +18,7 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 fn head(id: u128) -> TransactRef {
-    let home = Place { table: TableId(7), partition: PartitionId(16) };
+    let home = Participant { table: TableId(7), partition: PartitionId(16) };
     TransactRef { id: TransactId(id), home, began_ms: 1_000 }
 }
 
@@ -27,24 +28,24 @@ fn check(n: i64, condition: crate::transact::tests::Condition) -> Write {
 
 type Condition = meridian_expression::Condition;
 
-fn step(leader: &mut Leader, step: Transact) -> TransactAnswer {
+fn step(leader: &mut Leader, step: Transact) -> TransactResponse {
     let step = Transact::decode(&step.encode()).unwrap();
     let outcome = match leader.evaluator.transact(step, leader.now_ms).unwrap() {
-        Evaluated::Write { outcome, .. } | Evaluated::Answer { outcome, .. } => outcome,
+        Evaluated::Write { outcome, .. } | Evaluated::ReadOnly { outcome, .. } => outcome,
         other => panic!("not evaluated: {other:?}"),
     };
     leader.flush();
-    assert_eq!(TransactAnswer::decode(&outcome.encode()), Ok(outcome.clone()));
+    assert_eq!(TransactResponse::decode(&outcome.encode()), Ok(outcome.clone()));
     outcome
 }
 
-fn prepare(leader: &mut Leader, id: u128, writes: Vec<Write>) -> TransactAnswer {
+fn prepare(leader: &mut Leader, id: u128, writes: Vec<Write>) -> TransactResponse {
     step(leader, Transact::Prepare(head(id), writes))
 }
 
 fn resolve(leader: &mut Leader, id: u128, committed_ms: Option<u64>) {
     let resolve = Transact::Resolve(TransactId(id), committed_ms);
-    assert_eq!(step(leader, resolve), TransactAnswer::Noted);
+    assert_eq!(step(leader, resolve), TransactResponse::Acknowledged);
 }
 
 fn token(text: &str, fingerprint: u64) -> Option<Token> {
@@ -56,21 +57,21 @@ fn what_is_held_is_not_written_and_not_shown() {
     let mut leader = Leader::new(1);
     leader.done(&put(1, "old"));
     let held = prepare(&mut leader, 5, vec![put(1, "new"), delete(2)]);
-    let TransactAnswer::Held(done, _) = held else { panic!("{held:?}") };
+    let TransactResponse::Prepared(done, _) = held else { panic!("{held:?}") };
     assert_eq!(done[0].old, Some(crate::testing::item(1, "old")));
     assert_eq!(leader.get(1), Some(crate::testing::item(1, "old")));
     assert_eq!(leader.done(&put(1, "other")), WriteOutcome::Conflict);
     assert_eq!(leader.done(&put(2, "other")), WriteOutcome::Conflict);
     let blamed = prepare(&mut leader, 6, vec![put(3, "x"), put(2, "y")]);
-    assert_eq!(blamed, TransactAnswer::Blamed(vec![None, Some(Blame::Conflict)]));
+    assert_eq!(blamed, TransactResponse::Cancelled(vec![None, Some(CancellationCause::Conflict)]));
     // Also after a change of the leader.
     leader.begin();
     assert_eq!(leader.done(&put(1, "other")), WriteOutcome::Conflict);
-    assert_eq!(leader.evaluator.abandoned(2_000).held, [head(5)]);
+    assert_eq!(leader.evaluator.abandoned_transactions(2_000).held, [head(5)]);
     resolve(&mut leader, 5, Some(5_000));
     assert_eq!(leader.get(1), Some(crate::testing::item(1, "new")));
     assert!(matches!(leader.done(&put(2, "free")), WriteOutcome::Done(_)));
-    assert_eq!(leader.evaluator.abandoned(u64::MAX).held, []);
+    assert_eq!(leader.evaluator.abandoned_transactions(u64::MAX).held, []);
 }
 
 #[test]
@@ -81,12 +82,12 @@ fn all_actions_count_and_each_is_reported() {
     let writes = vec![check(1, is("a")), when(put(2, "x"), is("b")), put(3, "y")];
     let single = Transact::Single(head(1), None, writes);
     let blamed = step(&mut leader, single.clone());
-    let failed = Some(Blame::ConditionFailed(None));
-    assert_eq!(blamed, TransactAnswer::Blamed(vec![None, failed, None]));
+    let failed = Some(CancellationCause::ConditionFailed(None));
+    assert_eq!(blamed, TransactResponse::Cancelled(vec![None, failed, None]));
     assert!(leader.get(3).is_none());
     leader.done(&put(2, "b"));
     let done = step(&mut leader, single);
-    assert!(matches!(done, TransactAnswer::Done(done) if done.len() == 3));
+    assert!(matches!(done, TransactResponse::Done(done) if done.len() == 3));
     assert_eq!(leader.get(2), Some(crate::testing::item(2, "x")));
     assert_eq!(leader.get(1), Some(crate::testing::item(1, "a")));
     assert!(leader.get(3).is_some());
@@ -99,19 +100,28 @@ fn a_token_commits_once() {
     let single = |id, fingerprint| {
         Transact::Single(head(id), token("t", fingerprint), vec![put(1, &id.to_string())])
     };
-    assert!(matches!(step(&mut leader, single(1, 9)), TransactAnswer::Done(_)));
-    assert_eq!(step(&mut leader, single(2, 9)), TransactAnswer::DoneBefore(true));
-    assert_eq!(step(&mut leader, single(3, 8)), TransactAnswer::OtherParameters);
+    assert!(matches!(step(&mut leader, single(1, 9)), TransactResponse::Done(_)));
+    assert_eq!(
+        step(&mut leader, single(2, 9)),
+        TransactResponse::AlreadyCommitted { is_resolved: true }
+    );
+    assert_eq!(step(&mut leader, single(3, 8)), TransactResponse::ParameterMismatch);
     leader.begin();
-    assert_eq!(step(&mut leader, single(4, 9)), TransactAnswer::DoneBefore(true));
+    assert_eq!(
+        step(&mut leader, single(4, 9)),
+        TransactResponse::AlreadyCommitted { is_resolved: true }
+    );
     assert_eq!(leader.get(1), Some(crate::testing::item(1, "1")));
     // It is forgotten only when it is old.
     let forget = Transact::Forget(vec![TransactId(1)]);
     step(&mut leader, forget.clone());
-    assert_eq!(step(&mut leader, single(5, 9)), TransactAnswer::DoneBefore(true));
-    leader.now_ms += KEPT_MS + 1;
+    assert_eq!(
+        step(&mut leader, single(5, 9)),
+        TransactResponse::AlreadyCommitted { is_resolved: true }
+    );
+    leader.now_ms += DECISION_RETENTION_MS + 1;
     step(&mut leader, forget);
-    assert!(matches!(step(&mut leader, single(6, 9)), TransactAnswer::Done(_)));
+    assert!(matches!(step(&mut leader, single(6, 9)), TransactResponse::Done(_)));
 }
 
 #[test]
@@ -120,43 +130,55 @@ fn a_closed_home_keeps_its_decisions_and_commits_nothing_new() {
     let commit = |id, began_ms| {
         Transact::Commit(TransactRef { began_ms, ..head(id) }, None, vec![head(id).home], 0)
     };
-    let closed = |is_finished| TransactAnswer::Closed { is_finished, is_sealed: false };
+    let closed = |is_finished| TransactResponse::Closed { is_finished, is_sealed: false };
     let now_ms = leader.now_ms;
     step(&mut leader, commit(1, now_ms));
     assert_eq!(step(&mut leader, Transact::Close), closed(false));
-    assert_eq!(step(&mut leader, commit(1, now_ms)), TransactAnswer::Committed(now_ms));
-    assert_eq!(step(&mut leader, commit(2, now_ms)), TransactAnswer::Aborted);
+    assert_eq!(step(&mut leader, commit(1, now_ms)), TransactResponse::Committed(now_ms));
+    assert_eq!(step(&mut leader, commit(2, now_ms)), TransactResponse::Aborted);
     step(&mut leader, Transact::Finish(TransactId(1)));
     assert_eq!(step(&mut leader, Transact::Close), closed(true));
 
-    leader.now_ms += 2 * KEPT_MS;
+    leader.now_ms += 2 * DECISION_RETENTION_MS;
     step(&mut leader, Transact::Forget(vec![TransactId(u128::MAX)]));
     leader.begin();
-    assert_eq!(step(&mut leader, commit(3, now_ms + 2 * KEPT_MS)), TransactAnswer::Aborted);
+    assert_eq!(
+        step(&mut leader, commit(3, now_ms + 2 * DECISION_RETENTION_MS)),
+        TransactResponse::Aborted
+    );
 }
 
 #[test]
 fn a_decision_stays() {
     let mut leader = Leader::new(1);
-    let place = Place { table: TableId(8), partition: PartitionId(17) };
+    let place = Participant { table: TableId(8), partition: PartitionId(17) };
     let at_ms = leader.now_ms + 7;
     let commit = move |id, token| Transact::Commit(head(id), token, vec![place], at_ms);
-    let committed = TransactAnswer::Committed(at_ms);
+    let committed = TransactResponse::Committed(at_ms);
     assert_eq!(step(&mut leader, commit(1, token("t", 1))), committed);
     assert_eq!(step(&mut leader, Transact::Abort(head(1))), committed);
-    assert_eq!(step(&mut leader, Transact::Abort(head(2))), TransactAnswer::Aborted);
-    assert_eq!(step(&mut leader, commit(2, None)), TransactAnswer::Aborted);
-    assert_eq!(step(&mut leader, commit(3, token("t", 1))), TransactAnswer::DoneBefore(false));
+    assert_eq!(step(&mut leader, Transact::Abort(head(2))), TransactResponse::Aborted);
+    assert_eq!(step(&mut leader, commit(2, None)), TransactResponse::Aborted);
+    assert_eq!(
+        step(&mut leader, commit(3, token("t", 1))),
+        TransactResponse::AlreadyCommitted { is_resolved: false }
+    );
     leader.begin();
-    let left = leader.evaluator.abandoned(u64::MAX);
-    assert_eq!(left.unfinished, [Unfinished { id: TransactId(1), at_ms, places: vec![place] }]);
+    let left = leader.evaluator.abandoned_transactions(u64::MAX);
+    assert_eq!(
+        left.unfinished,
+        [Unfinished { id: TransactId(1), at_ms, participants: vec![place] }]
+    );
     step(&mut leader, Transact::Finish(TransactId(1)));
-    assert_eq!(leader.evaluator.abandoned(u64::MAX), Abandoned::default());
+    assert_eq!(leader.evaluator.abandoned_transactions(u64::MAX), Abandoned::default());
     leader.begin();
-    assert_eq!(step(&mut leader, commit(3, token("t", 1))), TransactAnswer::DoneBefore(true));
-    assert_eq!(step(&mut leader, commit(4, token("t", 2))), TransactAnswer::OtherParameters);
+    assert_eq!(
+        step(&mut leader, commit(3, token("t", 1))),
+        TransactResponse::AlreadyCommitted { is_resolved: true }
+    );
+    assert_eq!(step(&mut leader, commit(4, token("t", 2))), TransactResponse::ParameterMismatch);
     leader.now_ms = head(5).began_ms + COMMIT_MS_MAX + 1;
-    assert_eq!(step(&mut leader, commit(5, None)), TransactAnswer::Aborted);
+    assert_eq!(step(&mut leader, commit(5, None)), TransactResponse::Aborted);
 }
 
 #[test]
@@ -165,12 +187,12 @@ fn a_freeze_waits_for_what_is_held() {
     prepare(&mut leader, 1, vec![put(1, "x")]);
     leader.evaluator.refuse_transactions(leader.now_ms + 100);
     let target = meridian_base::RegionId::new(2);
-    assert_eq!(leader.evaluator.freeze_for(1, target), None);
+    assert_eq!(leader.evaluator.freeze_writes(1, target), None);
     let refused = Transact::Prepare(head(2), vec![put(2, "y")]);
     let refused = leader.evaluator.transact(refused, leader.now_ms).unwrap();
     assert_eq!(refused, Evaluated::Busy);
     resolve(&mut leader, 1, Some(5_000));
-    assert!(leader.evaluator.freeze_for(1, target).is_some());
+    assert!(leader.evaluator.freeze_writes(1, target).is_some());
     leader.flush();
     assert!(leader.get(1).is_some());
 }
@@ -189,10 +211,10 @@ fn a_replicated_change_waits_for_what_is_held() {
         cause: meridian_base::Cause::Write,
         commit_ms: 1,
     };
-    let waits = leader.evaluator.replicated(change.clone(), false, leader.now_ms).unwrap();
+    let waits = leader.evaluator.evaluate_replicated(change.clone(), false, leader.now_ms).unwrap();
     assert_eq!(waits, Evaluated::Busy);
     resolve(&mut leader, 1, None);
-    let taken = leader.evaluator.replicated(change, false, leader.now_ms).unwrap();
+    let taken = leader.evaluator.evaluate_replicated(change, false, leader.now_ms).unwrap();
     assert!(!matches!(taken, Evaluated::Busy));
 }
 
@@ -204,7 +226,7 @@ const APART_MS: u64 = 250;
 
 /// Two partitions, of which the first is the home, and transfers between accounts of both.
 struct Bank {
-    places: [Leader; 2],
+    participants: [Leader; 2],
     transfers: Vec<Transfer>,
     /// The time, and how far the clock of each leader is behind it.
     true_ms: u64,
@@ -264,8 +286,8 @@ fn moves() -> impl Strategy<Value = Move> {
 
 impl Bank {
     fn new() -> Self {
-        let mut places = [Leader::new(1), Leader::new(1)];
-        for leader in &mut places {
+        let mut participants = [Leader::new(1), Leader::new(1)];
+        for leader in &mut participants {
             leader.evaluator.start_consumer(Consumer::Archive).unwrap();
             leader.now_ms = BEGAN_MS;
             for n in 0..ACCOUNTS {
@@ -273,13 +295,20 @@ impl Bank {
             }
         }
         let (behind_ms, closed) = Default::default();
-        Bank { places, transfers: Vec::new(), true_ms: BEGAN_MS + APART_MS, behind_ms, closed }
+        Bank {
+            participants,
+            transfers: Vec::new(),
+            true_ms: BEGAN_MS + APART_MS,
+            behind_ms,
+            closed,
+        }
     }
 
     /// What the change log of a place holds.
     fn changes(&self, place: usize) -> Vec<ChangeRecord> {
-        let replica = &self.places[place].replica;
-        let (engine, partition) = (replica.engine().as_ref(), replica.spec().partition);
+        let replica = &self.participants[place].replica;
+        let engine = replica.engine().as_ref();
+        let partition = replica.spec().partition;
         let limits = ReadLimits { records: 10_000, bytes: 1 << 24 };
         read_changes(engine, partition, Position(0), limits).unwrap().records
     }
@@ -289,8 +318,8 @@ impl Bank {
         let mut balances = BTreeMap::new();
         for place in 0..2 {
             for change in self.changes(place) {
-                if change.counts_from_ms() <= at_ms {
-                    let item = crate::record::item_of(&change.new.unwrap()).unwrap();
+                if change.effective_ms() <= at_ms {
+                    let item = crate::record::decode_image(&change.new.unwrap()).unwrap();
                     balances.insert((place, change.key), balance_of(&item));
                 }
             }
@@ -312,9 +341,9 @@ impl Bank {
             _ => update(transfer.to, "SET v = v + :one", &one),
         };
         let write = Write { returns: Returns::default(), ..write };
-        let answer = prepare(&mut self.places[place], at as u128, vec![write]);
+        let answer = prepare(&mut self.participants[place], at as u128, vec![write]);
         self.transfers[at].prepared[place] = Some(match answer {
-            TransactAnswer::Held(_, held_ms) => Some(held_ms),
+            TransactResponse::Prepared(_, prepared_ms) => Some(prepared_ms),
             _ => None,
         });
     }
@@ -326,9 +355,9 @@ impl Bank {
         } else {
             Transact::Abort(head(at as u128))
         };
-        let decided = match step(&mut self.places[0], step_of) {
-            TransactAnswer::Committed(at_ms) => Some(at_ms),
-            TransactAnswer::Aborted => None,
+        let decided = match step(&mut self.participants[0], step_of) {
+            TransactResponse::Committed(at_ms) => Some(at_ms),
+            TransactResponse::Aborted => None,
             other => panic!("no decision: {other:?}"),
         };
         let known = self.transfers[at].decided.replace(decided);
@@ -337,12 +366,12 @@ impl Bank {
 
     fn resolve(&mut self, at: usize, place: usize) {
         if let Some(committed_ms) = self.transfers[at].decided {
-            resolve(&mut self.places[place], at as u128, committed_ms);
+            resolve(&mut self.participants[place], at as u128, committed_ms);
         }
     }
 
     fn run(&mut self, step: Move) {
-        for (place, behind_ms) in self.places.iter_mut().zip(self.behind_ms) {
+        for (place, behind_ms) in self.participants.iter_mut().zip(self.behind_ms) {
             place.now_ms = self.true_ms - behind_ms;
         }
         let pick = |index: prop::sample::Index, bank: &Bank| {
@@ -374,17 +403,17 @@ impl Bank {
             }
             Move::Begin(place, behind_ms) => {
                 self.behind_ms[place] = behind_ms;
-                self.places[place].begin();
+                self.participants[place].begin();
             }
             Move::Wait(ms) => self.true_ms += ms,
             Move::Close(place) => {
-                let leader = &mut self.places[place];
+                let leader = &mut self.participants[place];
                 let closed = leader.evaluator.close_commit_time(leader.now_ms - APART_MS - 1);
                 self.closed[place].push(closed);
             }
             // A write that changes nothing of the balance.
             Move::Plain(place, n) => {
-                self.places[place].done(&update(n, "SET w = :w", &[(":w", text("x"))]));
+                self.participants[place].done(&update(n, "SET w = :w", &[(":w", text("x"))]));
             }
         }
     }
@@ -409,15 +438,16 @@ proptest! {
                 let committed = bank.transfers.iter().filter(|one| one.decided.flatten().is_some());
                 let mine = committed.filter(|one| n == if place == 0 { one.from } else { one.to });
                 let wanted = 3 + sign * i64::try_from(mine.count()).unwrap();
-                prop_assert_eq!(balance(&bank.places[place], n), wanted);
+                prop_assert_eq!(balance(&bank.participants[place], n), wanted);
                 prop_assert!(wanted >= 0);
             }
-            prop_assert_eq!(bank.places[place].evaluator.abandoned(u64::MAX).held, []);
+            prop_assert_eq!(bank.participants[place].evaluator.abandoned_transactions(u64::MAX).held, []);
         }
-        let (from_ms, until_ms) = (BEGAN_MS, bank.true_ms + APART_MS);
+        let from_ms = BEGAN_MS;
+        let until_ms = bank.true_ms + APART_MS;
         let changes = [bank.changes(0), bank.changes(1)];
         let times: BTreeSet<u64> =
-            changes.iter().flatten().map(ChangeRecord::counts_from_ms).collect();
+            changes.iter().flatten().map(ChangeRecord::effective_ms).collect();
         for at_ms in times {
             prop_assert!((from_ms..=until_ms).contains(&at_ms));
             prop_assert_eq!(bank.total(at_ms), 2 * ACCOUNTS * 3, "at {}", at_ms);
@@ -425,10 +455,10 @@ proptest! {
         for (changes, closed) in changes.iter().zip(&bank.closed) {
             let mut last = BTreeMap::new();
             for change in changes {
-                let before = last.insert(&change.key, change.counts_from_ms());
-                prop_assert!(before <= Some(change.counts_from_ms()));
+                let before = last.insert(&change.key, change.effective_ms());
+                prop_assert!(before <= Some(change.effective_ms()));
                 for closed in closed.iter().filter(|one| one.position < change.position) {
-                    prop_assert!(closed.commit_ms < change.counts_from_ms(), "{closed:?} {change:?}");
+                    prop_assert!(closed.commit_ms < change.effective_ms(), "{closed:?} {change:?}");
                 }
             }
         }
@@ -436,7 +466,7 @@ proptest! {
 
     #[test]
     fn any_bytes_are_read_without_panic(bytes: Vec<u8>) {
-        let _ = (Transact::decode(&bytes), TransactAnswer::decode(&bytes));
+        let _ = (Transact::decode(&bytes), TransactResponse::decode(&bytes));
         let _ = (Intent::decode(&bytes), Decision::decode(&bytes), TokenRecord::decode(&bytes));
     }
 }

@@ -22,10 +22,12 @@ use meridian_storage::View;
 
 /// The centroids are trained again after as many changes as the partition had entries, and at least this many.
 const RETRAINING_CHANGES_MIN: u64 = 1024;
-/// Drift divides that number by this. The remaining delay bounds the share of the time that is spent on training.
+/// After drift, the number of changes before the next training is divided by this. The remaining delay bounds the share
+/// of the time that is spent on training.
 const DRIFT_SPEEDUP: u64 = 64;
 
-/// Lists, and the key before which they end; none at the end of the partition.
+/// The lists of one training, and the exclusive end of the keys that they cover; `None` if they reach the end of the
+/// partition.
 struct Generation {
     lists: InvertedLists,
     end: Option<Vec<u8>>,
@@ -43,7 +45,7 @@ pub struct VectorCache {
     distance: DistanceFunction,
     dimensions: usize,
     pub(super) inline_filters: Vec<String>,
-    /// The current one and possibly the previous one, which begins where the current one ends.
+    /// The current generation and possibly the previous one, which begins where the current one ends.
     generations: Vec<Generation>,
     position: Position,
     retrain_at: Position,
@@ -134,10 +136,14 @@ impl VectorCache {
             self.clear();
         }
         for key in changed.into_iter().flatten() {
-            let Some(at) = self.generations.iter().position(|it| it.covers(&key)) else { continue };
+            let Some(index) =
+                self.generations.iter().position(|generation| generation.covers(&key))
+            else {
+                continue;
+            };
             match entries::get(view, self.table, &key)? {
-                Some(entry) => self.insert(at, &key, &entry)?,
-                None => self.generations[at].lists.remove(&key),
+                Some(entry) => self.insert(index, &key, &entry)?,
+                None => self.generations[index].lists.remove(&key),
             }
         }
         Ok(())
@@ -160,7 +166,8 @@ impl VectorCache {
     pub fn begin_sample(&self, entries: u64, bytes_max: usize) -> Sample {
         let entries = usize::try_from(entries).unwrap_or(usize::MAX);
         let size = Training::sample_size(entries, self.dimensions, bytes_max);
-        let (unread, begun_at) = (self.range.clone(), self.position);
+        let unread = self.range.clone();
+        let begun_at = self.position;
         Sample { vectors: Vec::new(), size, entries, scanned: 0, unread, begun_at }
     }
 
@@ -172,7 +179,7 @@ impl VectorCache {
         bytes_max: usize,
     ) -> Result<Option<Training>, PartitionError> {
         let Sample { vectors, size, entries, scanned, unread, .. } = sample;
-        let next = entries::scan(view, (self.table, unread), bytes_max, &mut |_, entry| {
+        let next = entries::scan(view, self.table, unread, bytes_max, &mut |_, entry| {
             if vectors.len() < *size && vectors.len() * *entries <= *scanned * *size {
                 vectors.push(entry.vector(self.dimensions)?);
             }
@@ -203,10 +210,12 @@ impl VectorCache {
 
     /// Adds about `bytes_max` of entries to the current lists. The cache must have caught up with the view.
     pub fn fill(&mut self, view: &dyn View, bytes_max: usize) -> Result<(), PartitionError> {
-        let Some(range) = self.generations.first().and_then(|it| self.range_after(it)) else {
+        let Some(range) =
+            self.generations.first().and_then(|generation| self.range_after(generation))
+        else {
             return Ok(());
         };
-        let end = entries::scan(view, (self.table, &range), bytes_max, &mut |key, entry| {
+        let end = entries::scan(view, self.table, &range, bytes_max, &mut |key, entry| {
             self.generations[1..].iter_mut().for_each(|previous| previous.lists.remove(key));
             self.insert(0, key, &entry)
         })?;
@@ -218,7 +227,7 @@ impl VectorCache {
         Ok(())
     }
 
-    /// Gives up the last keys until the cache fits.
+    /// Evicts the greatest keys until the cache fits.
     pub fn shrink_to(&mut self, bytes_max: usize) {
         while self.bytes() > bytes_max
             && let Some(last) = self.generations.last_mut()

@@ -2,7 +2,7 @@
 
 use crate::PartitionError;
 use crate::layout;
-use crate::record::{ItemState, decode_item_record, item_of};
+use crate::record::{ItemState, decode_image, decode_item_record};
 use meridian_base::TableId;
 use meridian_model::vector_index::vector_of_entry;
 use meridian_model::{Item, KeyRange};
@@ -24,7 +24,7 @@ impl Entry {
     }
 
     pub fn item(&self) -> Result<Item, PartitionError> {
-        item_of(self.image()).map_err(PartitionError::corrupt("index entry"))
+        decode_image(self.image()).map_err(PartitionError::corrupt("index entry"))
     }
 }
 
@@ -39,16 +39,18 @@ pub(super) fn get(
 /// Visits about `bytes_max` of the entries in a range, and at least one. Returns the key of the next entry.
 pub(super) fn scan(
     view: &dyn View,
-    (table, range): (TableId, &KeyRange),
+    table: TableId,
+    range: &KeyRange,
     bytes_max: usize,
     visit: &mut impl FnMut(&[u8], Entry) -> Result<(), PartitionError>,
 ) -> Result<Option<Vec<u8>>, PartitionError> {
-    let (mut bytes, mut outcome) = (0, Ok(None));
+    let mut bytes = 0;
+    let mut outcome = Ok(None);
     if range.is_empty() {
         return outcome;
     }
     view.scan(layout::items(table, range), &mut |key, record| {
-        let key = layout::encoded_of(key);
+        let key = layout::encoded_key_of(key);
         outcome = if bytes > bytes_max {
             Ok(Some(key.to_vec()))
         } else {

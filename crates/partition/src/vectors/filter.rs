@@ -16,12 +16,12 @@ const OTHER_TYPE: u8 = 3;
 pub(super) fn encode(item: &Item, names: &[String]) -> Vec<u8> {
     let mut out = Vec::new();
     for name in names {
-        put_bytes(&mut out, &item.get(name).map(ordered).unwrap_or_default());
+        put_bytes(&mut out, &item.get(name).map(ordered_bytes).unwrap_or_default());
     }
     out
 }
 
-fn ordered(value: &AttributeValue) -> Vec<u8> {
+fn ordered_bytes(value: &AttributeValue) -> Vec<u8> {
     sort_bound(&[KeyKind::of(value).map_or(OTHER_TYPE, |kind| kind as u8)], value)
 }
 
@@ -72,7 +72,9 @@ impl Filter {
     }
 
     fn compare(column: usize, comparator: Comparator, value: Vec<u8>) -> Self {
-        let (first, end, next) = (vec![value[0]], vec![value[0] + 1], [&value[..], &[0]].concat());
+        let first = vec![value[0]];
+        let end = vec![value[0] + 1];
+        let next = [&value[..], &[0]].concat();
         let (start, end) = match comparator {
             Comparator::Equal => return Filter::OneOf(column, vec![value]),
             Comparator::NotEqual => return Filter::OneOf(column, vec![value]).negated(),
@@ -110,7 +112,7 @@ fn value_at(values: &[u8], column: usize) -> &[u8] {
 
 fn constant(operand: &Operand) -> Option<Vec<u8>> {
     let Operand::Value(value) = operand else { return None };
-    KeyKind::of(value).map(|_| ordered(value))
+    KeyKind::of(value).map(|_| ordered_bytes(value))
 }
 
 #[cfg(test)]

@@ -114,7 +114,8 @@ fn a_new_area_keeps_its_recall_and_causes_an_early_training() {
 #[test]
 fn near_duplicates_keep_their_recall() {
     let mut random = Random(2);
-    let (first, center) = (random.clustered(1500, 16, 50), random.vector(16, 2.0));
+    let first = random.clustered(1500, 16, 50);
+    let center = random.vector(16, 2.0);
     keeps_recall(&first, &around(&mut random, 1500, &center, 0.001));
 }
 
@@ -150,7 +151,8 @@ fn small_groups_that_are_spread_over_all_centroids_keep_their_recall() {
 #[test]
 fn a_gradual_drift_keeps_its_recall() {
     let mut random = Random(5);
-    let (first, mut center) = (random.clustered(4000, 16, 50), vec![0.0; 16]);
+    let first = random.clustered(4000, 16, 50);
+    let mut center = vec![0.0; 16];
     let mut later = Vec::new();
     for _ in 0..4000 {
         center = random.near(&center, 0.3);
@@ -166,7 +168,8 @@ fn a_long_vector_is_found_in_the_list_of_a_distant_centroid() {
     // The centroids agree in the first two components, which therefore have no influence on the choice of a list.
     let mut vectors = Random(8).clustered(5300 + QUERIES, 128, 25);
     vectors.iter_mut().for_each(|vector| vector[..2].fill(0.0));
-    let (mut queries, mut later) = (vectors.split_off(5300), vectors.split_off(5000));
+    let mut queries = vectors.split_off(5300);
+    let mut later = vectors.split_off(5000);
     queries.iter_mut().for_each(|vector| vector[0] = 7.5);
     later[0][0] = 10.0;
     // Most other lists get even longer residuals, which do not help any query.

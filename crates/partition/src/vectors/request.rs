@@ -5,8 +5,8 @@
 use super::nearest::{Cost, Query};
 use crate::record::read_flag;
 use crate::request::codec::{put_condition, read_condition};
-use meridian_base::change::{put_image, read_image};
-use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
+use meridian_base::change::{put_optional_bytes, read_optional_bytes};
+use meridian_base::codec::{DecodeError, Reader, put_bytes, put_varint};
 use meridian_base::limits::SEARCH_RESPONSE_BYTES_MAX;
 use meridian_expression::Condition;
 use meridian_model::vector_index::{pack, unpack};
@@ -21,7 +21,7 @@ pub struct SearchRequest {
     pub query: Query,
     pub top_k: usize,
     pub is_exact: bool,
-    /// Whether it continues a scan, for which the cache has proved useless.
+    /// Whether the request continues a scan, in which case the cache is not used.
     pub is_resumed: bool,
     /// All inline filters of the index. The condition names no other attribute.
     pub inline_filters: Vec<String>,
@@ -34,7 +34,7 @@ pub struct SearchRequest {
 pub struct Hit {
     pub cost: Cost,
     pub key: Vec<u8>,
-    /// Encoded; none if it does not fit into a response together with the nearer ones.
+    /// The encoded entry, or `None` if it does not fit into a response together with the nearer hits.
     pub item: Option<Vec<u8>>,
 }
 
@@ -67,21 +67,22 @@ impl SearchPage {
 
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
-        put_var(&mut out, self.hits.len() as u64);
+        put_varint(&mut out, self.hits.len() as u64);
         for hit in &self.hits {
-            put_var(&mut out, hit.cost.0.to_bits());
+            put_varint(&mut out, hit.cost.0.to_bits());
             put_bytes(&mut out, &hit.key);
-            put_image(&mut out, hit.item.as_deref());
+            put_optional_bytes(&mut out, hit.item.as_deref());
         }
-        put_image(&mut out, self.resume.as_deref());
+        put_optional_bytes(&mut out, self.resume.as_deref());
         out
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (mut reader, mut hits) = (open(bytes)?, Vec::new());
-        for _ in 0..reader.len()? {
+        let mut reader = open(bytes)?;
+        let mut hits = Vec::new();
+        for _ in 0..reader.length_prefix()? {
             hits.push(Hit {
-                cost: Cost(f64::from_bits(reader.var()?)),
+                cost: Cost(f64::from_bits(reader.varint()?)),
                 key: reader.bytes()?.to_vec(),
                 item: read_optional(&mut reader)?,
             });
@@ -95,13 +96,13 @@ impl SearchRequest {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
         put_bytes(&mut out, &self.range.start);
-        put_image(&mut out, self.range.end.as_deref());
+        put_optional_bytes(&mut out, self.range.end.as_deref());
         put_bytes(&mut out, self.query.distance().name().as_bytes());
         put_bytes(&mut out, &pack(self.query.vector()));
-        put_var(&mut out, self.top_k as u64);
+        put_varint(&mut out, self.top_k as u64);
         out.extend([self.is_exact, self.is_resumed].map(u8::from));
         for names in [&self.inline_filters, &self.attributes] {
-            put_var(&mut out, names.len() as u64);
+            put_varint(&mut out, names.len() as u64);
             names.iter().for_each(|name| put_bytes(&mut out, name.as_bytes()));
         }
         put_condition(&mut out, self.condition.as_ref());
@@ -111,12 +112,15 @@ impl SearchRequest {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = open(bytes)?;
         let range = KeyRange { start: reader.bytes()?.to_vec(), end: read_optional(&mut reader)? };
-        let (distance, vector) = (DistanceFunction::from_name(reader.str()?), reader.bytes()?);
+        let distance = DistanceFunction::from_name(reader.str()?);
+        let vector = reader.bytes()?;
         let query = distance.and_then(|distance| Query::new(distance, unpack(vector).collect()));
         let request = SearchRequest {
             range,
             query: query.ok_or(DecodeError::Unknown("search vector"))?,
-            top_k: u8::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("count"))?.into(),
+            top_k: u8::try_from(reader.varint()?)
+                .map_err(|_| DecodeError::Unknown("count"))?
+                .into(),
             is_exact: read_flag(&mut reader)?,
             is_resumed: read_flag(&mut reader)?,
             inline_filters: read_names(&mut reader)?,
@@ -133,9 +137,9 @@ fn open(bytes: &[u8]) -> Result<Reader<'_>, DecodeError> {
 }
 
 fn read_optional(reader: &mut Reader<'_>) -> Result<Option<Vec<u8>>, DecodeError> {
-    Ok(read_image(reader)?.map(Vec::from))
+    Ok(read_optional_bytes(reader)?.map(Vec::from))
 }
 
 fn read_names(reader: &mut Reader<'_>) -> Result<Vec<String>, DecodeError> {
-    (0..reader.len()?).map(|_| reader.str().map(str::to_owned)).collect()
+    (0..reader.length_prefix()?).map(|_| reader.str().map(str::to_owned)).collect()
 }

@@ -4,7 +4,8 @@
 //!
 //! - Every hit is read from the view and checked against the condition there. A cache that is stale can therefore omit
 //!   an entry, but cannot produce a deleted one or a wrong score.
-//! - Imprecise codes cost reads, but no results: reranking ends only at a bound, or yields to a scan.
+//! - Quantization error causes extra reads but loses no results: reranking continues until the lower bound exceeds the
+//!   last result, or falls back to a scan.
 //! - One call reads a bounded number of entries.
 //!
 //! Tested by `tests.rs` and `recall_tests.rs`.
@@ -20,7 +21,7 @@ use meridian_model::{KeyRange, encode_item};
 use meridian_storage::View;
 use std::collections::BTreeMap;
 
-/// A search with more candidates, which are then nearly tied, scans instead.
+/// The maximum number of candidates to rerank. More occur only if costs are nearly tied, and the search then scans.
 const RERANKS_MAX: usize = 8192;
 
 /// Scans at most about `scan_bytes_max`, and then returns a page that says where to resume.
@@ -41,9 +42,9 @@ pub fn search(
     let mut page = SearchPage::default();
     if let Some(range) = unsearched {
         let mut offer = |key: &[u8], entry| search.offer(key, entry);
-        page.resume = entries::scan(view, (cache.table, &range), scan_bytes_max, &mut offer)?;
+        page.resume = entries::scan(view, cache.table, &range, scan_bytes_max, &mut offer)?;
     }
-    // The next page would return these again.
+    // Drop the hits at or after the resume key, because the next page returns them.
     search.nearest.retain(|(_, key), _| page.resume.as_ref().is_none_or(|resume| key < resume));
     page.merge(search.hits()?, request.top_k);
     Ok(page)
@@ -94,7 +95,7 @@ impl Search<'_> {
         let probe = Probe { query, range, filter, top_k: *top_k, is_exact: *is_exact };
         let candidates = lists.candidates(&probe);
         // Only an exact search breaks ties by key.
-        let accepts_any = !candidates.is_exact && query.is_indifferent();
+        let accepts_any = !candidates.is_exact && query.has_constant_cost();
         for (reranked, candidate) in candidates.enumerate() {
             if self.threshold().is_some_and(|cost| accepts_any || candidate.lower_bound > cost) {
                 break;

@@ -81,7 +81,8 @@ impl Index {
     }
 
     pub fn train(&mut self, sample_bytes: usize) {
-        let (view, entries) = (self.catch_up(), self.leader.replica.header().items);
+        let view = self.catch_up();
+        let entries = self.leader.replica.header().items;
         let mut sample = self.cache.begin_sample(entries, sample_bytes);
         let scan = || self.cache.continue_sample(view.as_ref(), &mut sample, 500).unwrap();
         let mut training = std::iter::repeat_with(scan).flatten().next().unwrap();
@@ -106,12 +107,15 @@ impl Index {
     pub fn check(&self, mut request: SearchRequest, scan_bytes: usize) -> usize {
         let expected = self.expected(&request);
         let view = self.leader.replica.engine().view().unwrap();
-        let (mut merged, mut pages) = (SearchPage::default(), 1);
+        let mut merged = SearchPage::default();
+        let mut pages = 1;
         loop {
             let page = search(view.as_ref(), &self.cache, &request, scan_bytes).unwrap();
             merged.merge(page.hits, request.top_k);
             let Some(resume) = page.resume else { break };
-            (request.range.start, request.is_resumed, pages) = (resume, true, pages + 1);
+            request.range.start = resume;
+            request.is_resumed = true;
+            pages += 1;
         }
         assert_eq!(Vec::from_iter(merged.hits.into_iter().map(|it| (it.cost, it.key))), expected);
         pages

@@ -5,12 +5,12 @@
 //!
 //! Tested by `cluster_tests/membership/repair.rs` of `meridian-node`.
 
-use crate::strong::members::voters_near;
+use crate::strong::members::voters_in_region_of;
 use bytes::Bytes;
 use meridian_base::{GroupId, NodeId, PartitionId};
 use meridian_control::region::{Command, Replicas};
 use meridian_replica::context::NodeContext;
-use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
+use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
 use meridian_runtime as rt;
 use meridian_transport::{FEATURE_LEVELS, Kind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,26 +45,29 @@ pub async fn confirms_voters(
             .await
             .unwrap_or(false);
     }
-    // A node of an earlier release cannot confirm it. A voter that the record does not hold shows a stale report,
-    // because a replica is recorded before it is added.
+
     if node.peers.protocol(leader).is_some_and(|protocol| protocol < FEATURE_LEVELS) {
-        let state = node.control.region_state();
-        let record = state.partitions().get(&partition);
-        return record.is_some_and(|record| {
-            replicas.voters.iter().all(|voter| record.replicas.holds(*voter))
-        });
+        return are_recorded(node, partition, replicas);
     }
     let request = ControlRequest::ConfirmVoters { group: group.to_u64(), voters };
-    let answer =
+    let response =
         node.peers.call(leader, Kind::Control, Bytes::from(encode(&request)), TIMEOUT).await;
-    matches!(answer.map(|bytes| decode(&bytes)), Ok(Ok(ControlAnswer::Done)))
+    matches!(response.map(|bytes| decode(&bytes)), Ok(Ok(ControlResponse::Done)))
+}
+
+/// The check for a leader of an earlier release, which cannot confirm its voters. A replica is recorded before it is
+/// added, so a voter that the record does not list indicates a stale report.
+fn are_recorded(node: &NodeContext, partition: PartitionId, replicas: &Replicas) -> bool {
+    let state = node.control.region_state();
+    let record = state.partitions().get(&partition);
+    record.is_some_and(|record| replicas.voters.iter().all(|voter| record.replicas.holds(*voter)))
 }
 
 /// Whether a majority confirms that this node leads a group, and these are its committed voters. For a strong
-/// partition, they are the voters in the region of the node that asks.
+/// partition, they are the voters in the region of `requester`.
 pub async fn has_voters(
     node: &NodeContext,
-    asker: NodeId,
+    requester: NodeId,
     group: GroupId,
     voters: &BTreeSet<u64>,
 ) -> bool {
@@ -82,8 +85,9 @@ pub async fn has_voters(
     }
     let status = group.status();
     let all = BTreeSet::from_iter(status.voters.iter().copied());
-    let known = if group.spans_regions() { voters_near(node, asker, &all) } else { Some(all) };
+    let known =
+        if group.spans_regions() { voters_in_region_of(node, requester, &all) } else { Some(all) };
     let Some(known) = known else { return false };
     let known: BTreeSet<u64> = known.iter().map(|voter| voter.0).collect();
-    status.members_settled && status.configs.len() == 1 && known == *voters
+    status.is_membership_applied && status.configs.len() == 1 && known == *voters
 }

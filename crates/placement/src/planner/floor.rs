@@ -1,5 +1,5 @@
-//! Records a partition's floor before a learner is recorded, so that the new replica knows it when it is opened.
-//! `meridian_raft`'s `floor` explains why it must.
+//! Records a partition's floor before a learner is recorded, so that the new replica knows the floor when it is opened.
+//! The module `floor` of `meridian_raft` defines the floor and explains why the replica needs it.
 //!
 //! Tested by `cluster_tests/membership/repair.rs` of `meridian-node`.
 
@@ -8,7 +8,7 @@ use meridian_base::{GroupId, NodeId};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::Command;
 use meridian_replica::context::NodeContext;
-use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
+use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
 use meridian_transport::Kind;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether the command may be proposed now. A majority must have just confirmed the partition's leader.
-pub async fn record_before(
+pub async fn record_floor_before(
     node: &NodeContext,
     command: &Command,
     leaders: &BTreeMap<GroupId, NodeId>,
@@ -37,13 +37,14 @@ async fn ask(node: &NodeContext, leader: NodeId, group: GroupId) -> Option<(u64,
         return last_applied(node, group);
     }
     let request = Bytes::from(encode(&ControlRequest::LastApplied { group: group.to_u64() }));
-    let answer = node.peers.call(leader, Kind::Control, request, TIMEOUT).await.ok()?;
-    let Ok(ControlAnswer::LastApplied(entry)) = decode(&answer) else { return None };
+    let response = node.peers.call(leader, Kind::Control, request, TIMEOUT).await.ok()?;
+    let Ok(ControlResponse::LastApplied(entry)) = decode(&response) else { return None };
     entry
 }
 
-/// None unless this node leads the group. After a restart, its engine may be behind.
+/// The term and index of the last applied entry. `None` unless this node leads the group in that term, because its
+/// engine may be behind after a restart.
 pub fn last_applied(node: &NodeContext, group: GroupId) -> Option<(u64, u64)> {
     let group = node.hosting.group(group)?;
-    group.last_applied().filter(|(term, _)| group.status().leading == Some(*term))
+    group.last_applied().filter(|(term, _)| group.status().leader_term == Some(*term))
 }

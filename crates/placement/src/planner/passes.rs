@@ -15,21 +15,21 @@ use futures_util::future::join_all;
 use meridian_base::{GroupId, NodeId, PartitionId};
 use meridian_control::planner::plan_joins;
 use meridian_control::planner::{
-    Limits, Observed, Stalls, Step, Usage, UsageHistory, View, global_members, leaderless,
-    member_step, plan, plan_tables, region_members,
+    Limits, Observed, Stalls, Step, Usage, UsageHistory, View, global_members,
+    leaderless_partitions_to_repair, member_step, plan, plan_tables, region_members,
 };
 use meridian_control::region::{Command as RegionCommand, RegionNode, RegionState};
 use meridian_replica::context::NodeContext;
 use meridian_replica::health::observe::{
-    Scope, Seen, observe, observe_region, planner_limits, silent_ms, to_observed,
+    RegionObservation, Scope, observe, observe_region, planner_limits, silent_ms, to_observed,
 };
 use meridian_replica::identity::incarnations;
 use meridian_replica::messages::control::{
-    ControlAnswer, ControlRequest, GroupChange, GroupStep, decode, encode,
+    ControlRequest, ControlResponse, GroupChange, GroupStep, decode, encode,
 };
-use meridian_replica::tasks::leader_tasks::Next;
-use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
-use meridian_replica::tasks::task_board::Report;
+use meridian_replica::tasks::leader_tasks::NextTick;
+use meridian_replica::tasks::region_tasks::{RegionTask, TickTrigger};
+use meridian_replica::tasks::task_board::TaskReporter;
 use meridian_runtime as rt;
 use meridian_transport::Kind;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,9 +42,10 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 const STEP_INTERVAL: Duration = Duration::from_millis(200);
 /// Planning interval otherwise.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// So much longer for each partition of the region, where nothing moves: all of them are asked for and compared.
+/// The increase of the interval for each partition of the region while nothing moves, because a pass queries and
+/// compares all of them.
 const INTERVAL_PER_PARTITION: Duration = Duration::from_micros(500);
-/// The planning for this many takes about a millisecond.
+/// Planning for this many partitions takes about a millisecond, and runs on the current thread.
 const PARTITIONS_IN_PLACE_MAX: usize = 500;
 /// How long a step may take.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,25 +56,25 @@ const STRONG_STEPS_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct Planner {
     node: Arc<NodeContext>,
     last: FullSurvey,
-    memory: Memory,
+    history: History,
 }
 
 impl Planner {
     pub fn new(node: Arc<NodeContext>) -> Self {
-        Planner { node, last: FullSurvey::default(), memory: Memory::new() }
+        Planner { node, last: FullSurvey::default(), history: History::new() }
     }
 }
 
 #[async_trait]
 impl RegionTask for Planner {
-    fn follows(&self) -> Follows {
-        Follows::Region
+    fn follows(&self) -> TickTrigger {
+        TickTrigger::Region
     }
 
-    async fn tick(&mut self, _: u64) -> Result<Next, String> {
+    async fn tick(&mut self, _: u64) -> Result<NextTick, String> {
         let state = self.node.control.region_state();
-        if self.last.is_over(&state) {
-            let is_moving = plan_region(&self.node, &state, Some(&mut self.memory)).await;
+        if self.last.is_due(&state) {
+            let is_moving = plan_region(&self.node, &state, Some(&mut self.history)).await;
             self.last = FullSurvey { at: Some(rt::now()), nodes: state.nodes().clone(), is_moving };
         } else {
             plan_region(&self.node, &state, None).await;
@@ -81,7 +82,7 @@ impl RegionTask for Planner {
         let state = self.node.control.region_state();
         Ok(Some(if is_pending(&state) {
             BUSY_INTERVAL
-        } else if self.memory.stepped.is_some_and(|at| at.elapsed() < IDLE_INTERVAL) {
+        } else if self.history.stepped.is_some_and(|at| at.elapsed() < IDLE_INTERVAL) {
             IDLE_INTERVAL.min(STEP_INTERVAL + survey_cost(state.partitions().len()))
         } else {
             IDLE_INTERVAL
@@ -90,7 +91,7 @@ impl RegionTask for Planner {
 }
 
 /// Plans for the global group whenever this node leads it. Runs until the node stops.
-pub async fn run_global(node: Arc<NodeContext>, report: Arc<Report>) {
+pub async fn run_global(node: Arc<NodeContext>, report: Arc<TaskReporter>) {
     // A new node registers with its region just after it has been added to the cluster.
     let mut region = node.control.watch_region();
     loop {
@@ -104,7 +105,7 @@ pub async fn run_global(node: Arc<NodeContext>, report: Arc<Report>) {
 }
 
 /// What the leader of the region group keeps between surveys of all partitions.
-struct Memory {
+struct History {
     began: rt::Instant,
     stalls: Stalls,
     usage: UsageHistory,
@@ -112,19 +113,23 @@ struct Memory {
     stepped: Option<rt::Instant>,
 }
 
-impl Memory {
+impl History {
     fn new() -> Self {
-        let (stalls, usage, stepped) = Default::default();
-        Memory { began: rt::now(), stalls, usage, stepped }
+        History {
+            began: rt::now(),
+            stalls: Stalls::default(),
+            usage: UsageHistory::default(),
+            stepped: None,
+        }
     }
 
-    /// Completes a view of all partitions with what earlier ones showed.
+    /// Completes a view of all partitions with the history of the earlier views.
     fn update(&mut self, node: &NodeContext, view: &mut View<'_>) {
         let now_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.usage.update(view, now_ms);
         for (partition, target) in self.stalls.update(view, now_ms) {
             tracing::warn!(
-                table = node.table_of(partition),
+                table = node.table_name_of(partition),
                 partition = partition.0,
                 node = target.0,
                 "a new replica makes no progress and will be retried, on another node if possible; see that node's log"
@@ -143,8 +148,8 @@ struct FullSurvey {
 }
 
 impl FullSurvey {
-    /// Whether it is time for the next one.
-    fn is_over(&self, state: &RegionState) -> bool {
+    /// Whether the next full survey is due.
+    fn is_due(&self, state: &RegionState) -> bool {
         let Some(at) = self.at else { return true };
         let min_age = interval(state.partitions().len(), self.is_moving);
         at.elapsed() >= min_age
@@ -163,122 +168,131 @@ fn survey_cost(partitions: usize) -> Duration {
 }
 
 fn is_pending(state: &RegionState) -> bool {
-    state.tables().values().any(|table| table.is_settling() || state.is_disposable(table))
+    state.tables().values().any(|table| table.has_pending_change() || state.is_disposable(table))
 }
 
-/// The groups of tables that are being made or changed, and the region's own.
-fn unsettled(state: &RegionState) -> Scope {
-    let tables = state.tables().values().filter(|table| table.is_settling());
+/// The groups of the tables that are being created or changed, and the region group.
+fn unsettled_scope(state: &RegionState) -> Scope {
+    let tables = state.tables().values().filter(|table| table.has_pending_change());
     let partitions = tables.flat_map(|table| table.partitions.iter().copied());
     Scope::Some(partitions.map(GroupId::Partition).chain([GroupId::Region]).collect())
 }
 
 /// Keeps the planning for a large region off the threads that serve requests and Raft.
-async fn run_in_proportion<T>(partitions: usize, work: impl FnOnce() -> T) -> T {
+async fn run_in_place_if_small<T>(partitions: usize, work: impl FnOnce() -> T) -> T {
     if partitions > PARTITIONS_IN_PLACE_MAX { rt::long_work::run(work).await } else { work() }
 }
 
-/// Returns true if any surveyed replica or leadership is about to move. Plans for all partitions if
-/// it is given the memory, and otherwise only for unsettled tables.
+/// Returns true if any surveyed replica or leadership is about to move. Plans for all partitions if it is given the
+/// history, and otherwise only for the tables that are being created or changed.
 async fn plan_region(
     node: &Arc<NodeContext>,
     state: &RegionState,
-    mut memory: Option<&mut Memory>,
+    mut history: Option<&mut History>,
 ) -> bool {
-    let is_whole = memory.is_some();
+    let is_full_survey = history.is_some();
     if state.region().is_none() {
         return false;
     }
-    let seen = observe_region(node, &if is_whole { Scope::All } else { unsettled(state) }).await;
+    let seen =
+        observe_region(node, &if is_full_survey { Scope::All } else { unsettled_scope(state) })
+            .await;
     let unconfirmed = node.unconfirmed_members(state, &seen);
-    let Seen { groups: observed, mut held_back, room_bytes, .. } = seen;
-    let merely_slow = &node.performance.evicted() - &held_back;
-    held_back.extend(&merely_slow);
+    let RegionObservation { groups: observed, mut held_back, spare_bytes, .. } = seen;
+    let evicted_only = &node.performance.evicted_nodes() - &held_back;
+    held_back.extend(&evicted_only);
     let mut groups: BTreeMap<PartitionId, Observed> = BTreeMap::new();
     let mut own = None;
-    for (group, (_, said)) in observed {
+    for (group, (_, report)) in observed {
         match group {
-            GroupId::Partition(id) => drop(groups.insert(id, said)),
-            GroupId::Region => own = Some(said),
+            GroupId::Partition(id) => drop(groups.insert(id, report)),
+            GroupId::Region => own = Some(report),
             GroupId::Global(_) => {}
         }
     }
-    let (limits, silent_ms, stalled) = (planner_limits(node), silent_ms(node), BTreeSet::new());
+    let limits = planner_limits(node);
+    let silent_ms = silent_ms(node);
+    let stalled = BTreeSet::new();
     let usage = Usage::default();
     let mut view = View {
         state,
         silent_ms: silent_ms.clone(),
         held_back,
-        merely_slow,
+        evicted_only,
         unconfirmed,
         groups,
         stalled,
         usage,
         limits,
     };
-    if is_whole {
+    if is_full_survey {
         let is_missing =
-            |id: NodeId| is_live(&silent_ms, id, &limits) && !room_bytes.contains_key(&id);
+            |id: NodeId| is_live(&silent_ms, id, &limits) && !spare_bytes.contains_key(&id);
         view.usage.is_partial =
             state.nodes().iter().any(|(id, known)| known.state.takes_replicas() && is_missing(*id));
-        view.usage.room_bytes =
-            room_bytes.iter().filter_map(|(id, room)| Some((*id, (*room)?))).collect();
+        view.usage.free_bytes =
+            spare_bytes.iter().filter_map(|(id, room)| Some((*id, (*room)?))).collect();
     }
-    let decide = || match &mut memory {
-        Some(memory) => {
-            memory.update(node, &mut view);
+    let decide = || match &mut history {
+        Some(history) => {
+            history.update(node, &mut view);
             plan(&view)
         }
         None => [plan_tables(&view), plan_joins(&view)].concat(),
     };
-    let mut steps = run_in_proportion(state.partitions().len(), decide).await;
+    let mut steps = run_in_place_if_small(state.partitions().len(), decide).await;
     let has_move = steps.iter().any(Step::is_move);
     let mut is_moving = has_move
-        || is_whole && state.partitions().values().any(|one| !one.replicas.learners.is_empty());
-    // Nodes close and remove what the catalog no longer names.
-    let going = state.tables().values().filter(|table| state.is_disposable(table));
-    steps.extend(going.map(|t| Step::Propose(RegionCommand::TableGone { table: t.id })));
-    if let Some(said) = own.filter(|said| all_known(said, |id| state.nodes().contains_key(&id))) {
-        let desired = region_members(state, &said.voters(), &silent_ms, &view.limits);
-        let votes = |id| state.nodes().get(&id).is_none_or(|known| known.state.loss().is_none());
+        || is_full_survey
+            && state.partitions().values().any(|one| !one.replicas.learners.is_empty());
+    // Nodes close and remove the replicas that the catalog no longer lists.
+    let disposable = state.tables().values().filter(|table| state.is_disposable(table));
+    steps.extend(disposable.map(|t| Step::Propose(RegionCommand::TableGone { table: t.id })));
+    if let Some(report) =
+        own.filter(|report| are_all_registered(report, |id| state.nodes().contains_key(&id)))
+    {
+        let desired = region_members(state, &report.voters(), &silent_ms, &view.limits);
+        let votes =
+            |id| state.nodes().get(&id).is_none_or(|known| known.state.log_loss_id().is_none());
         let live = |id: NodeId| votes(id) && is_live(&silent_ms, id, &view.limits);
-        steps.extend(member_step(GroupId::Region, &desired, &said, live));
+        steps.extend(member_step(GroupId::Region, &desired, &report, live));
     }
-    if is_whole {
+    if is_full_survey {
         is_moving |= wake_leaderless(node, &view).await;
     }
     let leaders = leaders_of(&view);
     let (strong, steps): (Vec<_>, Vec<_>) =
         steps.into_iter().partition(|step| step.partition().is_some_and(|id| state.is_strong(id)));
-    let (detached, known) = (Arc::clone(node), leaders.clone());
+    let detached = Arc::clone(node);
+    let known = leaders.clone();
     let strong = (!strong.is_empty()).then(|| {
         rt::spawn(async move {
-            join_all(strong.into_iter().map(|step| carry_out(&detached, step, &known))).await;
+            join_all(strong.into_iter().map(|step| execute_step(&detached, step, &known))).await;
         })
     });
-    join_all(steps.into_iter().map(|step| carry_out(node, step, &leaders))).await;
+    join_all(steps.into_iter().map(|step| execute_step(node, step, &leaders))).await;
     if let Some(strong) = strong {
         let _ = rt::timeout(STRONG_STEPS_TIMEOUT, strong).await;
     }
-    if let Some(memory) = memory.filter(|_| has_move) {
-        memory.stepped = Some(rt::now());
+    if let Some(history) = history.filter(|_| has_move) {
+        history.stepped = Some(rt::now());
     }
     is_moving
 }
 
-/// A group that sleeps has nobody who speaks for it once its last leader is gone. Where it needs a new replica,
-/// those that are left are to elect a leader. True where there is such a group.
+/// Wakes the remaining replicas of the sleeping groups that need a new replica but have lost their leader, so that they
+/// elect one. No node reports such a group otherwise. Returns whether there is such a group.
 async fn wake_leaderless(node: &NodeContext, view: &View<'_>) -> bool {
     let mut asked: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
-    for partition in leaderless(view) {
+    for partition in leaderless_partitions_to_repair(view) {
         for holder in partition.replicas.nodes() {
             asked.entry(holder).or_default().push(GroupId::Partition(partition.id).to_u64());
         }
     }
-    let is_any = !asked.is_empty();
+    let has_leaderless = !asked.is_empty();
     let asked = asked.into_iter().map(|(holder, groups)| async move {
         if holder == node.id() {
-            groups.into_iter().for_each(|group| node.want(group));
+            groups.into_iter().for_each(|group| node.request_wake(group));
             return;
         }
         let message = Bytes::from(encode(&ControlRequest::Wake { groups }));
@@ -286,13 +300,13 @@ async fn wake_leaderless(node: &NodeContext, view: &View<'_>) -> bool {
         let _ = node.peers.call(holder, Kind::Control, message, STEP_TIMEOUT).await;
     });
     join_all(asked).await;
-    is_any
+    has_leaderless
 }
 
 /// True if every member has registered. Initial members belong to the group before they register,
 /// and must not be removed for that reason. A removed node stays in the directory.
-fn all_known(said: &Observed, knows: impl Fn(NodeId) -> bool) -> bool {
-    said.configs.iter().flatten().chain(&said.learners).all(|id| knows(*id))
+fn are_all_registered(report: &Observed, knows: impl Fn(NodeId) -> bool) -> bool {
+    report.configs.iter().flatten().chain(&report.learners).all(|id| knows(*id))
 }
 
 fn is_live(silent_ms: &BTreeMap<NodeId, u64>, id: NodeId, limits: &Limits) -> bool {
@@ -300,15 +314,17 @@ fn is_live(silent_ms: &BTreeMap<NodeId, u64>, id: NodeId, limits: &Limits) -> bo
 }
 
 fn leaders_of(view: &View<'_>) -> BTreeMap<GroupId, NodeId> {
-    view.groups.iter().map(|(id, said)| (GroupId::Partition(*id), said.leader)).collect()
+    view.groups.iter().map(|(id, report)| (GroupId::Partition(*id), report.leader)).collect()
 }
 
 async fn plan_global(node: &Arc<NodeContext>) {
     let Some(group) = node.hosting.global() else { return };
-    let Some(said) = observe(group.id(), &group.status()) else { return };
-    let said = to_observed(node.id(), said);
-    let (state, silent_ms) = (node.control.global_state(), silent_ms(node));
-    if state.is_predecessor() || !all_known(&said, |id| state.nodes().contains_key(&id)) {
+    let Some(report) = observe(group.id(), &group.status()) else { return };
+    let report = to_observed(node.id(), report);
+    let state = node.control.global_state();
+    let silent_ms = silent_ms(node);
+    if state.is_predecessor() || !are_all_registered(&report, |id| state.nodes().contains_key(&id))
+    {
         return;
     }
     // A superseded process must not count towards the majority that removes its node.
@@ -316,15 +332,15 @@ async fn plan_global(node: &Arc<NodeContext>) {
         return;
     }
     let limits = planner_limits(node);
-    let desired = global_members(&state, &said.voters(), &silent_ms, &limits);
-    let votes = |id| state.nodes().get(&id).is_none_or(|known| known.state.loss().is_none());
+    let desired = global_members(&state, &report.voters(), &silent_ms, &limits);
+    let votes = |id| state.nodes().get(&id).is_none_or(|known| known.state.log_loss_id().is_none());
     let live = |id: NodeId| votes(id) && is_live(&silent_ms, id, &limits);
-    if let Some(step) = member_step(group.id(), &desired, &said, live) {
-        carry_out(node, step, &BTreeMap::from([(group.id(), node.id())])).await;
+    if let Some(step) = member_step(group.id(), &desired, &report, live) {
+        execute_step(node, step, &BTreeMap::from([(group.id(), node.id())])).await;
     }
 }
 
-/// The voters of the global group as this node knows them, and whether they are those that there should be.
+/// The voters of the global group as this node knows them, and whether they are the desired voters.
 pub fn global_voters(node: &NodeContext) -> (BTreeSet<NodeId>, bool) {
     let Some(status) = node.hosting.global().map(|group| group.status()) else {
         return (BTreeSet::new(), false);
@@ -332,12 +348,12 @@ pub fn global_voters(node: &NodeContext) -> (BTreeSet<NodeId>, bool) {
     let voters: BTreeSet<NodeId> = status.voters.iter().copied().collect();
     let state = node.control.global_state();
     let desired = global_members(&state, &voters, &silent_ms(node), &planner_limits(node));
-    let is_settled = status.members_settled && status.configs.len() == 1;
+    let is_settled = status.is_membership_applied && status.configs.len() == 1;
     let is_done = is_settled && !state.is_predecessor() && desired.voters == voters;
     (voters, is_done)
 }
 
-pub async fn carry_out(node: &NodeContext, step: Step, leaders: &BTreeMap<GroupId, NodeId>) {
+pub async fn execute_step(node: &NodeContext, step: Step, leaders: &BTreeMap<GroupId, NodeId>) {
     let mut expected = None;
     let (group, change) = match step {
         Step::Propose(command) => return propose(node, &command, leaders).await,
@@ -365,7 +381,7 @@ async fn propose(node: &NodeContext, command: &RegionCommand, leaders: &BTreeMap
     if !confirm::is_current(node, command, leaders).await {
         return tracing::debug!(?command, "the leader has not confirmed its report");
     }
-    if !floor::record_before(node, command, leaders).await {
+    if !floor::record_floor_before(node, command, leaders).await {
         return tracing::debug!(?command, "the partition's floor was not recorded");
     }
     let result = if withdrawn.is_empty() {
@@ -379,7 +395,7 @@ async fn propose(node: &NodeContext, command: &RegionCommand, leaders: &BTreeMap
                 return;
             }
         }
-        node.control.region_in_term(term, command).await
+        node.control.propose_region_in_term(term, command).await
     };
     if let Ok(Err(refusal)) = result {
         tracing::debug!(%refusal, ?command, "a planned command was refused");
@@ -409,7 +425,7 @@ async fn change_group(
     leaders: &BTreeMap<GroupId, NodeId>,
 ) -> bool {
     let table = match group {
-        GroupId::Partition(partition) => node.table_of(partition),
+        GroupId::Partition(partition) => node.table_name_of(partition),
         GroupId::Region | GroupId::Global(_) => None,
     };
     tracing::info!(%group, table, ?change, "changing a Raft group");
@@ -433,12 +449,12 @@ async fn change_group(
         called.map_err(|e| e.to_string()).and_then(|b| decode(&b).map_err(|e| e.to_string()))
     };
     match done {
-        Ok(ControlAnswer::Done) => {
+        Ok(ControlResponse::Done) => {
             counter.into_iter().for_each(|name| metrics::counter!(name).increment(1));
             return true;
         }
         Ok(other) => tracing::debug!(%group, ?other, "a planned step failed"),
-        Err(why) => tracing::debug!(%group, %why, "a planned step failed"),
+        Err(error) => tracing::debug!(%group, why = %error, "a planned step failed"),
     }
     false
 }
@@ -454,22 +470,22 @@ mod tests {
         let mut state = RegionState::new();
         let init = RegionCommand::InitRegion { region: RegionId::new(1), name: "a".to_owned() };
         state.apply(LogIndex(1), &init).unwrap();
-        assert!(FullSurvey::default().is_over(&state), "there was none yet");
+        assert!(FullSurvey::default().is_due(&state), "there was none yet");
         let survey = |ago, is_moving| FullSurvey {
             at: rt::now().checked_sub(ago),
             nodes: BTreeMap::new(),
             is_moving,
         };
         let idle = survey(Duration::ZERO, false);
-        assert!(!idle.is_over(&state));
-        assert!(survey(Duration::ZERO, true).is_over(&state), "the next step follows at once");
-        assert!(survey(interval(0, false), false).is_over(&state));
+        assert!(!idle.is_due(&state));
+        assert!(survey(Duration::ZERO, true).is_due(&state), "the next step follows at once");
+        assert!(survey(interval(0, false), false).is_due(&state));
         assert_eq!((interval(0, false), interval(9_000, true)), (IDLE_INTERVAL, IDLE_INTERVAL));
         assert!(interval(10_000, false) > 5 * IDLE_INTERVAL, "it costs more than with a few");
 
         let addresses = NodeAddresses::default();
         let joins = RegionCommand::JoinNode { node: NodeId(1), zone: String::new(), addresses };
         state.apply(LogIndex(2), &joins).unwrap();
-        assert!(idle.is_over(&state), "a node came");
+        assert!(idle.is_due(&state), "a node came");
     }
 }

@@ -6,8 +6,9 @@
 //!
 //! Tested by `cluster_tests/backup/bulk_loads.rs` and by the cluster simulation.
 
+use crate::errors::ReplicaError;
 use crate::replicas::assigned::spec_of;
-use crate::replicas::local::Moving;
+use crate::replicas::local::ReplicaGuard;
 use meridian_control::region::{Catalog, PartitionRecord, TableRecord};
 use meridian_control::table::TableStatus;
 use meridian_partition::LogPosition;
@@ -18,31 +19,32 @@ use std::sync::Arc;
 
 /// Returns the guard if the replica now has its first state. Otherwise the next reconciliation decides what follows.
 pub(super) async fn load(
-    moving: Moving,
+    moving: ReplicaGuard,
     record: &PartitionRecord,
     table: &TableRecord,
-) -> Result<Option<Moving>, String> {
-    let (node, moving) = (Arc::clone(&moving.node), Arc::new(moving));
-    let spec = spec_of(&node, record, table)?;
+) -> Result<Option<ReplicaGuard>, ReplicaError> {
+    let replicas = Arc::clone(&moving.replicas);
+    let moving = Arc::new(moving);
+    let spec = spec_of(&replicas.node, record, table)?;
     let is_obsolete = |catalog: &Arc<Catalog>| {
         let current = catalog.table_by_id(table.id).zip(catalog.partition(record.id));
         current.is_none_or(|(table, record)| {
             table.status == TableStatus::Deleting || !table.has_loading_voters(record)
         })
     };
-    let mut catalogs = node.control.watch_catalog();
-    let guard = Arc::<Moving>::clone(&moving);
+    let mut catalogs = replicas.node.control.watch_catalog();
+    let guard = Arc::<ReplicaGuard>::clone(&moving);
     let loading = async {
         tokio::select! {
             biased;
             _ = async { catalogs.wait_for(is_obsolete).await.is_ok() } => None,
-            load = (node.loader)(LoadRequest { spec, guard }) => load,
+            load = (replicas.loader)(LoadRequest { spec, guard }) => load,
         }
     };
-    let Some(load) = node.until_stopped(loading).await.flatten() else { return Ok(None) };
+    let Some(load) = replicas.node.until_stopped(loading).await.flatten() else { return Ok(None) };
     let Applied { at, members } = Applied::initial(&record.replicas.voters);
     let (term, index) = at.unwrap_or_default();
     let finished = rt::blocking(move || load.finish(LogPosition { term, index }, &members));
-    finished.await.map_err(|error| error.to_string())?;
+    finished.await?;
     Ok(Arc::into_inner(moving))
 }

@@ -1,4 +1,4 @@
-//! What the tasks that open, close and suspend replicas share.
+//! The state that the tasks which open, close and suspend replicas share.
 
 use meridian_base::PartitionId;
 use meridian_replica::context::NodeContext;
@@ -7,7 +7,6 @@ use meridian_replica::partitions::load_request::Loader;
 use meridian_replica::partitions::table_keys::TableKeys;
 use meridian_replication::context::Replication;
 use std::collections::BTreeSet;
-use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
 /// Starts the leader tasks of a replica that was just opened.
@@ -15,6 +14,7 @@ pub type StartTasks = Box<dyn Fn(&Arc<HostedPartition>) + Send + Sync>;
 
 /// The replicas of partitions on this node.
 pub struct LocalReplicas {
+    pub node: Arc<NodeContext>,
     pub replication: Arc<Replication>,
     pub table_keys: Arc<TableKeys>,
     pub(crate) start_tasks: StartTasks,
@@ -30,34 +30,34 @@ impl LocalReplicas {
         start_tasks: StartTasks,
         loader: Loader,
     ) -> Self {
-        LocalReplicas { replication, table_keys, start_tasks, loader, moving: Mutex::default() }
+        let node = Arc::clone(&replication.node);
+        LocalReplicas {
+            node,
+            replication,
+            table_keys,
+            start_tasks,
+            loader,
+            moving: Mutex::default(),
+        }
     }
 
-    /// Whether no task holds a [`Moving`].
+    /// Whether no task holds a [`ReplicaGuard`].
     pub fn is_idle(&self) -> bool {
-        self.moving.lock().expect("no holder panics").is_empty()
+        self.moving.lock().expect("the lock is not poisoned").is_empty()
     }
 }
 
-impl Deref for LocalReplicas {
-    type Target = NodeContext;
-
-    fn deref(&self) -> &NodeContext {
-        &self.replication
-    }
-}
-
-/// Keeps all other tasks from a replica that is being opened, rebuilt or put to sleep.
-pub struct Moving {
-    pub(crate) node: Arc<LocalReplicas>,
+/// Exclusive access to a replica that is being opened, rebuilt or put to sleep.
+pub struct ReplicaGuard {
+    pub(crate) replicas: Arc<LocalReplicas>,
     id: PartitionId,
 }
 
-impl Moving {
-    /// None while another task has the replica.
-    pub fn begin(node: &Arc<LocalReplicas>, id: PartitionId) -> Option<Moving> {
-        let is_free = node.moving.lock().expect("no holder panics").insert(id);
-        is_free.then(|| Moving { node: Arc::clone(node), id })
+impl ReplicaGuard {
+    /// Returns `None` while another task holds the guard.
+    pub fn begin(replicas: &Arc<LocalReplicas>, id: PartitionId) -> Option<ReplicaGuard> {
+        let is_free = replicas.moving.lock().expect("the lock is not poisoned").insert(id);
+        is_free.then(|| ReplicaGuard { replicas: Arc::clone(replicas), id })
     }
 
     pub fn id(&self) -> PartitionId {
@@ -65,8 +65,10 @@ impl Moving {
     }
 }
 
-impl Drop for Moving {
+impl Drop for ReplicaGuard {
     fn drop(&mut self) {
-        self.node.moving.lock().expect("no holder panics").remove(&self.id);
+        let was_held =
+            self.replicas.moving.lock().expect("the lock is not poisoned").remove(&self.id);
+        debug_assert!(was_held, "two tasks held the replica of partition {}", self.id);
     }
 }

@@ -11,16 +11,16 @@ use crate::replicas::local::LocalReplicas;
 use meridian_base::PartitionId;
 use meridian_control::region::{PartitionRecord, RegionState, Stage};
 use meridian_partition::{PartitionError, PartitionReplica, PartitionSpec, ownership};
+use meridian_replica::context::NodeContext;
 use meridian_replica::partitions::partition_machine::Access;
 use meridian_runtime as rt;
 use meridian_storage::Engine;
 use std::sync::{Arc, Mutex};
 
 /// Whether no ancestor of a partition owns its items on this node.
-pub fn may_open(node: &LocalReplicas, state: &RegionState, record: &PartitionRecord) -> bool {
-    if rt::is_planted(rt::Planted::EarlyChild) {
-        return true;
-    }
+pub fn may_open(replicas: &LocalReplicas, state: &RegionState, record: &PartitionRecord) -> bool {
+    let node = &replicas.node;
+    rt::planted!(EarlyChild, return true);
     let Some(parent) = record.parent else { return true };
     // A lagging catalog may show the children of an aborted split. Opening them would delete the items of the
     // children for which the parent was sealed later.
@@ -30,8 +30,9 @@ pub fn may_open(node: &LocalReplicas, state: &RegionState, record: &PartitionRec
         return false;
     }
     // An ancestor that has left the catalog is inert once it is closed and no longer being rebuilt.
-    let mut busy = Vec::from_iter(node.moving.lock().expect("no holder panics").iter().copied());
-    busy.extend(node.hosting.ids_of(|table| table == record.table));
+    let mut busy =
+        Vec::from_iter(replicas.moving.lock().expect("the lock is not poisoned").iter().copied());
+    busy.extend(node.hosting.partition_ids_of(|table| table == record.table));
     let is_removed_owner = |id: &PartitionId| {
         record.id.may_descend_from(*id)
             && state.partitions().get(id).is_none()
@@ -47,7 +48,7 @@ pub fn may_open(node: &LocalReplicas, state: &RegionState, record: &PartitionRec
 }
 
 /// An open replica counts as an owner until it has stopped serving reads.
-fn has_disowned(node: &LocalReplicas, id: PartitionId) -> bool {
+fn has_disowned(node: &NodeContext, id: PartitionId) -> bool {
     match node.hosting.partition(id) {
         Some(hosted) => hosted.replica.access() == Access::Disowned,
         None => ownership::is_disowned(node.engine.as_ref(), id).unwrap_or(false),
@@ -61,7 +62,7 @@ pub struct SealFlush(Arc<Mutex<bool>>);
 impl SealFlush {
     /// The caller must have seen the seal's batch in the engine.
     fn run_once(&self, engine: &dyn Engine) -> Result<(), PartitionError> {
-        let mut is_done = self.0.lock().expect("no holder panics");
+        let mut is_done = self.0.lock().expect("the lock is not poisoned");
         if !*is_done {
             engine.persist()?;
             *is_done = true;
@@ -79,17 +80,17 @@ pub fn open(
     stage: Stage,
     flush: &SealFlush,
 ) -> Result<PartitionReplica, PartitionError> {
-    if !keeps_state
-        && ownership::is_newborn(engine.as_ref(), &spec)?
-        && !rt::is_planted(rt::Planted::NewbornDeleted)
-    {
-        // Its log begins after the seal, so it cannot restore the parent's writes after a crash.
+    let mut is_new_child = !keeps_state && ownership::is_new_child(engine.as_ref(), &spec)?;
+    rt::planted!(NewbornDeleted, is_new_child = false);
+    if is_new_child {
+        // A new child's log begins after the seal, so it cannot restore the parent's writes after a crash.
         flush.run_once(engine.as_ref())?;
     } else if !keeps_state {
-        // What the engine holds was left by a replica whose log was dropped.
+        // The engine's data was left by a replica whose log was dropped.
         PartitionReplica::for_install(Arc::clone(&engine), spec.clone()).destroy()?;
     }
-    if stage == Stage::Retired && !rt::is_planted(rt::Planted::RetiredOwner) {
+    rt::planted!(RetiredOwner, return PartitionReplica::open_or_empty(engine, spec));
+    if stage == Stage::Retired {
         ownership::disown_if_empty(engine.as_ref(), spec.partition)?;
     }
     PartitionReplica::open_or_empty(engine, spec)
@@ -115,7 +116,8 @@ mod tests {
         };
         let birth = Birth { parent: PartitionId(16), position: Position(1), commit_ms: 1 };
         let marks = Marks { birth: Some(birth), ..Marks::default() };
-        let (engine, mut seal) = (Arc::new(MemoryEngine::new()), Batch::new());
+        let engine = Arc::new(MemoryEngine::new());
+        let mut seal = Batch::new();
         let sibling = PartitionSpec { partition: PartitionId(21), ..spec.clone() };
         for child in [spec.partition, sibling.partition] {
             seal.put(layout::marks_key(child), marks.encode());
@@ -123,7 +125,8 @@ mod tests {
         }
         engine.write(seal).unwrap();
 
-        let (flush, later) = (SealFlush::default(), layout::header_key(PartitionId(30)));
+        let flush = SealFlush::default();
+        let later = layout::header_key(PartitionId(30));
         for child in [spec, sibling] {
             open(Arc::<MemoryEngine>::clone(&engine), child.clone(), false, Stage::Pending, &flush)
                 .unwrap();

@@ -18,30 +18,33 @@ use std::time::Duration;
 
 /// Interval between scans of all sleeping partitions. State changes are handled immediately.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How long the node that led a group has to wake it when something is due, before any other does.
-const OTHERS_GRACE_MS: u64 = 60_000;
+/// How long the other members wait for a group's last leader to wake it when work is due.
+const FOLLOWER_GRACE_MS: u64 = 60_000;
 
 pub struct Duties<'n> {
-    node: &'n LocalReplicas,
+    replicas: &'n LocalReplicas,
     region: Arc<RegionState>,
     global: Arc<GlobalState>,
-    /// Whether a node is connected to which a sleeping partition would seem to stand still.
+    /// Whether a peer predates liveness rounds, and would see no closed timestamps from a sleeping partition.
     has_old_peer: bool,
 }
 
 impl<'n> Duties<'n> {
-    pub fn now(node: &'n LocalReplicas) -> Self {
-        let (region, global) = (node.control.region_state(), node.control.global_state());
-        let is_old =
-            |id: &NodeId| node.peers.protocol(*id).is_some_and(|speaks| speaks < LIVENESS_ROUNDS);
+    pub fn now(replicas: &'n LocalReplicas) -> Self {
+        let node = &replicas.node;
+        let region = node.control.region_state();
+        let global = node.control.global_state();
+        let is_old = |id: &NodeId| {
+            node.peers.protocol(*id).is_some_and(|protocol| protocol < LIVENESS_ROUNDS)
+        };
         let has_old_peer = global.nodes().keys().any(is_old);
-        Duties { node, region, global, has_old_peer }
+        Duties { replicas, region, global, has_old_peer }
     }
 
-    /// Whether the states ask nothing of a partition; `newest` is at least every version that it holds.
-    pub fn let_sleep(&self, spec: &PartitionSpec, marks: &Marks, newest: Hlc) -> bool {
+    /// Whether the region and global states allow a partition to sleep. `newest` is an upper bound of its versions.
+    pub fn allow_sleep(&self, spec: &PartitionSpec, marks: &Marks, newest: Hlc) -> bool {
         self.table_lets_sleep(spec, marks, newest)
-            && !freezes::is_due(self.node, &self.global, spec.table, marks)
+            && !freezes::is_due(self.replicas, &self.global, spec.table, marks)
     }
 
     pub fn is_delivered(&self, spec: &PartitionSpec, marks: &Marks, end: Position) -> bool {
@@ -53,19 +56,21 @@ impl<'n> Duties<'n> {
         let Some(record) = self.region.partitions().get(&spec.partition) else { return false };
         // A conversion needs the leader of each partition, and liveness rounds cover only one region.
         let is_converted = table.strong().is_some() && record.stage.is_active()
+            || table.strong_of(record.id).is_some()
             || record.id.is_cluster_wide()
                 && !self.global.feature_level().allows(Feature::ResizedConversions);
         if record.stage.is_in_split() || is_converted {
             return false;
         }
         if record.stage == Stage::Retired {
-            let is_removable = self.region.may_remove(record, self.node.options.clock.now_ms());
+            let is_removable =
+                self.region.may_remove(record, self.replicas.node.options.clock.now_ms());
             return marks.seal.is_some() && !is_removable;
         }
         self.region.may_sleep(table)
             && table.own.recovery.is_some() == marks.cursors.contains_key(&Consumer::Archive)
             && !(self.has_old_peer && marks.cursors.keys().any(needs_liveness_rounds))
-            && self.node.replication.lets_sleep(&self.global, spec, marks, newest)
+            && self.replicas.replication.allows_sleep(&self.global, spec, marks, newest)
     }
 
     fn must_store_acknowledgements(&self, sleeping: &SleepingPartition, now_ms: u64) -> bool {
@@ -80,10 +85,10 @@ impl<'n> Duties<'n> {
             )
     }
 
-    fn need(&self, sleeping: &SleepingPartition, now_ms: u64) -> bool {
+    fn has_work(&self, sleeping: &SleepingPartition, now_ms: u64) -> bool {
         let Some(table) = self.region.table_by_id(sleeping.spec.table) else { return false };
-        let led = sleeping.status.leading.is_some();
-        let at_ms = if led { now_ms } else { now_ms.saturating_sub(OTHERS_GRACE_MS) };
+        let led = sleeping.status.leader_term.is_some();
+        let at_ms = if led { now_ms } else { now_ms.saturating_sub(FOLLOWER_GRACE_MS) };
         sleeping.is_due(table, at_ms)
             || self.must_store_acknowledgements(sleeping, at_ms)
             || sleeping.settings != TableSettings::of(table)
@@ -91,37 +96,40 @@ impl<'n> Duties<'n> {
             || !self.table_lets_sleep(&sleeping.spec, &sleeping.marks(), sleeping.newest)
     }
 
-    /// Wakes the partitions of some tables that have something to do, other than a [freeze](super::freezes).
-    pub fn wake(&self, is_meant: impl Fn(TableId) -> bool) {
-        let (hosting, now_ms) = (&self.node.hosting, self.node.options.clock.now_ms());
-        for id in hosting.ids_of(is_meant) {
+    /// Wakes the partitions of the selected tables that have work other than a [freeze](super::freezes).
+    pub fn wake(&self, is_selected: impl Fn(TableId) -> bool) {
+        let hosting = &self.replicas.node.hosting;
+        let now_ms = self.replicas.node.options.clock.now_ms();
+        for id in hosting.partition_ids_of(is_selected) {
             let Some(sleeping) = hosting.sleeping_partition(id) else { continue };
-            if self.need(&sleeping, now_ms) {
-                hosting.want(id, true);
+            if self.has_work(&sleeping, now_ms) {
+                hosting.request_wake(id, true);
             }
         }
     }
 }
 
-/// Wakes partitions whose leader has something to do again, until it is dropped.
-pub async fn watch_due(node: Arc<LocalReplicas>) {
-    let (mut region, mut global) = (node.control.watch_region(), node.control.watch_global());
-    let (mut before, mut all_at) = (Duties::now(&node), rt::now() + INTERVAL);
+/// Wakes the sleeping partitions whose leaders have work again. Runs until it is dropped.
+pub async fn watch_due(replicas: Arc<LocalReplicas>) {
+    let mut region = replicas.node.control.watch_region();
+    let mut global = replicas.node.control.watch_global();
+    let mut before = Duties::now(&replicas);
+    let mut full_scan_at = rt::now() + INTERVAL;
     loop {
         tokio::select! {
             biased;
-            () = rt::sleep_until(all_at) => {}
+            () = rt::sleep_until(full_scan_at) => {}
             Ok(()) = region.changed() => {}
             Ok(()) = global.changed() => {}
         }
-        let now = Duties::now(&node);
-        if rt::now() >= all_at {
-            all_at = rt::now() + INTERVAL;
+        let now = Duties::now(&replicas);
+        if rt::now() >= full_scan_at {
+            full_scan_at = rt::now() + INTERVAL;
             now.wake(|_| true);
         } else {
-            let here = now.region.changed_since(&before.region);
-            let everywhere = now.global.changed_since(&before.global);
-            now.wake(|table| here.concerns(table) || everywhere.concerns(table));
+            let regional = now.region.changed_since(&before.region);
+            let global_changes = now.global.changed_since(&before.global);
+            now.wake(|table| regional.concerns(table) || global_changes.concerns(table));
         }
         before = now;
     }

@@ -1,5 +1,6 @@
 //! Wakes sleeping partitions to freeze or thaw them, or for a move of their table. That can affect every partition of a
-//! region, and the nodes may be unable to run them all at once, so each node moves a window over the partitions that it publishes.
+//! region, and the nodes may be unable to run them all simultaneously. Each node therefore wakes the partitions of its
+//! liveness round through a sliding window.
 //!
 //! # Invariants
 //!
@@ -11,7 +12,7 @@ use crate::replicas::local::LocalReplicas;
 use meridian_base::{PartitionId, TableId};
 use meridian_control::global::GlobalState;
 use meridian_partition::Marks;
-use meridian_replication::regions::misses_move;
+use meridian_replication::regions::predates_table_move;
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -19,11 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Maximum freezes and thaws in flight, and how long each one counts.
+/// The maximum number of freezes and thaws in flight, and how long each occupies the window.
 const IN_FLIGHT_MAX: usize = 24;
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum woken partitions that do not sleep again yet, and how long each one counts. An archived partition needs
-/// 2 to 4 s.
+/// The maximum number of woken partitions that are not asleep again, and how long each occupies the window. An archived
+/// partition needs 2 to 4 s.
 const AWAKE_MAX: usize = 320;
 const AWAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Polling interval while partitions wait for the window.
@@ -68,33 +69,37 @@ impl Window {
 
 /// Whether a partition must be frozen, be thawed, or record a move of its table.
 pub(super) fn is_due(
-    node: &LocalReplicas,
+    replicas: &LocalReplicas,
     global: &GlobalState,
     table: TableId,
     marks: &Marks,
 ) -> bool {
-    node.replication.freeze_is_due(global, table, marks) || misses_move(global, table, marks)
+    replicas.replication.freeze_is_due(global, table, marks)
+        || predates_table_move(global, table, marks)
 }
 
-/// Publishes in `expedited` the partitions that should sleep at once to make room for others. The last ones stay awake
-/// as usual, because a partition that falls asleep is missing from an evacuation's proof until the next liveness round.
+/// Publishes in `expedited` the partitions that should sleep immediately to make room for others. The last partitions
+/// stay awake for the usual idle period, because a partition that falls asleep is missing from an evacuation's proof
+/// until the next liveness round.
 pub async fn run(
-    node: &LocalReplicas,
+    replicas: &LocalReplicas,
     expedited: watch::Sender<BTreeSet<PartitionId>>,
 ) -> Infallible {
-    let (mut states, mut rounds) = (node.control.watch_global(), node.liveness_round.subscribe());
+    let node = &replicas.node;
+    let mut states = node.control.watch_global();
+    let mut rounds = node.liveness_round.subscribe();
     let mut window = Window::default();
     loop {
         let global = Arc::clone(&states.borrow_and_update());
         let round = Arc::clone(&rounds.borrow_and_update());
         let state = |id| State {
             is_due: (node.hosting.spec(id).zip(node.hosting.marks(id)))
-                .is_some_and(|(spec, marks)| is_due(node, &global, spec.table, &marks)),
+                .is_some_and(|(spec, marks)| is_due(replicas, &global, spec.table, &marks)),
             is_open: node.hosting.partition(id).is_some(),
         };
         let published = round.partitions.iter().map(|one| one.spec.partition);
         let (next, has_backlog) = window.advance(rt::now(), published, state);
-        next.into_iter().for_each(|id| node.hosting.want(id, true));
+        next.into_iter().for_each(|id| node.hosting.request_wake(id, true));
         expedited.send_replace(window.woken_at.keys().copied().filter(|_| has_backlog).collect());
         tokio::select! {
             biased;
@@ -120,7 +125,8 @@ mod tests {
 
     #[test]
     fn a_freeze_makes_room_when_it_completes_or_times_out() {
-        let (window, now) = (&mut Window::default(), rt::now());
+        let window = &mut Window::default();
+        let now = rt::now();
         assert_eq!(advance(window, now, [0, 0, 0]), 24);
         assert_eq!(advance(window, now, [10, 0, 0]), 0);
         assert_eq!(advance(window, now, [24, 5, 0]), 5);
@@ -129,7 +135,8 @@ mod tests {
 
     #[test]
     fn frozen_partitions_count_until_they_sleep_or_time_out() {
-        let (window, now) = (&mut Window::default(), rt::now());
+        let window = &mut Window::default();
+        let now = rt::now();
         let woken = (0..20).fold(0, |done, _| done + advance(window, now, [done, done, 0]) as u64);
         assert_eq!(woken, 320);
         assert_eq!(advance(window, now, [320, 320, 3]), 3);

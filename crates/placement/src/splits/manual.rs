@@ -1,14 +1,16 @@
 //! Splits a partition at an operator's request.
 
-use super::procedure::is_temporary;
-use super::procedure::{Cause, IN_PROGRESS, INDIVISIBLE, Splitter, Unfinished};
+use super::errors::{Obstacle, StepError};
+use super::procedure::{Cause, Splitter, Unfinished};
+use super::strong;
 use crate::splits::procedure::Splits;
 use bytes::Bytes;
 use meridian_admin::backend::AdminError;
 use meridian_base::NodeId;
 use meridian_base::PartitionId;
 use meridian_control::feature_level::Feature;
-use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
+use meridian_control::region::Stage;
+use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
 use meridian_runtime as rt;
 use meridian_transport::{CallError, Kind};
 use std::sync::Arc;
@@ -18,17 +20,21 @@ use std::time::Duration;
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the partition may be without a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the catalog may lag behind a finished split.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
 pub enum SplitError {
-    /// The obstacle ends by itself.
+    #[error(transparent)]
+    Step(#[from] StepError),
+    /// The leader on another node refused, for a reason that no caller distinguishes.
     #[error("{0}")]
-    Busy(String),
-    #[error("{0}")]
-    Indivisible(String),
-    #[error("{0}")]
-    Failed(String),
+    Refused(String),
+    #[error("the partition does not exist")]
+    NoPartition,
+    #[error("the partition has no leader")]
+    NoLeader,
     #[error(
         "node {0} did not confirm the split, which may still finish; see `meridian admin partitions`"
     )]
@@ -36,28 +42,29 @@ pub enum SplitError {
 }
 
 impl SplitError {
-    /// A partition's leader sends its refusal as text.
+    /// Decodes the refusal of a leader on another node.
     fn of_refusal(text: String) -> Self {
-        if is_temporary(&text) {
-            SplitError::Busy(text)
-        } else if text.contains(INDIVISIBLE) {
-            SplitError::Indivisible(text)
-        } else {
-            SplitError::Failed(text)
+        match Obstacle::decode(&text) {
+            Some(obstacle) => SplitError::Step(obstacle.into()),
+            None => SplitError::Refused(text),
         }
     }
-}
 
-fn failed(error: impl ToString) -> SplitError {
-    SplitError::Failed(error.to_string())
+    pub(super) fn obstacle(&self) -> Option<&Obstacle> {
+        match self {
+            SplitError::Step(StepError::Obstacle(obstacle)) => Some(obstacle),
+            _ => None,
+        }
+    }
 }
 
 impl From<SplitError> for AdminError {
     fn from(error: SplitError) -> Self {
         match error {
-            SplitError::Busy(text) | SplitError::Indivisible(text) | SplitError::Failed(text) => {
-                AdminError::Refused(text)
-            }
+            SplitError::Step(_)
+            | SplitError::Refused(_)
+            | SplitError::NoPartition
+            | SplitError::NoLeader => AdminError::Refused(error.to_string()),
             SplitError::Unknown(_) => AdminError::Unavailable(error.to_string()),
         }
     }
@@ -70,64 +77,90 @@ impl Splits {
         self: &Arc<Self>,
         id: PartitionId,
     ) -> Result<[PartitionId; 2], SplitError> {
-        self.feature_level().require(Feature::Splits).map_err(failed)?;
+        self.node
+            .feature_level()
+            .require(Feature::Splits)
+            .map_err(|error| StepError::from(Obstacle::FeatureLevel(error)))?;
         let message = Bytes::from(encode(&ControlRequest::Split { partition: id.0 }));
         let deadline = rt::now() + LEADER_TIMEOUT;
         while rt::now() < deadline {
-            let record = self
-                .catalog()
-                .partition(id)
-                .cloned()
-                .ok_or_else(|| failed("the partition does not exist"))?;
-            for voter in record.replicas.voters.iter().copied().filter(|voter| self.answers(*voter))
-            {
-                let answer = if voter == self.id() {
-                    self.split_here(id).await.map_err(SplitError::of_refusal)?
+            let record =
+                self.node.catalog().partition(id).cloned().ok_or(SplitError::NoPartition)?;
+            let candidates = if self.node.catalog().state().is_strong(id) {
+                // Below its feature level, a leader of an earlier release would give no useful reason.
+                let allowed = self.node.feature_level().require(Feature::StrongSplits);
+                allowed.map_err(|error| StepError::from(Obstacle::FeatureLevel(error)))?;
+                Vec::from_iter(strong::find_leader(&self.node, id).await)
+            } else {
+                record.replicas.voters.clone()
+            };
+            for voter in candidates.into_iter().filter(|voter| self.node.is_alive(*voter)) {
+                let response = if voter == self.node.id() {
+                    self.split_here(id).await?
                 } else {
                     match self
+                        .node
                         .peers
                         .call(voter, Kind::Control, message.clone(), SPLIT_TIMEOUT)
                         .await
                     {
                         Ok(bytes) => decode(&bytes).map_err(|_| SplitError::Unknown(voter))?,
                         Err(CallError::NotSent) => continue,
-                        Err(CallError::Refused(why)) => return Err(SplitError::of_refusal(why)),
+                        Err(CallError::Refused(error)) => {
+                            return Err(SplitError::of_refusal(error));
+                        }
                         Err(CallError::Unknown) => {
                             return Err(SplitError::Unknown(voter));
                         }
                     }
                 };
-                match answer {
-                    ControlAnswer::Split { children } => return Ok(children.map(PartitionId)),
-                    ControlAnswer::Unknown => return Err(SplitError::Unknown(voter)),
+                match response {
+                    ControlResponse::Split { children } => {
+                        self.await_finish(id).await;
+                        return Ok(children.map(PartitionId));
+                    }
+                    ControlResponse::Unknown => return Err(SplitError::Unknown(voter)),
                     _ => {}
                 }
             }
             rt::sleep(RETRY_INTERVAL).await;
         }
-        Err(failed("the partition has no leader"))
+        Err(SplitError::NoLeader)
     }
 
-    pub async fn split_here(self: &Arc<Self>, id: PartitionId) -> Result<ControlAnswer, String> {
-        let hosted = self.hosting.wake(id).await.filter(|hosted| hosted.group.leading().is_some());
-        let Some(hosted) = hosted else { return Ok(ControlAnswer::NotLeader { hint: None }) };
+    /// Gives this node's catalog time to show a split that a leader, perhaps in another region, has finished.
+    async fn await_finish(&self, parent: PartitionId) {
+        let mut catalogs = self.node.control.watch_catalog();
+        let finished = catalogs.wait_for(|catalog| {
+            catalog.partition(parent).is_none_or(|record| record.stage == Stage::Retired)
+        });
+        let _ = rt::timeout(FINISH_TIMEOUT, finished).await;
+    }
+
+    pub async fn split_here(
+        self: &Arc<Self>,
+        id: PartitionId,
+    ) -> Result<ControlResponse, StepError> {
+        let hosted =
+            self.node.hosting.wake(id).await.filter(|hosted| hosted.group.leader_term().is_some());
+        let Some(hosted) = hosted else { return Ok(ControlResponse::NotLeader { hint: None }) };
         if hosted.close().await.is_err() {
-            return Ok(ControlAnswer::NotLeader { hint: None });
+            return Ok(ControlResponse::NotLeader { hint: None });
         }
-        let splitter = Splitter::claim(self, &hosted).ok_or(IN_PROGRESS)?;
-        // It runs to its end even if the caller is gone.
+        let splitter = Splitter::claim(self, &hosted).ok_or(Obstacle::InProgress)?;
+        // The task completes the split even if the caller is cancelled.
         let split = rt::spawn(async move { splitter.split(Cause::Manual).await });
         match split.await {
             Ok(Ok(Some(children))) => {
-                Ok(ControlAnswer::Split { children: children.map(|child| child.0) })
+                Ok(ControlResponse::Split { children: children.map(|child| child.0) })
             }
-            Ok(Ok(None)) => Err(INDIVISIBLE.to_owned()),
-            Ok(Err(Unfinished::NotSplit(why))) => Err(why),
+            Ok(Ok(None)) => Err(Obstacle::Indivisible.into()),
+            Ok(Err(Unfinished::NotSplit(error))) => Err(error),
             Ok(Err(Unfinished::Unknown(reason))) => {
-                tracing::warn!(partition = %id, reason, "a split was interrupted, and may still finish");
-                Ok(ControlAnswer::Unknown)
+                tracing::warn!(partition = %id, %reason, "a split was interrupted, and may still finish");
+                Ok(ControlResponse::Unknown)
             }
-            Err(_) => Ok(ControlAnswer::Unknown),
+            Err(_) => Ok(ControlResponse::Unknown),
         }
     }
 }
@@ -141,7 +174,7 @@ mod tests {
         assert!(matches!(SplitError::Unknown(NodeId(2)).into(), AdminError::Unavailable(_)));
         // The text of every release, which must not be reworded.
         let busy = SplitError::of_refusal("the partition is being split already".to_owned());
-        assert!(matches!(busy, SplitError::Busy(_)));
+        assert!(busy.obstacle().is_some_and(Obstacle::is_temporary));
         assert!(matches!(busy.into(), AdminError::Refused(_)));
     }
 }

@@ -3,10 +3,13 @@
 //!
 //! Tested by `cluster_tests/splits` and by the cluster simulation.
 
+pub mod catalogs;
+pub mod errors;
 pub mod manual;
 mod overdue;
 mod policy;
 pub mod procedure;
+mod strong;
 pub mod whole_table;
 
 use crate::splits::procedure::Splits;
@@ -26,7 +29,8 @@ use std::time::Duration;
 
 /// Interval between checks of the partitions.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Automatic splits that a node runs at a time. Each scans half of a partition, and prolongs the others' pause of writes.
+/// The maximum number of automatic splits on one node. Each scans half of a partition, and prolongs the others' pause
+/// of writes.
 const SPLITS_MAX: usize = 1;
 /// Delay after a step failed.
 const RETRY: Duration = Duration::from_secs(2);
@@ -41,27 +45,29 @@ enum Job {
 }
 
 struct Failure {
-    why: String,
+    error: String,
     /// The delay before the partition's next job.
     backoff: Duration,
 }
 
 /// Runs until it is dropped.
-pub async fn run(node: Arc<Splits>) {
-    let (mut policy, mut overdue) = (Policy::default(), Overdue::default());
-    // Each yields its partition, whether it was a split, and its result.
+pub async fn run(splits: Arc<Splits>) {
+    let mut policy = Policy::default();
+    let mut overdue = Overdue::default();
+    // Each job returns its partition, whether it was a split, and its result.
     let mut jobs = Vec::<BoxFuture<'_, (PartitionId, bool, _)>>::new();
     let mut not_before: BTreeMap<PartitionId, rt::Instant> = BTreeMap::new();
-    let (mut splits, mut check_at) = (0, rt::now() + INTERVAL);
+    let mut running_splits = 0;
+    let mut check_at = rt::now() + INTERVAL;
     loop {
         tokio::select! {
             biased;
             (id, was_split, done) = next_finished(&mut jobs) => {
-                splits -= usize::from(was_split);
-                if let Err(Failure { why, backoff }) = done {
-                    tracing::debug!(partition = %id, why, "a step of a split will be retried");
+                running_splits -= usize::from(was_split);
+                if let Err(Failure { error, backoff }) = done {
+                    tracing::debug!(partition = %id, why = error, "a step of a split will be retried");
                     not_before.insert(id, rt::now() + backoff);
-                    overdue.note_failure(id, why);
+                    overdue.record_failure(id, error);
                 }
                 if !was_split {
                     continue;
@@ -70,22 +76,41 @@ pub async fn run(node: Arc<Splits>) {
             () = rt::sleep_until(check_at) => check_at = rt::next_tick(INTERVAL, INTERVAL / 2),
         }
         not_before.retain(|_, at| *at > rt::now());
-        let (state, now_ms) = (node.control.region_state(), node.options.clock.now_ms());
-        let mut led = node.hosting.partitions();
-        led.retain(|hosted| hosted.group.leading().is_some());
-        policy.observe(&node, &led);
-        overdue.report(&node, &state, &led);
+        let state = splits.node.control.region_state();
+        let now_ms = splits.node.options.clock.now_ms();
+        let mut led = Vec::new();
+        let mut followed_parents = Vec::new();
+        for hosted in splits.node.hosting.partitions() {
+            let is_retired = || {
+                let record = state.partitions().get(&hosted.spec.partition);
+                record.is_some_and(|record| record.stage == Stage::Retired)
+            };
+            if hosted.group.leader_term().is_some() {
+                led.push(hosted);
+            } else if hosted.strong.is_some() && is_retired() {
+                // Every region releases such a parent, and at most one has its leader.
+                followed_parents.push(hosted);
+            }
+        }
+        policy.observe(&splits.node, &led);
+        overdue.report(&splits.node, &state, &led);
         // The largest first, so that none is starved while the table grows.
         led.sort_by_cached_key(|hosted| std::cmp::Reverse(hosted.replica.header().item_bytes));
-        for hosted in led.into_iter().filter(|one| !not_before.contains_key(&one.spec.partition)) {
+        let candidates = led.into_iter().chain(followed_parents);
+        for hosted in candidates.filter(|one| !not_before.contains_key(&one.spec.partition)) {
             let Some(record) = state.partitions().get(&hosted.spec.partition) else { continue };
             let job = match record.stage {
-                Stage::Active => policy.cause(&node, &state, record, &hosted).map(Job::Split),
+                Stage::Active => {
+                    policy.cause(&splits.node, &state, record, &hosted).map(Job::Split)
+                }
                 Stage::Splitting => Some(Job::Conclude),
                 Stage::Retired => {
-                    let (global, (header, marks)) =
-                        (node.control.global_state(), hosted.replica.state());
+                    let global = splits.node.control.global_state();
+                    let (header, marks) = hosted.replica.state();
+                    let awaits_other_regions = state.is_strong(record.id)
+                        && state.split_of(record).is_some_and(|split| split.drained.is_some());
                     let is_due = state.may_remove(record, now_ms)
+                        && !awaits_other_regions
                         && !has_recent_discard(&marks, now_ms)
                         && is_delivered(&global, &state, &hosted.spec, &marks, header.position);
                     is_due.then_some(Job::Remove)
@@ -94,11 +119,11 @@ pub async fn run(node: Arc<Splits>) {
             };
             let Some(job) = job else { continue };
             let is_split = matches!(job, Job::Split(_));
-            if is_split && splits >= SPLITS_MAX {
-                // It must not fall asleep before its turn.
-                hosted.used();
-            } else if let Some(splitter) = Splitter::claim(&node, &hosted) {
-                splits += usize::from(is_split);
+            if is_split && running_splits >= SPLITS_MAX {
+                // The partition must not fall asleep while it waits.
+                hosted.record_request();
+            } else if let Some(splitter) = Splitter::claim(&splits, &hosted) {
+                running_splits += usize::from(is_split);
                 jobs.push(Box::pin(async move {
                     (hosted.spec.partition, is_split, perform(splitter, &hosted, job).await)
                 }));
@@ -113,8 +138,8 @@ pub async fn next_finished<T>(jobs: &mut Vec<BoxFuture<'_, T>>) -> T {
     if jobs.is_empty() {
         return pending().await;
     }
-    let (result, at, _) = select_all(jobs.iter_mut()).await;
-    drop(jobs.swap_remove(at));
+    let (result, index, _) = select_all(jobs.iter_mut()).await;
+    drop(jobs.swap_remove(index));
     result
 }
 
@@ -123,14 +148,15 @@ async fn perform(splitter: Splitter, hosted: &HostedPartition, job: Job) -> Resu
         Job::Split(cause) => match splitter.split(cause).await {
             Ok(None) => {
                 let rescan_s = hosted.replica.header().item_bytes / RESCAN_BYTES_PER_S;
-                let why = "it holds a single item, or a single item collection with local indexes";
+                let error =
+                    "it holds a single item, or a single item collection with local indexes";
                 let backoff = RETRY + Duration::from_secs(rescan_s);
-                return Err(Failure { why: why.to_owned(), backoff });
+                return Err(Failure { error: error.to_owned(), backoff });
             }
             done => done.map(drop).map_err(|error| error.to_string()),
         },
-        Job::Conclude => splitter.conclude().await,
-        Job::Remove => splitter.remove_if_drained().await,
+        Job::Conclude => splitter.conclude().await.map_err(|error| error.to_string()),
+        Job::Remove => splitter.remove_if_drained().await.map_err(|error| error.to_string()),
     };
-    done.map_err(|why| Failure { why, backoff: RETRY })
+    done.map_err(|error| Failure { error, backoff: RETRY })
 }

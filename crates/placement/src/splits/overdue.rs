@@ -19,8 +19,8 @@ pub struct Overdue {
 }
 
 impl Overdue {
-    pub fn note_failure(&mut self, partition: PartitionId, why: String) {
-        self.failures.insert(partition, why);
+    pub fn record_failure(&mut self, partition: PartitionId, reason: String) {
+        self.failures.insert(partition, reason);
     }
 
     /// Sets the gauges, and logs why an oversized partition does not split whenever that reason changes.
@@ -31,10 +31,13 @@ impl Overdue {
         led: &[Arc<HostedPartition>],
     ) {
         let bytes_max = node.options.splits.bytes.saturating_mul(OVERSIZED_FACTOR);
-        let (mut failures, mut logged) = (BTreeMap::new(), BTreeMap::new());
-        let (mut oversized, mut splitting) = (0, 0);
+        let mut failures = BTreeMap::new();
+        let mut logged = BTreeMap::new();
+        let mut oversized = 0;
+        let mut splitting = 0;
         for hosted in led {
-            let (id, bytes) = (hosted.spec.partition, hosted.replica.header().item_bytes);
+            let id = hosted.spec.partition;
+            let bytes = hosted.replica.header().item_bytes;
             let Some(record) = state.partitions().get(&id) else { continue };
             failures.extend(self.failures.remove_entry(&id));
             splitting += u32::from(record.stage == Stage::Splitting);
@@ -42,19 +45,21 @@ impl Overdue {
                 continue;
             }
             oversized += 1;
-            let why = obstacle(node, state, record, hosted).or_else(|| failures.get(&id).cloned());
-            let Some(why) = why else { continue };
-            if self.logged.get(&id) != Some(&why) {
+            let reason = obstacle(node, state, record, hosted)
+                .map(|obstacle| obstacle.to_string())
+                .or_else(|| failures.get(&id).cloned());
+            let Some(reason) = reason else { continue };
+            if self.logged.get(&id) != Some(&reason) {
                 let table = node.table_name(record.table);
                 tracing::warn!(
                     table,
                     partition = id.0,
                     bytes,
-                    why,
+                    why = reason,
                     "an oversized partition cannot split"
                 );
             }
-            logged.insert(id, why);
+            logged.insert(id, reason);
         }
         *self = Overdue { failures, logged };
         metrics::gauge!("meridian_partitions_oversized").set(oversized);

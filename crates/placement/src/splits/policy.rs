@@ -2,7 +2,6 @@
 
 use super::procedure::{Cause, obstacle};
 use meridian_base::PartitionId;
-use meridian_control::feature_level::Feature;
 use meridian_control::partition_count::for_throughput;
 use meridian_control::region::{IndexRecord, PartitionRecord, RegionState};
 use meridian_model::KeyRange;
@@ -15,7 +14,7 @@ use std::sync::Arc;
 
 /// A rate is measured this many times during the period for which it must be sustained.
 const WINDOWS: u32 = 12;
-/// The least number of sampled keys from which a boundary is chosen.
+/// The minimum number of sampled keys from which a boundary is chosen.
 const SAMPLE_KEYS_MIN: usize = 64;
 
 struct Rate {
@@ -31,8 +30,12 @@ struct Rate {
 pub struct Policy(BTreeMap<PartitionId, Rate>);
 
 impl Policy {
-    /// `led` is in order of id.
+    /// Measures the request rates. `led` must be sorted by id.
     pub fn observe(&mut self, node: &NodeContext, led: &[Arc<HostedPartition>]) {
+        debug_assert!(
+            led.is_sorted_by_key(|hosted| hosted.spec.partition),
+            "the partitions are not sorted by id"
+        );
         let limits = node.options.splits;
         self.0.retain(|id, _| led.binary_search_by_key(id, |one| one.spec.partition).is_ok());
         for hosted in led {
@@ -65,9 +68,10 @@ impl Policy {
     ) -> Option<Cause> {
         let is_large = hosted.replica.header().item_bytes >= node.options.splits.bytes;
         let is_hot = self.0.get(&record.id).is_some_and(|rate| rate.hot_windows >= WINDOWS);
-        let is_wide = is_too_wide(node, state, record, 1);
+        let is_wide = is_too_wide(node, state, record);
         let strong = state.table_by_id(record.table).and_then(|table| table.strong());
-        let is_converted = strong.is_some_and(|strong| strong.phase.keeper().is_none());
+        let is_converted = !record.id.is_cluster_wide()
+            && strong.is_some_and(|strong| strong.phase.keeper().is_none());
         if !(is_large || is_hot || is_wide || is_converted)
             || obstacle(node, state, record, hosted).is_some()
         {
@@ -90,24 +94,9 @@ impl Policy {
     }
 }
 
-/// Whether the halves of a partition must split again before their table becomes strong, after which they cannot.
-/// This applies to every table, because its conversion can begin before the split is committed.
-pub(super) fn is_intermediate(
-    node: &NodeContext,
-    state: &RegionState,
-    record: &PartitionRecord,
-) -> bool {
-    node.feature_level().allows(Feature::ResizedConversions) && is_too_wide(node, state, record, 2)
-}
-
-/// Whether the table has fewer partitions than its stated throughput needs, and each of so many equal parts of this
-/// one would cover more than its share.
-fn is_too_wide(
-    node: &NodeContext,
-    state: &RegionState,
-    record: &PartitionRecord,
-    parts: u128,
-) -> bool {
+/// Whether the table has fewer partitions than its provisioned throughput needs, and this partition covers more than its
+/// share of the hash range.
+fn is_too_wide(node: &NodeContext, state: &RegionState, record: &PartitionRecord) -> bool {
     let Some(table) = state.table_by_id(record.table) else { return false };
     let Some(base) = state.base_table(table) else { return false };
     let index = base.indexes.iter().find(|index| index.id == table.id).map(IndexRecord::name);
@@ -117,5 +106,5 @@ fn is_too_wide(
         state.nodes().len(),
     );
     table.partitions.len() < needed as usize
-        && record.range.hash_width() / parts * u128::from(needed) > KeyRange::full().hash_width()
+        && record.range.hash_width() * u128::from(needed) > KeyRange::full().hash_width()
 }

@@ -2,7 +2,7 @@
 //!
 //! Tested by `cluster_tests/splits/whole_table.rs` of `meridian-node`.
 
-use super::manual::SplitError;
+use super::errors::Obstacle;
 use crate::splits::procedure::Splits;
 use meridian_base::TableId;
 use meridian_control::global::operations::Outcome;
@@ -11,27 +11,30 @@ use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The attempts for one partition. Together they outlast a change of its leader.
+/// The maximum number of attempts for one partition. Together they outlast a change of its leader.
 const ATTEMPTS_MAX: u32 = 30;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until the request ends.
-pub async fn run(node: &Arc<Splits>, table: TableId, term: u64) {
-    let (mut attempted, mut failures) = (None, 0);
+pub async fn run(splits: &Arc<Splits>, table: TableId, term: u64) {
+    let node = &splits.node;
+    let mut attempted = None;
+    let mut failures = 0;
     loop {
         let state = node.control.region_state();
         let split = state.table_by_id(table).and_then(|it| it.requested_split.as_ref());
         let Some(split) = split.filter(|it| it.is_running()) else { return };
-        let (number, next) = (split.number, split.pending.first().copied());
+        let number = split.number;
+        let next = split.pending.first().copied();
         if attempted.replace((number, next)) != Some((number, next)) {
             failures = 0;
         }
         let outcome = match next {
             None => Outcome::Completed,
             Some(partition) => {
-                let Err(reason) = node.split_partition(partition).await else { continue };
-                failures += u32::from(!matches!(reason, SplitError::Busy(_)));
-                if failures < ATTEMPTS_MAX && !matches!(reason, SplitError::Indivisible(_)) {
+                let Err(reason) = splits.split_partition(partition).await else { continue };
+                failures += u32::from(!reason.obstacle().is_some_and(Obstacle::is_temporary));
+                if failures < ATTEMPTS_MAX && reason.obstacle() != Some(&Obstacle::Indivisible) {
                     rt::sleep(RETRY_INTERVAL).await;
                     continue;
                 }
@@ -40,8 +43,10 @@ pub async fn run(node: &Arc<Splits>, table: TableId, term: u64) {
         };
         let change = TableSplitChange::End { at_ms: node.options.clock.now_ms(), outcome };
         // If this fails, the task is started again.
-        let _ =
-            node.control.region_in_term(term, &Command::TableSplit { table, number, change }).await;
+        let _ = node
+            .control
+            .propose_region_in_term(term, &Command::TableSplit { table, number, change })
+            .await;
         return;
     }
 }

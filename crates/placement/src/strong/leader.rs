@@ -1,8 +1,9 @@
-//! The leader task of a partition with a cluster-wide id: moves the leadership to where it belongs, maintains the
-//! members, and drops the consumers of regions that have left.
+//! The leader task of a partition with a cluster-wide id. It transfers the leadership to the most suitable region,
+//! maintains the members, and drops the consumers of regions that have left.
 
 use super::members::region_of;
 use super::successor::{Suitability, better_regions};
+use crate::splits::procedure::is_in_split;
 use crate::strong::members::maintain_members;
 use async_trait::async_trait;
 use meridian_base::{NodeId, RegionId, TableId};
@@ -10,11 +11,11 @@ use meridian_control::region::{RegionState, origin_of};
 use meridian_control::strong::Strong;
 use meridian_partition::Consumer;
 use meridian_replica::context::NodeContext;
-use meridian_replica::health::leaderships::has_disk_space;
+use meridian_replica::health::leaderships::is_fit_to_lead;
 use meridian_replica::partitions::hosting::HostedPartition;
-use meridian_replica::partitions::pipeline::Order;
+use meridian_replica::partitions::pipeline::InternalRequest;
 use meridian_replica::partitions::strong::StrongReplica;
-use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
+use meridian_replica::tasks::leader_tasks::{LeaderTask, NextTick};
 use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +36,8 @@ pub struct StrongLeader {
 
 impl StrongLeader {
     pub fn new(node: &Arc<NodeContext>, hosted: &Arc<HostedPartition>) -> Self {
-        let (node, hosted) = (Arc::clone(node), Arc::clone(hosted));
+        let node = Arc::clone(node);
+        let hosted = Arc::clone(hosted);
         StrongLeader { node, hosted, term: None, window_ends_at: rt::now() }
     }
 
@@ -55,7 +57,8 @@ impl StrongLeader {
         strong: &Strong,
         writes: &BTreeMap<u16, u64>,
     ) -> Option<NodeId> {
-        let (node, global) = (&self.node, self.node.control.global_state());
+        let node = &self.node;
+        let global = self.node.control.global_state();
         let regions = global.regions().iter().map(|(name, region)| {
             let suitability = match name.as_str() {
                 name if strong.phase.keeper() == Some(name) => Suitability::Keeper,
@@ -70,7 +73,8 @@ impl StrongLeader {
             global.nodes().get(id).is_some_and(|it| it.state.takes_replicas())
                 && state.nodes().get(id).is_none_or(|it| it.state.takes_replicas())
         };
-        let (own, must_leave) = (self.hosted.spec.region.number, !takes_replicas(&node.id()));
+        let own = self.hosted.spec.region.number;
+        let must_leave = !takes_replicas(&node.id());
         for region in better_regions(own, must_leave, &regions.collect(), writes) {
             let name = global.region_numbered(region)?.0.as_str();
             let mut voters = replica.caught_up_voters();
@@ -81,7 +85,7 @@ impl StrongLeader {
             let first = self.hosted.spec.partition.0 % (voters.len().max(1) as u64);
             voters.rotate_left(usize::try_from(first).unwrap_or(0));
             for voter in voters {
-                if !node.performance.is_evicted(voter) && has_disk_space(node, voter).await {
+                if !node.performance.is_evicted(voter) && is_fit_to_lead(node, voter).await {
                     return Some(voter);
                 }
             }
@@ -97,9 +101,10 @@ impl StrongLeader {
         })
     }
 
-    /// Such consumers would retain the change log forever.
+    /// Drops the consumers of regions that have left, which would retain the change log forever.
     async fn drop_abandoned_consumers(&self) -> Result<(), String> {
-        let (hosted, id) = (&self.hosted, self.hosted.spec.partition);
+        let hosted = &self.hosted;
+        let id = self.hosted.spec.partition;
         for consumer in hosted.replica.marks().cursors.keys().copied() {
             let owner = match consumer {
                 Consumer::Foreign(region, _) => region,
@@ -115,8 +120,12 @@ impl StrongLeader {
                     return Err("a consumer of another region is not dropped yet".to_owned());
                 }
             } else if self.is_gone(owner) {
-                let order = hosted.replica.stored_order(Order::DropConsumer(consumer));
-                hosted.order_here(order).await.map_err(|refused| refused.to_string())?;
+                let order =
+                    hosted.replica.to_stored_request(InternalRequest::DropConsumer(consumer));
+                hosted
+                    .execute_internal_as_leader(order)
+                    .await
+                    .map_err(|refused| refused.to_string())?;
             }
         }
         Ok(())
@@ -129,12 +138,13 @@ impl LeaderTask for StrongLeader {
         "strong"
     }
 
-    async fn tick(&mut self, term: Option<u64>) -> Result<Next, String> {
+    async fn tick(&mut self, term: Option<u64>) -> Result<NextTick, String> {
         let is_new_term = std::mem::replace(&mut self.term, term) != term;
         if term.is_none() {
             return Ok(None);
         }
-        let (hosted, state) = (Arc::clone(&self.hosted), self.node.control.region_state());
+        let hosted = Arc::clone(&self.hosted);
+        let state = self.node.control.region_state();
         let Some((replica, strong)) =
             hosted.strong.as_ref().zip(state.strong_of(hosted.spec.partition))
         else {
@@ -151,7 +161,11 @@ impl LeaderTask for StrongLeader {
                 .group
                 .hand_over_and_wait(to, STEP_TIMEOUT)
                 .await
+                .map_err(|e| e.to_string())
                 .map(|()| Some(INTERVAL));
+        }
+        if is_in_split(&self.node, hosted.spec.partition) {
+            return Ok(Some(INTERVAL));
         }
         let maintained =
             rt::timeout(STEP_TIMEOUT, maintain_members(&self.node, &hosted.group, strong)).await;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-/// Writes in one window that a region must send to attract the leader.
+/// The minimum number of writes that a region must send in one window to become the leader's region.
 const WRITES_MIN: u64 = 3;
-/// A region must send this many times the writes of the leader's region, so that even traffic moves nothing.
+/// A region must send this many times the writes of the leader's region, so that balanced traffic causes no transfer.
 const ADVANTAGE: u64 = 2;
 
 /// How well a region is suited to lead, the best last.
@@ -14,12 +14,12 @@ pub(super) enum Suitability {
     /// Being evacuated, evacuated, lost or recovering.
     OutOfService,
     Active,
-    /// It keeps a table whose conversion is being undone.
+    /// The region keeps a table whose conversion is being undone.
     Keeper,
 }
 
-/// The regions to transfer the leadership to, the best first. `own` is among them only if the leader's node must give
-/// it up, and then every region but a witness is acceptable.
+/// The regions to transfer the leadership to, the best first. `own` is among them only if the leader's node must step
+/// down, and then every region but a witness is acceptable.
 pub(super) fn better_regions(
     own: u16,
     must_leave: bool,

@@ -34,7 +34,7 @@ pub struct Receiver<T> {
 }
 
 struct Shared<T> {
-    /// These two mirror `state`, and change only under its lock.
+    /// `is_empty` and `has_waker` mirror `state`, and change only under its lock.
     is_empty: AtomicBool,
     has_waker: AtomicBool,
     senders: AtomicUsize,
@@ -56,7 +56,7 @@ enum Refused<T> {
 
 impl<T> Shared<T> {
     fn state(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     fn wake_receiver(&self, mut state: MutexGuard<'_, State<T>>) {
@@ -99,7 +99,7 @@ impl<T> Shared<T> {
         let message = state.messages.pop_front()?;
         if state.messages.is_empty() {
             self.is_empty.store(true, Release);
-            // This also returns to the first slot, which is the most likely to be cached.
+            // Clearing also resets the ring buffer to its first slot, which is the most likely to be cached.
             state.messages.clear();
             state.messages.shrink_to(RETAINED_MESSAGES_MAX);
         }
@@ -131,7 +131,7 @@ impl Mpsc for Channel {
 
 impl<T: OptionalSend> MpscSender<Channel, T> for Sender<T> {
     async fn send(&self, message: T) -> Result<(), SendError<T>> {
-        // Boxed, because it is rare and would enlarge the future of every sender.
+        // The wait is boxed, because it is rare and would enlarge the future of every sender.
         let waiting = match self.0.push(message) {
             Ok(()) => return Ok(()),
             Err(Refused::Closed(message)) => return Err(SendError(message)),
@@ -157,7 +157,8 @@ impl<T: OptionalSend> MpscWeakSender<Channel, T> for WeakSender<T> {
 
 impl<T> Receiver<T> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<T>> {
-        let (shared, waker) = (&*self.shared, WakerId::of(cx.waker()));
+        let shared = &*self.shared;
+        let waker = WakerId::of(cx.waker());
         if self.registered == waker && shared.has_waker.load(Acquire) {
             return Poll::Pending;
         }
@@ -166,7 +167,8 @@ impl<T> Receiver<T> {
         if message.is_some() || shared.senders.load(Acquire) == 0 {
             return Poll::Ready(message);
         }
-        (state.waker, self.registered) = (Some(cx.waker().clone()), waker);
+        state.waker = Some(cx.waker().clone());
+        self.registered = waker;
         shared.has_waker.store(true, Release);
         Poll::Pending
     }

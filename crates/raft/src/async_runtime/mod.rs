@@ -42,7 +42,7 @@ impl rand::TryRng for ThreadRng {
     }
 
     fn try_fill_bytes(&mut self, dest: &mut [u8]) -> Result<(), Self::Error> {
-        rt::fill(dest);
+        rt::fill_random(dest);
         Ok(())
     }
 }
@@ -96,7 +96,7 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::timeout_at(deadline, future)
     }
 
-    /// Nothing else ends a task early while its runtime lasts.
+    /// While the runtime exists, only a panic can end a task early.
     fn is_panic(_: &Self::JoinError) -> bool {
         true
     }

@@ -54,7 +54,7 @@ struct Waiters {
 
 struct Waiter {
     receiver: u64,
-    /// It waits for any other version.
+    /// The version that the receiver has seen. Any other version wakes the receiver.
     version: u64,
     waker: Waker,
 }
@@ -64,13 +64,13 @@ struct Cursor {
     seen: u64,
     /// Zero until the receiver first waits.
     id: u64,
-    /// The version at which it last added a waker.
+    /// The version at which the receiver last registered a waker, and that waker.
     registered: Option<(u64, WakerId)>,
 }
 
 impl Signal {
     fn waiters(&self) -> MutexGuard<'_, Waiters> {
-        self.waiters.lock().expect("no holder panics")
+        self.waiters.lock().expect("the lock is not poisoned")
     }
 
     fn cursor(&self) -> Cursor {
@@ -237,7 +237,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn tasks_on_different_threads_miss_no_change() {
-        let ((ping, mut pings), (pong, mut pongs)) = (Channel::channel(0), Channel::channel(0));
+        let (ping, mut pings) = Channel::channel(0);
+        let (pong, mut pongs) = Channel::channel(0);
         tokio::spawn(async move {
             while pings.changed().await.is_ok() {
                 let number = *pings.borrow_and_update();

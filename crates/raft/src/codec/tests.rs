@@ -101,7 +101,7 @@ fn damaged_bytes_are_refused_without_panic() {
         damaged[at] ^= 0xff;
         let _ = decode_request(&damaged);
         let _ = decode_response(&damaged);
-        let _ = decode_snapshot_head(&damaged);
+        let _ = decode_snapshot_header(&damaged);
     }
 }
 
@@ -128,9 +128,9 @@ fn the_header_and_response_of_a_snapshot_match_their_samples() {
     let vote = Vote::new_committed(7, 2);
     let last_membership = StoredMembership::new(Some(log_id(5, 30)), membership());
     let meta = SnapshotMeta { last_log_id: Some(log_id(6, 39)), last_membership };
-    let header = encode_snapshot_head(&vote, &meta);
+    let header = encode_snapshot_header(&vote, &meta);
     let response = encode_snapshot_response(&SnapshotResponse { vote });
-    assert_eq!(decode_snapshot_head(&header).unwrap(), (vote, meta));
+    assert_eq!(decode_snapshot_header(&header).unwrap(), (vote, meta));
     assert_eq!(decode_snapshot_response(&response).unwrap().vote, vote);
     assert_recorded("snapshot.v1.txt", &[header, response]);
 }

@@ -1,11 +1,12 @@
 //! Lets a replica start its group although it has voted, which openraft's `initialize` refuses.
 //!
 //! The first leader may lose its log after its election and before it has sent the first entry. No other replica then
-//! knows the members, and none could ever campaign.
+//! knows the members, so no replica could ever campaign.
 //!
 //! Tested by `group/tests.rs`.
 
 use super::Group;
+use crate::error::LogError;
 use crate::types::{Entry, Membership, log_id};
 use meridian_base::{NodeId, boxed};
 use openraft::EntryPayload;
@@ -16,10 +17,10 @@ impl Group {
         self.log.last().is_some()
     }
 
-    /// Closes the replica and stores the entry that [`Group::initialize`] creates, unless it has entries. It keeps its
-    /// vote, and campaigns once it is opened again.
+    /// Closes the replica and, if its log is empty, stores the entry that [`Group::initialize`] would create. The
+    /// replica keeps its vote, and campaigns once it is reopened.
     #[boxed]
-    pub async fn close_with_first_entry(&self, voters: &[NodeId]) -> Result<(), String> {
+    pub async fn close_with_first_entry(&self, voters: &[NodeId]) -> Result<(), LogError> {
         self.shutdown().await;
         if !self.has_entries() {
             let members =

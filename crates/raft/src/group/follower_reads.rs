@@ -1,7 +1,7 @@
 //! Keeps a follower's reads fresh although its leader may defer commit notices.
 //!
 //! A follower that is about to serve a read, and has entries that it has not applied, *subscribes* to the notices: it
-//! asks its leader for the commit index, and the leader then defers none for a few seconds.
+//! asks its leader for the commit index, and the leader then defers no notice for a few seconds.
 //!
 //! # Invariants
 //!
@@ -20,15 +20,15 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 const SUBSCRIBED_FOR: Duration = Duration::from_secs(5);
-/// Longer, so that a follower that keeps reading renews its subscription in time.
+/// Longer than [`SUBSCRIBED_FOR`], so that a follower that keeps reading renews its subscription in time.
 const EXPEDITED_FOR: Duration = Duration::from_secs(6);
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(50);
-/// How long reads do not wait again after a failed attempt.
+/// The time after a failed attempt during which reads do not try to subscribe.
 const BACKOFF: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Subscription {
-    /// With the term of the leader that was asked.
+    /// The term of the leader that was asked, and the end of the subscription.
     until: Mutex<Option<(u64, rt::Instant)>>,
     /// Concurrent reads share one attempt.
     attempt: tokio::sync::Mutex<()>,
@@ -45,7 +45,7 @@ impl Group {
         self.commit_notices.expedite(EXPEDITED_FOR);
     }
 
-    /// Must precede a read that needs no leader.
+    /// Catches up with deferred commits. Must be called before an eventually consistent read.
     pub async fn refresh_for_read(&self) {
         let has_unapplied = {
             let metrics = self.metrics.borrow_watched();
@@ -57,17 +57,18 @@ impl Group {
         }
     }
 
-    /// Applies everything that its leader had committed before the call. `None` if that does not succeed in time.
+    /// Waits until this replica has applied every entry that was committed before the call. Returns `None` on a
+    /// failure or a timeout.
     #[boxed]
     pub async fn catch_up(&self, timeout: Duration) -> Option<()> {
-        match self.leading() {
+        match self.leader_term() {
             Some(_) => rt::timeout(timeout, self.read_barrier()).await.ok()?.ok(),
             None => self.apply_leader_commit(timeout).await,
         }
     }
 
     fn is_subscribed(&self) -> bool {
-        let until = *self.subscription.until.lock().expect("no holder panics");
+        let until = *self.subscription.until.lock().expect("the lock is not poisoned");
         self.spans_regions()
             || until.is_some_and(|(term, until)| {
                 term == self.vote().leader_id.term && rt::now() < until
@@ -81,15 +82,18 @@ impl Group {
         if self.is_subscribed() {
             return;
         }
-        let (term, began) = (self.vote().leader_id.term, rt::now());
+        let term = self.vote().leader_id.term;
+        let began = rt::now();
         let is_current = self.apply_leader_commit(SUBSCRIBE_TIMEOUT).await.is_some();
         let duration = if is_current { SUBSCRIBED_FOR } else { BACKOFF };
-        *self.subscription.until.lock().expect("no holder panics") = Some((term, began + duration));
+        *self.subscription.until.lock().expect("the lock is not poisoned") =
+            Some((term, began + duration));
     }
 
     async fn apply_leader_commit(&self, timeout: Duration) -> Option<()> {
         let leader = self.leader().filter(|leader| *leader != self.node)?;
-        let (message, began) = (Bytes::from(encode_request(&Request::ReadIndex)), rt::now());
+        let message = Bytes::from(encode_request(&Request::ReadIndex));
+        let began = rt::now();
         let response = call(self.network.as_ref(), leader, self.id, message, timeout);
         let Ok(Response::ReadIndex(_, Some(commit))) = response.await else { return None };
         let wait = self.raft.wait(Some(timeout.saturating_sub(began.elapsed())));

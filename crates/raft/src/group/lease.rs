@@ -24,12 +24,14 @@ impl Group {
         self.read_lease.is_held(&self.metrics.borrow_watched())
     }
 
-    /// A partition that opens with a purged log has slept, and has no leader. If its leader did stay awake, batched
+    /// Ends openraft's lease if the log is fully purged, which shows that the partition has slept and has no leader.
+    /// If its leader did stay awake, batched
     /// heartbeats provide the lease for the rest of the term.
     pub(super) async fn end_lease_after_sleep(&self) {
         let can_sleep = matches!(self.id, GroupId::Partition(_)) && !self.spans_regions();
         if can_sleep && self.log.last() == self.log.purged() {
-            let (vote, opened) = (self.vote(), rt::now());
+            let vote = self.vote();
+            let opened = rt::now();
             self.end_lease(vote).await;
             // An ended lease still covers the instant at which it began. With a coarse or virtual clock, the pre-vote
             // that woke this replica would arrive in that instant and be refused.
@@ -41,7 +43,8 @@ impl Group {
 
     /// A leader that campaigns for a later term has restarted or stepped down.
     pub(super) async fn end_lease_of_candidate(&self, request: &VoteRequest<Config>) {
-        let (vote, candidate) = (self.vote(), request.vote.leader_id);
+        let vote = self.vote();
+        let candidate = request.vote.leader_id;
         if candidate.voted_for == vote.leader_id.voted_for && candidate.term > vote.leader_id.term {
             self.end_lease(vote).await;
         }
@@ -59,7 +62,7 @@ impl Group {
         self.server_metrics.borrow_watched().vote
     }
 
-    /// Only a transfer ends a lease in openraft. One from the leader to itself has no other effect.
+    /// Only a transfer ends a lease in openraft. A transfer from the leader to itself has no other effect.
     async fn end_lease(&self, vote: Vote) {
         let leader = vote.leader_id.voted_for;
         if vote.committed && leader != self.node.0 {

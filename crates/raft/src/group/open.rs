@@ -3,58 +3,61 @@
 //! Tested by `group/tests.rs` and every simulation seed.
 
 use super::follower_reads::Subscription;
+use super::leadership;
 use super::resignation::Resignation;
 use super::{Group, Raft, Replica};
 use crate::election_guard::ElectionGuard;
 use crate::floor::Floor;
 use crate::group_log::GroupLog;
 use crate::heartbeats::{Participant, ReplicaParts};
-use crate::leadership;
 use crate::log::NodeLog;
 use crate::machine::{Machine, StateMachine};
 use crate::network::{Links, Network};
-use crate::purge::{self, Holds};
-use crate::ticks::Ticks;
+use crate::purge::{self, PurgeHolds};
+use crate::ticks::RaftTimer;
 use crate::timing::Timing;
+use crate::types::Config;
 use crate::wide_area::WideArea;
 use meridian_base::{GroupId, NodeId, boxed};
 use meridian_runtime as rt;
+use openraft::ConfigError;
+use openraft::errors::RaftError;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-/// What a replica is opened with.
 pub struct GroupOptions {
     pub node: NodeId,
     pub group: GroupId,
     pub log: NodeLog,
     /// Carries messages to the other members.
     pub network: Arc<dyn Network>,
-    /// What the group replicates.
+    /// The state machine that the group replicates.
     pub machine: Box<dyn StateMachine>,
-    /// How fast it notices a dead leader.
     pub timing: Timing,
 }
 
-/// Why a replica did not open.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Its stored log or position cannot be read.
+    /// The stored log or applied position cannot be read.
     #[error("the stored state of the group cannot be read: {0}")]
     Unreadable(#[from] std::io::Error),
-    /// The engine is older than the log reaches back: a peer's snapshot is needed.
+    /// The log was purged beyond the engine's applied position, so a peer's snapshot is needed.
     #[error(
         "the engine has applied entries up to {applied:?}, but the log begins after {purged:?}"
     )]
     Behind {
-        /// What the engine has applied.
+        /// The last log index that the engine has applied.
         applied: Option<u64>,
-        /// What the log no longer holds.
+        /// The last purged log index.
         purged: Option<u64>,
     },
-    /// openraft refused to start.
+    /// openraft rejected the group's timing.
     #[error("cannot start the group: {0}")]
-    Raft(String),
+    Config(Box<ConfigError>),
+    /// openraft failed to load the group's state.
+    #[error("cannot start the group: {0}")]
+    Start(Box<RaftError<Config, ConfigError>>),
 }
 
 impl Group {
@@ -66,22 +69,25 @@ impl Group {
     #[boxed]
     pub async fn open(options: GroupOptions) -> Result<Group, OpenError> {
         let GroupOptions { node, group, log, network, machine, timing } = options;
-        let found = log.recovered(group.to_u64());
+        let recovered = log.recovered_state(group.to_u64());
         let node_log = log.clone();
-        let log = GroupLog::open(group, log, found)?;
+        let log = GroupLog::open(group, log, recovered)?;
         let machine = Machine::new(group, machine);
         let durable = machine.durable();
         let (position, _) = machine.position()?;
-        let (applied, purged) = (position.map(|id| id.index), log.purged().map(|id| id.index));
+        let applied = position.map(|id| id.index);
+        let purged = log.purged().map(|id| id.index);
         if applied < purged {
             return Err(OpenError::Behind { applied, purged });
         }
         let read_lease = Arc::new(node_log.promises.open(group, node, log.vote()));
-        log.fit(position).await;
-        log.adopt(position, node).await?;
-        let config = timing.config(group).validate().map_err(|e| OpenError::Raft(e.to_string()))?;
-        let holds = Arc::new(Holds::default());
-        let (commit_notices, local_acks, latency) = Default::default();
+        log.discard_conflicting(position).await;
+        log.start_from_inherited_state(position, node).await?;
+        let config = timing.config(group).validate().map_err(|e| OpenError::Config(Box::new(e)))?;
+        let holds = Arc::new(PurgeHolds::default());
+        let commit_notices = Arc::default();
+        let local_acks = Arc::default();
+        let latency = Arc::default();
         let floor = Arc::<Floor>::default();
         let links = Links {
             group,
@@ -98,16 +104,22 @@ impl Group {
         };
         let raft = Raft::build(node.0, Arc::new(config), links, log.clone(), machine.clone())
             .await
-            .map_err(|e| OpenError::Raft(e.to_string()))?;
+            .map_err(|e| OpenError::Start(Box::new(e)))?;
         // openraft spawns its core last.
         let tasks = rt::TaskGroup::start(|| raft.run());
-        node_log.opened(group.to_u64());
-        tasks.spawn(Box::pin(purge::follow(raft.clone(), durable.clone(), Arc::clone(&holds))));
-        let ticks = Arc::new(Ticks::new(raft.clone(), node));
-        let leadership =
-            leadership::follow(&raft, &tasks, Arc::clone(&ticks), Arc::clone(&log.wakeups), timing);
+        node_log.record_opened(group.to_u64());
+        tasks.spawn(Box::pin(purge::run_purger(raft.clone(), durable.clone(), Arc::clone(&holds))));
+        let ticks = Arc::new(RaftTimer::new(raft.clone(), node));
+        let leadership = leadership::spawn_watcher(
+            &raft,
+            &tasks,
+            Arc::clone(&ticks),
+            Arc::clone(&log.wakeups),
+            timing,
+        );
         let wide_area = timing.round_trip_ms.map(|_| {
-            let (raft, network) = (raft.clone(), Arc::clone(&network));
+            let raft = raft.clone();
+            let network = Arc::clone(&network);
             Arc::new(WideArea { group, node, raft, network, timing })
         });
         let timer = wide_area.is_none().then(|| Arc::clone(&ticks));

@@ -15,8 +15,9 @@ impl Group {
 
     /// Whether the nodes that satisfy a condition can commit an entry.
     pub fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
-        let known = self.raft.server_metrics().borrow_watched().membership_config.clone();
-        is_quorum(known.membership(), counts)
+        let membership_config =
+            self.raft.server_metrics().borrow_watched().membership_config.clone();
+        is_quorum(membership_config.membership(), counts)
     }
 
     /// Waits until this replica has applied an index. Returns false if it stops first.
@@ -40,14 +41,13 @@ impl Group {
     pub(super) async fn confirm_leadership(&self) -> Result<(), ProposeError> {
         let refusal =
             || ProposeError::NotLeader { hint: self.leader().filter(|it| *it != self.node) };
-        let own = Vote::new_committed(self.leading().ok_or_else(refusal)?, self.node.0);
-        self.apply_read_index().await.filter(|vote| *vote == own).map(drop).ok_or_else(refusal)
+        let own_vote = Vote::new_committed(self.leader_term().ok_or_else(refusal)?, self.node.0);
+        self.apply_read_index().await.filter(|vote| *vote == own_vote).map(drop).ok_or_else(refusal)
     }
 
     async fn apply_read_index(&self) -> Option<Vote> {
         let (vote, index) = self.wide_area.as_ref()?.read_index().await?;
-        let is_applied = rt::is_planted(rt::Planted::StrongReadBeforeApply)
-            || self.await_applied(LogIndex(index)).await;
-        is_applied.then_some(vote)
+        rt::planted!(StrongReadBeforeApply, return Some(vote));
+        self.await_applied(LogIndex(index)).await.then_some(vote)
     }
 }

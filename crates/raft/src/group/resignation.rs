@@ -2,7 +2,8 @@
 //!
 //! openraft blocks while it saves a vote or while the log's queue is full. It then neither begins a transfer nor
 //! reports that it was replaced, so requests would keep waiting for it. A resignation takes effect outside openraft.
-//! A blocked leader sends no heartbeats of its own, and the resignation ends its batched ones, so the followers elect.
+//! A blocked leader sends no heartbeats of its own, and the resignation ends its batched ones, so the followers elect
+//! a new leader.
 //!
 //! # Invariants
 //!
@@ -27,7 +28,7 @@ pub(super) struct Resignation {
 }
 
 impl Resignation {
-    pub(super) fn covers(&self, term: u64) -> bool {
+    pub(super) fn includes_term(&self, term: u64) -> bool {
         term < self.term_min.load(Ordering::Acquire)
     }
 
@@ -37,9 +38,9 @@ impl Resignation {
 }
 
 impl Group {
-    /// Stops leading at once, and asks another voter to take over. It does nothing unless this replica leads.
+    /// Stops leading immediately, and asks another voter to take over. It does nothing unless this replica leads.
     pub fn resign(&self, successor: NodeId) {
-        let Some(term) = self.leading().filter(|_| successor != self.node) else { return };
+        let Some(term) = self.leader_term().filter(|_| successor != self.node) else { return };
         self.resignation.term_min.fetch_max(term + 1, Ordering::AcqRel);
         self.resignation.changed.send_replace(());
         self.participant.note_transfer(term);
@@ -56,15 +57,15 @@ impl Group {
         // The transfer must be attempted in any case, because it is what ends the term.
         let _ = wait.metrics(is_caught_up, "the successor has every entry").await;
         if self.elected_term() == Some(term) {
-            // A replica that has stopped leads nothing.
+            // A replica that has stopped has no leadership to transfer.
             let _ = self.hand_over(successor).await;
         }
     }
 
     /// Whether openraft still holds a term that this replica has given up.
     pub(super) fn has_resigned(&self) -> bool {
-        self.resignation.covers(0)
-            && self.elected_term().is_some_and(|term| self.resignation.covers(term))
+        self.resignation.includes_term(0)
+            && self.elected_term().is_some_and(|term| self.resignation.includes_term(term))
     }
 
     pub(super) fn refuse_if_resigned(&self) -> Result<(), ProposeError> {

@@ -10,31 +10,31 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GroupStatus {
     pub term: u64,
-    /// The leader, where one is known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
     /// The term in which this replica leads and may propose.
-    pub leading: Option<u64>,
+    pub leader_term: Option<u64>,
     /// The last applied log index.
     pub applied: Option<LogIndex>,
     /// The last log index in this replica's log.
     pub last: Option<LogIndex>,
     pub voters: Vec<NodeId>,
-    /// The voters; twice, old then new, while a change of voters is under way.
+    /// The set of voters. During a change of voters, the old set and then the new set.
     pub configs: Vec<BTreeSet<NodeId>>,
-    /// Members that do not.
+    /// The members that do not vote.
     pub learners: Vec<NodeId>,
-    /// True when these members are committed and applied here: a change of them is not under way.
-    pub members_settled: bool,
-    /// For the leader: what each member has, by log index.
+    /// Whether this replica has applied the latest membership, so that no membership change is in progress.
+    pub is_membership_applied: bool,
+    /// For the leader: the last log index that each member is known to have.
     pub matched: BTreeMap<NodeId, LogIndex>,
     /// For the leader: the members that are receiving a snapshot, or have just installed one.
     pub receiving_snapshot: BTreeSet<NodeId>,
-    /// False when the replica has stopped for good.
+    /// False once the replica has stopped permanently.
     pub running: bool,
 }
 
 impl Group {
-    /// How the disk of the node's Raft log performs.
+    /// The sync latency of the node's Raft log.
     pub fn sync_times(&self) -> crate::log::SyncTimes {
         self.log.sync_times()
     }
@@ -45,7 +45,6 @@ impl Group {
         metrics.membership_config.get_node(&node.0).is_some()
     }
 
-    /// What this replica knows now.
     pub fn status(&self) -> GroupStatus {
         let metrics = self.metrics.borrow_watched().clone();
         let membership: &StoredMembership = &metrics.membership_config;
@@ -56,7 +55,7 @@ impl Group {
                 .current_leader
                 .map(NodeId)
                 .filter(|id| *id != self.node || !self.has_resigned()),
-            leading: self.leading(),
+            leader_term: self.leader_term(),
             applied: metrics.last_applied.map(|id| LogIndex(id.index)),
             last: metrics.last_log_index.map(LogIndex),
             voters: membership.voter_ids().map(NodeId).collect(),
@@ -66,7 +65,7 @@ impl Group {
                 .map(|config| config.iter().copied().map(NodeId).collect())
                 .collect(),
             learners: membership.membership().non_write_voter_ids().map(NodeId).collect(),
-            members_settled: *membership.log_id() <= metrics.last_applied,
+            is_membership_applied: *membership.log_id() <= metrics.last_applied,
             matched: matched
                 .into_iter()
                 .filter_map(|(node, id)| Some((NodeId(node), LogIndex(id?.index))))

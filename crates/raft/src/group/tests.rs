@@ -87,7 +87,10 @@ impl Network for Wires {
         crate::network::with_timeout(timeout, async move {
             // Dropped meanwhile, it never arrives.
             meridian_runtime::sleep(slow).await;
-            self.target(to)?.handle(&message).await.map_err(SendError::NoAnswer)
+            self.target(to)?
+                .handle(&message)
+                .await
+                .map_err(|error| SendError::NoResponse(error.to_string()))
         })
     }
 
@@ -95,14 +98,14 @@ impl Network for Wires {
         &self,
         to: NodeId,
         _group: GroupId,
-        head: Bytes,
+        header: Bytes,
         chunks: Chunks,
     ) -> NetworkFuture<'_, Bytes> {
         Box::pin(async move {
             let began = meridian_runtime::now();
-            let response = self.target(to)?.handle_snapshot(&head, chunks).await;
+            let response = self.target(to)?.handle_snapshot(&header, chunks).await;
             self.installs.lock().unwrap().push(began.elapsed());
-            response.map_err(SendError::NoAnswer)
+            response.map_err(|error| SendError::NoResponse(error.to_string()))
         })
     }
 }
@@ -144,7 +147,7 @@ async fn three(dir: &Path, wires: &Arc<Wires>) -> Vec<(Group, Applied)> {
 async fn leader_of(groups: &[&Group]) -> usize {
     let deadline = meridian_runtime::now() + Duration::from_secs(20);
     loop {
-        if let Some(at) = groups.iter().position(|g| g.leading().is_some()) {
+        if let Some(at) = groups.iter().position(|g| g.leader_term().is_some()) {
             return at;
         }
         assert!(meridian_runtime::now() < deadline, "no leader");
@@ -156,7 +159,7 @@ async fn leader_of(groups: &[&Group]) -> usize {
 /// it was replaced before.
 async fn accepted(group: &Group, command: &'static [u8]) -> Option<()> {
     let deadline = meridian_runtime::now() + Duration::from_secs(20);
-    while let Some(term) = group.leading() {
+    while let Some(term) = group.leader_term() {
         let done = group.propose(Bytes::from_static(command)).await;
         if !matches!(done, Err(ProposeError::NotLeader { .. })) {
             return taken(group, term, done).await;
@@ -216,7 +219,7 @@ async fn survives(dir: &Path, wires: &Arc<Wires>) -> Option<()> {
     let groups: Vec<&Group> = replicas.iter().map(|r| &r.0).collect();
     let leader = leader_of(&groups).await;
     accepted(&replicas[leader].0, b"first").await?;
-    let term = replicas[leader].0.leading()?;
+    let term = replicas[leader].0.leader_term()?;
     let mut proposals = Vec::new();
     for n in 0..100u8 {
         let command = Bytes::from(vec![n]);
@@ -240,7 +243,7 @@ async fn survives(dir: &Path, wires: &Arc<Wires>) -> Option<()> {
     assert_eq!(commands(&rest[next].1).len(), 102);
     drop(rest);
 
-    let (again, applied) = open_again(replicas.remove(leader), old, dir, wires).await;
+    let (again, applied) = open_again(replicas.remove(leader).0, old, dir, wires).await;
     until("the old leader catches up", || commands(&applied).len() == 102).await;
     assert!(again.status().running);
     Some(())
@@ -261,7 +264,7 @@ async fn a_control_group_knows_its_last_command_again_without_a_leader() {
     for (group, _) in &replicas {
         group.shutdown().await;
     }
-    let (_alone, applied) = open_again(replicas.remove(1), NodeId(2), dir.path(), &wires).await;
+    let (_alone, applied) = open_again(replicas.remove(1).0, NodeId(2), dir.path(), &wires).await;
     until("it is there again", || commands(&applied).contains(&b"last"[..].into())).await;
 }
 
@@ -289,7 +292,7 @@ async fn a_former_only_voter_does_not_elect_itself_while_it_catches_up() {
         group.elect_if_alone().await;
         meridian_runtime::sleep(Duration::from_millis(700)).await;
         let status = group.status();
-        assert_eq!((status.voters, status.term, status.leading), (vec![NodeId(1)], 5, None));
+        assert_eq!((status.voters, status.term, status.leader_term), (vec![NodeId(1)], 5, None));
     };
     let replica = open(1, dir.path(), &wires).await;
     append_voters(&replica.0, 0, &[(0, &[1])]).await;
@@ -297,21 +300,16 @@ async fn a_former_only_voter_does_not_elect_itself_while_it_catches_up() {
     stays_follower(&replica.0).await;
     wires.groups.lock().unwrap().clear();
     replica.0.shutdown().await;
-    let (group, _) = open_again(replica, NodeId(1), dir.path(), &wires).await;
+    let (group, _) = open_again(replica.0, NodeId(1), dir.path(), &wires).await;
     stays_follower(&group).await;
 
     // The leader of the current term leaves the group to it.
     append_voters(&group, 1, &[(1, &[1, 2]), (5, &[1])]).await;
-    until("it leads", || group.leading().is_some()).await;
+    until("it leads", || group.leader_term().is_some()).await;
 }
 
 /// Opens a node's replica again once its old process state is gone.
-async fn open_again(
-    old: (Group, Applied),
-    node: NodeId,
-    dir: &Path,
-    wires: &Arc<Wires>,
-) -> (Group, Applied) {
+async fn open_again(old: Group, node: NodeId, dir: &Path, wires: &Arc<Wires>) -> (Group, Applied) {
     drop(old);
     until("the old log is let go", || RealDisk::open(&dir.join(node.to_string())).is_ok()).await;
     open(node.0, dir, wires).await
@@ -337,7 +335,7 @@ async fn a_new_member_gets_a_snapshot_and_an_old_one_leaves() {
         one.propose(Bytes::from(vec![n])).await.unwrap();
     }
     let upto = one.status().applied.unwrap();
-    one.release(upto).await.unwrap();
+    one.purge_log(upto).await.unwrap();
     until("the log is purged", || one.log_bounds().0.is_some_and(|id| id.index == upto.0)).await;
 
     let (two, copied) = open(2, dir.path(), &wires).await;
@@ -363,7 +361,7 @@ async fn a_snapshot_is_acknowledged_only_when_the_log_has_recorded_it() {
     one.initialize(&[NodeId(1)]).await.unwrap();
     leader_of(&[&one]).await;
     one.propose(Bytes::from_static(b"x")).await.unwrap();
-    one.settle(one.status().applied.unwrap()).await.unwrap();
+    one.persist_and_purge(one.status().applied.unwrap()).await.unwrap();
 
     *wires.has_slow_syncs.lock().unwrap() = true;
     let (two, _) = open(2, dir.path(), &wires).await;
@@ -414,7 +412,7 @@ async fn a_proposal_for_another_term_is_refused_before_it_enters_the_log() {
     let (one, applied) = open(1, dir.path(), &wires).await;
     one.initialize(&[NodeId(1)]).await.unwrap();
     leader_of(&[&one]).await;
-    let term = one.leading().unwrap();
+    let term = one.leader_term().unwrap();
     let proposal = one.propose_in_term(term + 1, Bytes::from_static(b"no")).await.unwrap();
     assert!(matches!(proposal.wait().await, Err(ProposeError::NotLeader { .. })));
     one.propose(Bytes::from_static(b"yes")).await.unwrap();
@@ -423,30 +421,33 @@ async fn a_proposal_for_another_term_is_refused_before_it_enters_the_log() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_recovers_from_a_transfer_to_a_member_that_is_down() {
-    let (dir, wires) = (tempfile::tempdir().unwrap(), Arc::new(Wires::default()));
+    let dir = tempfile::tempdir().unwrap();
+    let wires = Arc::new(Wires::default());
     let replicas = three(dir.path(), &wires).await;
     let [leader, asleep, down] = [0, 1, 2].map(|at| &replicas[at].0);
     asleep.suspend_timers(true);
     wires.groups.lock().unwrap().remove(&NodeId(3));
     down.shutdown().await;
-    until("the only member that campaigns leads", || leader.leading().is_some()).await;
+    until("the only member that campaigns leads", || leader.leader_term().is_some()).await;
 
-    let term = leader.leading();
+    let term = leader.leader_term();
     leader.hand_over(NodeId(3)).await.unwrap();
-    until("it leads in a later term", || leader.leading() > term).await;
+    until("it leads in a later term", || leader.leader_term() > term).await;
     assert!(accepted(leader, b"afterwards").await.is_some());
 }
 
 #[tokio::test]
 async fn an_empty_replica_supports_no_leader_or_candidate_below_its_floor() {
     use openraft::raft::{AppendEntriesRequest, VoteRequest};
-    let (dir, wires) = (tempfile::tempdir().unwrap(), Arc::new(Wires::default()));
+    let dir = tempfile::tempdir().unwrap();
+    let wires = Arc::new(Wires::default());
     let (group, _) = open(1, dir.path(), &wires).await;
-    group.raise_floor((3, 20));
+    group.raise_floor(crate::EntryId { term: 3, index: 20 });
     let accepts =
         async |request| group.handle(&crate::codec::encode_request(&request)).await.is_ok();
     let append = |term| {
-        let (vote, entries) = (Vote::new_committed(term, 2), Vec::new());
+        let vote = Vote::new_committed(term, 2);
+        let entries = Vec::new();
         Request::Append(AppendEntriesRequest {
             vote,
             prev_log_id: None,
@@ -461,9 +462,10 @@ async fn an_empty_replica_supports_no_leader_or_candidate_below_its_floor() {
         assert!(!accepts(Request::PreVote(ballot(term, index))).await);
         assert!(!accepts(Request::Vote(ballot(term, index))).await);
     }
-    let head = crate::codec::encode_snapshot_head(&Vote::new_committed(2, 2), &Default::default());
-    let refusal = group.handle_snapshot(&head, Box::new(std::iter::empty())).await.unwrap_err();
-    assert!(refusal.contains("a later leader"), "{refusal}");
+    let header =
+        crate::codec::encode_snapshot_header(&Vote::new_committed(2, 2), &Default::default());
+    let refusal = group.handle_snapshot(&header, Box::new(std::iter::empty())).await.unwrap_err();
+    assert!(matches!(refusal, crate::ReplicaError::StaleLeader), "{refusal}");
     assert_eq!(group.status().term, 0);
     assert!(accepts(append(3)).await);
     assert!(accepts(Request::Vote(ballot(3, 20))).await);
@@ -471,18 +473,20 @@ async fn an_empty_replica_supports_no_leader_or_candidate_below_its_floor() {
 
 #[tokio::test]
 async fn a_replica_below_its_floor_asks_for_no_votes() {
-    let (dir, wires) = (tempfile::tempdir().unwrap(), Arc::new(Wires::default()));
+    let dir = tempfile::tempdir().unwrap();
+    let wires = Arc::new(Wires::default());
     let (candidate, _) = open(1, dir.path(), &wires).await;
     let (voter, _) = open(2, dir.path(), &wires).await;
-    candidate.raise_floor((3, 20));
+    candidate.raise_floor(crate::EntryId { term: 3, index: 20 });
     candidate.initialize(&[NodeId(1), NodeId(2)]).await.unwrap();
     rt::sleep(Duration::from_secs(1)).await;
-    assert_eq!((voter.status().term, candidate.leading()), (0, None));
+    assert_eq!((voter.status().term, candidate.leader_term()), (0, None));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_that_voted_for_a_first_leader_without_a_log_can_start_the_group() {
-    let (dir, wires) = (tempfile::tempdir().unwrap(), Arc::new(Wires::default()));
+    let dir = tempfile::tempdir().unwrap();
+    let wires = Arc::new(Wires::default());
     let voters = [1, 2, 3].map(NodeId);
     let request = openraft::raft::VoteRequest::new(Vote::new(1, 1), Some(log_id(0, 0)));
     let request = crate::codec::encode_request(&Request::Vote(request));

@@ -30,13 +30,14 @@ impl Group {
         &self,
         update: impl FnOnce(&BTreeSet<NodeId>) -> Result<BTreeSet<NodeId>, String>,
     ) -> Result<VoterChange, ProposeError> {
-        let known = self.raft.server_metrics().borrow_watched().membership_config.clone();
-        let [voters] = known.get_joint_config().as_slice() else {
+        let membership_config =
+            self.raft.server_metrics().borrow_watched().membership_config.clone();
+        let [voters] = membership_config.get_joint_config().as_slice() else {
             return Err(ProposeError::Members("another change is in progress".to_owned()));
         };
         let before = voters.iter().copied().map(NodeId).collect();
         let after = update(&before).map_err(ProposeError::Members)?;
-        Ok(VoterChange { before, after, membership: *known.log_id() })
+        Ok(VoterChange { before, after, membership: *membership_config.log_id() })
     }
 
     /// Proposes a prepared change. The voters that it drops leave the group.
@@ -49,9 +50,12 @@ impl Group {
     /// Completes a joint change that its leader did not finish.
     #[boxed]
     pub async fn leave_joint_change(&self) -> Result<(), ProposeError> {
-        let known = self.raft.server_metrics().borrow_watched().membership_config.clone();
-        match known.get_joint_config().as_slice() {
-            [_, voters] => self.replace_voters_if(voters.clone(), false, *known.log_id()).await,
+        let membership_config =
+            self.raft.server_metrics().borrow_watched().membership_config.clone();
+        match membership_config.get_joint_config().as_slice() {
+            [_, voters] => {
+                self.replace_voters_if(voters.clone(), false, *membership_config.log_id()).await
+            }
             _ => Ok(()),
         }
     }
@@ -64,12 +68,19 @@ impl Group {
         voters: &BTreeSet<NodeId>,
         retain: bool,
     ) -> Result<(), ProposeError> {
-        let known = self.raft.server_metrics().borrow_watched().membership_config.clone();
-        let current =
-            known.get_joint_config().last().into_iter().flatten().copied().map(NodeId).collect();
+        let membership_config =
+            self.raft.server_metrics().borrow_watched().membership_config.clone();
+        let current = membership_config
+            .get_joint_config()
+            .last()
+            .into_iter()
+            .flatten()
+            .copied()
+            .map(NodeId)
+            .collect();
         check(&current).map_err(ProposeError::Members)?;
         let voters = voters.iter().map(|node| node.0).collect();
-        self.replace_voters_if(voters, retain, *known.log_id()).await
+        self.replace_voters_if(voters, retain, *membership_config.log_id()).await
     }
 
     async fn replace_voters_if(

@@ -2,7 +2,7 @@
 //!
 //! Tested by `tests.rs`.
 
-use super::message::Beat;
+use super::message::GroupHeartbeat;
 use crate::types::{Config, StoredMembership, Vote};
 use meridian_base::{GroupId, NodeId};
 use meridian_runtime as rt;
@@ -14,34 +14,42 @@ use std::time::Duration;
 /// A member's response to one heartbeat of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reply {
-    /// It follows this leader and has the entry that the heartbeat names, or expects it.
+    /// The member follows this leader, and has or expects the entry that the heartbeat names.
     Confirmed,
-    /// It needs a heartbeat of the group itself.
+    /// The member needs one of the group's own heartbeats.
     Declined,
-    /// Its release does not support batches, so it needs all heartbeats of the group.
+    /// The member's release does not support batches, so it needs all of the group's own heartbeats.
     Unsupported,
-    /// The group's own heartbeats would not reach it either.
+    /// The group's own heartbeats would not reach the member either.
     Unreachable,
 }
 
 /// A group that this replica leads, and in which it has applied an entry of its own term.
 #[derive(Clone)]
-pub(super) struct Listing {
+pub(super) struct LeaderSummary {
     pub(super) group: GroupId,
     pub(super) vote: Vote,
     pub(super) applied: u64,
     /// The log index of the applied entry that the members must have.
-    pub(super) named: u64,
+    pub(super) announced_index: u64,
     /// Whether the whole log is applied, and no proposal is unfinished.
     pub(super) is_idle: bool,
-    /// Since when a member has been waiting for its turn to get a heartbeat of the group itself.
+    /// The time since which a declining member has been waiting for one of the group's own heartbeats.
     pub(super) declined_since: Option<rt::Instant>,
     pub(super) membership: Arc<StoredMembership>,
 }
 
-impl Listing {
-    pub(super) fn beat(&self) -> Beat {
-        Beat { group: self.group, term: self.vote.leader_id.term, applied: self.named }
+impl LeaderSummary {
+    pub(super) fn beat(&self) -> GroupHeartbeat {
+        debug_assert!(
+            self.announced_index <= self.applied,
+            "a heartbeat must name an applied entry"
+        );
+        GroupHeartbeat {
+            group: self.group,
+            term: self.vote.leader_id.term,
+            applied: self.announced_index,
+        }
     }
 
     pub(super) fn others(&self) -> impl Iterator<Item = NodeId> {
@@ -65,16 +73,16 @@ fn voters(membership: &StoredMembership) -> Option<&BTreeSet<u64>> {
     Some(voters)
 }
 
-pub(super) struct Leading {
+pub(super) struct LeaderState {
     pub(super) vote: Vote,
     /// The result of the last check.
-    pub(super) listing: Option<Listing>,
+    pub(super) listing: Option<LeaderSummary>,
     /// The time of the last acknowledgement that openraft received from [`crate::network::LocalAcks`].
     pub(super) renewed_at: Option<openraft::alias::InstantOf<Config>>,
     members: BTreeMap<NodeId, Member>,
     own_heartbeat_at: rt::Instant,
-    /// The applied log index that [`Leading::delayed_commit`] has released.
-    released: u64,
+    /// The applied log index that [`LeaderState::delayed_commit`] last returned.
+    announceable_index: u64,
     /// The next such index, and when it was first seen.
     delayed: Option<(u64, rt::Instant)>,
 }
@@ -88,11 +96,17 @@ struct Member {
     confirmed_at: Option<rt::Instant>,
 }
 
-impl Leading {
-    pub(super) fn new(vote: Vote) -> Leading {
-        let (members, own_heartbeat_at) = (BTreeMap::new(), rt::now());
-        let (listing, renewed_at, released, delayed) = Default::default();
-        Leading { vote, listing, renewed_at, members, own_heartbeat_at, released, delayed }
+impl LeaderState {
+    pub(super) fn new(vote: Vote) -> LeaderState {
+        LeaderState {
+            vote,
+            listing: None,
+            renewed_at: None,
+            members: BTreeMap::new(),
+            own_heartbeat_at: rt::now(),
+            announceable_index: 0,
+            delayed: None,
+        }
     }
 
     /// Returns a log index that was applied at least `delay` ago, or zero. Called in every round.
@@ -103,12 +117,12 @@ impl Leading {
         delay: Duration,
     ) -> u64 {
         if let Some((index, _)) = self.delayed.take_if(|(_, since)| *since + delay <= now) {
-            self.released = index;
+            self.announceable_index = index;
         }
-        if applied > self.released {
+        if applied > self.announceable_index {
             self.delayed.get_or_insert((applied, now));
         }
-        self.released
+        self.announceable_index
     }
 
     /// Returns true if the member's latest reply has changed.
@@ -125,7 +139,7 @@ impl Leading {
         Some(self.members.get(&member)?.latest?.1)
     }
 
-    fn is_declined(&self, listing: &Listing) -> bool {
+    fn is_declined(&self, listing: &LeaderSummary) -> bool {
         listing.others().any(|other| self.reply_of(other) == Some(Reply::Declined))
     }
 
@@ -141,7 +155,7 @@ impl Leading {
                 && listing.others().filter(confirms).count() < listing.confirmations_needed()
     }
 
-    /// See [`Listing::declined_since`].
+    /// See [`LeaderSummary::declined_since`].
     pub(super) fn declined_since(&self) -> Option<rt::Instant> {
         let waits = self.is_declined(self.listing.as_ref()?) && !self.needs_timer();
         waits.then_some(self.own_heartbeat_at)

@@ -3,11 +3,11 @@
 use crate::codec::FORMAT;
 use bytes::Bytes;
 use meridian_base::GroupId;
-use meridian_base::codec::{DecodeError, Reader, put_var};
+use meridian_base::codec::{DecodeError, Reader, put_varint};
 
 /// States that the sender leads a group in a term, and that it has applied the entry at a log index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Beat {
+pub(super) struct GroupHeartbeat {
     pub(super) group: GroupId,
     pub(super) term: u64,
     pub(super) applied: u64,
@@ -17,21 +17,22 @@ fn content(bytes: &[u8]) -> Result<&[u8], DecodeError> {
     bytes.strip_prefix(&[FORMAT]).ok_or(DecodeError::Unknown("format"))
 }
 
-pub(super) fn encode_beats(beats: impl Iterator<Item = Beat>) -> Bytes {
+pub(super) fn encode_beats(beats: impl Iterator<Item = GroupHeartbeat>) -> Bytes {
     let mut out = vec![FORMAT];
     for beat in beats {
         for number in [beat.group.to_u64(), beat.term, beat.applied] {
-            put_var(&mut out, number);
+            put_varint(&mut out, number);
         }
     }
     Bytes::from(out)
 }
 
-pub(super) fn decode_beats(bytes: &[u8]) -> Result<Vec<Beat>, DecodeError> {
-    let (mut reader, mut beats) = (Reader::new(content(bytes)?), Vec::new());
+pub(super) fn decode_beats(bytes: &[u8]) -> Result<Vec<GroupHeartbeat>, DecodeError> {
+    let mut reader = Reader::new(content(bytes)?);
+    let mut beats = Vec::new();
     while !reader.is_empty() {
-        let group = GroupId::from_u64(reader.var()?);
-        beats.push(Beat { group, term: reader.var()?, applied: reader.var()? });
+        let group = GroupId::from_u64(reader.varint()?);
+        beats.push(GroupHeartbeat { group, term: reader.varint()?, applied: reader.varint()? });
     }
     Ok(beats)
 }
@@ -57,9 +58,13 @@ mod tests {
     /// Nodes of different releases exchange these bytes, so they never change.
     #[test]
     fn batches_and_responses_match_their_samples() {
-        let beat =
-            |id, applied| Beat { group: GroupId::Partition(PartitionId(id)), term: 2, applied };
-        let (beats, sample) = ([beat(16, 5), beat(17, 300)], b"\x01\x10\x02\x05\x11\x02\xac\x02");
+        let beat = |id, applied| GroupHeartbeat {
+            group: GroupId::Partition(PartitionId(id)),
+            term: 2,
+            applied,
+        };
+        let beats = [beat(16, 5), beat(17, 300)];
+        let sample = b"\x01\x10\x02\x05\x11\x02\xac\x02";
         assert_eq!(encode_beats(beats.into_iter()), &sample[..]);
         assert_eq!(decode_beats(sample), Ok(beats.to_vec()));
         assert!(decode_beats(&sample[..6]).is_err());

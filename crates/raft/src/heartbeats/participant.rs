@@ -7,23 +7,24 @@
 //! - A replica that may have voted in a later term neither sends nor confirms heartbeats of an earlier one.
 //! - A leader whose openraft task does not respond within a heartbeat interval is not listed, so a group that hangs
 //!   loses its followers.
-//! - These durations scale with the voters' latency. While that is excessive, openraft's fixed timer starts no election.
+//! - These durations scale with the voters' latency. While the latency is excessive, openraft's fixed timer starts no
+//!   election.
 //! - A follower commits the entry that a heartbeat names only if its log has that entry, with the leader's term.
 //!
 //! Tested by `tests.rs`.
 
 use super::Heartbeats;
-use super::leading::{Leading, Listing, Reply};
-use super::message::Beat;
+use super::leading::{LeaderState, LeaderSummary, Reply};
+use super::message::GroupHeartbeat;
 use crate::election_guard::ElectionGuard;
 use crate::floor::Floor;
 use crate::group_log::GroupLog;
 use crate::machine::Machine;
 use crate::network::{CommitNotices, LocalAcks, NodeLatency};
 use crate::read_lease::ReadLease;
-use crate::ticks::Ticks;
+use crate::ticks::RaftTimer;
 use crate::timing::Timing;
-use crate::types::{Config, Metrics, ServerMetrics, StoredMembership, Vote, log_id};
+use crate::types::{Config, Metrics, ServerMetrics, StoredMembership, Vote, VoteKind, log_id};
 use meridian_base::{GroupId, NodeId};
 use meridian_runtime as rt;
 use openraft::Instant as _;
@@ -36,7 +37,7 @@ use std::time::Duration;
 type Raft = openraft::Raft<Config, Machine>;
 type RaftInstant = openraft::alias::InstantOf<Config>;
 
-/// For how long a follower that lacks a named entry waits for it before it declines. The entry is usually on its way.
+/// How long a follower waits for an entry that a heartbeat names before it declines. The entry is usually in transit.
 const LAG_TOLERATED: Duration = Duration::from_secs(1);
 
 /// What a participant shares with the rest of its replica.
@@ -47,7 +48,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) tasks: rt::TaskGroup,
     pub(crate) log: GroupLog,
     pub(crate) floor: Arc<Floor>,
-    pub(crate) ticks: Arc<Ticks>,
+    pub(crate) ticks: Arc<RaftTimer>,
     pub(crate) election_guard: Arc<ElectionGuard>,
     pub(crate) timing: Timing,
     pub(crate) latency: NodeLatency,
@@ -61,7 +62,7 @@ pub(crate) struct ReplicaParts {
 pub(super) struct Round {
     pub(super) now: rt::Instant,
     pub(super) next: rt::Instant,
-    /// How old a commit must be to be named.
+    /// The minimum age of a commit that a heartbeat names.
     pub(super) commit_delay: Duration,
 }
 
@@ -81,34 +82,43 @@ struct State {
     busy_at: Option<u64>,
     /// When the unfinished request of [`Participant::call`] began.
     calling_since: Option<rt::Instant>,
-    following: Option<Following>,
-    leading: Option<Leading>,
+    following: Option<FollowerState>,
+    leading: Option<LeaderState>,
 }
 
-struct Following {
+struct FollowerState {
     vote: Vote,
     heard_at: rt::Instant,
-    /// False if no batch has named the vote, and this only replaces openraft's election timer.
+    /// False if no batch has carried this vote, in which case this state only replaces openraft's election timer.
     is_batched: bool,
     /// Zero once the leader has begun a transfer.
     lease: Duration,
     election_timeout: Duration,
-    /// Since when it has lacked a named entry without hearing from the group itself.
+    /// The time since which the follower has lacked a named entry, and has received none of the group's own messages.
     lacks_since: Option<rt::Instant>,
 }
 
-impl Following {
-    fn new(vote: Vote, heard_at: rt::Instant, timing: Timing, is_batched: bool) -> Following {
-        let (lease, election_timeout) = (timing.lease(), timing.election_timeout());
-        Following { vote, heard_at, is_batched, lease, election_timeout, lacks_since: None }
+impl FollowerState {
+    fn new(vote: Vote, heard_at: rt::Instant, timing: Timing, is_batched: bool) -> FollowerState {
+        let lease = timing.lease();
+        let election_timeout = timing.election_timeout();
+        FollowerState { vote, heard_at, is_batched, lease, election_timeout, lacks_since: None }
     }
 }
 
 impl Participant {
     pub(crate) fn new(replica: ReplicaParts) -> Arc<Participant> {
-        let (metrics, server_metrics) = (replica.raft.metrics(), replica.raft.server_metrics());
-        let (heartbeats, proposals, state) = Default::default();
-        Arc::new(Participant { replica, metrics, server_metrics, heartbeats, proposals, state })
+        let metrics = replica.raft.metrics();
+        let server_metrics = replica.raft.server_metrics();
+
+        Arc::new(Participant {
+            replica,
+            metrics,
+            server_metrics,
+            heartbeats: OnceLock::new(),
+            proposals: Arc::default(),
+            state: Mutex::default(),
+        })
     }
 
     pub(super) fn join(&self, heartbeats: &Arc<Heartbeats>) {
@@ -117,7 +127,7 @@ impl Participant {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     fn vote(&self) -> Vote {
@@ -133,12 +143,12 @@ impl Participant {
         self.replica.latency.get().map_or(timeout, |latency| latency.scale(timeout, is_voter))
     }
 
-    /// For how long a confirmation by a quorum is valid, and may take.
+    /// How long a confirmation by a quorum is valid, and how long the leader waits for one.
     pub(crate) fn leader_lease(&self) -> Duration {
         self.scaled(self.replica.timing.lease())
     }
 
-    fn election_at(&self, following: &Following) -> rt::Instant {
+    fn election_at(&self, following: &FollowerState) -> rt::Instant {
         following.heard_at + self.scaled(following.lease + following.election_timeout)
     }
 
@@ -156,9 +166,13 @@ impl Participant {
 
     /// Stops or resumes openraft's timer after a change of the state.
     fn adjust_timer(&self, state: &State) {
+        debug_assert!(
+            state.leading.is_none() || state.following.is_none(),
+            "a replica cannot both lead and follow"
+        );
         let leading = state.leading.as_ref().filter(|leading| !leading.needs_timer());
         let following = state.following.as_ref().map(|following| following.vote);
-        self.replica.ticks.replace_under(leading.map(|leading| leading.vote).or(following));
+        self.replica.ticks.disable_under_vote(leading.map(|leading| leading.vote).or(following));
     }
 
     /// Starts a request to openraft, unless the previous one is unfinished. A replica that has stopped ignores it.
@@ -178,10 +192,11 @@ impl Participant {
         }));
     }
 
-    fn listing(&self) -> Option<Listing> {
+    fn listing(&self) -> Option<LeaderSummary> {
         let term_min = self.replica.read_lease.term_min();
         let metrics = self.metrics.borrow_watched();
-        let (vote, applied) = (metrics.vote, metrics.last_applied?);
+        let vote = metrics.vote;
+        let applied = metrics.last_applied?;
         let term = vote.leader_id.term;
         let leads = metrics.state.is_leader()
             && metrics.running_state.is_ok()
@@ -190,14 +205,14 @@ impl Participant {
             && applied.committed_leader_id().term == term;
         let is_idle = metrics.last_log_index == Some(applied.index)
             && Arc::strong_count(&self.proposals) == 1;
-        // The members of a busy group need not have been sent any commit, because entries are on their way.
+        // The members of a busy group need not have been sent any commit, because entries are in transit.
         let reported =
             || self.replica.read_lease.reported_commit().filter(|_| is_idle).unwrap_or(0);
-        let listing = leads.then(|| Listing {
+        let listing = leads.then(|| LeaderSummary {
             group: self.replica.group,
             vote,
             applied: applied.index,
-            named: applied.index.min(reported()),
+            announced_index: applied.index.min(reported()),
             is_idle,
             declined_since: None,
             membership: Arc::clone(&metrics.membership_config),
@@ -208,12 +223,12 @@ impl Participant {
     }
 
     /// The listing of a group in which a heartbeat can take the place of a ReadIndex round.
-    pub(super) fn idle_listing(&self) -> Option<Listing> {
+    pub(super) fn idle_listing(&self) -> Option<LeaderSummary> {
         self.listing().filter(|listing| listing.is_idle && !self.replica.ticks.is_suspended())
     }
 
     /// Checks whether this replica belongs in the next regular batch, and resumes its own heartbeats if it does not.
-    pub(super) fn check(self: &Arc<Self>, round: Round) -> Option<Listing> {
+    pub(super) fn check(self: &Arc<Self>, round: Round) -> Option<LeaderSummary> {
         let mut state = self.state();
         self.replace_election_timer(&mut state, round.now);
         self.schedule_election(&state, round.next);
@@ -233,17 +248,18 @@ impl Participant {
         if is_slow {
             self.call(&mut state, async |raft| raft.with_raft_state(|_| ()).await);
         }
-        if let Some(Listing { vote, .. }) = listing
+        if let Some(LeaderSummary { vote, .. }) = listing
             && state.leading.as_ref().is_none_or(|leading| leading.vote != vote)
         {
-            (state.leading, state.following) = (Some(Leading::new(vote)), None);
+            state.leading = Some(LeaderState::new(vote));
+            state.following = None;
         }
         let leading = state.leading.as_mut()?;
         if let Some(listing) = &mut listing {
             listing.declined_since = leading.declined_since();
             if self.replica.commit_notices.rely_on_heartbeats() {
                 let commit = leading.delayed_commit(listing.applied, round.now, round.commit_delay);
-                listing.named = listing.named.max(commit);
+                listing.announced_index = listing.announced_index.max(commit);
             }
         }
         leading.listing.clone_from(&listing);
@@ -254,13 +270,13 @@ impl Participant {
     pub(super) fn send_own_heartbeat(self: &Arc<Self>) {
         let mut state = self.state();
         if state.calling_since.is_none() {
-            state.leading.iter_mut().for_each(Leading::note_own_heartbeat);
+            state.leading.iter_mut().for_each(LeaderState::note_own_heartbeat);
         }
         self.call(&mut state, async |raft| raft.trigger().heartbeat().await);
     }
 
     /// Extends the read lease, after a quorum has confirmed a heartbeat. `sent_at` is on [`rt::uptime`].
-    pub(super) fn renew_read_lease(&self, sent: &Listing, sent_at: Duration) {
+    pub(super) fn renew_read_lease(&self, sent: &LeaderSummary, sent_at: Duration) {
         // The voters of a control group keep no promise across a restart.
         if matches!(sent.group, GroupId::Partition(_)) {
             self.replica.read_lease.renew(sent.vote, *sent.membership.log_id(), sent_at);
@@ -269,7 +285,7 @@ impl Participant {
 
     pub(super) fn record(
         &self,
-        sent: &Listing,
+        sent: &LeaderSummary,
         from: NodeId,
         call: Range<rt::Instant>,
         reply: Reply,
@@ -284,15 +300,21 @@ impl Participant {
     }
 
     /// Handles a heartbeat of a batch, and returns whether this replica confirms it.
-    pub(super) fn follow(self: &Arc<Self>, from: NodeId, beat: &Beat, now: rt::Instant) -> bool {
-        let (mut state, vote) = (self.state(), Vote::new_committed(beat.term, from.0));
+    pub(super) fn handle_heartbeat(
+        self: &Arc<Self>,
+        from: NodeId,
+        beat: &GroupHeartbeat,
+        now: rt::Instant,
+    ) -> bool {
+        let mut state = self.state();
+        let vote = Vote::new_committed(beat.term, from.0);
         if self.vote() != vote || !self.replica.read_lease.promise(from, beat.term) {
             return false;
         }
         match state.following.as_mut().filter(|one| one.vote == vote && one.is_batched) {
             Some(following) => following.heard_at = following.heard_at.max(now),
             None => {
-                state.following = Some(Following::new(vote, now, self.replica.timing, true));
+                state.following = Some(FollowerState::new(vote, now, self.replica.timing, true));
                 state.leading = None;
                 self.adjust_timer(&state);
             }
@@ -304,7 +326,7 @@ impl Participant {
         let Some(committed) = committed else { return false };
         let has_entry =
             committed >= Some(beat.applied) || self.commit(&mut state, vote, beat.applied);
-        let Some(Following { lacks_since, .. }) = &mut state.following else { return false };
+        let Some(FollowerState { lacks_since, .. }) = &mut state.following else { return false };
         *lacks_since = lacks_since.or(Some(now)).filter(|_| !has_entry);
         lacks_since.is_none_or(|since| now < since + self.scaled(LAG_TOLERATED))
     }
@@ -315,16 +337,18 @@ impl Participant {
         if !self.replica.log.contains(entry) || self.replica.floor.check_leader(&vote).is_err() {
             return false;
         }
-        let (prev_log_id, leader_commit) = (Some(entry), Some(entry));
+        let prev_log_id = Some(entry);
+        let leader_commit = Some(entry);
         let notice = AppendEntriesRequest { vote, prev_log_id, leader_commit, entries: Vec::new() };
         self.call(state, async |raft| raft.append_entries(notice).await);
         true
     }
 
     /// Records one of the group's own messages from a leader.
-    pub(crate) fn heard(&self, vote: &Vote) {
+    pub(crate) fn record_leader_message(&self, vote: &Vote) {
         if let Some(following) = self.state().following.as_mut().filter(|one| one.vote == *vote) {
-            (following.heard_at, following.lacks_since) = (rt::now(), None);
+            following.heard_at = rt::now();
+            following.lacks_since = None;
         }
     }
 
@@ -340,11 +364,12 @@ impl Participant {
         let vote = self.vote();
         let has_won = vote == Vote::new_committed(vote.leader_id.term, self.replica.node.0);
         if !has_won && state.following.as_ref().is_none_or(|one| one.vote != vote) {
-            let mut following = Following::new(vote, now, self.replica.timing, false);
+            let mut following = FollowerState::new(vote, now, self.replica.timing, false);
             // Candidates must be more than a round trip apart, or they split the vote.
             following.election_timeout +=
                 Duration::from_millis(rt::random_below(self.replica.timing.election_ms_max));
-            (state.following, state.leading) = (Some(following), None);
+            state.following = Some(following);
+            state.leading = None;
             self.adjust_timer(state);
         }
     }
@@ -375,12 +400,17 @@ impl Participant {
     }
 
     /// Returns this replica's vote if a lease or a promise forbids it to grant the request.
-    pub(crate) fn refuses(&self, request: &VoteRequest<Config>, is_binding: bool) -> Option<Vote> {
-        let (state, vote) = (self.state(), self.vote());
-        let follows = |one: &Following| {
+    pub(crate) fn vote_if_refusing(
+        &self,
+        request: &VoteRequest<Config>,
+        kind: VoteKind,
+    ) -> Option<Vote> {
+        let state = self.state();
+        let vote = self.vote();
+        let follows = |one: &FollowerState| {
             one.vote == vote && one.is_batched && one.heard_at.elapsed() < self.scaled(one.lease)
         };
-        let leads = |one: &Leading| {
+        let leads = |one: &LeaderState| {
             one.vote == vote && one.has_lease(&self.membership(), self.leader_lease())
         };
         let is_leased = state.following.as_ref().is_some_and(follows)
@@ -388,7 +418,7 @@ impl Participant {
         let is_refused = is_leased
             && request.leadership_transfer_from != Some(vote)
             && vote.leader_id.term >= self.replica.read_lease.term_min();
-        (is_refused || !self.replica.read_lease.permits(request, is_binding)).then_some(vote)
+        (is_refused || !self.replica.read_lease.permits(request, kind)).then_some(vote)
     }
 
     /// Records that the leader of `term` is transferring its leadership, which ends its lease.
@@ -416,7 +446,7 @@ impl Participant {
                 return Some(token);
             }
             if !leading.has_lease(&self.membership(), self.leader_lease()) {
-                // A local acknowledgement is younger than the batch that it stands for.
+                // A local acknowledgement is more recent than the batch that it represents, so it must not extend the lease.
                 return (!is_local).then_some(token);
             }
             if is_recent {
@@ -425,7 +455,7 @@ impl Participant {
             self.replica.local_acks.offer(leading.vote, leading.confirmations(self.leader_lease()));
             (leading.vote, acked_at)
         };
-        // Boxed, because it is rare and would enlarge the future of every proposal.
+        // The renewal is boxed, because it is rare and would enlarge the future of every proposal.
         Box::pin(self.renew_lease(vote, acked_at)).await;
         Some(token)
     }
@@ -449,7 +479,7 @@ impl Participant {
     /// Confirms the leadership of an idle group with a batch. False if that is not possible now.
     pub(crate) async fn confirm_leadership(self: &Arc<Self>) -> bool {
         let Some(heartbeats) = self.heartbeats.get().and_then(Weak::upgrade) else { return false };
-        let Some(Listing { vote, .. }) = self.idle_listing() else { return false };
+        let Some(LeaderSummary { vote, .. }) = self.idle_listing() else { return false };
         heartbeats.confirm(Arc::clone(self)).await && self.vote() == vote
     }
 }

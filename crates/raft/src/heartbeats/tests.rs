@@ -92,7 +92,7 @@ impl Network for Port {
                 let group = port.1.world().groups[&(to, id)].clone();
                 let response = group.handle(&message).await;
                 rt::sleep(ONE_WAY + delay.unwrap_or_default()).await;
-                response.map_err(SendError::NoAnswer)
+                response.map_err(|error| SendError::NoResponse(error.to_string()))
             };
             match delay {
                 // As on a real network, only the response then wakes the caller.
@@ -165,7 +165,8 @@ impl Cluster {
 
     async fn open(&self, node: NodeId, id: GroupId, log: NodeLog) -> Group {
         let machine = Box::new(self.world().journals.entry((node, id)).or_default().clone());
-        let (network, timing) = (Arc::new(Port(node, self.clone())), Timing::REGIONAL);
+        let network = Arc::new(Port(node, self.clone()));
+        let timing = Timing::REGIONAL;
         let options = GroupOptions { node, group: id, log, network, machine, timing };
         let group = Group::open(options).await.unwrap();
         self.world().groups.insert((node, id), group.clone());
@@ -187,7 +188,7 @@ impl Cluster {
     }
 
     fn assert_first_leaders(&self) {
-        assert!(self.groups(1).iter().all(|group| group.leading() == Some(1)));
+        assert!(self.groups(1).iter().all(|group| group.leader_term() == Some(1)));
     }
 
     /// The messages of single groups, and the batches, that are sent during `work`.
@@ -206,10 +207,10 @@ const ISOLATED: [(u64, u64); 4] = [(1, 2), (1, 3), (2, 1), (3, 1)];
 
 fn simulate<F: Future<Output = ()> + Send + 'static>(batching: u64, test: fn(Cluster) -> F) {
     for seed in 0..5 {
-        rt::simulate(seed);
+        rt::start_simulation(seed);
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build().unwrap();
-        runtime.spawn(rt::conduct());
+        runtime.spawn(rt::run_scheduler());
         let run = async move { test(Cluster::start(batching).await).await };
         let outcome = runtime.block_on(async { rt::spawn(run).await });
         drop(runtime);
@@ -262,7 +263,9 @@ fn a_removed_leader_hands_over_and_steps_down_even_if_nobody_takes_over() {
     simulate(3, |cluster| async move {
         let others = BTreeSet::from([NODES[1], NODES[2]]);
         let leaders = |at: usize| {
-            (1..=3).filter(|node| cluster.groups(*node)[at].leading().is_some()).collect::<Vec<_>>()
+            (1..=3)
+                .filter(|node| cluster.groups(*node)[at].leader_term().is_some())
+                .collect::<Vec<_>>()
         };
         cluster.groups(1)[0].change_voters(&others, false).await.unwrap();
         pass(400).await;
@@ -288,10 +291,10 @@ fn followers_campaign_after_the_lease_and_an_election_timeout() {
         // A split vote takes another timeout.
         pass(2000).await;
         let successors = [2, 3].into_iter().flat_map(|node| cluster.groups(node));
-        assert_eq!(successors.filter(|group| group.leading().is_some()).count() as u64, GROUPS);
+        assert_eq!(successors.filter(|group| group.leader_term().is_some()).count() as u64, GROUPS);
         cluster.cut(&[]);
         pass(2000).await;
-        assert!(cluster.groups(1).iter().all(|group| group.leading().is_none()));
+        assert!(cluster.groups(1).iter().all(|group| group.leader_term().is_none()));
         assert_eq!(cluster.traffic(pass(2000)).await.0, 0);
     });
 }
@@ -307,7 +310,8 @@ fn an_isolated_leader_confirms_no_read_and_accepts_no_write_after_its_lease() {
         let write = async |group: &Group| group.propose_in_term(1, Bytes::new()).await;
         write(&groups[0]).await.unwrap();
         let reads = [read(groups[0].clone()), read(groups[1].clone())];
-        let (second, third) = (groups[1].clone(), groups[2].clone());
+        let second = groups[1].clone();
+        let third = groups[2].clone();
         rt::spawn(async move { second.propose_in_term(1, Bytes::new()).await.map(drop) });
         let batched = rt::spawn(async move { third.batched_read_barrier().await });
         pass(310).await;
@@ -365,10 +369,16 @@ fn idle_groups_share_the_confirmation_of_their_leadership() {
 fn a_member_that_was_asked_for_its_vote_confirms_no_earlier_term() {
     simulate(3, |cluster| async move {
         cluster.cut(&[(1, 3)]);
-        let (vote, last_log_id) = (crate::types::Vote::new(2, 3), None);
+        let vote = crate::types::Vote::new(2, 3);
+        let last_log_id = None;
         let leadership_transfer_from = Some(crate::types::Vote::new_committed(1, 1));
         let request = openraft::raft::VoteRequest { vote, last_log_id, leadership_transfer_from };
-        assert_eq!(cluster.groups(2)[0].participant().refuses(&request, true), None);
+        assert_eq!(
+            cluster.groups(2)[0]
+                .participant()
+                .vote_if_refusing(&request, crate::types::VoteKind::Binding),
+            None
+        );
         assert!(!cluster.groups(1)[0].batched_read_barrier().await);
         assert!(cluster.groups(1)[1].batched_read_barrier().await);
     });
@@ -379,9 +389,9 @@ fn an_idle_group_transfers_its_leadership_at_once() {
     simulate(3, |cluster| async move {
         cluster.groups(1)[0].hand_over(NodeId(2)).await.unwrap();
         pass(50).await;
-        assert_eq!(cluster.groups(2)[0].leading(), Some(2));
+        assert_eq!(cluster.groups(2)[0].leader_term(), Some(2));
         pass(1000).await;
         assert_eq!(cluster.traffic(pass(3000)).await.0, 0);
-        assert_eq!(cluster.groups(2)[0].leading(), Some(2));
+        assert_eq!(cluster.groups(2)[0].leader_term(), Some(2));
     });
 }

@@ -15,11 +15,11 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
-/// With fewer groups, their pipelines form the batches.
+/// The number of active groups from which waiting is worthwhile. With fewer, the groups' pipelines form the batches.
 const GROUPS_MIN: usize = 8;
-/// The entries among which those groups are counted.
+/// The number of entries over which active groups are counted.
 const WINDOW_ENTRIES: usize = 32;
-/// Each lets the runtime poll some dozens of ready tasks, and returns at once if there are none.
+/// Each yield lets the runtime poll a few dozen ready tasks, and returns immediately if there are none.
 const YIELDS: usize = 3;
 const YIELD_TIME_MAX: Duration = Duration::from_millis(5);
 
@@ -33,7 +33,8 @@ pub(super) struct Batching {
 
 impl Batching {
     pub(super) fn new() -> Batching {
-        let (runtime, groups) = (Handle::try_current().ok(), BTreeSet::new());
+        let runtime = Handle::try_current().ok();
+        let groups = BTreeSet::new();
         Batching { runtime, groups, entries: 0, syncs: 0, is_worthwhile: false }
     }
 
@@ -47,7 +48,8 @@ impl Batching {
         if self.entries >= WINDOW_ENTRIES || self.syncs >= WINDOW_ENTRIES {
             self.is_worthwhile =
                 self.groups.len() >= GROUPS_MIN && 2 * self.entries >= 3 * self.syncs;
-            (self.entries, self.syncs) = (0, 0);
+            self.entries = 0;
+            self.syncs = 0;
             self.groups.clear();
         }
     }

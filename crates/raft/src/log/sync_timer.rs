@@ -4,12 +4,12 @@ use meridian_runtime as rt;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-/// How a disk performs.
+/// The sync latency of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SyncTimes {
     /// The duration of the last write that was synced; zero before the first.
     pub last: Duration,
-    /// The time since it ended.
+    /// The time since that write ended.
     pub age: Option<Duration>,
     /// For how long the current write or sync has been pending.
     pub pending: Option<Duration>,
@@ -27,7 +27,7 @@ struct State {
 
 impl SyncTimer {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     pub fn begin(&self) {
@@ -39,7 +39,8 @@ impl SyncTimer {
         let mut state = self.state();
         if let Some(began) = state.began.take().filter(|_| has_synced) {
             let now = rt::now();
-            (state.last, state.last_ended) = (now - began, Some(now));
+            state.last = now - began;
+            state.last_ended = Some(now);
         }
     }
 

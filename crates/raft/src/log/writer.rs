@@ -4,7 +4,7 @@
 
 use super::backlog::Backlog;
 use super::batching::Batching;
-use super::{Held, Job, LogOptions, SyncTimer};
+use super::{Job, LogOptions, LogUsage, SyncTimer};
 use meridian_runtime as rt;
 use meridian_storage::{Location, LogRecord, SegmentedLog, StorageError};
 use std::sync::{Arc, Mutex};
@@ -19,16 +19,16 @@ pub(super) struct Writer {
     /// The jobs of the current sync.
     jobs: Vec<Job>,
     batching: Batching,
-    held: Arc<Mutex<Held>>,
+    usage: Arc<Mutex<LogUsage>>,
     timer: Arc<SyncTimer>,
 }
 
-/// What an append left to do.
-struct Written {
+/// The result of an append, and the work that remains after the sync.
+struct AppendedRecords {
     locations: Vec<Location>,
     trims: bool,
     /// Whether the groups that pin the oldest segment may have changed. Finding them takes time for each group.
-    moves_pins: bool,
+    may_change_pins: bool,
 }
 
 impl Writer {
@@ -36,11 +36,13 @@ impl Writer {
         log: SegmentedLog,
         options: LogOptions,
         queue: mpsc::Receiver<Job>,
-        held: Arc<Mutex<Held>>,
+        usage: Arc<Mutex<LogUsage>>,
         timer: Arc<SyncTimer>,
     ) {
-        let (backlog, jobs, batching) = (Backlog::default(), Vec::new(), Batching::new());
-        let writer = Writer { log, options, queue, backlog, jobs, batching, held, timer };
+        let backlog = Backlog::default();
+        let jobs = Vec::new();
+        let batching = Batching::new();
+        let writer = Writer { log, options, queue, backlog, jobs, batching, usage, timer };
         if writer.options.simulated_sync.is_some() {
             rt::spawn(writer.run_task());
         } else {
@@ -83,7 +85,7 @@ impl Writer {
         }
     }
 
-    fn append(&mut self) -> Result<Written, StorageError> {
+    fn append(&mut self) -> Result<AppendedRecords, StorageError> {
         let last_sync = self.timer.times().last;
         self.jobs = self.backlog.next_sync(|| self.queue.try_recv().ok(), rt::now(), last_sync);
         self.timer.begin();
@@ -96,28 +98,29 @@ impl Writer {
             LogRecord::Entry { group, .. } => Some(*group),
             _ => None,
         }));
-        let is_of_trim =
+        let allows_trim =
             |r: &LogRecord| matches!(r, LogRecord::Purge { .. } | LogRecord::Forget { .. });
-        let trims = records.is_empty() || records.iter().any(is_of_trim);
+        let trims = records.is_empty() || records.iter().any(allows_trim);
         let truncates = records.iter().any(|r| matches!(r, LogRecord::Truncate { .. }));
         let segments = self.log.segments();
         let locations = self.log.append(&records)?;
-        let moves_pins = trims || truncates || self.log.segments() != segments;
-        Ok(Written { locations, trims, moves_pins })
+        let may_change_pins = trims || truncates || self.log.segments() != segments;
+        Ok(AppendedRecords { locations, trims, may_change_pins })
     }
 
-    fn make_durable(&mut self, written: Written) -> Result<Vec<Location>, StorageError> {
+    fn make_durable(&mut self, written: AppendedRecords) -> Result<Vec<Location>, StorageError> {
         if self.jobs.iter().any(|job| job.durable) {
             self.log.sync()?;
         }
         if written.trims {
             self.log.trim()?;
         }
-        let mut held = self.held.lock().expect("no holder panics");
-        if written.moves_pins {
-            *held = Held::of(&self.log);
+        let mut usage = self.usage.lock().expect("the lock is not poisoned");
+        if written.may_change_pins {
+            *usage = LogUsage::of(&self.log);
         } else {
-            (held.bytes, held.plain_bytes) = (self.log.disk_bytes(), self.log.plain_bytes());
+            usage.bytes = self.log.disk_bytes();
+            usage.plain_bytes = self.log.plain_bytes();
         }
         Ok(written.locations)
     }
@@ -132,6 +135,7 @@ impl Writer {
         match result {
             Ok(locations) => Some(move || finish(jobs, &locations)),
             Err(error) => {
+                let error = Arc::new(error);
                 jobs.into_iter().for_each(|job| (job.done)(Err(&error)));
                 (self.options.fatal)(format!("the Raft log cannot be written: {error}"));
                 None
@@ -141,10 +145,15 @@ impl Writer {
 }
 
 fn finish(jobs: Vec<Job>, locations: &[Location]) {
+    debug_assert_eq!(
+        jobs.iter().map(|job| job.count).sum::<usize>(),
+        locations.len(),
+        "every record must have a location"
+    );
     let mut rest = locations;
     for job in jobs {
-        let (own, others) = rest.split_at(job.count.min(rest.len()));
+        let (job_locations, others) = rest.split_at(job.count.min(rest.len()));
         rest = others;
-        (job.done)(Ok(own));
+        (job.done)(Ok(job_locations));
     }
 }

@@ -2,49 +2,49 @@
 
 use std::time::Duration;
 
-/// What is granted whatever the size: a round trip, and a disk that is slow to sync.
-const LEAST: Duration = Duration::from_millis(500);
-/// Bytes a second that are counted on until more is known: 8 Mbit/s.
+/// The timeout of an empty message, which allows for a round trip and a slow sync.
+const BASE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+/// The assumed bandwidth before any measurement: 8 Mbit/s.
 const BYTES_PER_S: u64 = 1_000_000;
-/// How much longer than it last took an answer may take.
+/// The ratio of the timeout to the last measured latency.
 const SLACK: u32 = 3;
-/// Most times that what is granted at first is granted.
-const TIMES_MAX: u32 = 64;
+/// The largest multiple of the base timeout.
+const FACTOR_MAX: u32 = 64;
 
-/// What one member is granted.
+/// The timeout of one member, as a multiple of the base timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct AdaptiveTimeout {
-    times: u32,
+    factor: u32,
 }
 
 impl Default for AdaptiveTimeout {
     fn default() -> Self {
-        AdaptiveTimeout { times: 1 }
+        AdaptiveTimeout { factor: 1 }
     }
 }
 
-fn at_first(bytes: usize) -> Duration {
+fn base_timeout(bytes: usize) -> Duration {
     let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-    LEAST + Duration::from_micros(bytes.saturating_mul(1_000_000) / BYTES_PER_S)
+    BASE_TIMEOUT_MIN + Duration::from_micros(bytes.saturating_mul(1_000_000) / BYTES_PER_S)
 }
 
 impl AdaptiveTimeout {
-    /// How long a message of so many bytes may take.
+    /// The timeout for a message of this size.
     pub(super) fn timeout(self, bytes: usize) -> Duration {
-        at_first(bytes) * self.times
+        base_timeout(bytes) * self.factor
     }
 
-    /// Takes note of how long one took; or that it was too long, or the peer away.
-    pub(super) fn learn(&mut self, bytes: usize, took: Duration, answered: bool) {
-        let times = if answered {
-            let needed = took.as_millis() * u128::from(SLACK) / at_first(bytes).as_millis();
+    /// Adapts to the duration of a call. A failure before the timeout, such as a refused connection, changes nothing.
+    pub(super) fn learn(&mut self, bytes: usize, took: Duration, responded: bool) {
+        let factor = if responded {
+            let needed = took.as_millis() * u128::from(SLACK) / base_timeout(bytes).as_millis();
             // Small messages in between do not reset the timeout for the next large one.
-            u32::try_from(needed).unwrap_or(TIMES_MAX).max(self.times / 2)
+            u32::try_from(needed).unwrap_or(FACTOR_MAX).max(self.factor / 2)
         } else if took >= self.timeout(bytes) {
-            self.times * 2
+            self.factor * 2
         } else {
-            self.times
+            self.factor
         };
-        self.times = times.clamp(1, TIMES_MAX);
+        self.factor = factor.clamp(1, FACTOR_MAX);
     }
 }

@@ -18,8 +18,8 @@ pub(crate) struct CampaignDelay(Mutex<Option<(u64, rt::Instant)>>);
 
 impl CampaignDelay {
     /// Whether a pre-vote for this term must still be withheld.
-    pub(super) fn holds(&self, term: u64) -> bool {
-        let mut campaign = self.0.lock().expect("no holder panics");
+    pub(super) fn withholds_pre_vote(&self, term: u64) -> bool {
+        let mut campaign = self.0.lock().expect("the lock is not poisoned");
         campaign.take_if(|(known, _)| *known != term);
         campaign.get_or_insert_with(|| (term, rt::now())).1.elapsed() < DELAY
     }

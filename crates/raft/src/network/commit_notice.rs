@@ -32,13 +32,14 @@ const DEFERRED_FOR: Duration = Duration::from_millis(200);
 pub enum Deferral {
     #[default]
     None,
-    /// For a fixed time. Every member must support subscriptions.
+    /// Notices wait for a fixed time. Every member must be able to subscribe to commit notices.
     Timer,
-    /// Without limit. Every member must also commit the entry that a [batched heartbeat](crate::heartbeats) names.
+    /// Notices wait indefinitely. Every member must also commit the entry that a
+    /// [batched heartbeat](crate::heartbeats) names.
     Heartbeat,
 }
 
-/// When the notices of one leader are sent. By default that is immediately.
+/// Controls when one leader sends its commit notices. By default it sends them immediately.
 #[derive(Default)]
 pub(crate) struct CommitNotices {
     expects_proposal: AtomicBool,
@@ -55,7 +56,7 @@ struct State {
 
 impl CommitNotices {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     pub(crate) fn expect_proposal(&self, is_expected: bool) {
@@ -73,7 +74,7 @@ impl CommitNotices {
         self.state().deferral == Deferral::Heartbeat
     }
 
-    /// Sends the deferred notices, and defers none for some time.
+    /// Sends the deferred notices, and defers no further notice for `duration`.
     pub(crate) fn expedite(&self, duration: Duration) {
         let mut state = self.state();
         state.expedited_until = Some(rt::now() + duration).max(state.expedited_until);
@@ -86,7 +87,7 @@ impl CommitNotices {
         if state.expedited_until.is_some() { Deferral::None } else { state.deferral }
     }
 
-    /// The request to send in place of a notice. After a heartbeat the stream ends, and nothing waits.
+    /// The request to send in place of a notice. A heartbeat is the last request of its stream, so it is sent without delay.
     async fn replace(
         &self,
         mut notice: Append,
@@ -117,7 +118,7 @@ impl CommitNotices {
     }
 }
 
-/// The requests for one member, without those that the next one makes needless.
+/// The requests for one member, without the commit notices that the next request makes redundant.
 pub(super) fn merged(
     requests: impl Stream<Item = Append> + Unpin,
     notices: Arc<CommitNotices>,

@@ -2,7 +2,7 @@
 //!
 //! openraft refuses proposals unless a quorum has acknowledged one of its own messages within the lease. Before the
 //! first proposal after an idle period, the leader therefore triggers a heartbeat and acknowledges it locally for the
-//! members that have confirmed a batch, which saves a round trip. The other members are not sent it either.
+//! members that have confirmed a batch, which saves a round trip. The heartbeat is not sent to any member.
 //!
 //! # Invariants
 //!
@@ -29,7 +29,7 @@ pub(crate) struct PendingRead<'a>(&'a LocalAcks);
 
 impl LocalAcks {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     /// Must be called before a ReadIndex round is requested.
@@ -40,7 +40,7 @@ impl LocalAcks {
         PendingRead(self)
     }
 
-    /// Answers the next heartbeat to each of these members locally, with whether it has confirmed a batch.
+    /// Arranges a local response to the next heartbeat for each member. The flag says whether it has confirmed a batch.
     pub(crate) fn offer(&self, vote: Vote, members: impl Iterator<Item = (NodeId, bool)>) {
         let mut state = self.state();
         if state.pending_reads == 0 {
@@ -51,9 +51,10 @@ impl LocalAcks {
 
     /// Whether a heartbeat counts as acknowledged; `None` if it must be sent.
     pub(crate) fn take(&self, to: NodeId, vote: Vote) -> Option<bool> {
-        let offered = &mut self.state().offered;
-        let at = offered.iter().position(|(member, ..)| *member == to)?;
-        let (_, offered_under, has_confirmed) = offered.swap_remove(at);
+        let mut state = self.state();
+        let index = state.offered.iter().position(|(member, ..)| *member == to)?;
+        debug_assert_eq!(state.pending_reads, 0, "a local acknowledgement must not confirm a read");
+        let (_, offered_under, has_confirmed) = state.offered.swap_remove(index);
         (offered_under == vote).then_some(has_confirmed)
     }
 }
@@ -70,7 +71,9 @@ mod tests {
 
     #[test]
     fn only_one_heartbeat_of_the_same_vote_without_a_pending_read_is_acknowledged() {
-        let (acks, vote, member) = (LocalAcks::default(), Vote::new_committed(2, 1), NodeId(2));
+        let acks = LocalAcks::default();
+        let vote = Vote::new_committed(2, 1);
+        let member = NodeId(2);
         let offer = || acks.offer(vote, [(member, true)].into_iter());
         offer();
         assert_eq!(acks.take(member, Vote::new_committed(3, 1)), None);

@@ -1,7 +1,7 @@
-//! How long a node's peers have lately taken to answer its batched heartbeats.
+//! The recent peak round-trip time of a node's batched heartbeats to each peer.
 //!
-//! That includes the wait for a processor at both ends, so the groups of an overloaded node can adapt together, before
-//! each has had timeouts of its own.
+//! This time includes the wait for a processor at both ends, so the groups of an overloaded node can adapt together,
+//! before each has had timeouts of its own.
 
 use meridian_base::NodeId;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ const SCALE_MAX: f64 = 8.0;
 /// Decaying maxima, in microseconds.
 #[derive(Default)]
 pub struct PeakLatency {
-    /// The maximum of all peers, which spares requests the lock unless it is excessive.
+    /// The maximum over all peers. While it is tolerable, requests need not take the lock.
     highest: AtomicU64,
     state: Mutex<State>,
 }
@@ -32,12 +32,12 @@ struct State {
 
 impl PeakLatency {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     pub(crate) fn record(&self, peer: NodeId, took: Duration) {
-        let (sample, mut state) =
-            (u64::try_from(took.as_micros()).unwrap_or(u64::MAX), self.state());
+        let sample = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let mut state = self.state();
         state.has_new_sample = true;
         state.peers.entry(peer).and_modify(|peak| *peak = sample.max(*peak)).or_insert(sample);
         self.highest.fetch_max(sample, Relaxed);

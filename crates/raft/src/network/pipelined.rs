@@ -45,7 +45,8 @@ struct State {
 
 impl Pipeline {
     pub(super) fn new(links: &Links, to: NodeId, is_for_heartbeats: bool) -> Arc<Pipeline> {
-        let (network, state) = (Arc::clone(&links.network), Mutex::default());
+        let network = Arc::clone(&links.network);
+        let state = Mutex::default();
         Arc::new(Pipeline {
             group: links.group,
             to,
@@ -57,7 +58,7 @@ impl Pipeline {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     pub(super) fn append(
@@ -81,7 +82,7 @@ impl Pipeline {
         };
         match response.map_err(rpc_error)? {
             Response::Append(AppendResponse::Conflict) if !is_first => {
-                Err(rpc_error(SendError::NoAnswer("the preceding entries did not arrive".into())))
+                Err(rpc_error(SendError::NoResponse("the preceding entries did not arrive".into())))
             }
             response => range.result(response),
         }
@@ -89,7 +90,8 @@ impl Pipeline {
 
     async fn call(&self, request: Request) -> Result<Response, SendError> {
         let message = Bytes::from(encode_request(&request));
-        let (bytes, began) = (message.len(), rt::now());
+        let bytes = message.len();
+        let began = rt::now();
         let timeout = self.state().timeout.timeout(bytes) + self.timing.lease();
         let response = call(self.network.as_ref(), self.to, self.group, message, timeout).await;
         self.state().timeout.learn(bytes, began.elapsed(), response.is_ok());
@@ -99,7 +101,8 @@ impl Pipeline {
     /// openraft sends one heartbeat at a time, so this returns within one interval. If the round trip is longer, the
     /// late response to an equal heartbeat counts instead, or an idle leader would lose its lease permanently.
     async fn heartbeat(self: Arc<Self>, rpc: Append) -> Result<Response, SendError> {
-        let (key, pipeline) = ((rpc.vote, rpc.prev_log_id), Arc::clone(&self));
+        let key = (rpc.vote, rpc.prev_log_id);
+        let pipeline = Arc::clone(&self);
         let mut sent = rt::spawn(async move {
             let response = pipeline.call(Request::Append(rpc)).await;
             if matches!(response, Ok(Response::Append(AppendResponse::Success))) {
@@ -118,8 +121,8 @@ impl Pipeline {
             Err(_) if is_accepted() => return Ok(Response::Append(AppendResponse::Success)),
             Err(_) => rt::timeout(interval / 4, sent)
                 .await
-                .map_err(|late| SendError::NoAnswer(late.to_string()))?,
+                .map_err(|late| SendError::NoResponse(late.to_string()))?,
         };
-        response.map_err(|error| SendError::NoAnswer(error.to_string()))?
+        response.map_err(|error| SendError::NoResponse(error.to_string()))?
     }
 }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Of this many tables whose turn is next, the one with the least work in flight is chosen.
+/// Among this many tables at the front of the queue, the one with the least work in flight is chosen.
 const CANDIDATES: usize = 8;
 /// A table that has waited this long is not passed over, because its work in flight may be stuck.
 const PASSED_OVER_MAX: Duration = Duration::from_millis(250);
@@ -23,13 +23,13 @@ const PASSED_OVER_MAX: Duration = Duration::from_millis(250);
 pub struct Grant {
     pub table: TableId,
     pub cost: u64,
-    pub at: rt::Instant,
+    pub admitted_at: rt::Instant,
 }
 
 pub struct Waiter {
     pub cost: u64,
     pub arrived: rt::Instant,
-    /// Dropping it refuses the work.
+    /// Dropping this sender refuses the work.
     pub turn: oneshot::Sender<Grant>,
 }
 
@@ -79,21 +79,27 @@ impl FairQueue {
         }
         share.waiting_cost += waiter.cost;
         share.waiting.push_back(waiter);
+        debug_assert!(self.turns.len() <= self.shares.len(), "a table has more than one turn");
     }
 
     /// Removes the work whose turn is next.
     pub fn pop(&mut self, now: rt::Instant) -> Option<(TableId, Waiter)> {
         let candidates = self.turns.iter().take(CANDIDATES).enumerate();
-        let (at, table) = candidates.min_by_key(|(_, table)| {
+        let (index, table) = candidates.min_by_key(|(_, table)| {
             let share = &self.shares[*table];
-            let is_due = share.waiting.front().is_some_and(|it| it.arrived + PASSED_OVER_MAX < now);
-            if is_due { 0 } else { share.in_flight }
+            let has_waited_long =
+                share.waiting.front().is_some_and(|it| it.arrived + PASSED_OVER_MAX < now);
+            if has_waited_long { 0 } else { share.in_flight }
         })?;
         let table = *table;
         let share = self.shares.get_mut(&table)?;
         let waiter = share.waiting.pop_front()?;
         share.waiting_cost -= waiter.cost;
-        self.turns.remove(at);
+        debug_assert!(
+            !share.waiting.is_empty() || share.waiting_cost == 0,
+            "a table has a waiting cost but no waiting work"
+        );
+        self.turns.remove(index);
         if !share.waiting.is_empty() {
             self.turns.push_back(table);
         } else if share.in_flight == 0 {

@@ -12,7 +12,8 @@ use tokio::sync::oneshot;
 /// The items in flight that keep one core busy, with batches of an efficient size.
 const POINT_COST_PER_CORE: u64 = 64;
 const POINT_COST_MAX: u64 = 1 << 16;
-/// If a ready task waits longer, the processor is saturated. It includes the timer's resolution of 1 ms.
+/// If a ready task waits longer than this, the processor is saturated. The value includes the timer's resolution of 1
+/// ms.
 const LAG_MAX: Duration = Duration::from_millis(3);
 /// The bounds of the uncommitted bytes on a link.
 const LINK_BYTES_MIN: u64 = 1 << 20;
@@ -21,7 +22,8 @@ const LINK_BYTES_MAX: u64 = 64 << 20;
 const LINK_DELAY_MAX: Duration = Duration::from_millis(250);
 /// Work counts against the limit for between one and two such periods.
 const LEASE_PERIOD: Duration = Duration::from_millis(125);
-/// Point requests are refused on arrival if this multiple of the limit is waiting, and has been for `STANDING_WAIT`.
+/// Point requests are refused on arrival if this multiple of the limit is waiting, and the oldest has waited for
+/// `STANDING_WAIT`.
 const QUEUE_FACTOR: u64 = 8;
 const STANDING_WAIT: Duration = Duration::from_millis(50);
 /// A core refuses one point request in this interval, because even a refusal takes up to 0.1 ms.
@@ -32,7 +34,7 @@ const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(4);
 const WAITERS_MAX: usize = 1 << 16;
 /// Half of the requests that a peer's session serves at once, which leaves room for those without a class.
 const FORWARDED_WAITERS_MAX: usize = 2048;
-/// The bounds of the time that one piece of work is taken to have cost, when its class pauses after it.
+/// The bounds of the duration that is assumed for one piece of work when the pause of its class is computed.
 const WORK_TIME_MIN: Duration = Duration::from_millis(1);
 const WORK_TIME_MAX: Duration = Duration::from_millis(100);
 
@@ -87,7 +89,7 @@ impl Lane {
     fn limit_min(&self) -> u64 {
         match self.class {
             Class::Point => rt::knobs().point_cost_max.unwrap_or(POINT_COST_PER_CORE * self.cores),
-            // These have been admitted once, and refusing them wastes the work of two nodes.
+            // Forwarded requests were already admitted by another node, so refusing them wastes the work of two nodes.
             Class::Forwarded => {
                 rt::knobs().point_cost_max.unwrap_or(4 * POINT_COST_PER_CORE * self.cores)
             }
@@ -107,7 +109,8 @@ impl Lane {
         }
     }
 
-    /// The waits of a forwarded write within a region are together shorter than its sender's timeout, after which its outcome is unknown.
+    /// The longest wait for admission. Together, the waits of a forwarded write within a region are shorter than its
+    /// sender's timeout, after which its outcome is unknown.
     fn wait_max(&self) -> Option<Duration> {
         match self.class {
             Class::Point => Some(Duration::from_secs(1)),
@@ -135,20 +138,23 @@ impl Lane {
         self.leased[0] + self.leased[1]
     }
 
-    /// Bytes on a link count until they are committed.
+    /// Begins a new lease period when one is due. Links have none, because their bytes count until they are committed.
     fn renew_lease(&mut self, now: rt::Instant) {
         if self.is_link() || now < self.period_began + LEASE_PERIOD {
             return;
         }
-        (self.leased, self.period_began) = match now < self.period_began + 2 * LEASE_PERIOD {
-            true => ([0, self.leased[0]], self.period_began + LEASE_PERIOD),
-            false => ([0; 2], now),
-        };
+        if now < self.period_began + 2 * LEASE_PERIOD {
+            self.leased = [0, self.leased[0]];
+            self.period_began += LEASE_PERIOD;
+        } else {
+            self.leased = [0; 2];
+            self.period_began = now;
+        }
     }
 
     fn begin(&mut self, table: TableId, cost: u64, now: rt::Instant) -> Grant {
         // Another thread may have begun a period since `now` was read.
-        let grant = Grant { table, cost, at: now.max(self.period_began) };
+        let grant = Grant { table, cost, admitted_at: now.max(self.period_began) };
         self.leased[0] += cost;
         self.queue.begin(grant);
         grant
@@ -156,9 +162,9 @@ impl Lane {
 
     fn end(&mut self, grant: Grant) {
         self.queue.end(grant);
-        if grant.at >= self.period_began {
+        if grant.admitted_at >= self.period_began {
             self.leased[0] -= grant.cost;
-        } else if grant.at + LEASE_PERIOD >= self.period_began {
+        } else if grant.admitted_at + LEASE_PERIOD >= self.period_began {
             self.leased[1] -= grant.cost;
         }
     }
@@ -171,7 +177,8 @@ impl Lane {
         has_clients: bool,
     ) -> Entry {
         self.renew_lease(now);
-        let (load, limit) = (self.load(), self.limit(has_clients));
+        let load = self.load();
+        let limit = self.limit(has_clients);
         let is_paused = !self.is_point() && now < self.resumes_at;
         if !self.has_waiters() && !is_paused && (load == 0 || load + cost <= limit) {
             return Entry::Admitted(self.begin(table, cost, now));
@@ -179,8 +186,11 @@ impl Lane {
         let share = self.queue.share(table);
         let (in_flight, waiting_cost) = share.map_or((0, 0), |it| (it.in_flight, it.waiting_cost));
         // A table that uses less than half of its share does not wait for the busy ones.
-        let is_modest = 2 * (in_flight + cost) * self.queue.active_tables() <= limit;
-        if (self.is_point() || self.is_link()) && waiting_cost == 0 && is_modest && load < 2 * limit
+        let is_below_share = 2 * (in_flight + cost) * self.queue.active_tables() <= limit;
+        if (self.is_point() || self.is_link())
+            && waiting_cost == 0
+            && is_below_share
+            && load < 2 * limit
         {
             return Entry::Admitted(self.begin(table, cost, now));
         }
@@ -206,7 +216,7 @@ impl Lane {
         round_trip: Duration,
     ) {
         self.end(grant);
-        let took = now.saturating_duration_since(grant.at);
+        let took = now.saturating_duration_since(grant.admitted_at);
         // A pause of n times the work leaves the class 1 / (n + 1) of a core.
         let pause = match (self.class, pressure) {
             (Class::Scan, Pressure::PointRequestsWait) => 3,
@@ -224,8 +234,9 @@ impl Lane {
         if took <= 2 * round_trip + LINK_DELAY_MAX {
             let growth = if self.has_waiters() { grant.cost / 4 } else { 0 };
             self.limit = (self.limit + growth).min(LINK_BYTES_MAX);
-        } else if grant.at >= self.reduced_at {
-            (self.limit, self.reduced_at) = ((self.limit / 2).max(LINK_BYTES_MIN), now);
+        } else if grant.admitted_at >= self.reduced_at {
+            self.limit = (self.limit / 2).max(LINK_BYTES_MIN);
+            self.reduced_at = now;
         }
     }
 
@@ -261,7 +272,7 @@ impl Lane {
     }
 
     /// Raises the limit of point requests while they wait although the processor has room, and lowers it otherwise.
-    /// Returns true while that must continue.
+    /// Returns whether the limit needs further adjustments.
     pub fn adjust(&mut self, lag: Duration) -> bool {
         if !self.is_point() || rt::knobs().point_cost_max.is_some() {
             return false;

@@ -29,13 +29,13 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
-/// Each 8 KiB of a write cost as much as another item.
+/// A write costs as much as one additional item for each 8 KiB.
 const BYTES_PER_COST: usize = 8 << 10;
 /// Interval between adjustments of the limits for point requests.
 const ADJUST_INTERVAL: Duration = Duration::from_millis(2);
 /// Interval between checks of the other queues.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// For how long after a point request the lower classes leave room for the next one.
+/// How long after a point request the lower classes keep capacity free for further point requests.
 const CLIENT_ACTIVITY: Duration = Duration::from_secs(1);
 /// The items and bytes in a piece of background work while clients are active.
 const SHORT_CHUNK: Chunk = Chunk { items: 128, bytes: 96 << 10 };
@@ -45,7 +45,8 @@ const SHORT_CHUNK: Chunk = Chunk { items: 128, bytes: 96 << 10 };
 pub enum Class {
     /// Requests of this node's clients. The cost is counted in items.
     Point,
-    /// The same from the clients of other nodes. A shared limit would let two nodes wait for each other.
+    /// Point requests that other nodes have forwarded. A limit shared with `Point` would let two nodes wait for each
+    /// other.
     Forwarded,
     /// Reads of large pages.
     Scan,
@@ -70,7 +71,7 @@ impl Class {
     }
 }
 
-/// Stands for a table in the queues, for work that belongs to none: encoding pages, and moving replicas.
+/// The placeholder in the queues for work that belongs to no table: encoding pages, and moving replicas.
 pub const NO_TABLE: TableId = TableId(0);
 
 /// The work has not begun, because too much other work is waiting.
@@ -84,7 +85,7 @@ pub struct Chunk {
     pub bytes: usize,
 }
 
-/// The cost of a point request for some items, of which it writes `bytes`.
+/// The cost of a point request for this many items that writes this many bytes.
 pub fn cost(items: usize, bytes: usize) -> u64 {
     (items + bytes / BYTES_PER_COST) as u64
 }
@@ -133,10 +134,10 @@ impl Admission {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
-    /// Waits for the turn of some work on a table, which lasts until the permit is dropped.
+    /// Waits until a piece of work on a table is admitted. The work counts as in flight until the permit is dropped.
     pub async fn admit(
         &self,
         class: Class,
@@ -148,7 +149,7 @@ impl Admission {
 
     /// Waits for the turn of a Query or Scan, whose size is not known yet. It holds no permit, because it may have to
     /// wait again as a [`Class::Scan`].
-    pub async fn pass(&self, class: Class, table: TableId) -> Result<(), Overloaded> {
+    pub async fn await_page_turn(&self, class: Class, table: TableId) -> Result<(), Overloaded> {
         self.enter(class, table, 1, false).await.map(drop)
     }
 
@@ -164,7 +165,8 @@ impl Admission {
         cost: u64,
         is_point_request: bool,
     ) -> Result<Permit<'_>, Overloaded> {
-        let (now, cost) = (rt::now(), cost.max(1));
+        let now = rt::now();
+        let cost = cost.max(1);
         let entry = {
             let mut state = self.state();
             if is_point_request {
@@ -206,7 +208,7 @@ impl Admission {
 
     /// Waits for the turn of one chunk of background work.
     #[track_caller]
-    pub fn background(&self, table: TableId) -> impl Future<Output = Permit<'_>> {
+    pub fn admit_background(&self, table: TableId) -> impl Future<Output = Permit<'_>> {
         let worker = std::panic::Location::caller().file();
         async move {
             rt::intercept(rt::Point::Progress(worker)).await;
@@ -224,8 +226,8 @@ impl Admission {
         if self.has_clients() { Priority::Low } else { Priority::Normal }
     }
 
-    /// How much of `largest` a chunk of background work may be, if point requests would have to wait for it.
-    pub fn chunk(&self, largest: Chunk) -> Chunk {
+    /// Reduces the size of a chunk of background work if point requests would have to wait for it.
+    pub fn limit_chunk(&self, largest: Chunk) -> Chunk {
         let largest = Chunk { items: rt::batch_size(largest.items), ..largest };
         if !self.has_clients() {
             return largest;
@@ -237,7 +239,8 @@ impl Admission {
     }
 
     fn release(&self, class: Class, grant: Grant, round_trip: Duration) {
-        let (now, mut state) = (rt::now(), self.state());
+        let now = rt::now();
+        let mut state = self.state();
         let is_lower = matches!(class, Class::Scan | Class::Background);
         let pressure = if is_lower { state.pressure() } else { Pressure::None };
         let has_clients = state.has_clients(now);
@@ -264,7 +267,8 @@ impl Admission {
 
     /// `lag` is how long a task that is ready waits for a thread. Returns the time until the next tick, if one is needed.
     fn tick(&self, lag: Duration) -> Option<Duration> {
-        let (now, mut state) = (rt::now(), self.state());
+        let now = rt::now();
+        let mut state = self.state();
         let has_clients = state.has_clients(now);
         let intervals = state.lanes.values_mut().filter_map(|lane| {
             let is_adjusting = lane.adjust(lag);
@@ -280,7 +284,8 @@ impl Admission {
     }
 }
 
-/// A point request waits before it is divided into parts. Any other wait belongs to a part.
+/// Records a wait for admission. A point request waits before it is divided into parts; any other wait belongs to a
+/// part.
 fn record_wait(class: Class, waited: Duration) {
     match class {
         Class::Point => timing::record(|timing| timing.queued = timing.queued.max(waited)),
@@ -288,7 +293,7 @@ fn record_wait(class: Class, waited: Duration) {
     }
 }
 
-/// The right to do some work.
+/// The admission of a piece of work, which ends when the permit is dropped.
 pub struct Permit<'a> {
     admission: &'a Admission,
     class: Class,
@@ -300,7 +305,7 @@ pub struct Permit<'a> {
 
 impl Permit<'_> {
     /// Sets the round trip of a link, for which a write must wait even if the link is idle.
-    pub fn over(mut self, round_trip: Duration) -> Self {
+    pub fn with_round_trip(mut self, round_trip: Duration) -> Self {
         self.round_trip = round_trip;
         self
     }
@@ -312,7 +317,7 @@ impl Drop for Permit<'_> {
     }
 }
 
-/// Returns a grant that arrives just when its request is cancelled.
+/// A queued request. Dropping it returns a grant that arrived just as the request was cancelled.
 struct Waiting<'a> {
     admission: &'a Admission,
     class: Class,

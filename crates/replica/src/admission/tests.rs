@@ -35,19 +35,21 @@ struct Counts {
     in_flight_max: AtomicU64,
 }
 
-/// Starts clients that each repeat work of this cost and duration.
+/// Starts clients that each repeat work of this duration.
 fn clients(
     node: &Arc<Admission>,
     count: usize,
-    work: (Class, TableId, u64),
+    class: Class,
+    table: TableId,
     takes: Duration,
 ) -> Arc<Counts> {
     let counts = Arc::new(Counts::default());
     for _ in 0..count {
-        let (node, counts) = (Arc::clone(node), Arc::clone(&counts));
+        let node = Arc::clone(node);
+        let counts = Arc::clone(&counts);
         rt::spawn(async move {
             loop {
-                let Ok(_permit) = node.admit(work.0, work.1, work.2).await else {
+                let Ok(_permit) = node.admit(class, table, 1).await else {
                     counts.refused.fetch_add(1, Relaxed);
                     rt::sleep(20 * MS).await;
                     continue;
@@ -65,7 +67,7 @@ fn clients(
 #[tokio::test(start_paused = true)]
 async fn a_saturated_node_refuses_the_excess_of_the_busy_table_only() {
     let node = saturated();
-    let busy = clients(&node, 3_000, (Class::Point, BUSY, 1), 20 * MS);
+    let busy = clients(&node, 3_000, Class::Point, BUSY, 20 * MS);
     rt::sleep(1_000 * MS).await;
     assert_eq!(busy.in_flight_max.load(Relaxed), 128);
     assert!(busy.refused.load(Relaxed) > 500 && busy.done.load(Relaxed) > 6_000);
@@ -77,8 +79,8 @@ async fn a_saturated_node_refuses_the_excess_of_the_busy_table_only() {
 async fn tables_share_a_class_equally_however_many_clients_they_have() {
     for (class, few) in [(Class::Point, 100), (Class::Scan, 3), (Class::Background, 5)] {
         let node = saturated();
-        let one = clients(&node, 10 * few, (class, BUSY, 1), 10 * MS);
-        let other = clients(&node, few, (class, QUIET, 1), 10 * MS);
+        let one = clients(&node, 10 * few, class, BUSY, 10 * MS);
+        let other = clients(&node, few, class, QUIET, 10 * MS);
         rt::sleep(1_000 * MS).await;
         let [one, other] = [one, other].map(|it| it.done.load(Relaxed));
         assert!(one.abs_diff(other) * 10 < one, "{class:?}: {one} and {other}");
@@ -90,9 +92,9 @@ async fn the_lower_classes_yield_in_order_and_do_not_starve() {
     let mut done = Vec::new();
     for point_clients in [0, 1, 500] {
         let node = saturated();
-        clients(&node, point_clients, (Class::Point, BUSY, 1), 20 * MS);
-        let scans = clients(&node, 8, (Class::Scan, BUSY, 1), 10 * MS);
-        let background = clients(&node, 8, (Class::Background, BUSY, 1), 10 * MS);
+        clients(&node, point_clients, Class::Point, BUSY, 20 * MS);
+        let scans = clients(&node, 8, Class::Scan, BUSY, 10 * MS);
+        let background = clients(&node, 8, Class::Background, BUSY, 10 * MS);
         rt::sleep(2_005 * MS).await;
         done.push([scans, background].map(|it| it.done.load(Relaxed)));
     }
@@ -137,18 +139,21 @@ async fn stuck_work_stops_counting_and_cancelled_work_frees_its_turn() {
 async fn a_link_carries_what_it_can_commit_in_time() {
     for (bytes_per_ms, is_slow) in [(5_000, true), (500_000, false)] {
         let node = node(Duration::ZERO);
-        let (link, counts) =
-            (Arc::new(crate::pacer::Pacer::new(bytes_per_ms * 1_000)), Arc::new(Counts::default()));
+        let link = Arc::new(crate::pacer::Pacer::new(bytes_per_ms * 1_000));
+        let counts = Arc::new(Counts::default());
         let slowest = Arc::new(AtomicU64::new(0));
         for _ in 0..32 {
-            let (node, link, counts, slowest) =
-                (Arc::clone(&node), Arc::clone(&link), Arc::clone(&counts), Arc::clone(&slowest));
+            let node = Arc::clone(&node);
+            let link = Arc::clone(&link);
+            let counts = Arc::clone(&counts);
+            let slowest = Arc::clone(&slowest);
             rt::spawn(async move {
                 loop {
                     let Ok(permit) = node.admit(Class::StrongCommit, BUSY, 400_000).await else {
                         continue;
                     };
-                    let (began, _permit) = (rt::now(), permit.over(60 * MS));
+                    let began = rt::now();
+                    let _permit = permit.with_round_trip(60 * MS);
                     rt::sleep_until(link.reserve(400_000) + 60 * MS).await;
                     slowest.fetch_max(u64::try_from(began.elapsed().as_millis()).unwrap(), Relaxed);
                     counts.done.fetch_add(1, Relaxed);
@@ -156,7 +161,8 @@ async fn a_link_carries_what_it_can_commit_in_time() {
             });
         }
         rt::sleep(10_000 * MS).await;
-        let (done, slowest) = (counts.done.load(Relaxed), slowest.load(Relaxed));
+        let done = counts.done.load(Relaxed);
+        let slowest = slowest.load(Relaxed);
         assert!(
             slowest < 700 && done > if is_slow { 115 } else { 4_000 },
             "{done} writes, {slowest} ms"
@@ -169,7 +175,7 @@ async fn a_link_carries_what_it_can_commit_in_time() {
 async fn a_table_with_stuck_work_keeps_its_turn() {
     let node = saturated();
     let _stuck = node.admit(Class::Point, QUIET, 500).await.unwrap();
-    clients(&node, 500, (Class::Point, BUSY, 1), 10 * MS);
+    clients(&node, 500, Class::Point, BUSY, 10 * MS);
     rt::sleep(500 * MS).await;
     assert!(node.admit(Class::Point, QUIET, 1).await.is_ok());
 }
@@ -177,7 +183,7 @@ async fn a_table_with_stuck_work_keeps_its_turn() {
 #[tokio::test(start_paused = true)]
 async fn a_flood_is_refused_at_a_bounded_rate() {
     let node = saturated();
-    let flood = clients(&node, 4_000, (Class::Point, BUSY, 1), 50 * MS);
+    let flood = clients(&node, 4_000, Class::Point, BUSY, 50 * MS);
     rt::sleep(10_000 * MS).await;
     assert!((5_000..=10_500).contains(&flood.refused.load(Relaxed)), "{:?}", flood.refused);
     assert!(flood.done.load(Relaxed) > 20_000);

@@ -5,7 +5,7 @@ use meridian_runtime as rt;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Follows the region's state; ends with it.
+/// Starts a task that rebuilds the catalog after each change of the region's state, until that channel is closed.
 pub fn follow(mut state: watch::Receiver<Arc<RegionState>>) -> watch::Receiver<Arc<Catalog>> {
     let first = Arc::new(Catalog::of(&state.borrow_and_update()));
     let (sender, catalog) = watch::channel(first);

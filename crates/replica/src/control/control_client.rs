@@ -7,10 +7,11 @@
 //!   own write.
 
 use crate::control::freshness::FreshnessCell;
-use crate::messages::control::{ControlAnswer, ControlRequest, decode, encode};
-use crate::messages::regions::{RegionsAnswer, RegionsRequest};
+use crate::messages::control::{ControlRequest, ControlResponse, decode, encode};
+use crate::messages::regions::{RegionsRequest, RegionsResponse};
 use crate::partitions::hosting::Hosting;
 use bytes::Bytes;
+use meridian_base::codec::DecodeError;
 use meridian_base::{GroupId, LogIndex, NodeId, boxed};
 use meridian_control::{Stored, global, region};
 use meridian_derive::ThreadSafe;
@@ -25,24 +26,24 @@ use tokio::sync::watch;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long this node waits for a commit as the leader. Raft itself waits for as long as the quorum is lost.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long one node may take to answer.
+/// How long one node may take to respond.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node may take to respond about regions: twice the longest round trip, and a lost packet.
 const REGIONS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for a request that adds replicas, each of which takes several round trips.
+/// The timeout of a `Fill` request, which adds replicas, each of which takes several round trips.
 const FILL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Backoff before a retry.
 const BACKOFF: Duration = Duration::from_millis(40);
-/// How long to wait for this node's replica after the leader's.
+/// How long to wait for this node's replica to apply what the leader has applied.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a proposal has no answer.
+/// Why a proposal has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ControlError {
-    /// There was no leader in time; it was not applied.
+    /// No leader was found in time; the command was not applied.
     #[error("the {0} group has no reachable leader")]
     NoLeader(&'static str),
-    /// It may have been applied.
+    /// The command may have been applied.
     #[error("the outcome of the change is unknown")]
     Unknown,
 }
@@ -50,12 +51,12 @@ pub enum ControlError {
 /// Why a command to the region group is not known to have succeeded.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ProposalError {
-    /// The group has rejected it, and would do so again in the same state.
+    /// The group has rejected the command, and would do so again in the same state.
     #[error(transparent)]
     Refused(region::Refusal),
     #[error("{}", ControlError::NoLeader("region"))]
     NotApplied,
-    /// It may have been applied.
+    /// The command may have been applied.
     #[error("{}", ControlError::Unknown)]
     Unknown,
 }
@@ -68,6 +69,17 @@ impl ProposalError {
             Err(ControlError::Unknown) => Err(ProposalError::Unknown),
         }
     }
+}
+
+/// Why a request about regions has no response.
+#[derive(Debug, thiserror::Error)]
+pub enum RegionsCallError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error("the response does not match the request")]
+    UnexpectedResponse,
 }
 
 /// Proposes to the control groups.
@@ -84,7 +96,6 @@ pub struct ControlClient {
 }
 
 impl ControlClient {
-    /// A client over this node's replicas.
     pub fn new(
         node: NodeId,
         hosting: Arc<Hosting>,
@@ -93,7 +104,6 @@ impl ControlClient {
         region: watch::Receiver<Arc<region::RegionState>>,
         catalog: watch::Receiver<Arc<region::Catalog>>,
     ) -> Self {
-        let (region_freshness, global_freshness) = Default::default();
         ControlClient {
             node,
             hosting,
@@ -101,8 +111,8 @@ impl ControlClient {
             global,
             region,
             catalog,
-            region_freshness,
-            global_freshness,
+            region_freshness: Arc::default(),
+            global_freshness: Arc::default(),
         }
     }
 
@@ -116,17 +126,15 @@ impl ControlClient {
         Arc::clone(&self.global.borrow())
     }
 
-    /// Follows the catalog, which shows a change a moment after the region's state does.
+    /// Watches the catalog, which shows a change shortly after the region's state does.
     pub fn watch_catalog(&self) -> watch::Receiver<Arc<region::Catalog>> {
         self.catalog.clone()
     }
 
-    /// Follows the region's state.
     pub fn watch_region(&self) -> watch::Receiver<Arc<region::RegionState>> {
         self.region.clone()
     }
 
-    /// Follows the cluster's state.
     pub fn watch_global(&self) -> watch::Receiver<Arc<global::GlobalState>> {
         self.global.clone()
     }
@@ -139,63 +147,64 @@ impl ControlClient {
     ) -> Result<region::CommandResult, ControlError> {
         let (index, answer) = self.propose(GroupId::Region, command.encode()).await?;
         self.await_catalog(index).await;
-        read_answer(&answer)
+        decode_result(&answer)
     }
 
-    /// The same for a caller that reads the change back. One that the catalog does not show in time has an unknown outcome.
+    /// As [`ControlClient::region`], for a caller that reads the change back. The outcome is unknown if the catalog
+    /// does not show the change in time.
     #[boxed]
-    pub async fn region_visibly(
+    pub async fn propose_region_and_await_catalog(
         &self,
         command: &region::Command,
     ) -> Result<region::CommandResult, ControlError> {
         let (index, answer) = self.propose(GroupId::Region, command.encode()).await?;
         let is_visible = self.await_catalog(index).await;
-        let result: region::CommandResult = read_answer(&answer)?;
+        let result: region::CommandResult = decode_result(&answer)?;
         if is_visible || result.is_err() { Ok(result) } else { Err(ControlError::Unknown) }
     }
 
     /// Returns whether this node's catalog has reached a log index in time.
     async fn await_catalog(&self, index: LogIndex) -> bool {
         let mut catalog = self.catalog.clone();
-        let shown = catalog.wait_for(|catalog| catalog.applied() >= index);
-        matches!(rt::timeout(CATCH_UP_TIMEOUT, shown).await, Ok(Ok(_)))
+        let reached = catalog.wait_for(|catalog| catalog.applied() >= index);
+        matches!(rt::timeout(CATCH_UP_TIMEOUT, reached).await, Ok(Ok(_)))
     }
 
-    /// Proposes to the region group as its leader in a term; not applied when there is a later one.
+    /// Proposes to the region group as its leader in `term`. The command is not applied if that term has ended.
     #[boxed]
-    pub async fn region_in_term(
+    pub async fn propose_region_in_term(
         &self,
         term: u64,
         command: &region::Command,
     ) -> Result<region::CommandResult, ControlError> {
-        let none = ControlError::NoLeader("region");
-        let group = self.hosting.group(GroupId::Region).ok_or(none)?;
+        let no_leader = ControlError::NoLeader("region");
+        let group = self.hosting.group(GroupId::Region).ok_or(no_leader)?;
         let proposed = async {
             let proposal = group.propose_in_term(term, Bytes::from(command.encode())).await?;
             proposal.wait().await
         };
         match rt::timeout(COMMIT_TIMEOUT, proposed).await.unwrap_or(Err(ProposeError::Unknown)) {
-            Ok(proposed) => read_answer(&proposed.answer),
-            Err(ProposeError::NotLeader { .. }) => Err(none),
+            Ok(proposed) => decode_result(&proposed.response),
+            Err(ProposeError::NotLeader { .. }) => Err(no_leader),
             Err(ProposeError::Unknown | ProposeError::Members(_)) => Err(ControlError::Unknown),
         }
     }
 
-    /// The region's state after a command; none as long as it cannot be had.
-    pub async fn region_after(
+    /// Proposes a command, and returns the region's state after it; `None` if either step fails.
+    pub async fn propose_and_read_region(
         &self,
         command: &region::Command,
     ) -> Option<Arc<region::RegionState>> {
         let (index, _) = self.propose(GroupId::Region, command.encode()).await.ok()?;
-        self.region_at(index).await
+        self.await_region_index(index).await
     }
 
-    /// The region's state once it holds everything up to an index; none when that takes too long.
-    pub async fn region_at(&self, index: LogIndex) -> Option<Arc<region::RegionState>> {
+    /// Waits until the region's state has reached a log index; `None` after a timeout.
+    pub async fn await_region_index(&self, index: LogIndex) -> Option<Arc<region::RegionState>> {
         let mut state = self.region.clone();
-        let shown = state.wait_for(|state| state.applied() >= index);
-        let shown = rt::timeout(CATCH_UP_TIMEOUT, shown).await.ok()?.ok()?;
-        Some(Arc::clone(&shown))
+        let reached = state.wait_for(|state| state.applied() >= index);
+        let reached = rt::timeout(CATCH_UP_TIMEOUT, reached).await.ok()?.ok()?;
+        Some(Arc::clone(&reached))
     }
 
     /// The last log index that the region group's leader had applied at some moment during this call.
@@ -206,38 +215,38 @@ impl ControlClient {
             return confirms_leadership(&group).await.then(|| self.region_state().applied());
         }
         match self.call_regions(leader, &RegionsRequest::RegionIndex).await {
-            Ok(RegionsAnswer::Index(index)) => Some(LogIndex(index)),
+            Ok(RegionsResponse::Index(index)) => Some(LogIndex(index)),
             Ok(_) | Err(_) => None,
         }
     }
 
-    /// Waits until the catalog shows everything that was decided before this call.
+    /// Waits until the catalog shows everything that was committed before this call. Returns false if that cannot be
+    /// confirmed.
     #[boxed]
     pub async fn confirm_catalog(&self) -> bool {
         let Some(index) = self.region_index().await else { return false };
         let mut catalog = self.catalog.clone();
-        let shown = catalog.wait_for(|catalog| catalog.applied() >= index);
-        rt::timeout(CATCH_UP_TIMEOUT, shown).await.is_ok_and(|shown| shown.is_ok())
+        let reached = catalog.wait_for(|catalog| catalog.applied() >= index);
+        rt::timeout(CATCH_UP_TIMEOUT, reached).await.is_ok_and(|reached| reached.is_ok())
     }
 
-    /// Asks another node about regions.
+    /// Sends a request about regions to another node.
     #[boxed]
     pub async fn call_regions(
         &self,
         to: NodeId,
         request: &RegionsRequest,
-    ) -> Result<RegionsAnswer, String> {
+    ) -> Result<RegionsResponse, RegionsCallError> {
         let message = Bytes::from(encode(&ControlRequest::Regions(request.clone())));
         let timeout = if matches!(request, RegionsRequest::Fill { .. }) {
             FILL_TIMEOUT
         } else {
             REGIONS_TIMEOUT
         };
-        let answer = self.peers.call(to, Kind::Control, message, timeout).await;
-        match decode(&answer.map_err(|e| e.to_string())?) {
-            Ok(ControlAnswer::Regions(answer)) => Ok(answer),
-            Ok(_) => Err("the response does not match the request".into()),
-            Err(error) => Err(error.to_string()),
+        let response = self.peers.call(to, Kind::Control, message, timeout).await?;
+        match decode(&response)? {
+            ControlResponse::Regions(response) => Ok(response),
+            _ => Err(RegionsCallError::UnexpectedResponse),
         }
     }
 
@@ -250,9 +259,9 @@ impl ControlClient {
         let group = self.hosting.global().ok_or(ControlError::NoLeader("global"))?.id();
         let (index, answer) = self.propose(group, command.encode()).await?;
         let mut state = self.global.clone();
-        let shown = state.wait_for(|state| state.applied() >= index);
-        let _ = rt::timeout(CATCH_UP_TIMEOUT, shown).await;
-        read_answer(&answer)
+        let reached = state.wait_for(|state| state.applied() >= index);
+        let _ = rt::timeout(CATCH_UP_TIMEOUT, reached).await;
+        decode_result(&answer)
     }
 
     async fn propose(
@@ -272,7 +281,9 @@ impl ControlClient {
                     rt::intercept(rt::Point::Proposed).await;
                     return Ok(done);
                 }
-                Err(ProposeError::NotLeader { hint: news }) => hint = news.filter(|n| *n != target),
+                Err(ProposeError::NotLeader { hint: leader }) => {
+                    hint = leader.filter(|n| *n != target)
+                }
                 Err(ProposeError::Unknown | ProposeError::Members(_)) => {
                     return Err(ControlError::Unknown);
                 }
@@ -313,14 +324,14 @@ impl ControlClient {
             let proposed = rt::timeout(COMMIT_TIMEOUT, proposal)
                 .await
                 .map_err(|_| ProposeError::Unknown)??;
-            return Ok((proposed.index, proposed.answer));
+            return Ok((proposed.index, proposed.response));
         }
         let request = ControlRequest::Propose { group: group.to_u64(), command: command.to_vec() };
         let message = Bytes::from(encode(&request));
         match self.peers.call(target, Kind::Control, message, CALL_TIMEOUT).await {
             Ok(bytes) => match decode(&bytes) {
-                Ok(ControlAnswer::Proposed { index, answer }) => Ok((LogIndex(index), answer)),
-                Ok(ControlAnswer::NotLeader { hint }) => {
+                Ok(ControlResponse::Proposed { index, answer }) => Ok((LogIndex(index), answer)),
+                Ok(ControlResponse::NotLeader { hint }) => {
                     Err(ProposeError::NotLeader { hint: hint.map(NodeId) })
                 }
                 Ok(_) | Err(_) => Err(ProposeError::Unknown),
@@ -336,6 +347,6 @@ pub(crate) async fn confirms_leadership(group: &Group) -> bool {
     matches!(rt::timeout(COMMIT_TIMEOUT, group.read_barrier()).await, Ok(Ok(())))
 }
 
-fn read_answer<T: Stored>(bytes: &[u8]) -> Result<T, ControlError> {
+fn decode_result<T: Stored>(bytes: &[u8]) -> Result<T, ControlError> {
     T::decode(bytes).map_err(|_| ControlError::Unknown)
 }

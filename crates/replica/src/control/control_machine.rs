@@ -9,7 +9,7 @@
 //! - A command that cannot be decoded stops the replica: skipping it would make replicas differ permanently.
 
 use bytes::Bytes;
-use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
+use meridian_base::codec::{DecodeError, Reader, put_bytes, put_varint};
 use meridian_base::{GroupId, LogIndex};
 use meridian_control::{Stored, global, region};
 use meridian_raft::machine::{Applied, Committed, Content, MachineError, StateMachine};
@@ -22,12 +22,12 @@ const FORMAT: u8 = 1;
 /// Tag of the engine keys of control states; partitions use higher ones.
 const CONTROL: u8 = 0x00;
 
-/// What a control group replicates.
+/// The replicated state of a control group.
 pub trait ControlState: Stored + Clone + Send + Sync + 'static {
     /// The state before the first command.
     fn fresh() -> Self;
 
-    /// Applies an encoded command; gives the encoded answer.
+    /// Applies an encoded command, and returns the encoded result.
     fn apply_encoded(&mut self, index: LogIndex, command: &[u8]) -> Result<Vec<u8>, DecodeError>;
 }
 
@@ -66,11 +66,11 @@ pub struct ControlMachine<S> {
     engine: Arc<dyn Engine>,
     state: S,
     applied: Applied,
-    published: Shown<S>,
+    published: StateSender<S>,
 }
 
-/// Where the state of a control group is shown.
-pub type Shown<S> = Arc<watch::Sender<Arc<S>>>;
+/// The channel on which the state of a control group is published.
+pub type StateSender<S> = Arc<watch::Sender<Arc<S>>>;
 
 /// The engine key of a control group's state.
 fn state_key(group: GroupId) -> Vec<u8> {
@@ -82,8 +82,8 @@ fn state_key(group: GroupId) -> Vec<u8> {
 fn encode<S: ControlState>(state: &S, applied: &Applied) -> Vec<u8> {
     let mut out = vec![FORMAT, u8::from(applied.at.is_some())];
     let (term, index) = applied.at.unwrap_or_default();
-    put_var(&mut out, term);
-    put_var(&mut out, index.0);
+    put_varint(&mut out, term);
+    put_varint(&mut out, index.0);
     put_bytes(&mut out, &applied.members);
     put_bytes(&mut out, &state.encode());
     let crc = crc32fast::hash(&out);
@@ -100,15 +100,15 @@ fn decode<S: ControlState>(bytes: &[u8]) -> Result<(S, Applied), DecodeError> {
     if reader.u8()? != FORMAT {
         return Err(DecodeError::Unknown("format"));
     }
-    let some = reader.u8()? == 1;
-    let at = (reader.var()?, LogIndex(reader.var()?));
+    let has_applied = reader.u8()? == 1;
+    let at = (reader.varint()?, LogIndex(reader.varint()?));
     let members = reader.bytes()?.to_vec();
     let state = S::decode(reader.bytes()?)?;
     reader.end()?;
-    Ok((state, Applied { at: some.then_some(at), members }))
+    Ok((state, Applied { at: has_applied.then_some(at), members }))
 }
 
-fn stopped(error: impl ToString) -> MachineError {
+fn machine_error(error: impl ToString) -> MachineError {
     MachineError(error.to_string())
 }
 
@@ -116,17 +116,17 @@ fn stopped(error: impl ToString) -> MachineError {
 pub fn delete_state(group: GroupId, engine: &dyn Engine) -> Result<(), MachineError> {
     let mut batch = Batch::new();
     batch.delete(state_key(group));
-    engine.write(batch).map_err(stopped)
+    engine.write(batch).map_err(machine_error)
 }
 
 impl<S: ControlState> ControlMachine<S> {
-    /// Opens the state that the engine holds, and tells where it can be watched.
+    /// Opens the state that the engine holds, and also returns a receiver of its changes.
     pub fn open(
         group: GroupId,
         engine: Arc<dyn Engine>,
     ) -> Result<(Self, watch::Receiver<Arc<S>>), MachineError> {
-        let (state, applied) = match engine.get(&state_key(group)).map_err(stopped)? {
-            Some(bytes) => decode(&bytes).map_err(stopped)?,
+        let (state, applied) = match engine.get(&state_key(group)).map_err(machine_error)? {
+            Some(bytes) => decode(&bytes).map_err(machine_error)?,
             None => (S::fresh(), Applied::default()),
         };
         let published = Arc::new(watch::Sender::new(Arc::new(state.clone())));
@@ -134,12 +134,13 @@ impl<S: ControlState> ControlMachine<S> {
         Ok((ControlMachine { group, engine, state, applied, published }, watcher))
     }
 
-    /// Begins with a state that was another group's, to be shown in the same place. It is stored when this returns.
+    /// Starts a group with the state of the group that it replaces, and publishes it on the same channel. The state is
+    /// durable when this returns.
     pub fn begin(
         group: GroupId,
         engine: Arc<dyn Engine>,
         state: S,
-        published: Shown<S>,
+        published: StateSender<S>,
     ) -> Result<Self, MachineError> {
         let machine =
             ControlMachine { group, engine, state, applied: Applied::default(), published };
@@ -147,19 +148,20 @@ impl<S: ControlState> ControlMachine<S> {
         Ok(machine)
     }
 
-    /// Encodes the present state later, so that a large one does not delay the commands that follow.
+    /// Returns a closure that encodes the current state, so that a large state does not delay the following commands.
     fn encoder(&self) -> impl FnOnce() -> Vec<u8> + Send + use<S> {
-        let (state, applied) = (self.state.clone(), self.applied.clone());
+        let state = self.state.clone();
+        let applied = self.applied.clone();
         move || encode(&state, &applied)
     }
 
-    /// Where its state is shown.
-    pub fn shown(&self) -> Shown<S> {
+    /// The channel on which the state is published.
+    pub fn state_sender(&self) -> StateSender<S> {
         Arc::clone(&self.published)
     }
 
-    /// Shows the state as it is now.
-    pub fn show(&self) {
+    /// Publishes the current state.
+    pub fn publish_state(&self) {
         self.published.send_replace(Arc::new(self.state.clone()));
     }
 }
@@ -170,16 +172,20 @@ impl<S: ControlState> StateMachine for ControlMachine<S> {
     }
 
     fn apply(&mut self, entries: &[Committed]) -> Result<Vec<Vec<u8>>, MachineError> {
-        let mut answers = Vec::with_capacity(entries.len());
+        let mut responses = Vec::with_capacity(entries.len());
         for entry in entries {
+            debug_assert!(
+                self.applied.at.is_none_or(|(_, index)| index < entry.index),
+                "a control group applied an entry twice or out of order"
+            );
             let undecodable = |error: DecodeError| {
-                stopped(format!(
+                machine_error(format!(
                     "the command at log index {} cannot be decoded ({error}); if a newer version proposed it, \
                      upgrade this node",
                     entry.index
                 ))
             };
-            answers.push(match &entry.content {
+            responses.push(match &entry.content {
                 Content::Command(command) => {
                     self.state.apply_encoded(entry.index, command).map_err(undecodable)?
                 }
@@ -187,18 +193,19 @@ impl<S: ControlState> StateMachine for ControlMachine<S> {
             });
             self.applied.advance(entry);
         }
-        self.show();
-        Ok(answers)
+        self.publish_state();
+        Ok(responses)
     }
 
     fn persist(&self) -> Box<dyn FnOnce() -> Result<(), MachineError> + Send> {
-        let (key, engine, encode) =
-            (state_key(self.group), Arc::clone(&self.engine), self.encoder());
+        let key = state_key(self.group);
+        let engine = Arc::clone(&self.engine);
+        let encode = self.encoder();
         Box::new(move || {
             let mut batch = Batch::new();
             batch.put(key, encode());
-            engine.write(batch).map_err(stopped)?;
-            engine.persist().map_err(stopped)
+            engine.write(batch).map_err(machine_error)?;
+            engine.persist().map_err(machine_error)
         })
     }
 
@@ -210,10 +217,10 @@ impl<S: ControlState> StateMachine for ControlMachine<S> {
     fn install(&mut self, chunks: Chunks, _applied: &Applied) -> Result<(), MachineError> {
         let mut bytes = Vec::new();
         for chunk in chunks {
-            bytes.extend_from_slice(&chunk.map_err(stopped)?);
+            bytes.extend_from_slice(&chunk.map_err(machine_error)?);
         }
-        (self.state, self.applied) = decode(&bytes).map_err(stopped)?;
-        self.show();
+        (self.state, self.applied) = decode(&bytes).map_err(machine_error)?;
+        self.publish_state();
         Ok(())
     }
 }

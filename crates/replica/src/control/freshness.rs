@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU8, Ordering};
 pub enum Freshness {
     /// The replica is empty, or is being filled from the beginning of the log.
     Unknown,
-    /// It has the state of some earlier time. It may lack tables or access keys that were created since.
+    /// The replica has the state of an earlier time, and may lack tables or access keys that were created since.
     Stored,
-    /// It has caught up with the group's leader since this process started.
+    /// The replica has caught up with the group's leader since this process started.
     Confirmed,
 }
 
-/// A [`Freshness`] that only rises.
+/// A [`Freshness`] that never decreases.
 #[derive(Default)]
 pub struct FreshnessCell(AtomicU8);
 

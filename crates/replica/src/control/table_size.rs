@@ -7,7 +7,7 @@
 //! Tested by `cluster_tests/tables/indexes.rs`.
 
 use crate::context::NodeContext;
-use crate::messages::regions::{Contents, RegionsAnswer, RegionsRequest};
+use crate::messages::regions::{Contents, RegionsRequest, RegionsResponse};
 use futures_util::future::join_all;
 use meridian_api::backend::Size;
 use meridian_base::{NodeId, PartitionId, boxed};
@@ -18,13 +18,13 @@ use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long the other nodes may take together.
+/// The total time for asking the other replicas of a partition.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Contents {
     pub fn of(header: &Header, marks: &Marks) -> Self {
         let local = header.local.iter().map(|held| (held.entries, held.bytes));
-        let indexed = marks.cursors.iter().filter_map(|(reader, position)| match reader {
+        let indexed = marks.cursors.iter().filter_map(|(consumer, position)| match consumer {
             Consumer::Index(id) => Some((*id, position.0)),
             Consumer::Region(_)
             | Consumer::Stream
@@ -43,8 +43,8 @@ impl Contents {
     }
 }
 
-/// How much partitions hold together, by the number in [`Contents::sizes`].
-pub fn size(
+/// The total size of partitions. `number` is an index into [`Contents::sizes`].
+pub fn total_size(
     known: &BTreeMap<PartitionId, Contents>,
     partitions: &[PartitionId],
     number: usize,
@@ -58,24 +58,27 @@ pub fn size(
 }
 
 impl NodeContext {
-    /// What partitions hold: as applied here, or else as another node says.
+    /// The contents of partitions, from the local replica if there is one, and otherwise from another node.
     #[boxed]
-    pub async fn contents(&self, partitions: Vec<PartitionId>) -> BTreeMap<PartitionId, Contents> {
+    pub async fn collect_contents(
+        &self,
+        partitions: Vec<PartitionId>,
+    ) -> BTreeMap<PartitionId, Contents> {
         let catalog = self.catalog();
-        let of_one = async |id: PartitionId| match self.hosting.current_contents(id).await {
+        let contents_of = async |id: PartitionId| match self.hosting.current_contents(id).await {
             Some(contents) => Some(contents),
             None => self.ask_contents(catalog.partition(id)?).await,
         };
-        let told = partitions.into_iter().map(|id| {
+        let requests = partitions.into_iter().map(|id| {
             let split = catalog.partition(id).and_then(|record| catalog.state().split_of(record));
-            let of_one = &of_one;
+            let contents_of = &contents_of;
             async move {
-                let mut contents = of_one(id).await?;
-                // A sealed parent has given its counts to its children.
+                let mut contents = contents_of(id).await?;
+                // A sealed parent has transferred its counts to its children.
                 let is_empty = contents.sizes.first().is_none_or(|(items, _)| *items == 0);
                 for child in split.filter(|_| is_empty).into_iter().flat_map(|split| split.children)
                 {
-                    let sizes = of_one(child).await.into_iter().flat_map(|child| child.sizes);
+                    let sizes = contents_of(child).await.into_iter().flat_map(|child| child.sizes);
                     for (sum, (entries, bytes)) in contents.sizes.iter_mut().zip(sizes) {
                         *sum = (sum.0 + entries, sum.1 + bytes);
                     }
@@ -83,20 +86,20 @@ impl NodeContext {
                 Some((id, contents))
             }
         });
-        join_all(told).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
-    /// Asks the holders in turn, those that answer and the probable leader first. A silent one leaves the
-    /// others time.
+    /// Asks the voters in turn, beginning with the connected ones and the probable leader. Each gets an equal share of
+    /// the timeout.
     async fn ask_contents(&self, partition: &PartitionRecord) -> Option<Contents> {
-        let mut holders = partition.replicas.voters.clone();
+        let mut voters = partition.replicas.voters.clone();
         let is_silent = |id: NodeId| !self.peers.link(id).connected;
-        holders.sort_by_key(|id| (is_silent(*id), Some(*id) != partition.first_leader));
-        let turn = TIMEOUT.checked_div(u32::try_from(holders.len()).ok()?)?;
+        voters.sort_by_key(|id| (is_silent(*id), Some(*id) != partition.first_leader));
+        let timeout = TIMEOUT.checked_div(u32::try_from(voters.len()).ok()?)?;
         let request = RegionsRequest::Contents { partition: partition.id.0 };
-        for holder in holders {
-            let answer = rt::timeout(turn, self.call_regions(holder, &request)).await;
-            if let Ok(Ok(RegionsAnswer::Contents(contents))) = answer {
+        for voter in voters {
+            let response = rt::timeout(timeout, self.call_regions(voter, &request)).await;
+            if let Ok(Ok(RegionsResponse::Contents(contents))) = response {
                 return Some(contents);
             }
         }

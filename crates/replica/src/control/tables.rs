@@ -5,7 +5,7 @@ use crate::control::table_size;
 use crate::errors::control_error;
 use crate::health::observe::{Scope, observe_region, planner_limits, silent_ms};
 use meridian_api::backend::{BackendError, ChangeError, Size, TableSize};
-use meridian_base::{CLOCK_APART_MS_MAX, TableId, boxed};
+use meridian_base::{CLOCK_SKEW_MS_MAX, PartitionId, TableId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command as GlobalCommand, GlobalState};
 use meridian_control::partition_count::for_throughput;
@@ -15,23 +15,24 @@ use meridian_control::region::{
     Refusal, RestoreSource, TableRecord,
 };
 use meridian_control::regional_settings::MissingSetting;
-use meridian_control::table::{GlobalSnapshot, TableDefinition};
+use meridian_control::table::{GlobalSnapshot, TableDefinition, TableStatus};
 use meridian_model::KeyRange;
 use meridian_runtime as rt;
+use meridian_wire::arn::table_arn;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a command is planned again when the catalog has moved under it.
+/// How often a command is planned again when the catalog has changed in the meantime.
 pub const STALE_ATTEMPTS: usize = 8;
 
 /// Where a table comes from.
 pub enum TableOrigin {
-    /// A user makes it, with what belongs to this region's copy alone.
+    /// A user creates the table, with these settings that apply only to this region.
     New(Vec<LocalChange>),
-    /// It is this region's copy of a global table, according to this global state.
+    /// The table is this region's replica of a global table, according to this global state.
     Replica(TableId, GlobalSnapshot, Arc<GlobalState>),
-    /// It is restored, into partitions with these ranges.
+    /// The table is restored into partitions with these ranges.
     Restore(Box<RestoreSource>, Vec<LocalChange>, Vec<KeyRange>),
 }
 
@@ -43,7 +44,7 @@ impl NodeContext {
 
     /// Places the partitions of a new table and proposes it.
     #[boxed]
-    pub async fn make_table(
+    pub async fn place_and_create_table(
         &self,
         name: &str,
         definition: TableDefinition,
@@ -56,16 +57,23 @@ impl NodeContext {
                 return Ok(Err(Refusal::TableExists { table }));
             }
         }
-        let (mut forced, mut global, mut own, mut restore) = (None, None, Vec::new(), None);
+        let mut forced = None;
+        let mut global = None;
+        let mut own = Vec::new();
+        let mut restore = None;
         let mut ranges = KeyRange::full().split_evenly(self.partitions_min(&definition));
         let mut source_state = None;
         match origin {
             TableOrigin::New(settings) => own = settings,
             TableOrigin::Replica(id, replicas, state) => {
-                (forced, global, source_state) = (Some(id), Some(replicas), Some(state))
+                forced = Some(id);
+                global = Some(replicas);
+                source_state = Some(state);
             }
             TableOrigin::Restore(source, settings, sized) => {
-                (restore, own, ranges) = (Some(*source), settings, sized)
+                restore = Some(*source);
+                own = settings;
+                ranges = sized;
             }
         }
         for _ in 0..STALE_ATTEMPTS {
@@ -87,11 +95,18 @@ impl NodeContext {
             let command = if is_bulk { Command::LoadInBulk(Box::new(command)) } else { command };
             let command = match &source_state {
                 Some(state) => {
-                    self.as_successor(state, (name, forced), command).derived_from(state)
+                    self.inherit_from_predecessor(state, name, forced, command).derived_from(state)
                 }
-                None => self.as_successor(&self.control.global_state(), (name, None), command),
+                None => {
+                    self.inherit_from_predecessor(&self.control.global_state(), name, None, command)
+                }
             };
-            match self.control.region_visibly(&command).await.map_err(control_error)? {
+            match self
+                .control
+                .propose_region_and_await_catalog(&command)
+                .await
+                .map_err(control_error)?
+            {
                 Err(Refusal::StalePlacement) => {}
                 done => return Ok(done),
             }
@@ -99,11 +114,13 @@ impl NodeContext {
         Err(ChangeError::Backend(BackendError::Unavailable { maybe_applied: false }))
     }
 
-    /// The form of a command that creates a table, or the replica of one with this id, if that has a predecessor.
-    pub fn as_successor(
+    /// Wraps a command that creates a table, or the replica with this id, so that it inherits the settings and triggers
+    /// of a predecessor, if there is one.
+    pub fn inherit_from_predecessor(
         &self,
         global: &GlobalState,
-        (name, id): (&str, Option<TableId>),
+        name: &str,
+        id: Option<TableId>,
         command: Command,
     ) -> Command {
         let mut settings =
@@ -113,33 +130,45 @@ impl NodeContext {
         {
             settings.missing.insert(MissingSetting::Recovery);
         }
+        // The predecessor of a restored table's replica had the name of the source.
+        if let Some(settings) = &mut settings {
+            let from = table_arn(&self.options.region, &settings.name);
+            for change in settings.map_policies(&from, &table_arn(&self.options.region, name)) {
+                tracing::info!(table = name, %change, "mapped an inherited resource policy");
+            }
+        }
         let is_watched = global.triggers().values().any(|trigger| trigger.source.table == name);
-        if !global.has_succession() || settings.is_none() && !is_watched {
+        if !global.supports_succession() || settings.is_none() && !is_watched {
             return command;
         }
         Command::Succeed { command: Box::new(command), settings: settings.map(Box::new) }
     }
 
-    /// How many partitions a new table has, however little data it starts with.
+    /// The minimum number of partitions of a new table.
     pub fn partitions_min(&self, definition: &TableDefinition) -> u32 {
         let nodes = self.control.region_state().nodes().len();
         let own = definition.in_region(&self.options.region);
         self.options.partitions.max(for_throughput(&own, None, nodes))
     }
 
-    /// Where the partitions of a new table go; none while no node takes them.
+    /// Places the partitions of a new table. Returns `None` while no node accepts them.
     #[boxed]
     pub async fn placement(&self, ranges: &[KeyRange]) -> Option<Vec<PartitionPlacement>> {
         let state = self.control.region_state();
         let seen = observe_region(self, &Scope::Some(Vec::new())).await;
-        // An empty process counts towards no majority.
+        // A node with an empty data directory cannot be part of a majority.
         let mut silent_ms = silent_ms(self);
         silent_ms.extend(seen.without_cluster.iter().map(|node| (*node, u64::MAX)));
         let mut view = View {
             state: &state,
             silent_ms,
-            held_back: seen.held_back.iter().copied().chain(self.performance.evicted()).collect(),
-            merely_slow: Default::default(),
+            held_back: seen
+                .held_back
+                .iter()
+                .copied()
+                .chain(self.performance.evicted_nodes())
+                .collect(),
+            evicted_only: Default::default(),
             unconfirmed: self.unconfirmed_members(&state, &seen),
             groups: BTreeMap::new(),
             stalled: Default::default(),
@@ -147,7 +176,7 @@ impl NodeContext {
             limits: planner_limits(self),
         };
         place_table(&view, ranges).ok().or_else(|| {
-            // Slow nodes are better than none.
+            // Use slow nodes if there are not enough others.
             view.held_back = seen.held_back;
             place_table(&view, ranges).ok()
         })
@@ -158,8 +187,12 @@ impl NodeContext {
     }
 
     /// As [`Self::change`], but succeeds only once this node's catalog shows the change.
-    pub async fn change_visibly(&self, command: &Command) -> Result<Done, ChangeError> {
-        Ok(self.control.region_visibly(command).await.map_err(control_error)??)
+    pub async fn change_and_await_catalog(&self, command: &Command) -> Result<Done, ChangeError> {
+        Ok(self
+            .control
+            .propose_region_and_await_catalog(command)
+            .await
+            .map_err(control_error)??)
     }
 
     pub async fn change_globally(&self, command: &GlobalCommand) -> Result<(), ChangeError> {
@@ -170,26 +203,35 @@ impl NodeContext {
     #[boxed]
     pub async fn table_size(&self, table: &TableRecord) -> TableSize {
         let catalog = self.catalog();
-        let keepers = table.indexes.iter().filter_map(|index| catalog.table_by_id(index.id));
-        let partitions = keepers.flat_map(|keeper| &keeper.partitions).chain(&table.partitions);
-        let known = self.contents(partitions.copied().collect()).await;
+        let index_tables = table.indexes.iter().filter_map(|index| catalog.table_by_id(index.id));
+        let partitions =
+            index_tables.flat_map(|index_table| &index_table.partitions).chain(&table.partitions);
+        // Clients poll a table while it is created. Asking every voter for each replica that is not open yet would make
+        // the creation quadratic.
+        let is_counted = |id: &PartitionId| {
+            let owner = catalog.partition(*id).and_then(|it| catalog.table_by_id(it.table));
+            owner.is_some_and(|it| it.status != TableStatus::Creating)
+                || self.hosting.has_replica(*id)
+        };
+        let known = self.collect_contents(partitions.copied().filter(is_counted).collect()).await;
         let local = (1..).zip(&table.definition.local_indexes);
         let local = local.map(|(number, index)| {
-            (index.name.clone(), table_size::size(&known, &table.partitions, number))
+            (index.name.clone(), table_size::total_size(&known, &table.partitions, number))
         });
         let index = |index: &IndexRecord| {
-            let keeper = catalog.table_by_id(index.id);
-            let size = keeper.map(|keeper| table_size::size(&known, &keeper.partitions, 0));
+            let index_table = catalog.table_by_id(index.id);
+            let size = index_table
+                .map(|index_table| table_size::total_size(&known, &index_table.partitions, 0));
             (index.name().to_owned(), size.unwrap_or_default())
         };
         let indexes = table.indexes.iter().map(index).chain(local).collect();
         let at_ms = self.options.clock.now_ms();
-        TableSize { table: table_size::size(&known, &table.partitions, 0), indexes, at_ms }
+        TableSize { table: table_size::total_size(&known, &table.partitions, 0), indexes, at_ms }
     }
 
     /// Deletes a table that has no replicas in other regions.
     pub async fn delete_regional(&self, table: &TableRecord) -> Result<(), ChangeError> {
-        self.change(&self.deletion_of(table, false).await?).await.map(drop)
+        self.change(&self.deletion_command(table, false).await?).await.map(drop)
     }
 
     /// Deletes this region's replica of a global table, whatever its status and protection, provided that this node still
@@ -200,30 +242,35 @@ impl NodeContext {
         global: &GlobalState,
         term: u64,
     ) -> Result<(), ChangeError> {
-        let command = self.deletion_of(table, true).await?.derived_from(global);
-        self.control.region_in_term(term, &command).await.map_err(control_error)??;
+        let command = self.deletion_command(table, true).await?.derived_from(global);
+        self.control.propose_region_in_term(term, &command).await.map_err(control_error)??;
         Ok(())
     }
 
     /// Whether the cluster has `Feature::Fencing`. Either control state can be the first to show it.
-    pub fn is_fenced(&self) -> bool {
-        self.control.region_state().is_fenced() || self.control.global_state().is_fenced()
+    pub fn has_conditional_commands(&self) -> bool {
+        self.control.region_state().has_conditional_commands()
+            || self.control.global_state().has_conditional_commands()
     }
 
-    /// Makes a command that names a table spare a later table of that name, if the feature level allows it.
-    pub fn only_for(&self, table: &TableRecord, command: Command) -> Command {
-        if self.is_fenced() { command.only_for(table) } else { command }
+    /// Restricts a command to this table, so that it cannot affect a later table of the same name, if the feature level
+    /// allows that.
+    pub fn restrict_to_table(&self, table: &TableRecord, command: Command) -> Command {
+        if self.has_conditional_commands() { command.only_for(table) } else { command }
     }
 
-    /// Fails if another table has that name by now.
-    async fn deletion_of(&self, table: &TableRecord, force: bool) -> Result<Command, Refusal> {
+    /// The command that deletes a table. Fails if the name now belongs to another table.
+    async fn deletion_command(&self, table: &TableRecord, force: bool) -> Result<Command, Refusal> {
         let Size { items, bytes } = self.table_size(table).await.table;
         let state = self.control.region_state();
         if state.tables().get(&table.name).is_none_or(|current| current.id != table.id) {
             return Err(Refusal::TableNotFound);
         }
-        let at_ms = self.options.clock.now_ms() + CLOCK_APART_MS_MAX;
+        let at_ms = self.options.clock.now_ms() + CLOCK_SKEW_MS_MAX;
         let backup = Some(LastBackup { at_ms, items, bytes });
-        Ok(self.only_for(table, Command::DeleteTable { name: table.name.clone(), force, backup }))
+        Ok(self.restrict_to_table(
+            table,
+            Command::DeleteTable { name: table.name.clone(), force, backup },
+        ))
     }
 }

@@ -2,8 +2,9 @@
 //! lead.
 
 use crate::context::NodeContext;
+use crate::health::disk_space::DiskFault;
 use crate::messages::control::{
-    ControlAnswer, ControlRequest, LearnerProgress, Observation, decode, encode,
+    ControlRequest, ControlResponse, LearnerProgress, Observation, decode, encode,
 };
 use crate::tasks::task_board::TaskState;
 use bytes::Bytes;
@@ -18,10 +19,10 @@ use meridian_transport::{CallError, Kind, LinkState, SHARED_OBSERVATIONS};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long a node may take to say what it leads.
+/// How long a node may take to report its groups.
 const OBSERVE_TIMEOUT: Duration = Duration::from_millis(500);
-const ARCHIVE_TASKS: [&str; 3] = ["archive", "backup", "backup plans"];
-/// Fewer consecutive failures of such a task are usual during a change of leaders.
+const ARCHIVE_TASKS: [&str; 4] = ["archive", "archive audit", "backup", "backup plans"];
+/// The consecutive failures after which one of these tasks is reported. Fewer are usual during a change of leaders.
 const FAILURES_MIN: u32 = 3;
 /// Entries by which a member that is caught up may lag.
 const CAUGHT_UP_ENTRIES: u64 = 256;
@@ -38,24 +39,25 @@ pub fn silent_ms(node: &NodeContext) -> BTreeMap<NodeId, u64> {
     known.chain([(node.id(), 0)]).collect()
 }
 
-/// A node that this process has never heard, or that refuses its handshakes, has been unreachable for as long as
-/// there has been no session. None while that is too short to tell, so that such a node never counts as live.
+/// How long a node has been unreachable. If this process has never heard from the node, or the node refuses its
+/// handshakes, that is the time without a session. Returns `None` while that time is too short to be conclusive, so
+/// that such a node never counts as live.
 fn unreachable_ms(link: &LinkState) -> Option<u64> {
     let ms = u64::try_from(link.silent.max(link.disconnected)?.as_millis()).unwrap_or(u64::MAX);
     (link.silent.is_some() || ms > Limits::default().live_ms_max).then_some(ms)
 }
 
 /// The members whose logs are close to the leader's.
-pub fn caught_up(status: &GroupStatus) -> impl Iterator<Item = NodeId> {
+pub fn caught_up_members(status: &GroupStatus) -> impl Iterator<Item = NodeId> {
     let last = status.last.map_or(0, |index| index.0);
     let is_close = move |index: &LogIndex| index.0.saturating_add(CAUGHT_UP_ENTRIES) >= last;
     status.matched.iter().filter(move |(_, index)| is_close(index)).map(|(node, _)| *node)
 }
 
-/// What this node says of a group that it leads; nothing while a change of members may still be
-/// undone by another leader.
+/// The report about a group that this node leads. Returns `None` while another leader could still undo a change of
+/// members.
 pub fn observe(group: GroupId, status: &GroupStatus) -> Option<Observation> {
-    let term = status.leading.filter(|_| status.members_settled)?;
+    let term = status.leader_term.filter(|_| status.is_membership_applied)?;
     let moving = status.learners.iter().filter(|_| matches!(group, GroupId::Partition(_)));
     let progress = moving.map(|node| LearnerProgress {
         node: node.0,
@@ -67,7 +69,7 @@ pub fn observe(group: GroupId, status: &GroupStatus) -> Option<Observation> {
         term,
         configs: status.configs.iter().map(|c| c.iter().map(|n| n.0).collect()).collect(),
         learners: status.learners.iter().map(|n| n.0).collect(),
-        caught_up: caught_up(status).map(|node| node.0).collect(),
+        caught_up: caught_up_members(status).map(|node| node.0).collect(),
         applied: status.applied.map_or(0, |index| index.0),
         progress: progress.collect(),
         bytes: None,
@@ -75,25 +77,25 @@ pub fn observe(group: GroupId, status: &GroupStatus) -> Option<Observation> {
     })
 }
 
-/// Of which groups a node is asked.
+/// The groups about which a node is asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
     All,
-    /// Those that do not sleep.
+    /// The groups that are not sleeping.
     Awake,
     /// The awake partitions of which this node is a member, and the control groups.
     SharedWith(NodeId),
     Some(Vec<GroupId>),
 }
 
-/// What this node says of the groups that it leads.
-pub fn observed_here(node: &NodeContext, scope: &Scope) -> ControlAnswer {
+/// This node's report about itself and the groups that it leads.
+pub fn local_report(node: &NodeContext, scope: &Scope) -> ControlResponse {
     let known = match scope {
-        Scope::All => node.hosting.led(),
-        Scope::Awake => node.hosting.led_awake(),
+        Scope::All => node.hosting.led_groups(),
+        Scope::Awake => node.hosting.led_awake_groups(),
         Scope::SharedWith(member) => {
             let is_shared = |group: &Group| {
-                group.leading().is_some()
+                group.leader_term().is_some()
                     && (group.has_member(*member) || !matches!(group.id(), GroupId::Partition(_)))
             };
             node.hosting.map_groups(|group| is_shared(group).then(|| (group.id(), group.status())))
@@ -117,28 +119,30 @@ pub fn observed_here(node: &NodeContext, scope: &Scope) -> ControlAnswer {
     });
     let silent = silent_ms(node).into_iter().map(|(id, ms)| (id.0, ms)).collect();
     let wrong_clock = node.clock.is_wrong();
-    // Nodes of release 0.1.0 know only this reason to hold one back.
+    // Nodes of release 0.1.0 know only this flag as a reason to keep replicas and leaderships off a node.
     let short_of_room = node.disk_space.is_short() || wrong_clock;
     let trimmed_streams = node.disk_space.early_trims().iter().map(|table| table.0).collect();
-    ControlAnswer::Observed {
+    ControlResponse::Observed {
         groups: led.collect(),
         silent_ms: silent,
         short_of_room,
         wrong_clock,
-        room_bytes: node.disk_space.room_bytes(),
+        room_bytes: node.disk_space.spare_bytes(),
         trimmed_streams,
         has_no_cluster: node.identity_file.cluster().is_none(),
         archive_failure: (*scope == Scope::All).then(|| archive_failure(node)).flatten(),
+        disk_fault: node.disk_space.fault(),
         is_intact: node.feature_level().allows(Feature::IntactEngines) && is_intact(node),
     }
 }
 
-/// Whether another node can rely on the copies here.
+/// Whether another node can rely on this node's replicas.
 fn is_intact(node: &NodeContext) -> bool {
     node.engine.read_failure().is_none()
         && node.engine.damage().is_none()
+        && node.disk_space.fault() != Some(DiskFault::Lost)
         && node.replica_health.has_caught_up()
-        && node.replica_health.late() == 0
+        && node.replica_health.lagging_replica_count() == 0
 }
 
 /// The error of the archiving or backup task that has been failing longest.
@@ -148,70 +152,78 @@ fn archive_failure(node: &NodeContext) -> Option<String> {
         hosted.iter().map(|one| &one.tasks).chain([&node.tasks]).flat_map(|board| board.all());
     let failures = tasks.filter(|task| ARCHIVE_TASKS.contains(&task.name)).filter_map(|task| {
         match task.state {
-            TaskState::Fails { why, times, since } if times >= FAILURES_MIN => Some((since, why)),
+            TaskState::Failing { error, attempts, since } if attempts >= FAILURES_MIN => {
+                Some((since, error))
+            }
             _ => None,
         }
     });
-    failures.max().map(|(_, why)| why)
+    failures.max().map(|(_, error)| error)
 }
 
-pub fn to_observed(leader: NodeId, said: Observation) -> Observed {
-    let mut caught_up: BTreeSet<NodeId> = said.caught_up.into_iter().map(NodeId).collect();
+pub fn to_observed(leader: NodeId, report: Observation) -> Observed {
+    let mut caught_up: BTreeSet<NodeId> = report.caught_up.into_iter().map(NodeId).collect();
     caught_up.insert(leader);
-    let progress = said.progress.into_iter().map(|learner| {
+    let progress = report.progress.into_iter().map(|learner| {
         let LearnerProgress { node, matched, is_receiving_snapshot } = learner;
         (NodeId(node), Progress { matched: matched.map(LogIndex), is_receiving_snapshot })
     });
     Observed {
         leader,
-        configs: said.configs.into_iter().map(|c| c.into_iter().map(NodeId).collect()).collect(),
-        learners: said.learners.into_iter().map(NodeId).collect(),
+        configs: report.configs.into_iter().map(|c| c.into_iter().map(NodeId).collect()).collect(),
+        learners: report.learners.into_iter().map(NodeId).collect(),
         caught_up,
         progress: progress.collect(),
-        bytes: said.bytes,
-        requests_per_s: said.requests_per_s,
+        bytes: report.bytes,
+        requests_per_s: report.requests_per_s,
         span: None,
     }
 }
 
-/// What the nodes of a region say.
+/// The combined reports of the nodes of a region.
 #[derive(Debug, Default)]
-pub struct Seen {
-    /// Of each group its leader's report, and the term in which it was given.
+pub struct RegionObservation {
+    /// For each group, the leader's term and report.
     pub groups: BTreeMap<GroupId, (u64, Observed)>,
     /// Nodes that are short of disk, or whose clock is wrong.
     pub held_back: BTreeSet<NodeId>,
-    /// Those whose clock is wrong.
+    /// Nodes whose clock is wrong.
     pub wrong_clocks: BTreeSet<NodeId>,
     /// Nodes whose addition is not complete, or whose data directory was emptied.
     pub without_cluster: BTreeSet<NodeId>,
     /// The nodes that responded, with their free space above `disk_free_bytes_min` if they report it.
-    pub room_bytes: BTreeMap<NodeId, Option<u64>>,
+    pub spare_bytes: BTreeMap<NodeId, Option<u64>>,
     /// Tables whose streams were recently trimmed for lack of disk space.
     pub trimmed_streams: BTreeSet<TableId>,
     /// Why nodes cannot archive or back up.
     pub archive_failures: BTreeMap<NodeId, String>,
+    pub disk_faults: BTreeMap<NodeId, DiskFault>,
 }
 
-/// What each node of the region says of itself; those that do not answer are left out.
+/// The report of each node of the region. Nodes that do not respond are omitted.
 #[boxed]
-pub async fn ask_region(node: &NodeContext, scope: &Scope) -> Vec<(NodeId, ControlAnswer)> {
+pub async fn request_region_reports(
+    node: &NodeContext,
+    scope: &Scope,
+) -> Vec<(NodeId, ControlResponse)> {
     let state = node.control.region_state();
     let members = state.nodes().iter().filter(|(_, known)| !known.state.is_removed());
-    let asked = members.map(|(id, _)| async move { Some((*id, ask(node, *id, scope).await?)) });
+    let asked =
+        members.map(|(id, _)| async move { Some((*id, request_report(node, *id, scope).await?)) });
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Asks every node of the region what it leads of some groups, or of all.
+/// Collects and combines the reports of the leaders of the groups in `scope`.
 #[boxed]
-pub async fn observe_region(node: &NodeContext, scope: &Scope) -> Seen {
-    let mut seen = Seen::default();
-    let (near, far) = futures_util::join!(ask_region(node, scope), ask_other_regions(node, scope));
-    for (leader, groups) in far {
+pub async fn observe_region(node: &NodeContext, scope: &Scope) -> RegionObservation {
+    let mut seen = RegionObservation::default();
+    let (local_reports, remote_reports) =
+        futures_util::join!(request_region_reports(node, scope), ask_other_regions(node, scope));
+    for (leader, groups) in remote_reports {
         seen.note(leader, groups);
     }
-    for (leader, answer) in near {
-        let ControlAnswer::Observed {
+    for (leader, response) in local_reports {
+        let ControlResponse::Observed {
             groups,
             short_of_room,
             wrong_clock,
@@ -219,14 +231,16 @@ pub async fn observe_region(node: &NodeContext, scope: &Scope) -> Seen {
             trimmed_streams,
             has_no_cluster,
             archive_failure,
+            disk_fault,
             ..
-        } = answer
+        } = response
         else {
             continue;
         };
-        seen.room_bytes.insert(leader, room_bytes);
+        seen.spare_bytes.insert(leader, room_bytes);
         seen.trimmed_streams.extend(trimmed_streams.into_iter().map(TableId));
-        seen.archive_failures.extend(archive_failure.map(|why| (leader, why)));
+        seen.archive_failures.extend(archive_failure.map(|error| (leader, error)));
+        seen.disk_faults.extend(disk_fault.map(|fault| (leader, fault)));
         if short_of_room {
             seen.held_back.insert(leader);
         }
@@ -248,10 +262,11 @@ pub async fn observe_region(node: &NodeContext, scope: &Scope) -> Seen {
     seen
 }
 
-impl Seen {
+impl RegionObservation {
     fn note(&mut self, leader: NodeId, groups: Vec<Observation>) {
         for observation in groups {
-            let (group, term) = (GroupId::from_u64(observation.group), observation.term);
+            let group = GroupId::from_u64(observation.group);
+            let term = observation.term;
             // Two nodes may both believe that they lead. The later term wins.
             if self.groups.get(&group).is_none_or(|(known, _)| *known < term) {
                 self.groups.insert(group, (term, to_observed(leader, observation)));
@@ -262,15 +277,14 @@ impl Seen {
 
 /// Asks the live nodes of other regions which of this region's strong partitions they lead.
 async fn ask_other_regions(node: &NodeContext, scope: &Scope) -> Vec<(NodeId, Vec<Observation>)> {
-    let (state, global) = (node.control.region_state(), node.control.global_state());
-    let (mut regions, mut groups, mut round_trip_ms) = (BTreeSet::new(), Vec::new(), 0);
+    let state = node.control.region_state();
+    let global = node.control.global_state();
+    let mut regions = BTreeSet::new();
+    let mut groups = Vec::new();
+    let mut round_trip_ms = 0;
     for table in state.tables().values() {
         let Some((strong, snapshot)) = table.strong().zip(table.global.as_ref()) else { continue };
-        let ids = table
-            .partitions
-            .iter()
-            .filter(|id| id.is_cluster_wide())
-            .map(|id| GroupId::Partition(*id));
+        let ids = table.strong_partitions().map(GroupId::Partition);
         let is_asked = |id: &GroupId| match scope {
             Scope::All | Scope::Awake | Scope::SharedWith(_) => true,
             Scope::Some(groups) => groups.contains(id),
@@ -286,10 +300,11 @@ async fn ask_other_regions(node: &NodeContext, scope: &Scope) -> Vec<(NodeId, Ve
     let message = &Bytes::from(encode(&ControlRequest::ObserveSome { groups }));
     let timeout = OBSERVE_TIMEOUT + Duration::from_millis(round_trip_ms);
     let others = regions.into_iter().flat_map(|region| global.nodes_of(region)).map(|(id, _)| id);
-    let others: Vec<NodeId> = others.filter(|id| node.answers(*id)).collect();
+    let others: Vec<NodeId> = others.filter(|id| node.is_alive(*id)).collect();
     let asked = others.into_iter().map(|other| async move {
-        let answer = node.peers.call(other, Kind::Control, message.clone(), timeout).await.ok()?;
-        let ControlAnswer::Observed { groups, .. } = decode(&answer).ok()? else { return None };
+        let response =
+            node.peers.call(other, Kind::Control, message.clone(), timeout).await.ok()?;
+        let ControlResponse::Observed { groups, .. } = decode(&response).ok()? else { return None };
         Some((other, groups))
     });
     join_all(asked).await.into_iter().flatten().collect()
@@ -313,15 +328,19 @@ fn restrict_to_region(node: &NodeContext, id: PartitionId, observed: &mut Observ
     observed.span = Some(Span { foreign_voters, voters_wanted });
 }
 
-/// What a node says of itself; none when it does not say so in time.
+/// The report of one node; `None` if it does not respond in time.
 #[boxed]
-pub async fn ask(node: &NodeContext, other: NodeId, scope: &Scope) -> Option<ControlAnswer> {
+pub async fn request_report(
+    node: &NodeContext,
+    other: NodeId,
+    scope: &Scope,
+) -> Option<ControlResponse> {
     if other == node.id() {
-        return Some(observed_here(node, scope));
+        return Some(local_report(node, scope));
     }
     let call = async |request: &ControlRequest| {
         let message = Bytes::from(encode(request));
-        let is_near = node
+        let is_same_region = node
             .control
             .global_state()
             .nodes()
@@ -332,7 +351,7 @@ pub async fn ask(node: &NodeContext, other: NodeId, scope: &Scope) -> Option<Con
                 other,
                 Kind::Control,
                 message,
-                if is_near { OBSERVE_TIMEOUT } else { 3 * OBSERVE_TIMEOUT },
+                if is_same_region { OBSERVE_TIMEOUT } else { 3 * OBSERVE_TIMEOUT },
             )
             .await
     };
@@ -348,9 +367,9 @@ pub async fn ask(node: &NodeContext, other: NodeId, scope: &Scope) -> Option<Con
         }
     };
     let called = match call(&request).await {
-        // A node of an earlier release.
+        // A node of an earlier release knows only `Observe`.
         Err(CallError::Refused(_)) if *scope != Scope::All => call(&ControlRequest::Observe).await,
-        answer => answer,
+        response => response,
     };
     called.ok().and_then(|bytes| decode(&bytes).ok())
 }

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - A report that is not renewed expires, so a node or region that falls silent has no verdict.
+//! - A report that is not renewed expires, so a node or region that stops reporting has no verdict.
 //!
 //! Tested below, and by `cluster_tests/faults/slow_disks.rs` of `meridian-node`.
 
@@ -14,9 +14,9 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long the report of a node in this region counts.
+/// How long the report of a node in this region stays valid.
 const NODE_REPORT_AGE_MAX: Duration = Duration::from_secs(3);
-/// How long the report of another region counts.
+/// How long the report of another region stays valid.
 const REGION_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -34,7 +34,8 @@ struct State {
     other_regions: BTreeMap<String, (rt::Instant, RegionHealth)>,
     lag_ms: BTreeMap<u16, u64>,
     cores_used: Option<f64>,
-    /// These do not expire, because a silent node still stores data with the keys that it had.
+    /// The named keys that each node has reported. They do not expire, because an unreachable node still stores data
+    /// with those keys.
     named_keys: BTreeMap<NodeId, Option<Vec<String>>>,
 }
 
@@ -47,13 +48,14 @@ impl State {
 
 impl Performance {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     /// Records this node's verdict and its view of its region.
     pub fn publish(&self, own: &NodeReport, region: RegionHealth) {
         let mut state = self.state();
-        (state.verdict, state.own_region) = (own.verdict, Some(region));
+        state.verdict = own.verdict;
+        state.own_region = Some(region);
         self.is_evicted
             .send_if_modified(|it| std::mem::replace(it, own.is_evicted) != own.is_evicted);
     }
@@ -136,12 +138,12 @@ impl Performance {
     }
 
     pub fn is_evicted(&self, id: NodeId) -> bool {
-        self.evicted().contains(&id) || self.node(id).is_some_and(|node| node.is_evicted)
+        self.evicted_nodes().contains(&id) || self.node(id).is_some_and(|node| node.is_evicted)
     }
 
     /// The evicted nodes of this region. It includes reports that arrived after the last sample, because a planner
     /// that has just taken over from an evicted node would otherwise give leaderships back to it.
-    pub fn evicted(&self) -> BTreeSet<NodeId> {
+    pub fn evicted_nodes(&self) -> BTreeSet<NodeId> {
         let state = self.state();
         let nodes = state.own_region.iter().flat_map(|region| &region.nodes);
         let sampled = nodes.filter(|node| node.is_evicted).map(|node| NodeId(node.node));
@@ -165,7 +167,7 @@ mod tests {
         let performance = Performance::default();
         let report = NodeReport { is_evicted: true, ..NodeReport::default() };
         performance.record_peer(NodeId(2), report);
-        assert_eq!(performance.evicted(), BTreeSet::from([NodeId(2)]));
+        assert_eq!(performance.evicted_nodes(), BTreeSet::from([NodeId(2)]));
         assert!(performance.is_evicted(NodeId(2)) && !performance.is_evicted(NodeId(3)));
     }
 }

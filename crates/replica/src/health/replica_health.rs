@@ -23,12 +23,13 @@ use std::time::Duration;
 const BEHIND_MAX: Duration = Duration::from_secs(10);
 /// How far behind the replicas of a starting node may be when it becomes ready.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
-/// How long a starting node waits for that. Under saturation, some replica may always be further behind.
+/// How long a starting node waits for its replicas to be within [`CLOSE_MAX`] of their leaders. Under saturation, some
+/// replica may always be further behind.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(20);
 /// This many consecutive checks must find that the region does not list this node as a member.
 const MISSED_MAX: u32 = 3;
 
-/// What a leader had applied, and when; the replica here lacks some of it.
+/// A log index that a leader had applied at some time, and that the local replica has not reached yet.
 #[derive(Debug, Clone, Copy)]
 struct Mark {
     index: LogIndex,
@@ -37,16 +38,16 @@ struct Mark {
     reported_at: rt::Instant,
     /// The replica has reached no earlier mark.
     is_first: bool,
-    /// A check found it unreached after [`CLOSE_MAX`].
+    /// A check found that the replica had not reached this mark after [`CLOSE_MAX`].
     was_slow: bool,
     /// The previous mark was reached in time.
-    follows_timely: bool,
+    was_previous_timely: bool,
 }
 
 #[derive(Default)]
 struct State {
     marks: BTreeMap<GroupId, Mark>,
-    /// Until the node has caught up: the groups that have had everything at some check.
+    /// Until the node has caught up: the groups whose replica has had all of its leader's entries at some check.
     reached: BTreeSet<GroupId>,
     /// When the replicas had applied what their leaders had at the node's start.
     start_reached_at: Option<rt::Instant>,
@@ -54,7 +55,7 @@ struct State {
     missed: u32,
 }
 
-/// What this node knows of how it stands.
+/// The lag of this node's replicas, and whether the node is still a member of its region.
 #[derive(Default)]
 pub struct ReplicaHealth {
     state: Mutex<State>,
@@ -63,7 +64,7 @@ pub struct ReplicaHealth {
 
 impl ReplicaHealth {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     /// True once the replicas here have come close to their leaders since the node's start.
@@ -71,58 +72,59 @@ impl ReplicaHealth {
         self.state().caught_up
     }
 
-    /// A replica that is too far behind, and for how long.
-    pub fn worst(&self) -> Option<(GroupId, Duration)> {
+    /// The replica that has been too far behind for the longest time, and that time.
+    pub fn longest_lagging_replica(&self) -> Option<(GroupId, Duration)> {
         let state = self.state();
         let late = state.marks.iter().map(|(group, mark)| (*group, mark.at.elapsed()));
         late.filter(|(_, since)| *since > BEHIND_MAX).max_by_key(|(_, since)| *since)
     }
 
     /// How many replicas are too far behind.
-    pub fn late(&self) -> usize {
+    pub fn lagging_replica_count(&self) -> usize {
         self.state().marks.values().filter(|mark| mark.at.elapsed() > BEHIND_MAX).count()
     }
 
     /// Whether the replica of a group is too far behind to be read.
-    pub fn is_late(&self, group: GroupId) -> bool {
+    pub fn is_lagging(&self, group: GroupId) -> bool {
         self.state().marks.get(&group).is_some_and(|mark| mark.at.elapsed() > BEHIND_MAX)
     }
 
-    /// Whether the region has let go of this node: what it holds is old, and stays so.
+    /// Whether the region has removed this node, whose data is then permanently stale.
     pub fn is_removed(&self) -> bool {
         self.removed.load(Ordering::Relaxed)
     }
 
-    /// Whether the region's leader has not counted this node among its members for a while. Removed, a node
-    /// may never hear of it: it is no member of the groups that say so.
-    pub fn is_left_out(&self) -> bool {
+    /// Whether the region's leader has not listed this node as a member for several checks. A removed node may never
+    /// learn of its removal, because it no longer belongs to the groups that record it.
+    pub fn is_unlisted(&self) -> bool {
         self.state().missed >= MISSED_MAX
     }
 
-    /// Notes whether the region has removed this node; true when that is news.
+    /// Records whether the region has removed this node. Returns true if that has changed.
     pub fn note_removed(&self, removed: bool) -> bool {
         removed != self.removed.swap(removed, Ordering::Relaxed)
     }
 
-    /// Compares what leaders say with what is `applied` here.
-    pub fn note(
+    /// Compares the reports of the leaders with the log indexes that this node has `applied`.
+    pub fn record_leader_reports(
         &self,
         applied: impl Fn(GroupId) -> Option<LogIndex>,
         node: u64,
-        said: &[Observation],
+        reports: &[Observation],
         now: rt::Instant,
     ) {
         let mut state = self.state();
-        let (mut led, mut is_told) = (BTreeSet::new(), false);
-        for group in said {
+        let mut led = BTreeSet::new();
+        let mut has_region_report = false;
+        for group in reports {
             let id = GroupId::from_u64(group.group);
             let is_member = |one: &Vec<u64>| one.contains(&node);
             if id == GroupId::Region {
-                is_told = true;
+                has_region_report = true;
                 let known = group.configs.iter().any(is_member) || is_member(&group.learners);
                 state.missed = if known { 0 } else { state.missed.saturating_add(1) };
             }
-            // A replica that is being made is not read, and holds nothing up.
+            // A replica that is not a voter yet serves no reads, and does not affect readiness.
             if !group.configs.last().is_some_and(is_member) {
                 continue;
             }
@@ -130,7 +132,7 @@ impl ReplicaHealth {
             let applied = applied(id);
             let has = |index: LogIndex| applied >= Some(index) || index == LogIndex(0);
             let has_reached = state.reached.contains(&id);
-            let (is_first, follows_timely) = match state.marks.get_mut(&id) {
+            let (is_first, was_previous_timely) = match state.marks.get_mut(&id) {
                 Some(mark) if !has(mark.index) => {
                     mark.was_slow = now - mark.at >= CLOSE_MAX;
                     mark.reported_at = now;
@@ -150,23 +152,24 @@ impl ReplicaHealth {
                     reported_at: now,
                     is_first,
                     was_slow: false,
-                    follows_timely,
+                    was_previous_timely,
                 };
                 state.marks.insert(id, mark);
             }
         }
-        // Of a group without a leader nobody knows what it should have. But a starting node does not become ready
-        // merely because a leader has changed or missed one check.
+        // The lag of a group without a leader is unknown. However, a starting node does not become ready merely because
+        // a leader has changed or missed one check.
         let is_starting = !state.caught_up;
         state.marks.retain(|id, mark| {
             let lacks = || applied(*id).is_some_and(|index| index < mark.index);
             led.contains(id) || is_starting && now - mark.reported_at < BEHIND_MAX && lacks()
         });
-        if is_starting && is_told {
+        if is_starting && has_region_report {
             if state.marks.values().all(|mark| !mark.is_first) {
                 state.start_reached_at.get_or_insert(now);
             }
-            let is_close = state.marks.values().all(|mark| mark.follows_timely && !mark.was_slow);
+            let is_close =
+                state.marks.values().all(|mark| mark.was_previous_timely && !mark.was_slow);
             let has_waited = state.start_reached_at.is_some_and(|at| now - at >= CLOSE_WAIT_MAX);
             state.caught_up = is_close || has_waited;
         }
@@ -180,7 +183,7 @@ impl ReplicaHealth {
 mod tests {
     use super::*;
 
-    fn said(group: u64, applied: u64) -> Observation {
+    fn reports(group: u64, applied: u64) -> Observation {
         Observation {
             group,
             term: 1,
@@ -197,11 +200,17 @@ mod tests {
     /// Whether the node has caught up after each check. A check is its time in ms, the log index that the partition's
     /// leader reports, if any, and the one that is applied here.
     fn caught_up(checks: &[(u64, Option<u64>, u64)]) -> Vec<bool> {
-        let (health, start) = (ReplicaHealth::default(), rt::now());
+        let health = ReplicaHealth::default();
+        let start = rt::now();
         let check = |&(ms, leader, own): &(u64, Option<u64>, u64)| {
-            let mut all = vec![said(GroupId::Region.to_u64(), 0)];
-            all.extend(leader.map(|applied| said(100, applied)));
-            health.note(|_| Some(LogIndex(own)), 1, &all, start + Duration::from_millis(ms));
+            let mut all = vec![reports(GroupId::Region.to_u64(), 0)];
+            all.extend(leader.map(|applied| reports(100, applied)));
+            health.record_leader_reports(
+                |_| Some(LogIndex(own)),
+                1,
+                &all,
+                start + Duration::from_millis(ms),
+            );
             health.has_caught_up()
         };
         checks.iter().map(check).collect()
@@ -235,10 +244,16 @@ mod tests {
 
     #[test]
     fn busy_groups_need_not_be_level_at_the_same_check() {
-        let (health, now) = (ReplicaHealth::default(), rt::now());
+        let health = ReplicaHealth::default();
+        let now = rt::now();
         let region = GroupId::Region.to_u64();
         for (own, first, second) in [(5, 5, 6), (7, 8, 7)] {
-            health.note(|_| Some(LogIndex(own)), 1, &[said(region, first), said(100, second)], now);
+            health.record_leader_reports(
+                |_| Some(LogIndex(own)),
+                1,
+                &[reports(region, first), reports(100, second)],
+                now,
+            );
         }
         assert!(health.has_caught_up());
     }

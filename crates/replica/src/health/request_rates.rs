@@ -10,10 +10,10 @@ pub struct RequestRates(Mutex<BTreeMap<PartitionId, u64>>);
 
 impl RequestRates {
     pub fn replace(&self, rates: BTreeMap<PartitionId, u64>) {
-        *self.0.lock().expect("no holder panics") = rates;
+        *self.0.lock().expect("the lock is not poisoned") = rates;
     }
 
     pub fn of(&self, partition: PartitionId) -> Option<u64> {
-        self.0.lock().expect("no holder panics").get(&partition).copied()
+        self.0.lock().expect("the lock is not poisoned").get(&partition).copied()
     }
 }

@@ -7,10 +7,13 @@ use meridian_control::global::GlobalState;
 use meridian_transport::Identity;
 use std::sync::Arc;
 
-/// Gives the transport the incarnations that `file` holds, and has it store later ones there.
+/// Loads the incarnations in `file` into the transport, and makes the transport store later ones there.
 pub fn load(identity: &Identity, file: &Arc<IdentityFile>) {
-    let ((own, latest), file) = (file.incarnations(), Arc::clone(file));
-    identity.load_incarnations(own, latest, move |latest| file.store_incarnations(latest));
+    let (own, latest) = file.incarnations();
+    let file = Arc::clone(file);
+    identity.load_incarnations(own, latest, move |latest| {
+        file.store_incarnations(latest).map_err(|error| error.to_string())
+    });
 }
 
 /// Refuses every incarnation that `state` shows as superseded.

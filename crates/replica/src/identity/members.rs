@@ -62,7 +62,7 @@ impl IdentityFile {
             of_region.map(|(id, _)| *id).collect()
         });
         let mut ids: Vec<u64> = ids.unwrap_or_default();
-        let stored = self.stored.lock().expect("no holder panics");
+        let stored = self.stored.lock().expect("the lock is not poisoned");
         ids.retain(|id| stored.founding.as_ref().is_some_and(|it| it.nodes.contains_key(id)));
         ids
     }
@@ -84,9 +84,9 @@ impl IdentityFile {
     /// Opens the member list, which begins as the nodes of the bootstrap record. `None` without a cluster.
     fn with_list<T>(&self, access: impl FnOnce(&mut MemberList) -> T) -> Option<T> {
         let cluster = self.cluster()?;
-        let mut list = self.members.lock().expect("no holder panics");
+        let mut list = self.members.lock().expect("the lock is not poisoned");
         if list.as_ref().is_none_or(|list| list.cluster != cluster) {
-            let members = self.founding()?.nodes;
+            let members = self.bootstrap_record()?.nodes;
             *list = Some(MemberList { format: FORMAT, cluster, members, is_unsaved: false });
         }
         let list = list.as_mut()?;
@@ -126,7 +126,7 @@ mod tests {
                 "region_voters":{{"r":[1]}},"at_ms":1,"joined":false}}"#
         );
         let identity = open();
-        identity.found(&serde_json::from_str(&founding).unwrap()).unwrap();
+        identity.store_bootstrap(&serde_json::from_str(&founding).unwrap()).unwrap();
 
         let obstacle = dir.path().join("members.json.new");
         std::fs::create_dir(&obstacle).unwrap();

@@ -39,7 +39,6 @@ const FEATURE_LEVEL_KEY: &str =
 pub struct BootstrapNode {
     pub region: String,
     pub zone: String,
-    /// Where it is reached.
     pub addresses: meridian_control::NodeAddresses,
 }
 
@@ -58,7 +57,7 @@ impl BootstrapNode {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bootstrap {
     pub cluster: u64,
-    /// Its regions, in the order of their numbers.
+    /// The cluster's regions, in the order of their numbers.
     pub regions: Vec<String>,
     /// The initial members, or the nodes known when this node joined. The current members are
     /// [`IdentityFile::members`].
@@ -67,7 +66,7 @@ pub struct Bootstrap {
     pub global_voters: Vec<u64>,
     /// The first voters of each region's group.
     pub region_voters: BTreeMap<String, Vec<u64>>,
-    /// When, ms since the Unix epoch.
+    /// The time of the bootstrap, in ms since the Unix epoch.
     pub at_ms: u64,
     /// True for a node that joined later: it waits to be added to its groups.
     pub joined: bool,
@@ -86,9 +85,9 @@ pub struct Bootstrap {
 /// Which global group a node belongs to; the same on every node of that group.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GlobalGroup {
-    /// Its sent form.
+    /// The encoded [`GroupId`].
     id: u64,
-    /// The sent forms of the groups that it replaces.
+    /// The encoded ids of the groups that this group replaces.
     replaces: BTreeSet<u64>,
     /// The node that bootstraps the group. It is 0 for the first group, which the cluster's initial
     /// members bootstrap, and when the node may no longer do so.
@@ -96,25 +95,24 @@ pub struct GlobalGroup {
 }
 
 impl GlobalGroup {
-    /// A group that replaces others, and all that these replaced.
-    pub fn later(id: GroupId, replaced: &[GlobalGroup], founder: NodeId) -> Self {
+    /// A group that replaces other groups, and all groups that those had replaced.
+    pub fn replacing(id: GroupId, replaced: &[GlobalGroup], founder: NodeId) -> Self {
         let ids = replaced.iter().map(|group| group.id);
         let before = replaced.iter().flat_map(|group| group.replaces.iter().copied());
         GlobalGroup { id: id.to_u64(), replaces: ids.chain(before).collect(), founder: founder.0 }
     }
 
-    /// Its Raft group.
     pub fn id(&self) -> GroupId {
         GroupId::from_u64(self.id)
     }
 
-    /// Whether it was created when the cluster was bootstrapped.
+    /// Whether this group was created when the cluster was bootstrapped.
     pub fn is_first(&self) -> bool {
         self.replaces.is_empty()
     }
 
     /// The record for a node that joins the group after it has been bootstrapped.
-    pub fn joined_by(&self, node: NodeId) -> Self {
+    pub fn for_joining_node(&self, node: NodeId) -> Self {
         let founder = if self.is_founded_by(node) { 0 } else { self.founder };
         GlobalGroup { founder, ..self.clone() }
     }
@@ -123,12 +121,12 @@ impl GlobalGroup {
         self.founder == node.0
     }
 
-    /// Whether it took the place of another group.
+    /// Whether this group has replaced `other`.
     pub fn replaces(&self, other: GroupId) -> bool {
         self.replaces.contains(&other.to_u64())
     }
 
-    /// The groups that it replaces.
+    /// The groups that this group replaces.
     pub fn replaced(&self) -> impl Iterator<Item = GroupId> + '_ {
         self.replaces.iter().copied().map(GroupId::from_u64)
     }
@@ -142,10 +140,10 @@ struct Stored {
     node: u64,
     region: String,
     founding: Option<Bootstrap>,
-    /// True once the log was made: a log that is missing then is a lost one.
+    /// True once the log has been created. From then on, a missing log counts as lost.
     #[serde(default)]
     log_made: bool,
-    /// The loss of the log from which the node has not come back yet.
+    /// Identifies the loss of the log from which the node has not recovered yet.
     #[serde(default)]
     loss: Option<u64>,
     /// True once the data is encrypted. Releases without encryption reject a file with this field.
@@ -175,15 +173,14 @@ pub type Floors = BTreeMap<u64, (u64, u64)>;
 
 impl Stored {
     /// The level is checked first, since a higher one may come with unknown fields.
-    fn decode(bytes: &[u8]) -> Result<Stored, String> {
-        let value: serde_json::Value = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
+    fn decode(bytes: &[u8]) -> Result<Stored, InvalidIdentity> {
+        let value: serde_json::Value = serde_json::from_slice(bytes)?;
         let supported = FeatureLevel::LATEST;
         match value[FEATURE_LEVEL_KEY].as_u64() {
-            Some(level) if level > u64::from(supported.0) => Err(format!(
-                "the cluster is at feature level {level}, and this version supports levels up to {supported}: \
-                 start a newer version"
-            )),
-            _ => serde_json::from_value(value).map_err(|e| e.to_string()),
+            Some(level) if level > u64::from(supported.0) => {
+                Err(InvalidIdentity::UnsupportedLevel { level, supported })
+            }
+            _ => Ok(serde_json::from_value(value)?),
         }
     }
 }
@@ -191,14 +188,14 @@ impl Stored {
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// It belongs to another node.
+    /// The directory belongs to another node.
     #[error(
         "{} belongs to node {found_node} of region {found_region}, not to node {node} of region {region}",
         dir.display()
     )]
-    Elsewhere {
+    OtherNode {
         dir: PathBuf,
-        /// The node that it belongs to.
+        /// The node to which the directory belongs.
         found_node: u64,
         found_region: String,
         /// The node that was started.
@@ -209,8 +206,33 @@ pub enum IdentityError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// The content of the file is invalid.
-    #[error("{}: {why}", file.display())]
-    File { file: PathBuf, why: String },
+    #[error("{}: {error}", file.display())]
+    File { file: PathBuf, error: InvalidIdentity },
+}
+
+/// Why `node.json` was not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityUpdateError {
+    #[error("node {node} belongs to cluster {cluster:016x}")]
+    OtherCluster { node: u64, cluster: u64 },
+    #[error("node {node} has joined a cluster in the meantime")]
+    AlreadyJoined { node: u64 },
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+/// Why the content of `node.json` cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidIdentity {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("unknown format {0}")]
+    UnknownFormat(u32),
+    #[error(
+        "the cluster is at feature level {level}, and this version supports levels up to {supported}: \
+         start a newer version"
+    )]
+    UnsupportedLevel { level: u64, supported: FeatureLevel },
 }
 
 /// The identity of a node, and where it is stored.
@@ -226,7 +248,7 @@ impl IdentityFile {
         meridian_storage::exists(&dir.join(FILE))
     }
 
-    /// Reads, or writes for the first time, who the directory belongs to.
+    /// Reads the identity of a data directory, or writes it if the directory has none.
     pub fn open(data: &DataDir, node: NodeId, region: &str) -> Result<Self, IdentityError> {
         let fresh = Stored {
             format: FORMAT,
@@ -247,7 +269,7 @@ impl IdentityFile {
         };
         let dir = volume.path();
         let file = dir.join(FILE);
-        let failed = |why: String| IdentityError::File { file: file.clone(), why };
+        let failed = |error| IdentityError::File { file: file.clone(), error };
         if let DataDir::Path(dir) = data {
             meridian_storage::ensure_dir(dir)?;
         }
@@ -262,10 +284,10 @@ impl IdentityFile {
             Err(e) => return Err(StorageError::io("read", &file, e).into()),
         };
         if stored.format != FORMAT {
-            return Err(failed(format!("unknown format {}", stored.format)));
+            return Err(failed(InvalidIdentity::UnknownFormat(stored.format)));
         }
         if (stored.node, stored.region.as_str()) != (node.0, region) {
-            return Err(IdentityError::Elsewhere {
+            return Err(IdentityError::OtherNode {
                 dir: dir.to_owned(),
                 found_node: stored.node,
                 found_region: stored.region,
@@ -280,13 +302,13 @@ impl IdentityFile {
     }
 
     /// The cluster's bootstrap record; `None` before bootstrap.
-    pub fn founding(&self) -> Option<Bootstrap> {
-        self.stored.lock().expect("no holder panics").founding.clone()
+    pub fn bootstrap_record(&self) -> Option<Bootstrap> {
+        self.stored.lock().expect("the lock is not poisoned").founding.clone()
     }
 
     /// The cluster's id, without a copy of the bootstrap record.
     pub fn cluster(&self) -> Option<u64> {
-        Some(self.stored.lock().expect("no holder panics").founding.as_ref()?.cluster)
+        Some(self.stored.lock().expect("the lock is not poisoned").founding.as_ref()?.cluster)
     }
 
     /// Stores the bootstrap record. Storing it again for the same cluster has no effect.
@@ -294,13 +316,13 @@ impl IdentityFile {
     /// # Errors
     ///
     /// The node belongs to another cluster, or the file cannot be written.
-    pub fn found(&self, founding: &Bootstrap) -> Result<(), String> {
-        let mut stored = self.stored.lock().expect("no holder panics");
+    pub fn store_bootstrap(&self, founding: &Bootstrap) -> Result<(), IdentityUpdateError> {
+        let mut stored = self.stored.lock().expect("the lock is not poisoned");
         if let Some(known) = &stored.founding {
             return if known.cluster == founding.cluster {
                 Ok(())
             } else {
-                Err(format!("node {} belongs to cluster {:016x}", stored.node, known.cluster))
+                Err(IdentityUpdateError::OtherCluster { node: stored.node, cluster: known.cluster })
             };
         }
         let feature_level = stored.feature_level.max(founding.feature_level);
@@ -313,10 +335,10 @@ impl IdentityFile {
     /// # Errors
     ///
     /// The node belongs to a cluster, or the file cannot be written.
-    pub fn rejoin(&self, invitation: &Bootstrap, claim: Claim) -> Result<(), String> {
-        let mut stored = self.stored.lock().expect("no holder panics");
+    pub fn rejoin(&self, invitation: &Bootstrap, claim: Claim) -> Result<(), IdentityUpdateError> {
+        let mut stored = self.stored.lock().expect("the lock is not poisoned");
         if stored.founding.is_some() {
-            return Err(format!("node {} has joined a cluster in the meantime", stored.node));
+            return Err(IdentityUpdateError::AlreadyJoined { node: stored.node });
         }
         let next = Stored {
             founding: Some(Bootstrap { joined: true, founds_region: false, ..invitation.clone() }),
@@ -331,86 +353,96 @@ impl IdentityFile {
 
     /// The incarnation of this directory, and the latest known ones of all nodes.
     pub fn incarnations(&self) -> (u64, IncarnationTable) {
-        let stored = self.stored.lock().expect("no holder panics");
+        let stored = self.stored.lock().expect("the lock is not poisoned");
         (stored.incarnation.unwrap_or(0), stored.latest_incarnations.clone())
     }
 
-    pub fn store_incarnations(&self, latest: &IncarnationTable) -> Result<(), String> {
+    pub fn store_incarnations(&self, latest: &IncarnationTable) -> Result<(), IdentityUpdateError> {
         self.change(|stored| stored.latest_incarnations.clone_from(latest))
     }
 
     /// Also makes this directory the latest incarnation of its node in `latest`.
-    pub fn reclaim_incarnation(&self, latest: &IncarnationTable) -> Result<(), String> {
+    pub fn reclaim_incarnation(
+        &self,
+        latest: &IncarnationTable,
+    ) -> Result<(), IdentityUpdateError> {
         self.change(|stored| {
             stored.incarnation = latest.get(&stored.node).copied();
             stored.latest_incarnations.clone_from(latest);
         })
     }
 
-    fn store(&self, stored: &mut Stored, next: Stored) -> Result<(), String> {
+    fn store(&self, stored: &mut Stored, next: Stored) -> Result<(), IdentityUpdateError> {
+        let cluster_of = |stored: &Stored| stored.founding.as_ref().map(|it| it.cluster);
+        debug_assert!(
+            stored.founding.is_none() || cluster_of(stored) == cluster_of(&next),
+            "a data directory changed its cluster"
+        );
+        debug_assert!(next.feature_level >= stored.feature_level, "the feature level was lowered");
         if let Some(volume) = &self.volume {
-            let failed = |e| StorageError::io("write", &volume.path().join(FILE), e).to_string();
+            let failed = |e| StorageError::io("write", &volume.path().join(FILE), e);
             volume.replace_json(FILE, &next).map_err(failed)?;
         }
         *stored = next;
         Ok(())
     }
 
-    fn change(&self, change: impl FnOnce(&mut Stored)) -> Result<(), String> {
-        let mut stored = self.stored.lock().expect("no holder panics");
+    fn change(&self, change: impl FnOnce(&mut Stored)) -> Result<(), IdentityUpdateError> {
+        let mut stored = self.stored.lock().expect("the lock is not poisoned");
         let mut next = stored.clone();
         change(&mut next);
         if next == *stored { Ok(()) } else { self.store(&mut stored, next) }
     }
 
-    /// True once the log was made.
-    pub fn log_made(&self) -> bool {
-        self.stored.lock().expect("no holder panics").log_made
+    /// Whether the log has been created.
+    pub fn is_log_created(&self) -> bool {
+        self.stored.lock().expect("the lock is not poisoned").log_made
     }
 
-    /// Notes that the log was made.
-    pub fn make_log(&self) -> Result<(), String> {
+    /// Records that the log has been created.
+    pub fn record_log_created(&self) -> Result<(), IdentityUpdateError> {
         self.change(|stored| stored.log_made = true)
     }
 
     /// The feature level that a binary must support to run this node.
     pub fn feature_level(&self) -> FeatureLevel {
-        self.stored.lock().expect("no holder panics").feature_level
+        self.stored.lock().expect("the lock is not poisoned").feature_level
     }
 
-    pub fn raise_feature_level(&self, level: FeatureLevel) -> Result<(), String> {
+    pub fn raise_feature_level(&self, level: FeatureLevel) -> Result<(), IdentityUpdateError> {
         self.change(|stored| stored.feature_level = stored.feature_level.max(level))
     }
 
     /// True once the data is encrypted.
     pub fn is_encrypted(&self) -> bool {
-        self.stored.lock().expect("no holder panics").encrypted
+        self.stored.lock().expect("the lock is not poisoned").encrypted
     }
 
-    /// Notes that the data is encrypted.
-    pub fn encrypt(&self) -> Result<(), String> {
+    /// Records that the data is encrypted.
+    pub fn record_encrypted(&self) -> Result<(), IdentityUpdateError> {
         self.change(|stored| stored.encrypted = true)
     }
 
-    /// The loss of the log from which the node has not come back yet.
-    pub fn loss(&self) -> Option<u64> {
-        self.stored.lock().expect("no holder panics").loss
+    /// Identifies the loss of the log from which the node has not recovered yet.
+    pub fn log_loss_id(&self) -> Option<u64> {
+        self.stored.lock().expect("the lock is not poisoned").loss
     }
 
     /// Records that the log is lost, which makes this a joining node. An already recorded loss is
     /// kept unchanged. The file still states that a log was created, so a process that exits before
     /// everything is quarantined detects the loss again.
-    pub fn lose_log(&self, loss: u64) -> Result<(), String> {
-        self.declare_loss(self.loss().unwrap_or(loss))
+    pub fn record_log_loss(&self, loss: u64) -> Result<(), IdentityUpdateError> {
+        self.record_new_log_loss(self.log_loss_id().unwrap_or(loss))
     }
 
-    /// As [`IdentityFile::lose_log`], but replaces a recorded loss. A restored directory may record one from which the
-    /// node has long returned.
-    pub fn declare_loss(&self, loss: u64) -> Result<(), String> {
+    /// As [`IdentityFile::record_log_loss`], but replaces a recorded loss. A restored directory may record a loss from which
+    /// the node recovered long ago.
+    pub fn record_new_log_loss(&self, loss: u64) -> Result<(), IdentityUpdateError> {
         self.change(|stored| {
             stored.loss = Some(loss);
             if let Some(founding) = &mut stored.founding {
-                (founding.joined, founding.founds_region) = (true, false);
+                founding.joined = true;
+                founding.founds_region = false;
             }
             stored.global_group.founder = 0;
         })
@@ -418,16 +450,16 @@ impl IdentityFile {
 
     /// The global group that the node belongs to.
     pub fn global_group(&self) -> GlobalGroup {
-        self.stored.lock().expect("no holder panics").global_group.clone()
+        self.stored.lock().expect("the lock is not poisoned").global_group.clone()
     }
 
     /// Enters a global group that replaces the previous one, or their common predecessor.
-    pub fn enter_global_group(&self, next: &GlobalGroup) -> Result<(), String> {
+    pub fn enter_global_group(&self, next: &GlobalGroup) -> Result<(), IdentityUpdateError> {
         self.change(|stored| stored.global_group = next.clone())
     }
 
-    /// Notes that the node is a member of no group any more.
-    pub fn forget_loss(&self, floors: &Floors) -> Result<(), String> {
+    /// Clears the loss of the log, once every group has removed this node.
+    pub fn clear_log_loss(&self, floors: &Floors) -> Result<(), IdentityUpdateError> {
         self.change(|stored| {
             stored.loss = None;
             if stored.feature_level.allows(Feature::Floors) {
@@ -436,11 +468,11 @@ impl IdentityFile {
         })
     }
 
-    /// The floor of a control group.
+    /// The term and log index of an entry that a control group had committed before this node's last rejoin.
     pub fn floor(&self, group: u64) -> (u64, u64) {
         self.stored
             .lock()
-            .expect("no holder panics")
+            .expect("the lock is not poisoned")
             .floors
             .get(&group)
             .copied()
@@ -457,7 +489,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let open = || IdentityFile::open(&DataDir::Path(dir.path().into()), NodeId(1), "r");
         let stored = || std::fs::read_to_string(dir.path().join(FILE)).unwrap();
-        open().unwrap().make_log().unwrap();
+        open().unwrap().record_log_created().unwrap();
         assert!(!stored().contains("incarnation"), "older versions must open it: {}", stored());
         assert!(!stored().contains("level"), "older versions must open it: {}", stored());
 

@@ -3,8 +3,9 @@
 //! # Invariants
 //!
 //! - Without a failure, all nodes choose the region that routers chose before this region had the table.
-//! - A source that stops responding is replaced through the region's state, so all nodes change to the same one. They do
-//!   not return when it responds again, because it may lack what its successor has served.
+//! - A source that stops responding is replaced through the region's state, so all nodes switch to the same new source.
+//!   They do not switch back when the old source responds again, because it may lack writes that the new one has
+//!   served.
 //! - Nothing is forwarded below `Feature::Takeovers`, because no fence would stop it when the replica is complete.
 //!
 //! Tested by `cluster_tests/regions/backfills.rs` of `meridian-node`, and by the simulation's `cold-items` and `takeover`.
@@ -13,7 +14,7 @@ use super::Items;
 use crate::network::is_alive;
 use meridian_control::global::RegionStatus;
 use meridian_control::region::TableRecord;
-use meridian_control::table::ReplicaStatus;
+use meridian_routing::homes::{HomeRank, SourceCandidate, backfill_sources};
 use std::collections::BTreeSet;
 
 impl Items {
@@ -34,21 +35,28 @@ impl Items {
         self.control.global_state().nodes_of(region).any(|(node, _)| is_alive(&self.peers, node))
     }
 
-    /// A replica that is being removed stays the source until it is gone, because it forwards with a proof.
+    /// The possible sources, the preferred one first.
     fn ranked_sources(&self, table: &TableRecord) -> Vec<String> {
-        let (global, catalog) = (self.control.global_state(), self.catalog());
-        let replicas = table.global.iter().filter(|_| global.has_takeovers());
-        let complete = replicas.flat_map(|it| &it.replicas).filter(|(_, status)| {
-            matches!(status, ReplicaStatus::Active | ReplicaStatus::Deleting)
+        let global = self.control.global_state();
+        let catalog = self.catalog();
+        let replicas = table.global.iter().flat_map(|it| &it.replicas);
+        let candidates = replicas.filter_map(|(name, status)| {
+            let region = global.regions().get(name)?;
+            let rank = HomeRank {
+                is_stale: table.failed_sources.contains(name),
+                was_evacuated_here: region.handover.evacuated_to.as_deref()
+                    == Some(catalog.region_name()),
+                is_in_service: region.takes_traffic() && !self.notices.is_abandoned(name),
+                number: Some(region.id.number.into()),
+            };
+            Some(SourceCandidate {
+                region: name.as_str(),
+                status: *status,
+                is_region_lost: region.status == RegionStatus::Lost,
+                rank,
+            })
         });
-        let ranked = complete.filter_map(|(name, _)| {
-            let region = global.regions().get(name).filter(|it| it.status != RegionStatus::Lost)?;
-            let was_left_for_here =
-                region.handover.evacuated_to.as_deref() == Some(catalog.region_name());
-            let is_in_service = region.takes_traffic() && !self.notices.is_abandoned(name);
-            let has_failed = table.failed_sources.contains(name);
-            Some((has_failed, !was_left_for_here, !is_in_service, region.id.number, name))
-        });
-        BTreeSet::from_iter(ranked).into_iter().map(|(.., name)| name.clone()).collect()
+        let sources = backfill_sources(candidates, global.supports_takeovers());
+        sources.into_iter().map(str::to_owned).collect()
     }
 }

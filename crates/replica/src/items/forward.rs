@@ -10,18 +10,20 @@
 //!
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
 
-use crate::items::{BACKOFF_MAX, CALL_TIMEOUT, Items, REQUEST_TIMEOUT, pages, tokens_of};
-use crate::messages::items::{Destination, ItemAnswer, ItemRequest, decode_answer, encode_request};
+use crate::items::{BACKOFF_MAX, CALL_TIMEOUT, Items, REQUEST_TIMEOUT, applicable_tokens, pages};
+use crate::messages::items::{
+    Destination, ItemRequest, ItemResponse, decode_response, encode_request,
+};
 use crate::partitions::guard::{HOLD_MAX, REFUSAL_GAP_MAX};
-use crate::partitions::handover_fence::overrides;
+use crate::partitions::handover_fence::override_counter;
 use crate::partitions::hosting::HostedPartition;
 use crate::refused::Refused;
 use async_trait::async_trait;
 use bytes::Bytes;
-use meridian_api::fencing::{Hold, Tokens};
 use meridian_base::{NodeId, PartitionId, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_partition::header::Freeze;
+use meridian_routing::fencing::{Hold, Tokens};
 use meridian_runtime as rt;
 use meridian_transport::CallError;
 use std::sync::Mutex;
@@ -29,18 +31,18 @@ use std::sync::Mutex;
 /// The state of the region's evacuation, as item requests need it.
 #[async_trait]
 pub trait RegionGate: Send + Sync {
-    /// Returns when the target region has everything that the frozen partition wrote, or false if the freeze
-    /// ends or the replica is closed first.
+    /// Waits until the target region has everything that the frozen partition wrote. Returns false if the freeze ends
+    /// or the replica is closed first.
     async fn drained(&self, partition: PartitionId, freeze: &Freeze) -> bool;
 
-    /// Whether the region serves again since a freeze, so that the partition is about to be thawed.
+    /// Whether the region has returned to service since a freeze, so that the partition is about to be thawed.
     fn is_over(&self, table: TableId, freeze: &Freeze) -> bool;
 
     /// Nodes of the target region, the preferred one first.
     fn nodes_of(&self, freeze: &Freeze) -> Vec<NodeId>;
 }
 
-/// Since when the target region has refused one of this region's tokens.
+/// Tracks for how long the target region has been refusing this region's fencing token.
 #[derive(Default)]
 pub(super) struct FencedSince(Mutex<Option<Fenced>>);
 
@@ -53,7 +55,8 @@ struct Fenced {
 
 impl FencedSince {
     fn record(&self, token: u64) {
-        let (mut fenced, now) = (self.0.lock().expect("no holder panics"), rt::now());
+        let mut fenced = self.0.lock().expect("the lock is not poisoned");
+        let now = rt::now();
         let continues =
             |known: &&mut Fenced| known.token >= token && now < known.last + REFUSAL_GAP_MAX;
         let Some(known) = fenced.as_mut().filter(continues) else {
@@ -63,7 +66,7 @@ impl FencedSince {
         known.last = now;
         if !known.is_overridden && now >= known.since + HOLD_MAX {
             known.is_overridden = true;
-            overrides().increment(1);
+            override_counter().increment(1);
             tracing::warn!(
                 event = "handover_overridden",
                 "the outcome of a handover is unknown here; requests are forwarded without its protection"
@@ -72,7 +75,7 @@ impl FencedSince {
     }
 
     fn is_overridden(&self, token: u64) -> bool {
-        let fenced = self.0.lock().expect("no holder panics");
+        let fenced = self.0.lock().expect("the lock is not poisoned");
         fenced.as_ref().is_some_and(|known| known.token == token && known.is_overridden)
     }
 }
@@ -83,25 +86,31 @@ impl Items {
         hosted: &HostedPartition,
         freeze: Freeze,
         request: &ItemRequest,
-    ) -> Result<ItemAnswer, Refused> {
-        // Read first: a token from after a completed handover would pass its fence.
-        let own_token =
-            self.own_token().filter(|_| !rt::is_planted(rt::Planted::ForwardWithoutToken));
+        tokens: Option<&Tokens>,
+    ) -> Result<ItemResponse, Refused> {
+        // The fencing token is read first, because a token that is read after a completed handover would pass that
+        // handover's fence.
+        let mut own_token = self.own_token();
+        rt::planted!(ForwardWithoutToken, own_token = None);
         if self.gate.is_over(hosted.spec.table, &freeze) {
             return Err(Refused::Retry);
         }
-        let (to, senders) = (Destination::Table(hosted.spec.table), tokens_of(request));
+        let to = Destination::Table(hosted.spec.table);
+        let sender_tokens = applicable_tokens(request, tokens).cloned();
         let message = match request {
             ItemRequest::Write(_) | ItemRequest::Get(..) | ItemRequest::FenceJobs(..) => {
                 encode_request(to, request)
             }
             // The sender reads the other partitions itself.
-            ItemRequest::Page(page, strong) => encode_request(
+            ItemRequest::Page(page, consistency) => encode_request(
                 to,
-                &ItemRequest::Page(Box::new(pages::within(page, &hosted.spec.range)), *strong),
+                &ItemRequest::Page(
+                    Box::new(pages::restrict_to_range(page, &hosted.spec.range)),
+                    *consistency,
+                ),
             ),
             // A transaction is not forwarded: its sender repeats it in the other region.
-            _ if senders.is_some() => return Err(Refused::Moving(Hold::Drain)),
+            _ if sender_tokens.is_some() => return Err(Refused::Moving(Hold::Drain)),
             _ => return Err(Refused::Retry),
         };
         let Some(freeze) = hosted.replica.marks().freeze.filter(|it| it.epoch == freeze.epoch)
@@ -114,28 +123,30 @@ impl Items {
         {
             return Err(Refused::Retry);
         }
-        let senders = senders.filter(|tokens| !tokens.is_empty());
-        let sender_is_fenceable = senders.as_ref().is_some_and(Tokens::name_a_region);
+        let sender_tokens = sender_tokens.filter(|tokens| !tokens.is_empty());
+        let sender_is_fenceable = sender_tokens.as_ref().is_some_and(Tokens::has_region_token);
         let tokens = match own_token.filter(|own| !self.fenced_forwarding.is_overridden(*own)) {
-            Some(own) => Some(senders.unwrap_or_default().with(self.catalog().region_name(), own)),
-            None => senders,
+            Some(own) => {
+                Some(sender_tokens.unwrap_or_default().with(self.catalog().region_name(), own))
+            }
+            None => sender_tokens,
         };
         // A target that is Lost has no fence, but this region has one from its failback on.
         let is_fenced_here = tokens
             .as_ref()
-            .is_some_and(|it| it.are_fenced(self.catalog().state().handover_fences()));
+            .is_some_and(|it| it.are_refused_by(self.catalog().state().handover_fences()));
         let response = if is_fenced_here {
             Err(Refused::Moving(Hold::Fence))
         } else {
             let nodes = self.gate.nodes_of(&freeze);
-            self.send_to_region(nodes, Bytes::from(message), tokens, request.reads()).await
+            self.send_to_region(nodes, Bytes::from(message), tokens, request.is_retryable()).await
         };
         match response {
             Err(Refused::Moving(Hold::Fence | Hold::Drain)) if !sender_is_fenceable => {
                 own_token.into_iter().for_each(|own| self.fenced_forwarding.record(own));
                 Err(Refused::Retry)
             }
-            answer => answer,
+            response => response,
         }
     }
 
@@ -153,11 +164,11 @@ impl Items {
         message: Bytes,
         tokens: Option<Tokens>,
         is_read: bool,
-    ) -> Result<ItemAnswer, Refused> {
+    ) -> Result<ItemResponse, Refused> {
         for node in nodes {
             match self.call(node, message.clone(), tokens.as_ref(), CALL_TIMEOUT).await {
                 Ok(bytes) => {
-                    return decode_answer(&bytes).map_or(Err(Refused::Unknown), |a| a.answer);
+                    return decode_response(&bytes).map_or(Err(Refused::Unknown), |a| a.response);
                 }
                 Err(CallError::NotSent | CallError::Refused(_)) => {}
                 Err(CallError::Unknown) if is_read => {}

@@ -7,14 +7,14 @@
 //!
 //! Tested by `cluster_tests/backup/job_fences.rs` of `meridian-node`, and by the simulation's `job-writes`.
 
-use super::{Items, on_replica};
-use crate::messages::items::{ItemAnswer, ItemRequest};
+use super::{Items, run_on_replica};
+use crate::messages::items::{ItemRequest, ItemResponse};
 use crate::partitions::hosting::HostedPartition;
 use crate::refused::{ItemError, Refused};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use meridian_api::fencing::{self, Tokens};
 use meridian_base::{JobToken, TableId, boxed};
 use meridian_model::KeyRange;
+use meridian_routing::fencing::Tokens;
 
 /// Partitions that are fenced at a time. Each may have to be woken.
 const PARALLEL_PARTITIONS_MAX: usize = 16;
@@ -27,9 +27,9 @@ impl Items {
         table: TableId,
         request: &ItemRequest,
         token: Option<JobToken>,
-    ) -> Result<ItemAnswer, ItemError> {
+    ) -> Result<ItemResponse, ItemError> {
         let tokens = token.map(|token| Tokens::default().with_job(token));
-        fencing::scope(tokens, self.attempt_routed(table, request)).await.0
+        self.attempt_routed(table, request, tokens.as_ref()).await
     }
 
     /// Returns once no write with a lower token can take effect in a table.
@@ -47,7 +47,7 @@ impl Items {
         fenced.buffer_unordered(PARALLEL_PARTITIONS_MAX).boxed().try_collect().await
     }
 
-    /// The range may have been split, and other regions divide it differently.
+    /// Fences every partition of a range. The range may have been split, and other regions divide it differently.
     async fn fence_range(
         &self,
         table: TableId,
@@ -58,11 +58,13 @@ impl Items {
         let mut next = Some(range.start.clone());
         while let Some(key) = next.filter(|key| range.contains(key)) {
             let request = ItemRequest::FenceJobs(fence, key.clone());
-            let answer = match is_routed {
-                true => self.attempt_routed(table, &request).await?,
-                false => self.at_key(table, &key, &request).await?,
+            let response = match is_routed {
+                true => self.attempt_routed(table, &request, None).await?,
+                false => self.send_by_key(table, &key, &request).await?,
             };
-            let ItemAnswer::JobsFenced(end) = answer else { return Err(answer.unexpected()) };
+            let ItemResponse::JobsFenced(end) = response else {
+                return Err(response.unexpected_response_error());
+            };
             next = end;
         }
         Ok(())
@@ -73,14 +75,14 @@ impl Items {
         &self,
         hosted: &HostedPartition,
         request: &ItemRequest,
-    ) -> Result<ItemAnswer, Refused> {
-        let own = on_replica(hosted, request, None).await?;
+    ) -> Result<ItemResponse, Refused> {
+        let own = run_on_replica(hosted, request, None).await?;
         let Some(freeze) = hosted.replica.marks().freeze else { return Ok(own) };
-        match (self.forward(hosted, freeze, request).await?, &hosted.spec.range.end) {
-            (ItemAnswer::JobsFenced(Some(there)), here)
-                if here.as_ref().is_none_or(|here| there < *here) =>
+        match (self.forward(hosted, freeze, request, None).await?, &hosted.spec.range.end) {
+            (ItemResponse::JobsFenced(Some(remote_end)), local_end)
+                if local_end.as_ref().is_none_or(|local_end| remote_end < *local_end) =>
             {
-                Ok(ItemAnswer::JobsFenced(Some(there)))
+                Ok(ItemResponse::JobsFenced(Some(remote_end)))
             }
             _ => Ok(own),
         }

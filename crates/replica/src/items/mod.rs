@@ -15,6 +15,7 @@ mod forward;
 mod job_fences;
 mod not_leader_retry;
 mod pages;
+mod relay;
 mod routing;
 mod serve;
 mod strong;
@@ -25,20 +26,21 @@ use crate::control::control_client::ControlClient;
 use crate::currency::CurrencyGate;
 use crate::health::disk_space::DiskSpace;
 use crate::health::replica_health::ReplicaHealth;
-use crate::idempotency_tokens::Tokens;
+use crate::idempotency_tokens::TokensInUse;
 use crate::messages::items::{
-    Answered, Destination, ItemAnswer, ItemRequest, decode_answer, encode_request, with_tokens,
+    DecodedResponse, Destination, ItemRequest, ItemResponse, decode_response, encode_request,
+    with_tokens,
 };
 use crate::messages::timing::{Envelope, split_phases};
 use crate::notices::NoticeStore;
 use crate::options::Options;
 use crate::partitions::guard::Guard;
 use crate::partitions::hosting::{HostedPartition, Hosting};
-use crate::partitions::pipeline::Order;
+use crate::partitions::pipeline::InternalRequest;
 use crate::refused::{ItemError, Refused};
 use crate::throughput_buckets::Buckets;
 use bytes::Bytes;
-use meridian_api::fencing::{self, Hold};
+use meridian_api::backend::Consistency;
 use meridian_api::timing::{self, Part};
 use meridian_base::codec::DecodeError;
 use meridian_base::limits::is_long_work;
@@ -48,6 +50,7 @@ use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_derive::ThreadSafe;
 use meridian_partition::transact::Transact;
 use meridian_partition::{Get, Returns};
+use meridian_routing::fencing::{Hold, Tokens};
 use meridian_runtime as rt;
 use meridian_transport::{CallError, HANDOVERS, ItemPayload, Kind, Peers, REQUEST_TIMING};
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,17 +61,17 @@ use tokio::sync::watch;
 pub use forward::RegionGate;
 pub use routing::Rerouting;
 
-/// How long a request may search for a leader. This is longer than an election and shorter than the
-/// timeout of the AWS SDKs.
+/// How long a request may search for a leader. This is longer than an election and shorter than the timeout of the AWS
+/// SDKs.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long one node may take to answer.
+/// How long one node may take to respond.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Initial backoff before a retry. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 /// Maximum backoff before a retry.
 const BACKOFF_MAX: Duration = Duration::from_millis(80);
 
-/// Item requests of a node.
+/// Routes and serves the item requests of a node.
 #[derive(ThreadSafe)]
 pub struct Items {
     node: NodeId,
@@ -78,7 +81,7 @@ pub struct Items {
     control: ControlClient,
     catalog: watch::Receiver<Arc<Catalog>>,
     hints: Mutex<BTreeMap<PartitionId, NodeId>>,
-    /// How far the leaders of partitions were when they answered writes that went through this node.
+    /// For each partition, the end of the leader's change log after the last write that went through this node.
     written: Mutex<BTreeMap<PartitionId, Position>>,
     /// Partitions that are known to be sealed, and that the catalog still routes to.
     sealed: Mutex<BTreeSet<PartitionId>>,
@@ -88,22 +91,21 @@ pub struct Items {
     fenced_forwarding: forward::FencedSince,
     disk_space: Arc<DiskSpace>,
     replica_health: Arc<ReplicaHealth>,
-    tokens: Tokens,
+    idempotency_tokens: TokensInUse,
     buckets: Buckets,
 }
 
-/// What an attempt gave.
+/// The result of sending a request to one replica.
 enum Attempt {
-    Answered(ItemAnswer),
-    /// Surely not applied; with who leads, where the refusing replica knew.
-    Again(Option<NodeId>),
-    /// Surely not applied, and the partition map has moved on.
+    Responded(ItemResponse),
+    /// The request was certainly not applied. Contains the leader, if the refusing replica knew it.
+    Retry(Option<NodeId>),
+    /// The request was certainly not applied, because the partition map has changed.
     Moved,
     Failed(ItemError),
 }
 
 impl Items {
-    /// Item requests over these groups and peers.
     pub fn new(
         options: &Options,
         hosting: Arc<Hosting>,
@@ -113,8 +115,9 @@ impl Items {
         disk_space: Arc<DiskSpace>,
         replica_health: Arc<ReplicaHealth>,
     ) -> Self {
-        let (tokens, buckets) = (Tokens::default(), Buckets::default());
-        let (hints, written) = (Mutex::default(), Mutex::default());
+        let buckets = Buckets::default();
+        let hints = Mutex::default();
+        let written = Mutex::default();
         Items {
             node: options.node,
             clock: Arc::clone(&options.clock),
@@ -131,7 +134,7 @@ impl Items {
             gate,
             disk_space,
             replica_health,
-            tokens,
+            idempotency_tokens: TokensInUse::default(),
             buckets,
         }
     }
@@ -143,68 +146,107 @@ impl Items {
 
     /// Sends a request about one key to the leader of its partition.
     #[boxed]
-    pub async fn at_key(
+    pub async fn send_by_key(
         &self,
         table: TableId,
         key: &[u8],
         request: &ItemRequest,
-    ) -> Result<ItemAnswer, ItemError> {
-        let (mut rerouting, arrived) = (Rerouting::default(), rt::now());
+    ) -> Result<ItemResponse, ItemError> {
+        self.send_by_key_with_tokens(table, key, request, None).await
+    }
+
+    #[boxed]
+    async fn send_by_key_with_tokens(
+        &self,
+        table: TableId,
+        key: &[u8],
+        request: &ItemRequest,
+        tokens: Option<&Tokens>,
+    ) -> Result<ItemResponse, ItemError> {
+        let mut rerouting = Rerouting::default();
+        let arrived = rt::now();
         loop {
             let find = |catalog: &Catalog| {
                 self.route(catalog, table, key).cloned().ok_or(ItemError::NoTable)
             };
-            match self.to_leader(find, request, arrived).await {
+            match self.send_to_leader(find, request, arrived, tokens).await {
                 Err(ItemError::Moved) => rerouting.wait().await?,
-                answer => return answer,
+                response => return response,
             }
         }
     }
 
     /// Sends a request to the leader of a partition. [`ItemError::Moved`] tells the caller to route it again.
     #[boxed]
-    pub async fn at_partition(
+    pub async fn send_to_partition(
         &self,
         table: TableId,
         partition: PartitionId,
         request: &ItemRequest,
-    ) -> Result<ItemAnswer, ItemError> {
-        self.to_leader(|catalog| record_of(catalog, table, partition), request, rt::now()).await
+    ) -> Result<ItemResponse, ItemError> {
+        self.send_to_partition_with_tokens(table, partition, request, None).await
     }
 
-    /// As [`Items::at_partition`], for ids that do not come from this node's catalog. [`ItemError::NoTable`] and
-    /// [`ItemError::Moved`] are final, and never the effect of a catalog that lags.
+    /// As [`Items::send_to_partition`], for a part of a client's request.
     #[boxed]
-    pub async fn at_partition_confirmed(
+    pub async fn send_to_partition_with_tokens(
         &self,
         table: TableId,
         partition: PartitionId,
         request: &ItemRequest,
-    ) -> Result<ItemAnswer, ItemError> {
-        let answer = self.at_partition(table, partition, request).await;
-        if !matches!(answer, Err(ItemError::NoTable | ItemError::Moved)) {
-            return answer;
+        tokens: Option<&Tokens>,
+    ) -> Result<ItemResponse, ItemError> {
+        self.send_to_leader(
+            |catalog| record_of(catalog, table, partition),
+            request,
+            rt::now(),
+            tokens,
+        )
+        .await
+    }
+
+    /// As [`Items::send_to_partition`], for ids that do not come from this node's catalog. [`ItemError::NoTable`] and
+    /// [`ItemError::Moved`] are final, and never the effect of a catalog that lags.
+    #[boxed]
+    pub async fn send_to_partition_confirmed(
+        &self,
+        table: TableId,
+        partition: PartitionId,
+        request: &ItemRequest,
+    ) -> Result<ItemResponse, ItemError> {
+        let response = self.send_to_partition(table, partition, request).await;
+        if !matches!(response, Err(ItemError::NoTable | ItemError::Moved)) {
+            return response;
         }
         if !self.control.confirm_catalog().await {
             return Err(ItemError::Unavailable);
         }
-        self.at_partition(table, partition, request).await
+        self.send_to_partition(table, partition, request).await
     }
 
-    /// `waited` is the time that the request has spent in search of a leader.
+    /// `waited` is the time that the request has already spent searching for a leader.
     async fn attempt(
         &self,
         target: NodeId,
         partition: &PartitionRecord,
         request: &ItemRequest,
         waited: Duration,
+        tokens: Option<&Tokens>,
     ) -> Attempt {
         let sent = std::pin::pin!(async {
             if target != self.node {
-                // Boxed, as all that is large and not needed for a replica here: each request copies its future.
-                return Box::pin(self.attempt_remote(target, partition.id, request, waited)).await;
+                // Boxed because this future is large, a local replica does not need it, and each request copies its
+                // future.
+                return Box::pin(self.attempt_remote(
+                    target,
+                    partition.id,
+                    request,
+                    waited,
+                    tokens,
+                ))
+                .await;
             }
-            attempt_of(self.on_partition(partition.id, request).await.0)
+            classify_attempt(self.serve_on_partition(partition.id, request, tokens).await.0)
         });
         let (attempt, mut phases) = timing::measure(sent).await;
         phases.raft += waited;
@@ -218,31 +260,34 @@ impl Items {
         partition: PartitionId,
         request: &ItemRequest,
         waited: Duration,
+        tokens: Option<&Tokens>,
     ) -> Attempt {
         let message = Bytes::from(encode_request(Destination::Partition(partition), request));
         let has_small_response =
             matches!(request, ItemRequest::Write(write) if write.returns == Returns::default());
-        let (payload, tokens) =
-            (ItemPayload { bytes: message, has_small_response }, tokens_of(request));
+        let payload = ItemPayload { bytes: message, has_small_response };
+        let tokens = applicable_tokens(request, tokens);
         // A write cannot be retried, and an overloaded leader would complete it after it has failed here.
-        let extended =
-            self.hosting.latency.scale(CALL_TIMEOUT, |peer| peer == target && !request.reads());
+        let extended = self
+            .hosting
+            .latency
+            .scale(CALL_TIMEOUT, |peer| peer == target && !request.is_retryable());
         let timeout = extended.min(REQUEST_TIMEOUT.saturating_sub(waited)).max(CALL_TIMEOUT);
-        match self.call_with(target, payload, tokens.as_ref(), timeout).await {
-            Ok(bytes) => match decoded(request, &bytes).await {
-                Ok(Answered { position, answer }) => {
-                    if !request.reads() {
+        match self.call_with(target, payload, tokens, timeout).await {
+            Ok(bytes) => match decode(request, &bytes).await {
+                Ok(DecodedResponse { position, response }) => {
+                    if !request.is_retryable() {
                         self.note_written(partition, position);
                     }
-                    attempt_of(answer)
+                    classify_attempt(response)
                 }
-                Err(_) if request.reads() => Attempt::Again(None),
+                Err(_) if request.is_retryable() => Attempt::Retry(None),
                 Err(_) => Attempt::Failed(ItemError::Unknown),
             },
-            Err(CallError::NotSent) => Attempt::Again(None),
-            Err(CallError::Unknown) if request.reads() => Attempt::Again(None),
+            Err(CallError::NotSent) => Attempt::Retry(None),
+            Err(CallError::Unknown) if request.is_retryable() => Attempt::Retry(None),
             Err(CallError::Unknown) => Attempt::Failed(ItemError::Unknown),
-            Err(CallError::Refused(_)) => Attempt::Again(None),
+            Err(CallError::Refused(_)) => Attempt::Retry(None),
         }
     }
 
@@ -251,7 +296,7 @@ impl Items {
         &self,
         node: NodeId,
         bytes: Bytes,
-        tokens: Option<&fencing::Tokens>,
+        tokens: Option<&Tokens>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         self.call_with(node, ItemPayload { bytes, has_small_response: false }, tokens, timeout)
@@ -262,7 +307,7 @@ impl Items {
         &self,
         node: NodeId,
         mut message: ItemPayload,
-        tokens: Option<&fencing::Tokens>,
+        tokens: Option<&Tokens>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         if let Some(tokens) = tokens.filter(|_| self.supports_tokens(node)) {
@@ -289,7 +334,7 @@ impl Items {
 
     /// Whether a leader on this node refuses a request for lack of disk space.
     fn lacks_disk_for(&self, request: &ItemRequest) -> bool {
-        self.disk_space.refuses()
+        self.disk_space.refuses_writes()
             && request.needs_disk_space()
             && (self.disk_space.refuses_deletes() || !request.only_deletes())
     }
@@ -300,72 +345,76 @@ impl Items {
             || self.peers.protocol(node) >= Some(HANDOVERS)
     }
 
-    /// Reads from any replica, this node's first.
+    /// Reads an item from any replica, and prefers the local one.
     #[boxed]
     pub async fn read_anywhere(
         &self,
         table: TableId,
         key: &[u8],
         get: Get,
-    ) -> Result<ItemAnswer, ItemError> {
-        let (request, mut rerouting) = (ItemRequest::Get(get, false), Rerouting::default());
+    ) -> Result<ItemResponse, ItemError> {
+        let request = ItemRequest::Get(get, Consistency::Eventual);
+        let mut rerouting = Rerouting::default();
         loop {
             let partition =
                 self.route(&self.catalog(), table, key).cloned().ok_or(ItemError::NoTable)?;
-            match self.anywhere(partition, &request).await {
+            match self.send_to_any_replica(partition, &request).await {
                 Err(ItemError::Moved) => rerouting.wait().await?,
-                answer => return answer,
+                response => return response,
             }
         }
     }
 
-    pub(crate) async fn anywhere(
+    pub(crate) async fn send_to_any_replica(
         &self,
         mut partition: Arc<PartitionRecord>,
         request: &ItemRequest,
-    ) -> Result<ItemAnswer, ItemError> {
+    ) -> Result<ItemResponse, ItemError> {
         let deadline = rt::now() + REQUEST_TIMEOUT;
-        let here = partition.replicas.voters.iter().position(|node| *node == self.node);
-        let (mut at, mut overloaded) = (here.unwrap_or(0), 0);
-        if here.is_some() && self.replica_health.is_late(GroupId::Partition(partition.id)) {
-            at += 1;
-        } else if here.is_some() {
+        let local_index = partition.replicas.voters.iter().position(|node| *node == self.node);
+        let mut index = local_index.unwrap_or(0);
+        let mut overloaded = 0;
+        if local_index.is_some() && self.replica_health.is_lagging(GroupId::Partition(partition.id))
+        {
+            index += 1;
+        } else if local_index.is_some() {
             self.catch_up(partition.id).await;
         }
         loop {
             let voters = &partition.replicas.voters;
-            let Some(target) = voters.get(at % voters.len().max(1)) else {
+            let Some(target) = voters.get(index % voters.len().max(1)) else {
                 return Err(ItemError::Unavailable);
             };
-            match self.attempt(*target, &partition, request, Duration::ZERO).await {
-                Attempt::Answered(answer) => return Ok(answer),
-                Attempt::Moved => return Err(self.moved(partition.id)),
+            match self.attempt(*target, &partition, request, Duration::ZERO, None).await {
+                Attempt::Responded(response) => return Ok(response),
+                Attempt::Moved => return Err(self.moved_error(partition.id)),
                 Attempt::Failed(error @ ItemError::NoTable) => return Err(error),
-                // One other replica may have room. Asking all of them would multiply the overload.
+                // Try only one other replica, which may have spare capacity. Asking all of them would multiply the
+                // overload.
                 Attempt::Failed(ItemError::Overloaded) if overloaded > 0 || voters.len() == 1 => {
                     return Err(ItemError::Overloaded);
                 }
                 Attempt::Failed(ItemError::Overloaded) => overloaded += 1,
-                Attempt::Failed(_) | Attempt::Again(_) => {}
+                Attempt::Failed(_) | Attempt::Retry(_) => {}
             }
             if rt::now() >= deadline {
                 return Err(ItemError::Unavailable);
             }
-            at += 1;
-            if at % voters.len().max(1) == 0 {
+            index += 1;
+            if index % voters.len().max(1) == 0 {
                 rt::sleep(BACKOFF_MIN).await;
                 partition = record_of(&self.catalog(), partition.table, partition.id)?;
             }
         }
     }
 
-    fn moved(&self, partition: PartitionId) -> ItemError {
+    fn moved_error(&self, partition: PartitionId) -> ItemError {
         self.note_sealed(partition);
         ItemError::Moved
     }
 }
 
-/// The record of a partition, or why the catalog has none.
+/// The record of a partition, or the error that explains its absence from the catalog.
 fn record_of(
     catalog: &Catalog,
     table: TableId,
@@ -374,95 +423,94 @@ fn record_of(
     match catalog.partition(id) {
         Some(record) => Ok(Arc::clone(record)),
         None if catalog.table_by_id(table).is_none() => Err(ItemError::NoTable),
-        None if catalog.state().is_to_come(id) => Err(ItemError::Unavailable),
+        None if catalog.state().is_not_yet_created(id) => Err(ItemError::Unavailable),
         None => Err(ItemError::Moved),
     }
 }
 
-async fn decoded(request: &ItemRequest, response: &[u8]) -> Result<Answered, DecodeError> {
+async fn decode(request: &ItemRequest, response: &[u8]) -> Result<DecodedResponse, DecodeError> {
     match request {
         ItemRequest::Page(..) | ItemRequest::Search(_) if is_long_work(0, response.len()) => {
-            rt::long_work::run(|| decode_answer(response)).await
+            rt::long_work::run(|| decode_response(response)).await
         }
-        _ => decode_answer(response),
+        _ => decode_response(response),
     }
 }
 
-/// The fencing tokens that apply to a part of the current request.
-fn tokens_of(request: &ItemRequest) -> Option<fencing::Tokens> {
-    request.is_fenceable().then(fencing::current).flatten()
+/// The fencing tokens of a client's request, if they apply to this part of it.
+fn applicable_tokens<'t>(request: &ItemRequest, tokens: Option<&'t Tokens>) -> Option<&'t Tokens> {
+    if request.is_fenceable() { tokens } else { None }
 }
 
-fn attempt_of(answer: Result<ItemAnswer, Refused>) -> Attempt {
-    match answer {
-        Ok(answer) => Attempt::Answered(answer),
-        Err(Refused::NotLeader { hint }) => Attempt::Again(hint),
-        Err(Refused::Retry | Refused::Held(_)) => Attempt::Again(None),
-        Err(Refused::Elsewhere) => Attempt::Moved,
+fn classify_attempt(response: Result<ItemResponse, Refused>) -> Attempt {
+    match response {
+        Ok(response) => Attempt::Responded(response),
+        Err(Refused::NotLeader { hint }) => Attempt::Retry(hint),
+        Err(Refused::Retry | Refused::Frozen(_)) => Attempt::Retry(None),
+        Err(Refused::WrongPartition) => Attempt::Moved,
         Err(Refused::ShortOfDisk) => Attempt::Failed(ItemError::ShortOfDisk),
         Err(Refused::Overloaded) => Attempt::Failed(ItemError::Overloaded),
         Err(Refused::RpoLimit) => Attempt::Failed(ItemError::RpoLimit),
         Err(Refused::NoQuorum) => Attempt::Failed(ItemError::NoQuorum),
         Err(Refused::Moving(Hold::Table)) => Attempt::Failed(ItemError::WriteRegion),
-        Err(Refused::Moving(hold)) => {
-            fencing::set_hold(hold);
-            Attempt::Failed(ItemError::Unavailable)
-        }
+        Err(Refused::Moving(hold)) => Attempt::Failed(ItemError::Hold(hold)),
         Err(Refused::Unknown) => Attempt::Failed(ItemError::Unknown),
-        Err(Refused::Broken(why)) => Attempt::Failed(ItemError::Broken(why)),
+        Err(Refused::Broken(error)) => Attempt::Failed(ItemError::Broken(error)),
     }
 }
 
 /// Runs a request on a replica of this node.
-async fn on_replica(
+async fn run_on_replica(
     hosted: &HostedPartition,
     request: &ItemRequest,
     guard: Option<Guard>,
-) -> Result<ItemAnswer, Refused> {
-    let checked = |answer: Result<ItemAnswer, Refused>| match (&guard, &answer) {
+) -> Result<ItemResponse, Refused> {
+    let checked = |response: Result<ItemResponse, Refused>| match (&guard, &response) {
         // A held read is forwarded to a region that may lack this region's fences.
-        (Some(guard), Ok(_) | Err(Refused::Held(_))) => {
-            guard.check(hosted.group.leading(), &hosted.replica.marks()).and(answer)
+        (Some(guard), Ok(_) | Err(Refused::Frozen(_))) => {
+            guard.check(hosted.group.leader_term(), &hosted.replica.marks()).and(response)
         }
-        _ => answer,
+        _ => response,
     };
     match request {
         ItemRequest::Write(write) => {
-            hosted.write_guarded(Arc::clone(write), guard).await.map(ItemAnswer::Write)
+            hosted.write_guarded(Arc::clone(write), guard).await.map(ItemResponse::Write)
         }
-        ItemRequest::Get(get, strong) => {
-            checked(hosted.get(get, *strong).await.map(ItemAnswer::Get))
+        ItemRequest::Get(get, consistency) => {
+            checked(hosted.get(get, *consistency).await.map(ItemResponse::Get))
         }
-        ItemRequest::Page(page, strong) => {
-            checked(hosted.page(page, *strong).await.map(ItemAnswer::Page))
+        ItemRequest::Page(page, consistency) => {
+            checked(hosted.page(page, *consistency).await.map(ItemResponse::Page))
         }
         ItemRequest::Replicate(changes, late, link) => {
             Box::pin(hosted.replicate(changes.clone(), *late, *link))
                 .await
-                .map(ItemAnswer::Replicate)
-        }
-        ItemRequest::IndexBatch(feed) => {
-            Box::pin(hosted.feed(feed.clone())).await.map(|()| ItemAnswer::Indexed)
+                .map(ItemResponse::Replicate)
         }
         ItemRequest::Transact(step) => {
             let step = Transact::clone(step);
-            Box::pin(hosted.transact_guarded(step, guard)).await.map(ItemAnswer::Transact)
+            Box::pin(hosted.transact_guarded(step, guard)).await.map(ItemResponse::Transact)
         }
-        ItemRequest::Stamped(keys) => checked(hosted.stamped(keys).await.map(ItemAnswer::Stamped)),
+        ItemRequest::Stamped(keys) => {
+            checked(hosted.read_stamped(keys).await.map(ItemResponse::Stamped))
+        }
         ItemRequest::Changes(after, limit) => {
-            hosted.changes(*after, *limit).await.map(ItemAnswer::Changes)
+            hosted.changes(*after, *limit).await.map(ItemResponse::Changes)
         }
         ItemRequest::CloseShard(end_ms) => {
-            hosted.close_shard(*end_ms).await.map(ItemAnswer::ShardClosed)
+            hosted.close_shard(*end_ms).await.map(ItemResponse::ShardClosed)
         }
         ItemRequest::FenceJobs(fence, key) => {
-            hosted.spec.range.contains(key).then_some(()).ok_or(Refused::Elsewhere)?;
-            hosted.order(Order::FenceJobs(*fence)).await?;
-            Ok(ItemAnswer::JobsFenced(hosted.spec.range.end.clone()))
+            if !hosted.spec.range.contains(key) {
+                return Err(Refused::WrongPartition);
+            }
+            hosted.execute_internal(InternalRequest::FenceJobs(*fence)).await?;
+            Ok(ItemResponse::JobsFenced(hosted.spec.range.end.clone()))
         }
-        // Answered before it comes here.
-        ItemRequest::Search(_) | ItemRequest::Token(_) | ItemRequest::Lease(_) => {
-            Err(Refused::Retry)
-        }
+        // `Items::serve_here` serves these requests itself.
+        ItemRequest::Search(_)
+        | ItemRequest::IndexBatch(_)
+        | ItemRequest::Token(_)
+        | ItemRequest::Lease(_) => Err(Refused::Retry),
     }
 }

@@ -4,23 +4,25 @@
 //! Only requests that were certainly not applied are retried.
 
 use super::{Attempt, BACKOFF_MAX, BACKOFF_MIN, Items, REQUEST_TIMEOUT};
-use crate::messages::items::{ItemAnswer, ItemRequest};
+use crate::messages::items::{ItemRequest, ItemResponse};
 use crate::refused::ItemError;
 use meridian_api::leader_hint::LeaderHint;
 use meridian_base::{NodeId, PartitionId, TableId};
 use meridian_control::region::{Catalog, PartitionRecord};
+use meridian_routing::fencing::Tokens;
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 
 impl Items {
-    /// Sends a request to the leader of the partition that `find` names. `arrived` is the time of its first attempt.
-    pub(super) async fn to_leader(
+    /// Sends a request to the leader of the partition that `find` returns. `arrived` is the time of the first attempt.
+    pub(super) async fn send_to_leader(
         &self,
         find: impl Fn(&Catalog) -> Result<Arc<PartitionRecord>, ItemError>,
         request: &ItemRequest,
         arrived: rt::Instant,
-    ) -> Result<ItemAnswer, ItemError> {
+        tokens: Option<&Tokens>,
+    ) -> Result<ItemResponse, ItemError> {
         let deadline = rt::now() + REQUEST_TIMEOUT;
         let mut backoff = BACKOFF_MIN;
         let mut attempts = 0;
@@ -32,17 +34,17 @@ impl Items {
             }
             let target = self.leader_of(&partition, attempts);
             let waited = if attempts == 0 { Duration::ZERO } else { arrived.elapsed() };
-            match self.attempt(target, &partition, request, waited).await {
-                Attempt::Answered(answer) => return Ok(answer),
+            match self.attempt(target, &partition, request, waited, tokens).await {
+                Attempt::Responded(response) => return Ok(response),
                 Attempt::Failed(error) => return Err(error),
-                Attempt::Again(hint) => {
-                    let news = self.learn(partition.id, target, hint);
-                    if !news || attempts % 4 == 3 {
+                Attempt::Retry(hint) => {
+                    let has_new_hint = self.record_hint(partition.id, target, hint);
+                    if !has_new_hint || attempts % 4 == 3 {
                         rt::sleep(backoff).await;
                         backoff = (backoff * 2).min(BACKOFF_MAX);
                     }
                 }
-                Attempt::Moved => return Err(self.moved(partition.id)),
+                Attempt::Moved => return Err(self.moved_error(partition.id)),
             }
             attempts += 1;
             if rt::now() >= deadline {
@@ -75,7 +77,7 @@ impl Items {
         Some(LeaderHint { leader, hashes: record.range.hashes()?, key_name })
     }
 
-    /// Who probably leads; with each failed attempt another replica is asked.
+    /// The probable leader. Each failed attempt selects another replica.
     fn leader_of(&self, partition: &PartitionRecord, attempts: usize) -> NodeId {
         if partition.id.is_cluster_wide() && self.catalog().state().is_strong(partition.id) {
             return self.local_voter(partition, attempts);
@@ -85,7 +87,7 @@ impl Items {
             !partition.id.is_cluster_wide() || self.catalog().state().nodes().contains_key(node)
         };
         if let Some(hosted) = self.hosting.partition(partition.id) {
-            if hosted.group.leading().is_some() {
+            if hosted.group.leader_term().is_some() {
                 return self.node;
             }
             let leader = hosted.group.leader().filter(is_in_region);
@@ -98,20 +100,25 @@ impl Items {
         {
             return leader;
         }
-        let hint = self.hints.lock().expect("no holder panics").get(&partition.id).copied();
+        let hint = self.hints.lock().expect("the lock is not poisoned").get(&partition.id).copied();
         if let Some(leader) = hint.filter(is_in_region) {
             return leader;
         }
         let voters = &partition.replicas.voters;
         let first = partition.first_leader.and_then(|l| voters.iter().position(|v| *v == l));
-        let at = first.unwrap_or(0) + attempts;
-        voters.get(at % voters.len().max(1)).copied().unwrap_or(self.node)
+        let index = first.unwrap_or(0) + attempts;
+        voters.get(index % voters.len().max(1)).copied().unwrap_or(self.node)
     }
 
-    /// Remembers who leads; true when that is somebody who was not just asked.
-    fn learn(&self, partition: PartitionId, asked: NodeId, hint: Option<NodeId>) -> bool {
-        let mut hints = self.hints.lock().expect("no holder panics");
-        match hint.filter(|leader| *leader != asked) {
+    /// Records the hint of a refusing replica. Returns true if the hint names another node than that replica's.
+    fn record_hint(
+        &self,
+        partition: PartitionId,
+        refusing_node: NodeId,
+        hint: Option<NodeId>,
+    ) -> bool {
+        let mut hints = self.hints.lock().expect("the lock is not poisoned");
+        match hint.filter(|leader| *leader != refusing_node) {
             Some(leader) => {
                 hints.insert(partition, leader);
                 true

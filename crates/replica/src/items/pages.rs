@@ -14,13 +14,15 @@
 mod tests;
 
 use crate::items::{Items, Rerouting};
-use crate::messages::items::{ItemAnswer, ItemRequest};
+use crate::messages::items::{ItemRequest, ItemResponse};
 use crate::refused::ItemError;
 use futures_util::future::join_all;
+use meridian_api::backend::Consistency;
 use meridian_base::{TableId, boxed};
 use meridian_control::region::PartitionRecord;
 use meridian_model::KeyRange;
 use meridian_partition::{Page, PageRequest};
+use meridian_routing::fencing::Tokens;
 use meridian_runtime as rt;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -43,13 +45,16 @@ fn range_of(request: &PageRequest) -> KeyRange {
 }
 
 /// The part of a request that lies in a partition's range.
-pub(super) fn within(request: &PageRequest, range: &KeyRange) -> PageRequest {
-    let (asked, mut part) = (range_of(request), request.clone());
-    if asked.start < range.start {
+pub(super) fn restrict_to_range(request: &PageRequest, range: &KeyRange) -> PageRequest {
+    let requested = range_of(request);
+    let mut part = request.clone();
+    if requested.start < range.start {
         part.start = Bound::Included(range.start.clone());
     }
-    if let Some(end) =
-        range.end.as_ref().filter(|end| asked.end.as_ref().is_none_or(|asked| asked > *end))
+    if let Some(end) = range
+        .end
+        .as_ref()
+        .filter(|end| requested.end.as_ref().is_none_or(|requested| requested > *end))
     {
         part.end = Bound::Excluded(end.clone());
     }
@@ -57,15 +62,17 @@ pub(super) fn within(request: &PageRequest, range: &KeyRange) -> PageRequest {
 }
 
 impl Items {
-    /// Reads a page; it goes on in the next partition until a limit ends it.
+    /// Reads a page, and continues in the next partition until the page reaches a limit.
     #[boxed]
     pub async fn page(
         &self,
         table: TableId,
         request: PageRequest,
-        strong: bool,
+        consistency: Consistency,
+        tokens: Option<&Tokens>,
     ) -> Result<Page, ItemError> {
-        assemble(&Routed { items: self, table, strong }, request, strong).await
+        let may_probe = consistency == Consistency::Strong;
+        assemble(&Routed { items: self, table, consistency, tokens }, request, may_probe).await
     }
 }
 
@@ -75,8 +82,8 @@ trait Partitions {
 
     fn range(partition: &Self::Partition) -> &KeyRange;
 
-    /// In key order.
-    fn over(&self, range: &KeyRange) -> Result<Vec<Self::Partition>, ItemError>;
+    /// The partitions that overlap a range, in key order.
+    fn overlapping(&self, range: &KeyRange) -> Result<Vec<Self::Partition>, ItemError>;
 
     async fn read(
         &self,
@@ -91,7 +98,9 @@ async fn assemble<P: Partitions>(
     mut request: PageRequest,
     may_probe: bool,
 ) -> Result<Page, ItemError> {
-    let (mut page, mut rerouting, began) = (Page::default(), Rerouting::default(), rt::now());
+    let mut page = Page::default();
+    let mut rerouting = Rerouting::default();
+    let began = rt::now();
     let mut unread = range_of(&request);
     let mut partitions = reading_order(table, &unread, request.reverse)?;
     let may_end_early = partitions.len() > FEW_PARTITIONS_MAX;
@@ -131,7 +140,7 @@ async fn assemble<P: Partitions>(
         {
             unprobed = partitions.len().saturating_sub(window);
             let next = partitions.split_off(unprobed);
-            partitions.extend(without_empty(table, next, &request).await);
+            partitions.extend(remove_empty_partitions(table, next, &request).await);
             window = (2 * window).min(WINDOW_PARTITIONS_MAX);
         }
         if may_end_early && began.elapsed() >= TIME_BUDGET {
@@ -148,7 +157,7 @@ fn reading_order<P: Partitions>(
     range: &KeyRange,
     reverse: bool,
 ) -> Result<Vec<P::Partition>, ItemError> {
-    let mut found = table.over(range)?;
+    let mut found = table.overlapping(range)?;
     if !reverse {
         found.reverse();
     }
@@ -157,7 +166,7 @@ fn reading_order<P: Partitions>(
 
 /// Probes partitions concurrently, which wakes them, and removes those without items in the request's range.
 /// A failure is left to the actual read, because the page may end before that partition.
-async fn without_empty<P: Partitions>(
+async fn remove_empty_partitions<P: Partitions>(
     table: &P,
     mut partitions: Vec<P::Partition>,
     request: &PageRequest,
@@ -177,7 +186,8 @@ async fn without_empty<P: Partitions>(
 struct Routed<'a> {
     items: &'a Items,
     table: TableId,
-    strong: bool,
+    consistency: Consistency,
+    tokens: Option<&'a Tokens>,
 }
 
 impl Partitions for Routed<'_> {
@@ -187,7 +197,7 @@ impl Partitions for Routed<'_> {
         &partition.range
     }
 
-    fn over(&self, range: &KeyRange) -> Result<Vec<Self::Partition>, ItemError> {
+    fn overlapping(&self, range: &KeyRange) -> Result<Vec<Self::Partition>, ItemError> {
         let found = self.items.route_range(self.table, range);
         if found.is_empty() && self.items.catalog().table_by_id(self.table).is_none() {
             return Err(ItemError::NoTable);
@@ -200,15 +210,17 @@ impl Partitions for Routed<'_> {
         partition: &Self::Partition,
         request: &PageRequest,
     ) -> Result<Page, ItemError> {
-        let wanted = ItemRequest::Page(Box::new(request.clone()), self.strong);
-        let answer = if self.strong {
-            self.items.at_partition(partition.table, partition.id, &wanted).await?
+        let wanted = ItemRequest::Page(Box::new(request.clone()), self.consistency);
+        let response = if self.consistency == Consistency::Strong {
+            self.items
+                .send_to_partition_with_tokens(partition.table, partition.id, &wanted, self.tokens)
+                .await?
         } else {
-            self.items.anywhere(Arc::clone(partition), &wanted).await?
+            self.items.send_to_any_replica(Arc::clone(partition), &wanted).await?
         };
-        match answer {
-            ItemAnswer::Page(page) => Ok(page),
-            other => Err(other.unexpected()),
+        match response {
+            ItemResponse::Page(page) => Ok(page),
+            other => Err(other.unexpected_response_error()),
         }
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! # Invariants
 //!
-//! - A request goes to a pending child only after the parent has refused one as `Elsewhere`, which proves that
+//! - A request goes to a pending child only after the parent has refused one as `WrongPartition`, which proves that
 //!   the parent is sealed. No request therefore waits for the region group to finish a split.
+//! - One round of a scatter never divides its entries between a parent and its children.
 //!
 //! Tested by `cluster_tests/splits` of `meridian-node`.
 
 use super::{BACKOFF_MAX, BACKOFF_MIN, Items, REQUEST_TIMEOUT};
-use crate::messages::items::{ItemAnswer, ItemRequest};
+use crate::messages::items::{ItemRequest, ItemResponse};
 use crate::refused::ItemError;
 use crate::tasks::backoff::Backoff;
 use futures_util::future::join_all;
@@ -19,7 +20,7 @@ use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Paces the attempts of a request that meets a split.
+/// Paces the retries of a request whose partition has been split, or whose table is being moved.
 #[derive(Default)]
 pub struct Rerouting(Option<(rt::Instant, Backoff)>);
 
@@ -40,24 +41,15 @@ impl Rerouting {
 impl Items {
     pub(super) fn note_sealed(&self, id: PartitionId) {
         let catalog = self.catalog();
-        let mut sealed = self.sealed.lock().expect("no holder panics");
+        let mut sealed = self.sealed.lock().expect("the lock is not poisoned");
         sealed.insert(id);
-        sealed.retain(|id| catalog.partition(*id).is_some_and(|one| one.stage != Stage::Retired));
+        sealed.retain(|id| {
+            catalog.partition(*id).is_some_and(|record| record.stage != Stage::Retired)
+        });
     }
 
-    /// The pending children of a partition, if it is known to be sealed.
-    fn children<'c>(
-        &self,
-        catalog: &'c Catalog,
-        of: &PartitionRecord,
-    ) -> Option<[&'c Arc<PartitionRecord>; 2]> {
-        if of.stage != Stage::Splitting
-            || !self.sealed.lock().expect("no holder panics").contains(&of.id)
-        {
-            return None;
-        }
-        let [left, right] = catalog.state().split_of(of)?.children;
-        Some([catalog.partition(left)?, catalog.partition(right)?])
+    fn is_sealed(&self, id: PartitionId) -> bool {
+        self.sealed.lock().expect("the lock is not poisoned").contains(&id)
     }
 
     /// The partition that serves an encoded key, as far as this node knows.
@@ -67,26 +59,23 @@ impl Items {
         table: TableId,
         key: &[u8],
     ) -> Option<&'c Arc<PartitionRecord>> {
-        let listed = catalog.partition_at(table, key)?;
-        match self.children(catalog, listed) {
-            None => Some(listed),
-            Some(children) => children.into_iter().find(|child| child.range.contains(key)),
-        }
+        route(catalog, table, key, |id| self.is_sealed(id))
     }
 
-    /// The same for a range of keys, in order.
+    /// As [`Items::route`], for a range of keys. The partitions are in key order.
     pub(crate) fn route_range(
         &self,
         table: TableId,
         range: &KeyRange,
     ) -> Vec<Arc<PartitionRecord>> {
-        let (catalog, mut found) = (self.catalog(), Vec::new());
+        let catalog = self.catalog();
+        let mut found = Vec::new();
         for listed in catalog.partitions_over(table, range) {
-            match self.children(&catalog, &listed) {
+            match children(&catalog, &listed, |id| self.is_sealed(id)) {
                 None => found.push(listed),
-                Some(both) => {
-                    found.extend(both.into_iter().filter(|one| one.range.overlaps(range)).cloned())
-                }
+                Some(both) => found.extend(
+                    both.into_iter().filter(|record| record.range.overlaps(range)).cloned(),
+                ),
             }
         }
         found
@@ -100,30 +89,60 @@ impl Items {
         mut entries: Vec<T>,
         key_of: impl Fn(&T) -> &[u8],
         request_of: impl Fn(Vec<T>) -> ItemRequest,
-    ) -> Result<Vec<ItemAnswer>, ItemError> {
-        let (mut answers, mut rerouting) = (Vec::new(), Rerouting::default());
+    ) -> Result<Vec<ItemResponse>, ItemError> {
+        let mut responses = Vec::new();
+        let mut rerouting = Rerouting::default();
         loop {
             let catalog = self.catalog();
+            // Another request may discover a seal meanwhile. A child would then receive the later entries before the
+            // earlier ones, which its parent refuses, and an index would skip those as already applied.
+            let sealed = self.sealed.lock().expect("the lock is not poisoned").clone();
             let mut parts: BTreeMap<PartitionId, Vec<T>> = BTreeMap::new();
             for entry in std::mem::take(&mut entries) {
-                let holder =
-                    self.route(&catalog, table, key_of(&entry)).ok_or(ItemError::NoTable)?;
-                parts.entry(holder.id).or_default().push(entry);
+                let partition = route(&catalog, table, key_of(&entry), |id| sealed.contains(&id))
+                    .ok_or(ItemError::NoTable)?;
+                parts.entry(partition.id).or_default().push(entry);
             }
             let sent = parts.into_iter().map(|(id, part)| {
                 let request = request_of(part.clone());
-                async move { (self.at_partition(table, id, &request).await, part) }
+                async move { (self.send_to_partition(table, id, &request).await, part) }
             });
-            for (answer, part) in join_all(sent).await {
-                match answer {
+            for (response, part) in join_all(sent).await {
+                match response {
                     Err(ItemError::Moved) => entries.extend(part),
-                    answer => answers.push(answer?),
+                    response => responses.push(response?),
                 }
             }
             if entries.is_empty() {
-                return Ok(answers);
+                return Ok(responses);
             }
             rerouting.wait().await?;
         }
+    }
+}
+
+/// The pending children of a partition, if it is known to be sealed.
+fn children<'c>(
+    catalog: &'c Catalog,
+    parent: &PartitionRecord,
+    is_sealed: impl Fn(PartitionId) -> bool,
+) -> Option<[&'c Arc<PartitionRecord>; 2]> {
+    if parent.stage != Stage::Splitting || !is_sealed(parent.id) {
+        return None;
+    }
+    let [left, right] = catalog.state().split_of(parent)?.children;
+    Some([catalog.partition(left)?, catalog.partition(right)?])
+}
+
+fn route<'c>(
+    catalog: &'c Catalog,
+    table: TableId,
+    key: &[u8],
+    is_sealed: impl Fn(PartitionId) -> bool,
+) -> Option<&'c Arc<PartitionRecord>> {
+    let listed = catalog.partition_at(table, key)?;
+    match children(catalog, listed, is_sealed) {
+        None => Some(listed),
+        Some(children) => children.into_iter().find(|child| child.range.contains(key)),
     }
 }

@@ -1,44 +1,49 @@
 //! Serves item requests on the replicas of this node, including those that other nodes send.
 
 use crate::admission::{Class, NO_TABLE, Overloaded, Permit};
-use crate::idempotency_tokens::{TokenAnswer, TokenPhase, TokenUse};
-use crate::items::{Items, on_replica, tokens_of};
+use crate::idempotency_tokens::{IN_PROGRESS_MAX, TokenPhase, TokenResponse, TokenUse};
+use crate::items::{Items, run_on_replica};
 use crate::messages::items::{
-    Destination, ItemAnswer, ItemRequest, decode_request, encode_answer_after, split_tokens,
+    Destination, ItemRequest, ItemResponse, append_response, decode_request, split_tokens,
 };
 use crate::messages::timing::{Envelope, encode_phases};
 use crate::partitions::guard::Guard;
 use crate::partitions::hosting::HostedPartition;
 use crate::partitions::rpo_gate;
+use crate::partitions::strong::abandoned_after;
 use crate::refused::{ItemError, Refused};
 use bytes::Bytes;
-use meridian_api::fencing::{self, Hold};
 use meridian_api::timing;
 use meridian_api::trace::Span;
+use meridian_base::codec::DecodeError;
 use meridian_base::{PartitionId, Position, TableId, boxed};
 use meridian_control::feature_level::Feature;
+use meridian_partition::transact::Participant;
 use meridian_partition::vectors::SearchRequest;
+use meridian_routing::fencing::{Hold, Tokens};
 use meridian_runtime as rt;
 use std::sync::Arc;
 
 impl Items {
-    /// Answers an item message of another node.
+    /// Serves an item request from another node, and returns the encoded response.
     #[boxed]
-    pub async fn serve(&self, message: &[u8]) -> Result<Bytes, String> {
-        let (envelope, message) = Envelope::split(message).map_err(|e| e.to_string())?;
-        let (tokens, message) = split_tokens(message).map_err(|e| e.to_string())?;
-        let (to, request) = decode_request(message).map_err(|e| e.to_string())?;
+    pub async fn serve(&self, message: &[u8]) -> Result<Bytes, DecodeError> {
+        let (envelope, message) = Envelope::split(message)?;
+        let (tokens, message) = split_tokens(message)?;
+        let (to, request) = decode_request(message)?;
         let parent = envelope.and_then(|envelope| envelope.trace);
         let trace = parent.map(|parent| (parent.child(rt::random()), rt::now()));
-        let served = std::pin::pin!(self.serve_at(to, request));
-        let served = timing::measure(fencing::scope(tokens, served));
-        let ((((mut answer, position), _), mut phases), timing) =
+        let served = std::pin::pin!(self.serve_at(to, request, tokens.as_ref()));
+        let served = timing::measure(served);
+        let (((mut response, position), mut phases), timing) =
             timing::request(trace.map(|(context, _)| context), served).await;
-        // A request for a table has been routed again.
+        // A request for a table has been routed again, which has recorded further phases.
         phases.add(timing.phases());
         if let Some((context, began)) = trace {
             let partition = match to {
-                Destination::Partition(id) | Destination::Leader(id, _) => Some(id.0),
+                Destination::Partition(id)
+                | Destination::Leader(id, _)
+                | Destination::Relayed(_, id) => Some(id.0),
                 Destination::Table(_) => None,
             };
             let span = Span::ending(
@@ -48,14 +53,14 @@ impl Items {
                 began.elapsed(),
             );
             let span = span.with_integer("meridian.partition", partition).with_phases(phases);
-            span.with_text("meridian.refusal", answer.as_ref().err()).export();
+            span.with_text("meridian.refusal", response.as_ref().err()).export();
         }
-        if envelope.is_none() && matches!(answer, Err(Refused::Overloaded)) {
-            answer = Err(Refused::Retry);
+        if envelope.is_none() && matches!(response, Err(Refused::Overloaded)) {
+            response = Err(Refused::Retry);
         }
-        let is_long = answer.as_ref().is_ok_and(ItemAnswer::is_long_work);
+        let is_long = response.as_ref().is_ok_and(ItemResponse::is_long_work);
         let head = envelope.map(|_| encode_phases(phases)).unwrap_or_default();
-        let encode = move || Bytes::from(encode_answer_after(head, &answer, position));
+        let encode = move || Bytes::from(append_response(head, &response, position));
         Ok(if is_long { Box::pin(rt::long_work::run(encode)).await } else { encode() })
     }
 
@@ -63,22 +68,27 @@ impl Items {
         &self,
         to: Destination,
         request: ItemRequest,
-    ) -> (Result<ItemAnswer, Refused>, Position) {
+        tokens: Option<&Tokens>,
+    ) -> (Result<ItemResponse, Refused>, Position) {
         match to {
             Destination::Partition(id) => match self.admit_forwarded(id, &request).await {
-                Ok(_permit) => self.on_partition(id, &request).await,
+                Ok(_permit) => self.serve_on_partition(id, &request, tokens).await,
                 Err(overloaded) => (Err(overloaded.into()), Position(0)),
             },
             Destination::Leader(id, region) => {
-                Box::pin(self.serve_as_leader(id, region, &request)).await
+                Box::pin(self.serve_as_leader(id, region, &request, tokens)).await
+            }
+            Destination::Relayed(table, partition) => {
+                let to = Participant { table, partition };
+                (Box::pin(self.serve_relayed(to, &request)).await, Position(0))
             }
             Destination::Table(table) => {
-                (Box::pin(self.serve_table(table, request)).await, Position(0))
+                (Box::pin(self.serve_table(table, request, tokens)).await, Position(0))
             }
         }
     }
 
-    /// Admits a client's write to these tables. It waits in the queue of the first one.
+    /// Admits a client's write to these tables. The write waits in the queue of the first table.
     pub async fn admit_write(
         &self,
         class: Class,
@@ -105,23 +115,24 @@ impl Items {
             }
             Some(cost) => admission.admit(Class::Forwarded, table, cost).await.map(Some),
             None if matches!(request, ItemRequest::Page(..) | ItemRequest::Search(_)) => {
-                admission.pass(Class::Forwarded, table).await.map(|()| None)
+                admission.await_page_turn(Class::Forwarded, table).await.map(|()| None)
             }
             None => Ok(None),
         }
     }
 
-    /// Runs a request on the replica of a partition here, which is opened first where it sleeps and a leader is
-    /// asked for. Gives the end of its change log too.
-    pub(super) async fn on_partition(
+    /// Runs a request on the local replica of a partition, and also returns the end of its change log. A sleeping
+    /// replica is woken if the request needs a leader.
+    pub(super) async fn serve_on_partition(
         &self,
         id: PartitionId,
         request: &ItemRequest,
-    ) -> (Result<ItemAnswer, Refused>, Position) {
+        tokens: Option<&Tokens>,
+    ) -> (Result<ItemResponse, Refused>, Position) {
         let mut hosted = self.hosting.partition(id);
         if hosted.is_none() {
             if let Some(sleeping) = self.hosting.sleeping_partition(id)
-                && let Some(answer) = Box::pin(sleeping.answer(
+                && let Some(response) = Box::pin(sleeping.serve(
                     &self.hosting.admission,
                     &self.hosting.vector_caches,
                     request,
@@ -129,23 +140,30 @@ impl Items {
                 .await
             {
                 let current = || self.hosting.sleeping_partition(id);
-                return (unless_replaced(answer, &sleeping, current), sleeping.position);
+                return (
+                    discard_if_replica_replaced(response, &sleeping, current),
+                    sleeping.position,
+                );
             }
             hosted = self.hosting.wake(id).await;
         }
         let Some(hosted) = hosted else {
             return (Err(Refused::NotLeader { hint: None }), Position(0));
         };
-        let answer = self.serve_here(&hosted, request).await;
-        (unless_replaced(answer, &hosted, || self.hosting.partition(id)), self.position_of(&hosted))
+        let response = self.serve_here(&hosted, request, tokens).await;
+        (
+            discard_if_replica_replaced(response, &hosted, || self.hosting.partition(id)),
+            self.position_of(&hosted),
+        )
     }
 
-    /// Runs a request that another region forwarded, wherever this region holds the key.
+    /// Routes a request that another region has forwarded to the local partition of its key.
     async fn serve_table(
         &self,
         table: TableId,
         request: ItemRequest,
-    ) -> Result<ItemAnswer, Refused> {
+        tokens: Option<&Tokens>,
+    ) -> Result<ItemResponse, Refused> {
         if !matches!(
             request,
             ItemRequest::Write(_)
@@ -153,11 +171,12 @@ impl Items {
                 | ItemRequest::Page(..)
                 | ItemRequest::FenceJobs(..)
         ) {
-            return Err(Refused::Elsewhere);
+            return Err(Refused::WrongPartition);
         }
-        let done = self.attempt_routed(table, &request).await;
+        let done = self.attempt_routed(table, &request, tokens).await;
         done.map_err(|error| match error {
-            ItemError::Unavailable => fencing::hold().map_or(Refused::Retry, Refused::Moving),
+            ItemError::Hold(hold) if tokens.is_some() => Refused::Moving(hold),
+            ItemError::Hold(_) | ItemError::Unavailable => Refused::Retry,
             ItemError::NoTable | ItemError::Moved | ItemError::Incomplete => Refused::Retry,
             ItemError::WriteRegion => Refused::Moving(Hold::Table),
             ItemError::ShortOfDisk => Refused::ShortOfDisk,
@@ -165,81 +184,91 @@ impl Items {
             ItemError::RpoLimit => Refused::RpoLimit,
             ItemError::NoQuorum => Refused::NoQuorum,
             ItemError::Unknown => Refused::Unknown,
-            ItemError::Broken(why) => Refused::Broken(why),
+            ItemError::Broken(error) => Refused::Broken(error),
         })
     }
 
-    /// Runs a request on a replica of this node; what a freeze holds goes to the target region.
+    /// Runs a request on a local replica. If the partition is frozen, the request is forwarded to the evacuation's
+    /// target.
     pub async fn serve_here(
         &self,
         hosted: &HostedPartition,
         request: &ItemRequest,
-    ) -> Result<ItemAnswer, Refused> {
-        hosted.used();
+        tokens: Option<&Tokens>,
+    ) -> Result<ItemResponse, Refused> {
+        hosted.record_request();
         if let Some(strong) = &hosted.strong {
-            return Box::pin(self.serve_strong(hosted, strong, request)).await;
+            return Box::pin(self.serve_strong(hosted, strong, request, tokens)).await;
         }
         hosted.load.note(request);
-        if self.lacks_disk_for(request) && hosted.group.leading().is_some() {
+        if self.lacks_disk_for(request) && hosted.group.leader_term().is_some() {
             return Err(Refused::ShortOfDisk);
         }
-        // Of what is kept in memory only the leader's counts.
-        let leads = || match hosted.group.leading() {
+        // Idempotency tokens and throughput buckets are kept in memory, and only the leader's are authoritative.
+        let leads = || match hosted.group.leader_term() {
             Some(_) => Ok(()),
             None => Err(Refused::NotLeader { hint: hosted.group.leader() }),
         };
         if let ItemRequest::Token(used) = request {
             leads()?;
-            return Box::pin(self.note_token(hosted, used)).await.map(ItemAnswer::Token);
+            return Box::pin(self.note_token(hosted, used)).await.map(ItemResponse::Token);
         }
         if let ItemRequest::Lease(lease) = request {
             leads()?;
-            return Ok(ItemAnswer::Leased(self.buckets.give(hosted.spec.partition, *lease)));
+            return Ok(ItemResponse::Leased(self.buckets.grant(hosted.spec.partition, *lease)));
         }
         if let ItemRequest::Search(search) = request {
             return Box::pin(self.search_here(hosted, search)).await;
         }
+        if let ItemRequest::IndexBatch(batch) = request {
+            Box::pin(hosted.write_index_batch(batch.clone(), self.catalog())).await?;
+            return Ok(ItemResponse::Indexed);
+        }
         if matches!(request, ItemRequest::FenceJobs(..)) {
             return Box::pin(self.fence_jobs_here(hosted, request)).await;
         }
-        let guard = self.guard(hosted, request).await?;
-        match on_replica(hosted, request, guard).await {
-            Err(Refused::Held(freeze)) => Box::pin(self.forward(hosted, freeze, request)).await,
+        let guard = self.guard(hosted, request, tokens).await?;
+        match run_on_replica(hosted, request, guard).await {
+            Err(Refused::Frozen(freeze)) => {
+                Box::pin(self.forward(hosted, freeze, request, tokens)).await
+            }
             Err(Refused::RpoLimit) => Err(self.rpo_refusal(hosted, request)),
-            answer => answer,
+            response => response,
         }
     }
 
-    async fn note_token(
+    pub(super) async fn note_token(
         &self,
         hosted: &HostedPartition,
         used: &TokenUse,
-    ) -> Result<TokenAnswer, Refused> {
+    ) -> Result<TokenResponse, Refused> {
         let has_claims = self.control.global_state().feature_level().allows(Feature::DurableTokens);
         if has_claims
             && used.phase == TokenPhase::Begins
             && hosted.is_token_reused(&used.token, self.clock.now_ms()).await?
         {
-            return Ok(TokenAnswer::OtherParameters);
+            return Ok(TokenResponse::ParameterMismatch);
         }
-        Ok(self.tokens.note(hosted.spec.partition, used))
+        let in_progress_max =
+            hosted.strong.as_ref().map_or(IN_PROGRESS_MAX, |it| abandoned_after(it.round_trip));
+        Ok(self.idempotency_tokens.note(hosted.spec.partition, used, in_progress_max))
     }
 
     async fn search_here(
         &self,
         hosted: &HostedPartition,
         request: &SearchRequest,
-    ) -> Result<ItemAnswer, Refused> {
+    ) -> Result<ItemResponse, Refused> {
         hosted.refresh_for_read().await?;
         let caches = &self.hosting.vector_caches;
         caches
             .search(&hosted.admission, hosted.vector_source(), request)
             .await
-            .map(ItemAnswer::Search)
+            .map(ItemResponse::Search)
     }
 
-    /// A leader that has had no chance to be acknowledged makes the sender wait instead. One that is falling asleep
-    /// has stopped announcing closed timestamps.
+    /// The refusal for a write that exceeds the RPO limit. The sender retries if no region could have acknowledged this
+    /// leader yet, or if the leader is falling asleep and has stopped announcing closed timestamps.
     fn rpo_refusal(&self, hosted: &HostedPartition, request: &ItemRequest) -> Refused {
         if hosted.rpo_gate.is_in_grace_period() || hosted.sleep_state.is_falling_asleep() {
             return Refused::Retry;
@@ -247,37 +276,39 @@ impl Items {
         if !request.is_probe()
             && let Some(table) = self.catalog().table_by_id(hosted.spec.table)
         {
-            rpo_gate::refusals(&table.name).increment(1);
+            rpo_gate::refusal_counter(&table.name).increment(1);
         }
         Refused::RpoLimit
     }
 
-    /// Handover fences, write regions and notices concern only global tables.
+    /// The conditions that a request must meet when it is evaluated. Handover fences, write regions and notices apply
+    /// only to global tables.
     async fn guard(
         &self,
         hosted: &HostedPartition,
         request: &ItemRequest,
+        tokens: Option<&Tokens>,
     ) -> Result<Option<Guard>, Refused> {
         if !request.is_fenceable() {
             return Ok(None);
         }
         let is_global = hosted.replica.marks().is_global();
-        let route = hosted.route_guard(&self.control)?;
+        let route = hosted.route_guard(&self.control, tokens)?;
         let queued = (is_global && request.is_client_write())
             .then(|| (Arc::clone(&self.notices), rt::now()));
-        let fence = match tokens_of(request).filter(|tokens| is_global && tokens.name_a_region()) {
-            Some(tokens) => Some(hosted.guard(&self.control, tokens).await?),
+        let fence = match tokens.filter(|tokens| is_global && tokens.has_region_token()) {
+            Some(tokens) => Some(hosted.guard(&self.control, tokens.clone()).await?),
             None => None,
         };
         // The parked changes of a regional table come from a removed replica, whose traffic has moved here. Its reads
         // must not depend on a pipeline that has not begun.
         let hold = &hosted.parked_hold;
         if hold.applies()
-            && (fence.is_some() || !is_global && (!request.reads() || hold.is_known()))
+            && (fence.is_some() || !is_global && (!request.is_retryable() || hold.is_known()))
         {
             Box::pin(hosted.check_parked(request)).await?;
         }
-        let job = fencing::job_token();
+        let job = tokens.and_then(Tokens::job_token);
         let background = job.map(|_| (Arc::clone(&self.currency), hosted.spec.table));
         Ok((route.is_some() || job.is_some()).then_some(Guard {
             fence,
@@ -292,17 +323,19 @@ impl Items {
 
 /// A range read may wait for its turn. If its replica was removed, woken or closed meanwhile, the data may have been
 /// deleted or split, so the result is discarded.
-fn unless_replaced<T>(
-    answer: Result<ItemAnswer, Refused>,
+fn discard_if_replica_replaced<T>(
+    response: Result<ItemResponse, Refused>,
     read: &Arc<T>,
     current: impl FnOnce() -> Option<Arc<T>>,
-) -> Result<ItemAnswer, Refused> {
-    let is_range =
-        matches!(answer, Ok(ItemAnswer::Page(_) | ItemAnswer::Search(_) | ItemAnswer::Changes(_)));
+) -> Result<ItemResponse, Refused> {
+    let is_range = matches!(
+        response,
+        Ok(ItemResponse::Page(_) | ItemResponse::Search(_) | ItemResponse::Changes(_))
+    );
     if is_range && current().is_none_or(|current| !Arc::ptr_eq(&current, read)) {
         return Err(Refused::Retry);
     }
-    answer
+    response
 }
 
 #[cfg(test)]
@@ -311,12 +344,19 @@ mod tests {
 
     #[test]
     fn only_the_range_read_of_a_replaced_replica_is_discarded() {
-        let (replica, page) = (Arc::new(1), || Ok(ItemAnswer::Page(Default::default())));
-        assert_eq!(unless_replaced(page(), &replica, || Some(Arc::clone(&replica))), page());
+        let replica = Arc::new(1);
+        let page = || Ok(ItemResponse::Page(Default::default()));
+        assert_eq!(
+            discard_if_replica_replaced(page(), &replica, || Some(Arc::clone(&replica))),
+            page()
+        );
         for current in [None, Some(Arc::new(1))] {
-            assert_eq!(unless_replaced(page(), &replica, || current), Err(Refused::Retry));
+            assert_eq!(
+                discard_if_replica_replaced(page(), &replica, || current),
+                Err(Refused::Retry)
+            );
         }
-        let written = || Ok(ItemAnswer::Indexed);
-        assert_eq!(unless_replaced(written(), &replica, || None), written());
+        let written = || Ok(ItemResponse::Indexed);
+        assert_eq!(discard_if_replica_replaced(written(), &replica, || None), written());
     }
 }

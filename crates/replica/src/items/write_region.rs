@@ -10,50 +10,39 @@
 //!
 //! Tested by `cluster_tests/regions/table_moves.rs` of `meridian-node`, and by the simulation's `moves`.
 
-use super::{Attempt, Items, Rerouting, attempt_of};
+use super::{Attempt, Items, Rerouting, classify_attempt};
 use crate::errors::item_error;
-use crate::messages::items::{Destination, ItemAnswer, ItemRequest, encode_request};
+use crate::messages::items::{Destination, ItemRequest, ItemResponse, encode_request};
 use crate::partitions::guard::is_incomplete;
 use crate::refused::{ItemError, Refused};
 use bytes::Bytes;
 use meridian_api::backend::BackendError;
-use meridian_api::fencing::{self, Hold, Redirect, Tokens};
 use meridian_base::{TableId, boxed};
 use meridian_control::region::TableRecord;
 use meridian_control::table::ReplicaStatus;
 use meridian_partition::PageRequest;
+use meridian_routing::fencing::{Hold, Redirect, Tokens};
+use meridian_routing::node_route::{LocalReplica, Route, TransactionRoute, transaction_route};
 use meridian_runtime as rt;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Where a table's writes and strong reads are served, according to a catalog.
-enum Route {
-    Here,
-    There(String, Tokens),
-    /// This region's replica is being backfilled, and every other one accepts writes.
-    Source(String, Tokens),
-    /// It is being backfilled, and cannot forward.
-    Incomplete,
-    /// The table is being moved, or the request's token is not current.
-    Held,
-}
-
 impl Items {
-    fn route_of(&self, table: &TableRecord) -> Route {
+    fn route_of(&self, table: &TableRecord, request_tokens: Option<&Tokens>) -> Route {
         let Some(writer) = table.write_region() else { return Route::Here };
-        let (catalog, token) = (self.catalog(), fencing::table_token(&table.name));
-        let tokens = || Tokens::default().with_table(&table.name, writer.epoch).with_current_job();
-        let is_admitted = writer.admits(catalog.region_name(), token);
-        match &writer.region {
-            _ if is_admitted && !is_incomplete(&catalog, table) => Route::Here,
-            _ if writer.is_moving || token.is_some() => Route::Held,
-            // A partial table still names the write region that it has lost.
-            Some(region) if table.replica_status(region).is_none() => Route::Incomplete,
-            Some(region) => Route::There(region.clone(), tokens()),
-            None => self
-                .backfill_source(table)
-                .map_or(Route::Incomplete, |it| Route::Source(it, tokens())),
-        }
+        let catalog = self.catalog();
+        let replica = LocalReplica {
+            table: &table.name,
+            region: catalog.region_name(),
+            write_region: writer,
+            is_incomplete: is_incomplete(&catalog, table),
+            is_write_region_gone: writer
+                .region
+                .as_ref()
+                .is_some_and(|region| table.replica_status(region).is_none()),
+        };
+        let token = request_tokens.and_then(|tokens| tokens.table_token(&table.name));
+        let job_token = || request_tokens.and_then(Tokens::job_token);
+        replica.route(token, job_token, || self.backfill_source(table))
     }
 
     /// Whether this region's replica can serve eventually consistent reads. One that is being removed may never have
@@ -67,7 +56,11 @@ impl Items {
     }
 
     /// Waits until this region can serve a read of a table's global or vector index, which nodes do not forward.
-    pub async fn check_readable(&self, table: TableId) -> Result<(), BackendError> {
+    pub async fn check_readable(
+        &self,
+        table: TableId,
+        request_tokens: Option<&Tokens>,
+    ) -> Result<(), BackendError> {
         let mut rerouting = Rerouting::default();
         loop {
             let catalog = self.catalog();
@@ -75,14 +68,14 @@ impl Items {
             if self.is_readable(table) {
                 return Ok(());
             }
-            match self.route_of(table) {
-                Route::There(region, tokens) | Route::Source(region, tokens) => {
-                    return Err(redirected(region, tokens));
+            match self.route_of(table, request_tokens) {
+                Route::WriteRegion(region, tokens) | Route::Source(region, tokens) => {
+                    return Err(redirect_error(region, tokens));
                 }
-                Route::Incomplete => return Err(BackendError::Incomplete { region: None }),
+                Route::Incomplete => return Err(BackendError::Incomplete),
                 Route::Here | Route::Held => {
                     let tables = std::slice::from_ref(table);
-                    self.await_route(tables, &mut rerouting, rt::now())
+                    self.await_route(tables, &mut rerouting, rt::now(), request_tokens)
                         .await
                         .map_err(item_error)?;
                 }
@@ -92,18 +85,26 @@ impl Items {
 
     /// Serves a client's write or strong read in the table's write region, and waits while the table is being moved.
     #[boxed]
-    pub async fn in_write_region(
+    pub async fn serve_in_write_region(
         &self,
         table: &Arc<TableRecord>,
         request: &ItemRequest,
-    ) -> Result<ItemAnswer, ItemError> {
-        let (mut rerouting, arrived) = (Rerouting::default(), rt::now());
+        request_tokens: Option<&Tokens>,
+    ) -> Result<ItemResponse, ItemError> {
+        let mut rerouting = Rerouting::default();
+        let arrived = rt::now();
         loop {
-            match self.attempt_routed(table.id, request).await {
+            match self.attempt_routed(table.id, request, request_tokens).await {
                 Err(ItemError::WriteRegion) => {
-                    self.await_route(std::slice::from_ref(table), &mut rerouting, arrived).await?
+                    self.await_route(
+                        std::slice::from_ref(table),
+                        &mut rerouting,
+                        arrived,
+                        request_tokens,
+                    )
+                    .await?
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }
@@ -115,103 +116,102 @@ impl Items {
         tables: &[Arc<TableRecord>],
         rerouting: &mut Rerouting,
         arrived: rt::Instant,
+        request_tokens: Option<&Tokens>,
     ) -> Result<(), ItemError> {
-        if tables.iter().any(|table| fencing::table_token(&table.name).is_some()) {
-            fencing::set_hold(Hold::Table);
-            return Err(ItemError::Unavailable);
+        if let Some(tokens) = request_tokens
+            && tables.iter().any(|table| tokens.table_token(&table.name).is_some())
+        {
+            return Err(ItemError::Hold(Hold::Table));
         }
         rerouting.wait().await?;
-        // Its client may have written since, through the region to which the routers have failed over.
+        // The request's client may have written since, through the region to which the routers have failed over.
         if self.notices.is_overdue(arrived) { Err(ItemError::Unavailable) } else { Ok(()) }
     }
 
     /// Checks that this region serves all tables of a transaction, which cannot be forwarded. Returns false while one
     /// of them is held.
-    pub fn serves_all(&self, tables: &[Arc<TableRecord>]) -> Result<bool, BackendError> {
-        let (catalog, mut regions, mut forwarded) = (self.catalog(), BTreeSet::new(), None);
-        let (mut source, mut all_tokens) = (None, Tokens::default());
-        for table in tables.iter().filter_map(|table| catalog.table_by_id(table.id)) {
-            match self.route_of(table) {
-                Route::Held => return Ok(false),
-                Route::Here => regions.insert(None),
-                Route::Incomplete => return Err(BackendError::Incomplete { region: None }),
-                Route::There(region, tokens) => {
-                    all_tokens = all_tokens.merged(&tokens);
-                    forwarded = Some((table.name.clone(), region.clone()));
-                    regions.insert(Some(region))
-                }
-                Route::Source(region, tokens) => {
-                    all_tokens = all_tokens.merged(&tokens);
-                    source = Some(region.clone());
-                    regions.insert(Some(region))
-                }
-            };
-        }
-        match source {
-            Some(region) if regions.len() == 1 => return Err(redirected(region, all_tokens)),
-            Some(_) => return Err(BackendError::Incomplete { region: None }),
-            None => {}
-        }
-        let Some((table, region)) = forwarded else { return Ok(true) };
-        let (global, is_divided) = (self.control.global_state(), regions.len() > 1);
-        // The catalog follows a change of several tables one table at a time.
-        let is_behind = |table: &Arc<TableRecord>| {
-            let known = catalog.table_by_id(table.id).and_then(|it| it.write_region());
-            known != global.table_by_id(table.id).map(|it| &it.write_region)
+    pub fn serves_all(
+        &self,
+        tables: &[Arc<TableRecord>],
+        request_tokens: Option<&Tokens>,
+    ) -> Result<bool, BackendError> {
+        let catalog = self.catalog();
+        let known = tables.iter().filter_map(|table| catalog.table_by_id(table.id));
+        let routes = known.map(|table| (table.name.as_str(), self.route_of(table, request_tokens)));
+        let is_catalog_behind = || {
+            let global = self.control.global_state();
+            tables.iter().any(|table| {
+                let known = catalog.table_by_id(table.id).and_then(|it| it.write_region());
+                known != global.table_by_id(table.id).map(|it| &it.write_region)
+            })
         };
-        if is_divided && tables.iter().any(is_behind) {
-            return Ok(false);
+        match transaction_route(routes, is_catalog_behind) {
+            TransactionRoute::Here => Ok(true),
+            TransactionRoute::Held => Ok(false),
+            TransactionRoute::Incomplete => Err(BackendError::Incomplete),
+            TransactionRoute::Redirect(to) => Err(redirect_error(to.region, to.tokens)),
+            TransactionRoute::WriteRegion { table, region, is_divided } => {
+                Err(BackendError::WriteRegion { table, region, is_divided })
+            }
         }
-        if !is_divided {
-            fencing::set_hold(Hold::Table);
-        }
-        Err(BackendError::WriteRegion { table, region, is_divided })
     }
 
     pub(super) async fn attempt_routed(
         &self,
         table: TableId,
         request: &ItemRequest,
-    ) -> Result<ItemAnswer, ItemError> {
-        match self.catalog().table_by_id(table).map_or(Route::Here, |it| self.route_of(it)) {
-            Route::Here => self.in_region(table, request).await,
+        request_tokens: Option<&Tokens>,
+    ) -> Result<ItemResponse, ItemError> {
+        match self
+            .catalog()
+            .table_by_id(table)
+            .map_or(Route::Here, |it| self.route_of(it, request_tokens))
+        {
+            Route::Here => self.serve_in_region(table, request, request_tokens).await,
             Route::Held => Err(ItemError::WriteRegion),
             Route::Incomplete => Err(ItemError::Incomplete),
-            Route::There(region, tokens) => {
-                let answer = Box::pin(self.send_for_table(&region, tokens, table, request)).await;
+            Route::WriteRegion(region, tokens) => {
+                let response = Box::pin(self.send_for_table(&region, tokens, table, request)).await;
                 let counter = metrics::counter!("meridian_write_region_forwards_total");
-                counter.increment(u64::from(answer.is_ok()));
-                // A hold is the write region's, and must not make a router leave this region.
-                if let Err(Refused::Moving(_)) = answer {
+                counter.increment(u64::from(response.is_ok()));
+                // The hold concerns the write region, and must not make a router leave this region.
+                if let Err(Refused::Moving(_)) = response {
                     Err(ItemError::WriteRegion)
                 } else {
-                    outcome(answer)
+                    forwarded_result(response)
                 }
             }
             Route::Source(region, tokens) => {
                 // A handover moves this traffic too, so it must be able to fence it.
-                let tokens = tokens.merged(&fencing::current().unwrap_or_default());
-                outcome(Box::pin(self.send_for_table(&region, tokens, table, request)).await)
+                let tokens = request_tokens.into_iter().fold(tokens, Tokens::merged);
+                forwarded_result(
+                    Box::pin(self.send_for_table(&region, tokens, table, request)).await,
+                )
             }
         }
     }
 
-    async fn in_region(
+    async fn serve_in_region(
         &self,
         table: TableId,
         request: &ItemRequest,
-    ) -> Result<ItemAnswer, ItemError> {
+        request_tokens: Option<&Tokens>,
+    ) -> Result<ItemResponse, ItemError> {
         let key = match request {
             ItemRequest::Write(write) => &write.key,
             ItemRequest::Get(get, _) => &get.key,
-            ItemRequest::Page(page, strong) => {
-                let page = self.page(table, PageRequest::clone(page), *strong).await;
-                return page.map(ItemAnswer::Page);
+            ItemRequest::Page(page, consistency) => {
+                let page =
+                    self.page(table, PageRequest::clone(page), *consistency, request_tokens).await;
+                return page.map(ItemResponse::Page);
             }
-            ItemRequest::FenceJobs(_, key) => return self.at_key(table, key, request).await,
+            ItemRequest::FenceJobs(_, key) => {
+                return self.send_by_key_with_tokens(table, key, request, request_tokens).await;
+            }
             _ => return Err(ItemError::Broken("the request names no key or range".to_owned())),
         };
-        self.at_key(table, &key.encode().into_bytes(), request).await
+        self.send_by_key_with_tokens(table, &key.encode().into_bytes(), request, request_tokens)
+            .await
     }
 
     async fn send_for_table(
@@ -220,7 +220,7 @@ impl Items {
         tokens: Tokens,
         table: TableId,
         request: &ItemRequest,
-    ) -> Result<ItemAnswer, Refused> {
+    ) -> Result<ItemResponse, Refused> {
         let mut nodes: Vec<_> =
             self.control.global_state().nodes_of(region).map(|it| it.0).collect();
         // Spreads the requests, and tries unreachable nodes last.
@@ -228,21 +228,20 @@ impl Items {
         nodes.rotate_left(first);
         nodes.sort_by_key(|node| !self.peers.link(*node).connected);
         let message = Bytes::from(encode_request(Destination::Table(table), request));
-        self.send_to_region(nodes, message, Some(tokens), request.reads()).await
+        self.send_to_region(nodes, message, Some(tokens), request.is_retryable()).await
     }
 }
 
 /// The result of a forwarded request. One that had no effect is routed again.
-fn outcome(answer: Result<ItemAnswer, Refused>) -> Result<ItemAnswer, ItemError> {
-    match attempt_of(answer) {
-        Attempt::Answered(answer) => Ok(answer),
+fn forwarded_result(response: Result<ItemResponse, Refused>) -> Result<ItemResponse, ItemError> {
+    match classify_attempt(response) {
+        Attempt::Responded(response) => Ok(response),
         Attempt::Failed(error) => Err(error),
-        Attempt::Again(_) | Attempt::Moved => Err(ItemError::WriteRegion),
+        Attempt::Retry(_) | Attempt::Moved => Err(ItemError::WriteRegion),
     }
 }
 
 /// Asks the router to resend a request that this region cannot forward.
-fn redirected(region: String, tokens: Tokens) -> BackendError {
-    fencing::set_redirect(Redirect { region: region.clone(), tokens });
-    BackendError::Incomplete { region: Some(region) }
+fn redirect_error(region: String, tokens: Tokens) -> BackendError {
+    BackendError::Redirect(Redirect { region, tokens })
 }

@@ -8,16 +8,15 @@ use meridian_base::{PartitionId, Position};
 use meridian_runtime as rt;
 use std::time::Duration;
 
-/// How long an eventually consistent read waits for the replica here to show what was written
-/// through this node.
+/// How long an eventually consistent read waits for the local replica to apply the writes made through this node.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(50);
-/// Partitions of which it is remembered what was written.
+/// The maximum number of partitions whose written position is remembered.
 const WRITTEN_MAX: usize = 4096;
 
 impl Items {
-    /// Notes how far a leader was when it answered a write.
+    /// Records the end of a leader's change log after a write through this node.
     pub fn note_written(&self, partition: PartitionId, position: Position) {
-        let mut written = self.written.lock().expect("no holder panics");
+        let mut written = self.written.lock().expect("the lock is not poisoned");
         if written.len() >= WRITTEN_MAX {
             written.clear();
         }
@@ -25,10 +24,11 @@ impl Items {
         *known = position.max(*known);
     }
 
-    /// Waits until the replica here shows what was written through this node. One that stays behind
-    /// is waited for once a write.
+    /// Waits until the local replica has applied the writes made through this node. After a timeout, reads do not wait
+    /// again until the next write.
     pub async fn catch_up(&self, partition: PartitionId) {
-        let wanted = self.written.lock().expect("no holder panics").get(&partition).copied();
+        let wanted =
+            self.written.lock().expect("the lock is not poisoned").get(&partition).copied();
         let Some(wanted) = wanted else { return };
         let sleeping = self.hosting.sleeping_partition(partition);
         if sleeping.is_some_and(|sleeping| sleeping.position >= wanted) {
@@ -44,7 +44,7 @@ impl Items {
         let caught_up = position.wait_for(|shown| *shown >= wanted);
         let timeout = CATCH_UP_TIMEOUT.saturating_sub(began.elapsed());
         if Box::pin(rt::timeout(timeout, caught_up)).await.is_err() {
-            self.written.lock().expect("no holder panics").remove(&partition);
+            self.written.lock().expect("the lock is not poisoned").remove(&partition);
         }
     }
 }

@@ -162,15 +162,15 @@ impl Difference {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     pub scheduled: u64,
-    /// Those that have completed at least once.
+    /// The comparisons that have completed at least once.
     pub completed: u64,
-    /// Those that an operator has requested and that have not completed since.
+    /// The comparisons that an operator has requested and that have not completed since.
     pub pending: u64,
     pub overdue: u64,
-    /// The error of one whose last attempt failed.
+    /// The error of a comparison whose last attempt failed.
     pub failure: Option<(Subject, String)>,
     pub differences: Vec<(Subject, Difference)>,
-    /// What the node knows of the whole region. Requires `Feature::SharedDifferences`.
+    /// The results that the node knows for the whole region. Requires `Feature::SharedDifferences`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shared: Vec<(Subject, SharedResult)>,
 }
@@ -180,6 +180,6 @@ pub struct Summary {
 pub struct SharedResult {
     /// Increases whenever a coordinator changes the result.
     pub version: u64,
-    /// It has no keys. `None` once the difference is gone.
+    /// The difference without its keys; `None` once it is gone.
     pub difference: Option<Difference>,
 }

@@ -3,69 +3,74 @@
 
 use crate::identity::{Bootstrap, BootstrapNode, GlobalGroup};
 use crate::messages::comparison::{ComparisonRequest, ComparisonResponse};
-use crate::messages::regions::{RegionsAnswer, RegionsRequest};
+use crate::messages::regions::{RegionsRequest, RegionsResponse};
 use meridian_base::codec::DecodeError;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::Claim;
 use meridian_control::health::{NodeReport, RegionHealth};
+use meridian_control::region::SplitOutcome;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 const FORMAT: u8 = 1;
 
-/// A question or an order.
+/// A request from one node to another about the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ControlRequest {
-    /// Split this partition if you lead it. Requires `Feature::Splits`.
+    /// Asks the leader to split this partition. Requires `Feature::Splits`.
     Split {
         partition: u64,
     },
-    /// Who are you? Asked of seeds; says who asks.
+    /// Asks the leader of a strong partition for the outcome of its splits so far. Requires `Feature::StrongSplits`.
+    SplitOutcome {
+        partition: u64,
+    },
+    /// Asks a seed for its identity, and states the sender's. `founder` is the sender's region, zone and addresses.
     Hello {
         node: u64,
         founder: BootstrapNode,
-        /// The id of its cluster, once it has one.
+        /// The id of the sender's cluster, once it has one.
         #[serde(default)]
         cluster: Option<u64>,
     },
-    /// Belong to this cluster from now on.
+    /// Makes the receiver a member of the cluster with this bootstrap record.
     Found(Box<Bootstrap>),
-    /// Propose a command to a control group, if you lead it.
+    /// Asks the leader of a control group to propose a command.
     Propose {
-        /// The group's sent form.
+        /// The encoded group id.
         group: u64,
         command: Vec<u8>,
     },
-    /// What do you say of the partitions that you lead?
+    /// Requests a report about the receiver and the groups that it leads.
     Observe,
-    /// The same for the given groups, identified by their wire form. Nodes of release 0.1.0 do not
-    /// support it.
+    /// As `Observe`, for the groups with these encoded ids. Nodes of release 0.1.0 do not support it.
     ObserveSome {
         groups: Vec<u64>,
     },
-    /// The same for the groups that are awake. Nodes of release 0.1.0 do not support it.
+    /// As `Observe`, for the groups that are awake. Nodes of release 0.1.0 do not support it.
     ObserveAwake,
-    /// The same for those that have the sender as a member, and for the region group. Requires protocol version 5.
+    /// As `ObserveAwake`, for the groups that have the sender as a member, and for the region group. Requires protocol
+    /// version 5.
     ObserveShared,
-    /// Report the progress of triggers and Kinesis destinations. Requires `Feature::Delivery`.
+    /// Requests the progress of triggers and Kinesis destinations. Requires `Feature::Delivery`.
     Deliveries,
     /// Requests the marks of the partitions that the receiver leads or publishes. Requires `Feature::Succession`.
     DeliveryMarks,
-    /// Carry out a change of a group that you lead.
+    /// Asks the leader of a group to change its members or its leader.
     Step(GroupStep),
     Regions(RegionsRequest),
     Comparison(ComparisonRequest),
-    /// Send me a snapshot of a group: my replica must be rebuilt.
+    /// Requests a snapshot of a group, from which the sender rebuilds its replica.
     SendSnapshot {
-        /// The group's sent form.
+        /// The encoded group id.
         group: u64,
     },
-    /// Which entry of this group have you applied last? Requires feature level 2.
+    /// Requests the last entry of a group that the receiver has applied. Requires feature level 2.
     LastApplied {
         group: u64,
     },
-    /// Do you lead this group, and are these its voters? The response is `Done` if a majority confirms that. Versions
-    /// without feature levels do not know it.
+    /// Asks whether the receiver leads this group with these voters. The response is `Done` if a majority confirms
+    /// that. Versions without feature levels do not support it.
     ConfirmVoters {
         group: u64,
         voters: BTreeSet<u64>,
@@ -74,21 +79,22 @@ pub enum ControlRequest {
     ConfirmLearner {
         partition: u64,
     },
-    /// This is my start counter: what do you remember of me?
+    /// Reports the sender's start counter, and requests what the receiver has recorded about the sender.
     Started {
         node: u64,
         start: u64,
         /// The start that produced the value. Older releases neither send nor read it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
-        /// Unlike that of any other report.
+        /// Distinguishes this report from every other.
         tag: u64,
     },
-    /// Which process answers your calls to this node? Versions without feature levels do not know it.
+    /// Asks which process responds to the receiver's calls to this node. Versions without feature levels do not support
+    /// it.
     FindProcess {
         node: u64,
     },
-    /// I lost my log: may I return?
+    /// Asks whether the sender, which has lost its log, may rejoin its groups. `loss` is the id of that loss.
     Return {
         node: u64,
         loss: u64,
@@ -98,14 +104,14 @@ pub enum ControlRequest {
     Sleep {
         groups: Vec<SleepPoint>,
     },
-    /// Wake your replicas of these groups: they need a leader.
+    /// Asks the receiver to wake its replicas of these groups, which need a leader.
     Wake {
         groups: Vec<u64>,
     },
     /// Asks for the receiver's global group and the progress of its replica. Nodes of release 0.1.0
     /// do not support it.
     GlobalGroup,
-    /// Belong to this global group from now on, which replaces yours.
+    /// Makes the receiver enter this global group, which replaces its current one.
     EnterGlobalGroup(GlobalGroup),
     /// The sender's report, for a node of its region. From peer protocol 5 on.
     Health(Box<NodeReport>),
@@ -121,7 +127,7 @@ pub enum ControlRequest {
     Join {
         node: u64,
         founder: BootstrapNode,
-        /// Its incarnation is 0 until the process has waited for the one that [`Admission::Vacant`] names.
+        /// The claim's incarnation is 0 until the process has waited for the one that [`Admission::Vacant`] names.
         claim: Claim,
     },
     /// An order from the steward of a region to the leader of a strong partition. Requires `Feature::StrongTables`.
@@ -132,10 +138,11 @@ pub enum ControlRequest {
     },
 }
 
-/// Consumers are in their stored form.
+/// A request of a region's steward to the leader of a strong partition, called an order. Consumers are in their stored
+/// form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StewardOrder {
-    /// Only requests or renews the appointment, as every order does.
+    /// Only requests or renews the appointment as steward. The other orders do so implicitly.
     Claim,
     Start(Vec<u8>),
     Cursor(Vec<u8>, u64),
@@ -143,12 +150,12 @@ pub enum StewardOrder {
     CloseCommitTime,
     /// Requires `Feature::Delivery`.
     Checkpoint(Vec<u8>),
-    /// Any replica may send this, and is not appointed by it. Requires `Feature::ShardRollover`.
+    /// Any replica may send this order, which does not appoint it as steward. Requires `Feature::ShardRollover`.
     LogCommitTime,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StewardAnswer {
+pub struct StewardResponse {
     /// The log index that the leader had applied afterwards.
     pub applied: u64,
     pub is_changed: bool,
@@ -162,11 +169,11 @@ pub struct DeliveryProgress {
     pub table: String,
     pub name: String,
     pub partition: u64,
-    /// That of the checkpoint.
+    /// The position of the checkpoint.
     pub position: u64,
-    /// The number of changes after it.
+    /// The number of changes after the checkpoint.
     pub backlog: u64,
-    /// The age of the first of them.
+    /// The age of the first change after the checkpoint.
     pub lag_ms: u64,
     pub discarded: u64,
     pub discarded_ms: u64,
@@ -183,9 +190,9 @@ pub struct DeliveryMark {
     /// The change log up to `end` has the writes of all regions up to this time.
     pub complete_ms: Option<u64>,
     pub end: u64,
-    /// That of the checkpoint, once it has passed the partition's ancestors.
+    /// The position of the checkpoint, once it has passed the partition's ancestors.
     pub position: Option<u64>,
-    /// The changes after it, if the consumer is paused or behind.
+    /// The number of changes after the checkpoint, if the consumer is paused or behind.
     pub backlog: u64,
     /// Set to the end of the backlog under a former name, once that is delivered.
     pub finished_ms: Option<u64>,
@@ -202,9 +209,9 @@ pub enum Admission {
     Granted { claim: Claim, invitation: Box<Bootstrap> },
 }
 
-/// A member of a cluster that connects to a process without a cluster as to another member.
+/// A member of a cluster that connects to a process without a cluster, because it expects that process to be a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Contact {
+pub struct ExpectingMember {
     pub node: u64,
     pub cluster: u64,
 }
@@ -216,10 +223,10 @@ pub struct NodeVersion {
     pub feature_level_max: FeatureLevel,
 }
 
-/// A group that nobody uses, as its leader sees it.
+/// The state in which the leader of an idle group puts it to sleep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SleepPoint {
-    /// The group's sent form.
+    /// The encoded group id.
     pub group: u64,
     pub term: u64,
     /// The last log index, which every member has applied.
@@ -229,7 +236,7 @@ pub struct SleepPoint {
 /// One change of a group's members or leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupStep {
-    /// The group's sent form.
+    /// The encoded group id.
     pub group: u64,
     pub change: GroupChange,
     /// The voters in the planner's region from which a change of voters was derived. Releases before 0.4.0 neither
@@ -249,26 +256,26 @@ impl GroupStep {
     }
 }
 
-/// What a [`GroupStep`] does.
+/// The change that a [`GroupStep`] makes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupChange {
-    /// Adds a member that does not vote.
+    /// Adds a learner.
     AddLearner(u64),
-    /// Makes these the voters; in a control group, `true` keeps those that go as learners.
+    /// Replaces the voters. In a control group, `true` retains the removed voters as learners.
     ChangeVoters(Vec<u64>, bool),
-    /// Takes away a member that does not vote.
+    /// Removes a learner.
     RemoveLearner(u64),
-    /// Has another voter lead.
+    /// Transfers the leadership to another voter.
     Transfer(u64),
 }
 
-/// What a leader says of its group.
+/// A leader's report about its group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation {
-    /// The group's sent form.
+    /// The encoded group id.
     pub group: u64,
     pub term: u64,
-    /// The voters; twice while they change.
+    /// The sets of voters: two during a joint configuration, otherwise one.
     pub configs: Vec<Vec<u64>>,
     /// Members that do not vote.
     pub learners: Vec<u64>,
@@ -276,125 +283,132 @@ pub struct Observation {
     pub caught_up: Vec<u64>,
     /// The last applied log index.
     pub applied: u64,
-    /// How far the learners of a partition are. Older versions neither send nor read it.
+    /// The progress of a partition's learners. Older versions neither send nor read it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub progress: Vec<LearnerProgress>,
     /// The size of a partition. Older versions neither send nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// Its request rate, once this leader has measured it. Older versions neither send nor read it.
+    /// The request rate of a partition, once this leader has measured it. Older versions neither send nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests_per_s: Option<u64>,
 }
 
-/// How far a learner is.
+/// The replication progress of a learner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LearnerProgress {
     pub node: u64,
-    /// The last log index that it has acknowledged.
+    /// The last log index that the learner has acknowledged.
     pub matched: Option<u64>,
     pub is_receiving_snapshot: bool,
 }
 
-/// An answer.
+/// The response to a [`ControlRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum ControlAnswer {
+pub enum ControlResponse {
     /// To `LastApplied`: the term and the log index.
     LastApplied(Option<(u64, u64)>),
     /// To `Split`.
     Split {
         children: [u64; 2],
     },
-    /// To `Hello`.
+    /// To `SplitOutcome`; none if the partition will never be sealed for a split that began before the request.
+    SplitOutcome(Option<SplitOutcome>),
+    /// To `Hello`. `founder` is the node's region, zone and addresses. `expected_by` is a member that has contacted the
+    /// node as if it belonged to that member's cluster.
     Hello {
         node: u64,
         founder: BootstrapNode,
-        /// Its cluster, once it has one.
+        /// The bootstrap record of the node's cluster, once it has one.
         founding: Option<Box<Bootstrap>>,
-        /// The nodes without a cluster that have called it.
+        /// The nodes without a cluster that have contacted this node.
         #[serde(default)]
         callers: BTreeMap<u64, BootstrapNode>,
-        /// The peer addresses of nodes of its cluster that are not where the cluster's list says.
+        /// The current peer addresses of the members whose recorded address is outdated.
         #[serde(default)]
         moved: BTreeMap<u64, String>,
         /// True if the release supports rebuilt regions, and therefore numbers the tables in such a
         /// region's group as the other nodes do.
         #[serde(default)]
         rebuilds: bool,
-        /// The members of its cluster; empty from older versions.
+        /// The members of the node's cluster; empty from older versions.
         #[serde(default)]
         members: BTreeMap<u64, BootstrapNode>,
-        /// The id of its data directory; none from older versions.
+        /// The id of the node's data directory; none from older versions.
         #[serde(default)]
         directory: Option<u64>,
         /// The tag of the process, if it has `auto_join` and no cluster.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         claimant: Option<u64>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        expected_by: Option<Contact>,
+        expected_by: Option<ExpectingMember>,
     },
     Done,
-    /// To `Propose`: the log index and the encoded answer.
+    /// To `Propose`.
     Proposed {
-        /// Where it stands in the group's log.
+        /// The log index of the command.
         index: u64,
-        /// What the state machine answered.
+        /// The encoded result of the state machine.
         answer: Vec<u8>,
     },
-    /// To `Observe`: the groups that the node leads, and how long each other node was silent, ms.
+    /// To `Observe`: the groups that the node leads, and for how long each other node has been silent, in ms.
     Observed {
         groups: Vec<Observation>,
         silent_ms: BTreeMap<u64, u64>,
-        /// True while the node is short of disk or has a wrong clock: it should lead nothing.
+        /// True while the node is short of disk or has a wrong clock, and therefore should lead no group.
         #[serde(default)]
         short_of_room: bool,
-        /// True while its clock is wrong.
+        /// True while the node's clock is wrong.
         #[serde(default)]
         wrong_clock: bool,
-        /// Its free space above `disk_free_bytes_min`; none from older versions and from nodes in memory.
+        /// The free space above `disk_free_bytes_min`; none from older versions and from nodes in memory.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         room_bytes: Option<u64>,
         /// The tables whose streams the node has recently trimmed for lack of disk space.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         trimmed_streams: Vec<u64>,
-        /// True if its data directory belongs to no cluster yet.
+        /// True if the node's data directory belongs to no cluster yet.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         has_no_cluster: bool,
-        /// Why it cannot archive or back up. Reported only together with all groups.
+        /// Why the node cannot archive or back up. Reported only together with all groups.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         archive_failure: Option<String>,
-        /// True if its engine has no known fault and its replicas have caught up. Requires `Feature::IntactEngines`.
+        /// What is wrong with the node's data directory. Older nodes ignore it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        disk_fault: Option<crate::health::disk_space::DiskFault>,
+        /// True if the node's engine has no known fault and its replicas have caught up. Requires
+        /// `Feature::IntactEngines`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_intact: bool,
     },
     Deliveries(Vec<DeliveryProgress>),
     DeliveryMarks(Vec<DeliveryMark>),
-    /// The node does not lead the group; the leader, where it knows one.
+    /// The node does not lead the group. The hint is the leader, if the node knows it.
     NotLeader {
         hint: Option<u64>,
     },
-    /// It may have been done.
+    /// The request may have been executed.
     Unknown,
     /// To `Regions`.
-    Regions(RegionsAnswer),
+    Regions(RegionsResponse),
     Comparison(ComparisonResponse),
     /// To `Started`.
-    Started(Remembered),
-    /// To `FindProcess`; none if no process answers.
+    Started(PeerRecord),
+    /// To `FindProcess`; none if no process responds.
     Process(Option<Process>),
-    /// To `Sleep`: those of the groups whose replicas sleep now.
+    /// To `Sleep`: the requested groups whose replicas are now sleeping.
     Asleep {
         groups: Vec<u64>,
     },
     /// To `GlobalGroup`.
     GlobalGroup {
         group: GlobalGroup,
-        /// How new the state is that it shows.
+        /// The revision of the global state that the node has applied.
         revision: u64,
-        /// Whether the group has a leader with a majority, which the node reaches.
+        /// Whether the node reaches a leader of the group that has a majority.
         works: bool,
     },
-    /// To `RegionHealth`; none if the node cannot speak for its region.
+    /// To `RegionHealth`; none if the node cannot report on its region.
     RegionHealth(Option<Box<RegionHealth>>),
     HasIdentityKey(bool),
     /// To `Version`.
@@ -410,7 +424,7 @@ pub enum ControlAnswer {
     /// To `Join`.
     Join(Admission),
     /// To `Steward`; none if the sender is not the steward.
-    Steward(Option<StewardAnswer>),
+    Steward(Option<StewardResponse>),
 }
 
 /// A message in JSON. The methods are not generic, so that only this crate compiles the code that serde derives.
@@ -433,7 +447,7 @@ macro_rules! messages {
     )*};
 }
 
-messages!(ControlRequest, ControlAnswer);
+messages!(ControlRequest, ControlResponse);
 
 pub fn encode<T: Message>(message: &T) -> Vec<u8> {
     let mut out = vec![FORMAT];
@@ -441,7 +455,6 @@ pub fn encode<T: Message>(message: &T) -> Vec<u8> {
     out
 }
 
-/// Reads the sent form.
 pub fn decode<T: Message>(bytes: &[u8]) -> Result<T, DecodeError> {
     match bytes.split_first() {
         Some((&FORMAT, json)) => {
@@ -455,20 +468,20 @@ pub fn decode<T: Message>(bytes: &[u8]) -> Result<T, DecodeError> {
 /// A running process of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
-    /// The tag of its start; none if it does not report one.
+    /// The tag of the process's start; none if it does not report one.
     pub tag: Option<u64>,
-    /// Its peer address.
+    /// The peer address.
     pub address: String,
 }
 
 /// What a region peer has recorded about a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remembered {
+pub struct PeerRecord {
     /// The highest start counter that the node had reported before.
     pub start: u64,
     /// For each group that the peer leads, the last log index that the node acknowledged.
     pub acked: BTreeMap<u64, u64>,
-    /// Whether it leads the region now, as a majority confirms.
+    /// Whether the peer leads the region group now, as confirmed by a majority.
     pub is_led: bool,
     /// Whether the node votes in a strong partition of which the peer has a replica.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -3,48 +3,58 @@
 use meridian_base::{PartitionId, Position, TableId};
 use meridian_control::global::GlobalState;
 use meridian_control::health::Currency;
+use meridian_control::region::{PartitionMap, StrongBegin};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A question or an order.
+/// A request about the state of a region or its replication.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegionsRequest {
-    /// The names of these tables of your region. Older versions refuse it.
+    /// Requests the names of these tables of the receiver's region. Older versions refuse it.
     TableNames { tables: Vec<u64> },
-    /// Of which revision is the cluster's state, if you lead the global group?
+    /// Asks the leader of the global group for the revision of the cluster's state.
     GlobalIndex,
-    /// Up to where is the region group's log applied, if you lead it?
+    /// Asks the leader of the region group for its last applied log index.
     RegionIndex,
-    /// What time is it?
+    /// Requests the receiver's current time.
     Clock,
-    /// Which partitions do you lead, how far did they get, and what did you hear of others?
+    /// Requests the progress of the partitions that the receiver leads, and what it has received from other regions.
     #[serde(rename = "Standing")]
     ReplicationStatus,
-    /// The same of the tables from one id to another. From `LIVENESS_ROUNDS` on.
+    /// As `ReplicationStatus`, for a range of table ids. From `LIVENESS_ROUNDS` on.
     ReplicationStatusOf { first: u64, last: u64 },
-    /// Requests the receiver's sleeping replicas that need liveness rounds, and names the edition
-    /// of the list that the sender has. Available from `LIVENESS_ROUNDS` on.
+    /// Requests the receiver's sleeping replicas that need liveness rounds. `known` is the edition (version) of the
+    /// list that the sender already has. Available from `LIVENESS_ROUNDS` on.
     Sleepers { known: Option<u64> },
-    /// These partitions of my region sleep, and yours has all of their changes. From `LIVENESS_ROUNDS` on.
+    /// Reports sleeping partitions of the sender's region, all of whose changes the receiver's region has. From
+    /// `LIVENESS_ROUNDS` on.
     Roster { node: u64, region: u32, update: RosterUpdate },
-    /// Note what an origin partition announced, if you lead the partition.
+    /// Asks the leader of a partition to record the announcement of an origin partition.
     Received {
-        /// The partition that notes it.
+        /// The partition that records the announcement.
         partition: u64,
         received: Vec<u8>,
+        /// Whether the leader may hold it until the partition's next entry. Releases before 0.6.0 ignore this.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        may_wait: bool,
     },
-    /// Give records of a partition that you hold.
+    /// Requests conflict, stranded-write or missed-write records from the receiver's replica of a partition.
     Findings { partition: u64, which: Findings, from: u64 },
-    /// Which table of that name has your region?
+    /// Requests the table of this name in the receiver's region.
     Table { name: String },
-    /// What does your replica of a partition hold?
+    /// Requests the contents of the receiver's replica of a partition.
     Contents { partition: u64 },
-    /// Was a node removed from the cluster, as far as you know?
+    /// Asks whether the receiver knows that a node was removed from the cluster.
     WasRemoved { node: u64 },
     /// Requests the marks of a sealed replica. Requires `Feature::Splits`.
     SealedMarks { partition: u64 },
-    /// Do you lead this strong partition, and does a majority confirm that all its members are in your region?
+    /// Asks the leader of a strong partition whether a majority confirms that all members are in the leader's region.
     IsRegional { partition: u64 },
+    /// Requests the partitions of a strong table from the receiver's confirmed catalog. Requires `Feature::StrongSplits`.
+    PartitionMap { table: u64 },
+    /// Begins a split in the receiver's catalog. The response is `NotHere` unless the catalog confirms it. Requires
+    /// `Feature::StrongSplits`.
+    BeginSplit(StrongBegin),
     /// Fences a handover epoch of a region, and requests the status of the leaders that have stopped the fenced
     /// traffic. Requires `Feature::Handovers`.
     Fence { region: String, epoch: u64 },
@@ -55,7 +65,8 @@ pub enum RegionsRequest {
     Merged,
     /// Requests the progress of the receiver's execution of an operation. Requires `Feature::Fencing`.
     Execution { tag: u64 },
-    /// Gives a region replicas of these tables of the receiver's region, or of all. Requires `Feature::Fencing`.
+    /// Adds replicas in `region` for these tables of the receiver's region, or for all of them. Requires
+    /// `Feature::Fencing`.
     Fill { region: String, tables: Option<Vec<String>> },
     /// As `FenceTables`, with an epoch for each table. Requires `Feature::Takeovers`.
     FenceEpochs { epochs: BTreeMap<u64, u64>, target: String },
@@ -63,17 +74,17 @@ pub enum RegionsRequest {
     Currency { region: String },
 }
 
-/// A replica that sleeps: its partition, its term and its last log index.
+/// A sleeping replica: its partition, its term and its last log index.
 pub type Sleeper = (u64, u64, u64);
 
-/// A change of the list of sleeping partitions that a node speaks for.
+/// A change to the list of sleeping partitions whose closed timestamp a node publishes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RosterUpdate {
     /// A chain begins with an empty list; when an update fails, the sender begins another.
     pub chain: u64,
     /// The number in the chain, from 0.
     pub number: u64,
-    /// The closed timestamp of all that is on the list afterwards.
+    /// The closed timestamp of all partitions that are on the list after this update.
     pub closed_ms: u64,
     pub added: Vec<RosterEntry>,
     /// Tables and partitions.
@@ -89,7 +100,7 @@ pub struct RosterEntry {
     pub end: Option<Vec<u8>>,
 }
 
-/// Which records are asked for.
+/// The kind of records that a `Findings` request asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Findings {
     Conflicts,
@@ -98,9 +109,9 @@ pub enum Findings {
     Missed,
 }
 
-/// An answer.
+/// The response to a [`RegionsRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RegionsAnswer {
+pub enum RegionsResponse {
     /// To `TableNames`, in the same order.
     TableNames(Vec<String>),
     /// To `GlobalIndex`.
@@ -114,25 +125,28 @@ pub enum RegionsAnswer {
     RosterAcknowledged {
         paused: Vec<u64>,
     },
-    /// Done, or nothing to do.
+    /// The request was executed, or required no action.
     Done,
-    /// To `Findings`: number and encoded record, and the next number; none at the end.
+    /// To `Findings`: the encoded records, each with its number.
     Findings {
         records: Vec<(u64, Vec<u8>)>,
-        /// Where to go on.
+        /// The number at which to continue; none at the end.
         next: Option<u64>,
     },
-    /// To `Table`; none where there is none.
-    Table(Option<TableThere>),
+    /// To `Table`; none if the region has no such table.
+    Table(Option<RemoteTable>),
     /// To `Contents`.
     Contents(Contents),
-    /// To `Sleepers`: in order, each with whether all members were seen asleep so; none where the caller has that edition.
+    /// To `Sleepers`: the sorted list, in which the flag means that all members were seen asleep at that entry. It is
+    /// omitted if the caller has this edition.
     Sleepers {
         edition: u64,
         sleepers: Option<Vec<(Sleeper, bool)>>,
     },
     /// To `SealedMarks`, in their stored form.
     Marks(Vec<u8>),
+    /// To `PartitionMap`; none if the region does not have the table as a strong one.
+    PartitionMap(Option<Box<PartitionMap>>),
     /// To `Execution`.
     Progress(String),
     Fill(meridian_admin::types::Fill),
@@ -150,7 +164,7 @@ pub struct CurrencyReport {
     /// Whether the node hears a majority of its region.
     pub has_majority: bool,
     pub takes_traffic: bool,
-    /// Whether the region is waiting for writes that it knows of or can reach.
+    /// Whether the region is waiting for another region's writes that it knows to exist, or whose origin is reachable.
     pub is_awaiting: bool,
     pub has_kept_serving: bool,
     /// By the name of the region whose writes it may lack.
@@ -179,9 +193,9 @@ pub struct GapReport {
 
 /// A table of another region.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TableThere {
+pub struct RemoteTable {
     pub table: u64,
-    /// Whether it is protected against deletion.
+    /// Whether the table is protected against deletion.
     pub is_protected: bool,
     /// Absent before release 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -190,30 +204,30 @@ pub struct TableThere {
     pub is_restored: bool,
 }
 
-/// What a replica of a partition holds.
+/// The size and index progress of a replica of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {
-    /// Number and bytes of its items; behind them, of the entries of each local index.
+    /// The number and bytes of the items, followed by those of the entries of each local index.
     pub sizes: Vec<(u64, u64)>,
-    /// Up to where each global index, by its id, has taken the changes.
+    /// The position up to which each global index, by its id, has processed the change log.
     pub indexed: BTreeMap<u64, u64>,
 }
 
-/// What a node says of its region.
+/// A node's report about the replication of its region.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ReplicationStatus {
-    /// Up to where it has applied the region group's log.
+    /// The last log index of the region group that the node has applied.
     pub applied: u64,
     /// The partitions of the region's catalog, with their tables.
     pub partitions: Vec<(u64, u64)>,
-    /// The same of retired parents, which are not among `partitions`.
+    /// The retired parents, with their tables. They are not among `partitions`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub retired: Vec<(u64, u64)>,
-    /// The partitions that it leads.
+    /// The partitions that the node leads.
     pub led: Vec<LeaderStatus>,
-    /// What came from other regions through it.
+    /// The announcements of other regions that this node has received.
     pub heard: Vec<ReceivedStatus>,
-    /// Its replicas of strong partitions, which appear in no other field.
+    /// The node's replicas of strong partitions, which appear in no other field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub strong: Vec<StrongStatus>,
     /// The revision of the global state that the catalog has followed. Requires `Feature::Fencing`, as does `deleting`.
@@ -222,7 +236,7 @@ pub struct ReplicationStatus {
     /// The tables that the catalog is deleting.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleting: Vec<u64>,
-    /// The changes that it cannot merge yet. Absent before release 0.6.0.
+    /// The changes that the node cannot merge yet. Absent before release 0.6.0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parked: Vec<ParkedStatus>,
 }
@@ -231,7 +245,7 @@ pub struct ReplicationStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParkedStatus {
     pub table: u64,
-    /// The number of the region that sends them.
+    /// The number of the region that sends the changes.
     pub origin: u16,
     /// The time from their first arrival until they are due.
     pub delay_ms: u64,
@@ -245,31 +259,35 @@ pub struct StrongStatus {
     pub table: u64,
     pub partition: u64,
     pub is_leader: bool,
-    /// The last log index that it has applied.
+    /// The last log index that the replica has applied.
     pub applied: u64,
+    /// The version of the table's global record whose time to live the replica has applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl_version: Option<u64>,
 }
 
-/// What a leader says of its partition.
+/// A leader's report about its partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderStatus {
     pub table: u64,
     pub partition: u64,
     pub term: u64,
     pub node: u64,
-    /// First encoded key of its range.
+    /// The first encoded key of the partition's range.
     pub start: Vec<u8>,
-    /// First encoded key after it.
+    /// The first encoded key after the range.
     pub end: Option<Vec<u8>>,
-    /// The end of its change log.
+    /// The end of the change log.
     pub position: u64,
-    /// The last position before its freeze, with the freeze's epoch.
+    /// The last position before the partition's freeze, with the freeze's epoch.
     pub frozen_at: Option<(u64, u64)>,
     /// What each region has acknowledged, by region number.
     pub acked: BTreeMap<u16, u64>,
-    /// The numbers of the regions that it is still backfilling, which `acked` omits.
+    /// The numbers of the regions that the leader is still backfilling, which `acked` omits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backfilling: Vec<u16>,
-    /// The lost regions of which other regions have all that came here, each pair by its numbers.
+    /// Pairs of region numbers: a lost region, and a region to which all of its changes in this partition have been
+    /// relayed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub relayed: Vec<(u16, u16)>,
     /// A sealed partition proves nothing about its keys, which its children may have written since.
@@ -283,13 +301,13 @@ pub struct LeaderStatus {
     pub client_writes: Option<u64>,
 }
 
-/// What came from an origin partition.
+/// The latest announcement of an origin partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceivedStatus {
     pub table: u64,
-    /// The encoded announcement that holds.
+    /// The encoded announcement that is in effect.
     pub received: Vec<u8>,
-    /// How long ago it was heard, ms.
+    /// The time since the announcement was received, in ms.
     pub silent_ms: u64,
 }
 
@@ -302,7 +320,7 @@ impl LeaderStatus {
         PartitionId(self.partition)
     }
 
-    /// Drops what was acknowledged by other replicas than those in `global`.
+    /// Discards the acknowledgements of table replicas whose generation differs from that in `global`.
     pub fn discard_other_generations(&mut self, global: &GlobalState) {
         let Some(table) = global.table_by_id(self.table()) else { return };
         let is_current = |region: &u16| {

@@ -5,13 +5,13 @@
 
 use meridian_api::timing::Phases;
 use meridian_api::trace::TraceContext;
-use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
+use meridian_base::codec::{DecodeError, Reader, put_bytes, put_varint};
 use std::time::Duration;
 
-/// Follows the formats of `items`.
+/// The first byte of an envelope. It must differ from the formats in `items::codec`.
 const FORMAT: u8 = 4;
 
-/// What precedes an encoded request.
+/// The prefix of an encoded request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Envelope {
     pub trace: Option<TraceContext>,
@@ -40,7 +40,7 @@ pub fn encode_phases(Phases { queued, forwarded, raft, disk }: Phases) -> Vec<u8
     let mut out = Vec::with_capacity(64);
     out.push(FORMAT);
     for time in [queued, forwarded, raft, disk] {
-        put_var(&mut out, u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+        put_varint(&mut out, u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
     }
     out
 }
@@ -51,7 +51,7 @@ pub fn split_phases(bytes: &[u8]) -> Result<(Phases, &[u8]), DecodeError> {
     if reader.u8()? != FORMAT {
         return Ok((Phases::default(), bytes));
     }
-    let mut next = || reader.var().map(Duration::from_micros);
+    let mut next = || reader.varint().map(Duration::from_micros);
     let phases = Phases { queued: next()?, forwarded: next()?, raft: next()?, disk: next()? };
     Ok((phases, reader.rest()))
 }

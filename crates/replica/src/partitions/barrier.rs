@@ -16,12 +16,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Reads that may wait for a round.
+/// The maximum number of reads that wait for a round.
 const WAITING_MAX: usize = 16_384;
-/// How long a round may take; openraft itself never gives up while a quorum is away.
+/// How long a round may take. openraft itself waits for as long as the quorum is unreachable.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Least time between the starts of overlapping rounds.
+/// The minimum time between the starts of overlapping rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(5);
 
 type Waiter = oneshot::Sender<Result<(), Refused>>;
@@ -32,7 +32,7 @@ pub struct Barrier {
     queue: mpsc::Sender<Waiter>,
     group: Group,
     /// The term of a round that the only voter has passed; [`NO_TERM`] while there is none.
-    alone_in: Arc<AtomicU64>,
+    sole_voter_term: Arc<AtomicU64>,
 }
 
 const NO_TERM: u64 = u64::MAX;
@@ -42,58 +42,66 @@ const NO_TERM: u64 = u64::MAX;
 pub enum Urgency {
     /// A client is waiting.
     Immediate,
-    /// It may wait a few milliseconds to share a message with other partitions.
+    /// The confirmation may wait a few milliseconds to share a message with other partitions.
     Batched,
 }
 
 impl Barrier {
-    /// Starts the rounds of a group; they end when every handle is gone.
+    /// Starts the task that runs a group's rounds. It ends when every handle has been dropped.
     pub fn start(group: Group) -> Barrier {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
-        let alone_in = Arc::new(AtomicU64::new(NO_TERM));
+        let sole_voter_term = Arc::new(AtomicU64::new(NO_TERM));
         if group.spans_regions() {
-            rt::spawn(overlapping_rounds(group.clone(), waiting, true));
+            rt::spawn(run_overlapping_rounds(group.clone(), waiting, true));
         } else {
-            group.tasks().spawn(Box::pin(rounds(group.clone(), waiting, Arc::clone(&alone_in))));
+            group.tasks().spawn(Box::pin(run_rounds(
+                group.clone(),
+                waiting,
+                Arc::clone(&sole_voter_term),
+            )));
         }
-        Barrier { queue, group, alone_in }
+        Barrier { queue, group, sole_voter_term }
     }
 
     /// Rounds that any replica of a group that spans regions can pass. They do not confirm leadership.
     pub fn start_on_replica(group: Group) -> Barrier {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
-        rt::spawn(overlapping_rounds(group.clone(), waiting, false));
-        Barrier { queue, group, alone_in: Arc::new(AtomicU64::new(NO_TERM)) }
+        rt::spawn(run_overlapping_rounds(group.clone(), waiting, false));
+        Barrier { queue, group, sole_voter_term: Arc::new(AtomicU64::new(NO_TERM)) }
     }
 
     /// As [`Barrier::pass`], for a result that was computed in `term`. A round of a later term does not confirm it,
     /// because another leader may have written in between.
-    pub async fn pass_in(&self, term: u64, urgency: Urgency) -> Result<(), Refused> {
+    pub async fn pass_in_term(&self, term: u64, urgency: Urgency) -> Result<(), Refused> {
         if urgency == Urgency::Immediate || !self.group.batched_read_barrier().await {
             self.pass().await?;
         }
-        if self.group.leading() == Some(term) { Ok(()) } else { Err(Refused::Retry) }
+        if self.group.leader_term() == Some(term) { Ok(()) } else { Err(Refused::Retry) }
     }
 
     /// Returns when this replica leads and has applied everything acknowledged before the call.
     pub async fn pass(&self) -> Result<(), Refused> {
-        let alone_in = self.alone_in.load(Ordering::Acquire);
-        if alone_in != NO_TERM
+        let sole_voter_term = self.sole_voter_term.load(Ordering::Acquire);
+        if sole_voter_term != NO_TERM
             && !self.group.has_proposed_voters()
-            && self.group.leading() == Some(alone_in)
+            && self.group.leader_term() == Some(sole_voter_term)
         {
             return Ok(());
         }
-        let (tell, told) = oneshot::channel();
-        if self.queue.send(tell).await.is_err() {
+        let (sender, receiver) = oneshot::channel();
+        if self.queue.send(sender).await.is_err() {
             return Err(Refused::NotLeader { hint: None });
         }
-        told.await.unwrap_or(Err(Refused::NotLeader { hint: None }))
+        receiver.await.unwrap_or(Err(Refused::NotLeader { hint: None }))
     }
 }
 
 /// A request must not wait for the end of an earlier round, which would double the round trip between regions.
-async fn overlapping_rounds(group: Group, mut waiting: mpsc::Receiver<Waiter>, as_leader: bool) {
+async fn run_overlapping_rounds(
+    group: Group,
+    mut waiting: mpsc::Receiver<Waiter>,
+    as_leader: bool,
+) {
     while let Some(first) = waiting.recv().await {
         let round: Vec<Waiter> =
             std::iter::once(first).chain(std::iter::from_fn(|| waiting.try_recv().ok())).collect();
@@ -115,19 +123,23 @@ async fn overlapping_rounds(group: Group, mut waiting: mpsc::Receiver<Waiter>, a
     }
 }
 
-async fn rounds(group: Group, mut waiting: mpsc::Receiver<Waiter>, alone_in: Arc<AtomicU64>) {
+async fn run_rounds(
+    group: Group,
+    mut waiting: mpsc::Receiver<Waiter>,
+    sole_voter_term: Arc<AtomicU64>,
+) {
     let mut round: Vec<Waiter> = Vec::new();
     while let Some(first) = waiting.recv().await {
         round.push(first);
         while let Ok(waiter) = waiting.try_recv() {
             round.push(waiter);
         }
-        let term = group.leading();
-        // Boxed, since it is large and most groups wait for a first reader.
+        let term = group.leader_term();
+        // Boxed because the future is large, and most groups are only waiting for their first reader.
         let outcome = match rt::timeout(ROUND_TIMEOUT, Box::pin(group.read_barrier())).await {
             Ok(Ok(())) => {
-                let alone = term.filter(|_| group.is_only_voter() && group.leading() == term);
-                alone_in.store(alone.unwrap_or(NO_TERM), Ordering::Release);
+                let alone = term.filter(|_| group.is_only_voter() && group.leader_term() == term);
+                sole_voter_term.store(alone.unwrap_or(NO_TERM), Ordering::Release);
                 Ok(())
             }
             Ok(Err(ProposeError::NotLeader { hint })) => Err(Refused::NotLeader { hint }),

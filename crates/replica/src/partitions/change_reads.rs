@@ -2,13 +2,13 @@
 
 use crate::partitions::hosting::HostedPartition;
 use meridian_base::Position;
+use meridian_partition::{ChangeLogGap, PartitionError};
 use meridian_partition::{ChangesPage, ReadLimits, read_changes};
-use meridian_partition::{Gap, PartitionError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error(transparent)]
-    Gap(#[from] Gap),
+    Gap(#[from] ChangeLogGap),
     #[error(transparent)]
     Partition(#[from] PartitionError),
 }
@@ -24,7 +24,7 @@ impl HostedPartition {
             read_changes(self.engine.as_ref(), self.spec.partition, cursor, limits)?.records;
         // The header is needed only to explain an empty page, and reading it waits for the replica's lock.
         let trimmed = if records.is_empty() { self.replica.header().trimmed } else { cursor };
-        Gap::check(&mut records, cursor, trimmed)?;
+        ChangeLogGap::check(&mut records, cursor, trimmed)?;
         Ok(ChangesPage { upto: records.last().map_or(cursor, |last| last.position), records })
     }
 
@@ -33,9 +33,10 @@ impl HostedPartition {
         &self,
         after: Position,
         limits: ReadLimits,
-    ) -> Result<ChangesPage, String> {
-        let (engine, partition) = (self.engine.as_ref(), self.spec.partition);
-        read_changes(engine, partition, after, limits).map_err(|e| e.to_string())
+    ) -> Result<ChangesPage, PartitionError> {
+        let engine = self.engine.as_ref();
+        let partition = self.spec.partition;
+        read_changes(engine, partition, after, limits)
     }
 
     /// The last change after `low` and up to `high` that was committed before a time; `low` if there is none.
@@ -45,7 +46,7 @@ impl HostedPartition {
         Position(mut low): Position,
         Position(mut high): Position,
         before_ms: u64,
-    ) -> Result<Position, String> {
+    ) -> Result<Position, PartitionError> {
         // The oldest change comes first, because usually not even that is old enough.
         let mut probe = low + 1;
         while low < high {

@@ -6,7 +6,7 @@ use crate::partitions::pipeline::{Reply, Work};
 use crate::refused::Refused;
 use meridian_api::timing;
 use meridian_base::{Change, JobToken};
-use meridian_partition::transact::{Transact, TransactAnswer};
+use meridian_partition::transact::{Transact, TransactResponse};
 use meridian_partition::{Replicated, Write, WriteOutcome};
 use meridian_runtime as rt;
 use std::sync::{Arc, OnceLock};
@@ -37,7 +37,7 @@ impl HostedPartition {
         &self,
         step: Transact,
         guard: Option<Guard>,
-    ) -> Result<TransactAnswer, Refused> {
+    ) -> Result<TransactResponse, Refused> {
         if step.writes().is_none() {
             return self.transact(step).await;
         }
@@ -48,19 +48,19 @@ impl HostedPartition {
     async fn ask_for_client<T>(
         &self,
         guard: Option<Guard>,
-        make: impl FnOnce(Reply<T>) -> Work,
+        create_work: impl FnOnce(Reply<T>) -> Work,
     ) -> Result<T, Refused> {
         let ticket = Arc::new(Ticket { entered: rt::now(), evaluated: OnceLock::new() });
         let guarded = |reply| {
             let guard = Guard { ticket: Some(Arc::clone(&ticket)), ..guard.unwrap_or_default() };
-            make(reply).guarded(Some(guard))
+            create_work(reply).guarded(Some(guard))
         };
-        let answer = self.ask(guarded).await;
+        let response = self.ask(guarded).await;
         let now = rt::now();
         let evaluated = ticket.evaluated.get().copied().unwrap_or(now);
         timing::add(|phases| phases.queued += evaluated - ticket.entered);
         self.time_commit(now - evaluated);
-        answer
+        response
     }
 
     /// An entry waits for the sync that is in progress and then for its own, so at most two count as disk time.

@@ -3,10 +3,10 @@
 use crate::currency::CurrencyGate;
 use crate::notices::NoticeStore;
 use crate::refused::Refused;
-use meridian_api::fencing::{Hold, Tokens};
 use meridian_base::{JobToken, TableId};
 use meridian_control::region::{Catalog, TableRecord};
 use meridian_partition::header::Marks;
+use meridian_routing::fencing::{Hold, Tokens};
 use meridian_runtime as rt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -20,7 +20,8 @@ pub(crate) const REFUSAL_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// Whether this region's replica must evaluate no request, because it is being backfilled.
 pub(crate) fn is_incomplete(catalog: &Catalog, table: &TableRecord) -> bool {
-    catalog.state().is_incomplete(table) && !rt::is_planted(rt::Planted::IncompleteReplicaServes)
+    rt::planted!(IncompleteReplicaServes, return false);
+    catalog.state().is_incomplete(table)
 }
 
 #[derive(Default)]
@@ -33,7 +34,7 @@ pub struct Guard {
     pub job: Option<JobToken>,
     /// For the write of a job or of time to live, with its table.
     pub background: Option<(Arc<CurrencyGate>, TableId)>,
-    /// For a write: the notices, and when it reached this node.
+    /// For a write: the routers' notices, and the time when the write reached this node.
     pub queued: Option<(Arc<NoticeStore>, rt::Instant)>,
     /// For a client's write, which may expire in the pipeline's queue.
     pub ticket: Option<Arc<Ticket>>,
@@ -46,22 +47,22 @@ pub struct Ticket {
 }
 
 impl Guard {
-    /// `leading` is the term in which the replica leads now, and `marks` are its partition's.
+    /// `leading` is the term in which the replica leads now, and `marks` are the marks of its partition.
     pub fn check(&self, leading: Option<u64>, marks: &Marks) -> Result<(), Refused> {
         if self.queued.as_ref().is_some_and(|(notices, arrived)| notices.may_be_overdue(*arrived)) {
-            // The node that has the client's request knows its age, and retries it only if it is recent.
+            // The node that received the client's request knows its age, and retries it only if it is recent.
             return Err(Refused::Retry);
         }
-        if self.job.is_some_and(|token| !marks.admits_job(token))
-            && !rt::is_planted(rt::Planted::UnfencedJobWrites)
-        {
-            // Its sender gives up once it learns that it has been deposed.
+        let mut is_job_fenced = self.job.is_some_and(|token| !marks.admits_job(token));
+        rt::planted!(UnfencedJobWrites, is_job_fenced = false);
+        if is_job_fenced {
+            // The job gives up once it learns that another execution has replaced it.
             return Err(Refused::Retry);
         }
         if self
             .background
             .as_ref()
-            .is_some_and(|(gate, table)| gate.check_background(*table).is_err())
+            .is_some_and(|(gate, table)| gate.check_background_writes(*table).is_err())
         {
             // The writer waits until the region is current before it tries again.
             return Err(Refused::Retry);
@@ -86,14 +87,14 @@ impl RouteGuard {
         if table.sharing.revision < marks.generations.revision {
             return Err(Refused::Retry);
         }
-        match table.write_region().map_or(0, |it| it.epoch) == self.epoch {
-            true => Ok(()),
-            false => Err(Refused::Moving(Hold::Table)),
+        if table.write_region().map_or(0, |it| it.epoch) != self.epoch {
+            return Err(Refused::Moving(Hold::Table));
         }
+        Ok(())
     }
 }
 
-/// Whether a leader has confirmed its catalog.
+/// Whether a leader has confirmed, in its current term, that its catalog is up to date.
 #[derive(Default)]
 pub struct CatalogConfirmation {
     /// The confirmed term plus one, so that zero means none.
@@ -103,7 +104,7 @@ pub struct CatalogConfirmation {
 }
 
 impl CatalogConfirmation {
-    pub(super) fn covers(&self, term: u64) -> bool {
+    pub(super) fn is_confirmed_in(&self, term: u64) -> bool {
         self.confirmed.load(Ordering::Acquire) == term + 1
     }
 }
@@ -121,9 +122,9 @@ impl FenceGuard {
         if leading != Some(self.term) {
             return Err(Refused::Retry);
         }
-        match self.tokens.are_fenced(self.catalog.borrow().state().handover_fences()) {
-            true => Err(Refused::Moving(Hold::Fence)),
-            false => Ok(()),
+        if self.tokens.are_refused_by(self.catalog.borrow().state().handover_fences()) {
+            return Err(Refused::Moving(Hold::Fence));
         }
+        Ok(())
     }
 }

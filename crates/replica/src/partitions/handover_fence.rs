@@ -15,12 +15,12 @@ use crate::messages::items::ItemRequest;
 use crate::partitions::guard::{FenceGuard, Guard, HOLD_MAX, RouteGuard, is_incomplete};
 use crate::partitions::hosting::HostedPartition;
 use crate::partitions::parked_hold::Keys;
-use crate::partitions::pipeline::{Order, Unfinished, Work};
+use crate::partitions::pipeline::{InternalRequest, UnfinishedWork, Work};
 use crate::refused::Refused;
-use meridian_api::fencing::{self, Hold, Tokens};
 use meridian_base::Position;
 use meridian_control::table::ReplicaStatus;
-use meridian_partition::Due;
+use meridian_partition::ExpiryEntry;
+use meridian_routing::fencing::{Hold, Tokens};
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,20 +31,20 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Counts the times that a node served traffic without the protection of a handover.
-pub fn overrides() -> metrics::Counter {
+pub fn override_counter() -> metrics::Counter {
     metrics::counter!("meridian_handover_overrides_total")
 }
 
 impl HostedPartition {
-    /// The guard of a request, if this replica leads.
+    /// The condition for serving a request with these fencing tokens. Fails unless this replica leads.
     pub async fn guard(
         &self,
         control: &ControlClient,
         tokens: Tokens,
     ) -> Result<FenceGuard, Refused> {
         let not_leader = || Refused::NotLeader { hint: self.group.leader() };
-        let term = self.group.leading().ok_or_else(not_leader)?;
-        if !self.catalog_confirmation.covers(term) {
+        let term = self.group.leader_term().ok_or_else(not_leader)?;
+        if !self.catalog_confirmation.is_confirmed_in(term) {
             Box::pin(rt::timeout(CONFIRM_TIMEOUT, self.confirm_catalog(control, term)))
                 .await
                 .map_err(|_| Refused::Retry)??;
@@ -52,15 +52,20 @@ impl HostedPartition {
         Ok(FenceGuard { term, tokens, catalog: control.watch_catalog() })
     }
 
-    /// The guard of a write or strong read of a global table, unless this region does not serve it.
-    pub fn route_guard(&self, control: &ControlClient) -> Result<Option<RouteGuard>, Refused> {
-        let (catalog, id) = (control.watch_catalog(), self.spec.table);
+    /// The condition for serving a write or strong read of a global table. Fails if this region does not serve the
+    /// request.
+    pub fn route_guard(
+        &self,
+        control: &ControlClient,
+        tokens: Option<&Tokens>,
+    ) -> Result<Option<RouteGuard>, Refused> {
+        let catalog = control.watch_catalog();
+        let id = self.spec.table;
         let known = Arc::clone(&catalog.borrow());
         let epoch = match known.table_by_id(id).and_then(|it| Some((it, it.write_region()?))) {
             Some((table, writer)) => {
-                if !writer.admits(known.region_name(), fencing::table_token(&table.name))
-                    || is_incomplete(&known, table)
-                {
+                let token = tokens.and_then(|it| it.table_token(&table.name));
+                if !writer.admits(known.region_name(), token) || is_incomplete(&known, table) {
                     return Err(Refused::Moving(Hold::Table));
                 }
                 // A replica that is being removed only forwards, because it may never have been complete.
@@ -77,24 +82,25 @@ impl HostedPartition {
         Ok(Some(RouteGuard { table: id, epoch, catalog }))
     }
 
-    /// Deletes expired items, unless the table's writes belong to another region, or this one is not current.
+    /// Deletes expired items, unless the table's writes belong to another region, or this region is not current.
     pub async fn expire(
         &self,
         control: &ControlClient,
         currency: &Arc<CurrencyGate>,
-        due: Vec<Due>,
+        due: Vec<ExpiryEntry>,
     ) -> Result<bool, Refused> {
         let guard = Guard {
-            route: self.route_guard(control)?,
+            route: self.route_guard(control, None)?,
             background: Some((Arc::clone(currency), self.spec.table)),
             ..Guard::default()
         };
-        self.ask(|reply| Work::Order(Order::Expire(due), reply).guarded(Some(guard))).await
+        self.ask(|reply| Work::Internal(InternalRequest::Expire(due), reply).guarded(Some(guard)))
+            .await
     }
 
     async fn confirm_catalog(&self, control: &ControlClient, term: u64) -> Result<(), Refused> {
         let mut pending = self.catalog_confirmation.pending.lock().await;
-        if self.catalog_confirmation.covers(term) {
+        if self.catalog_confirmation.is_confirmed_in(term) {
             return Ok(());
         }
         // This wakes a majority, so no later liveness round finds the partition asleep.
@@ -102,7 +108,7 @@ impl HostedPartition {
         let since = pending.filter(|(of, _)| *of == term).map_or_else(rt::now, |(_, since)| since);
         *pending = Some((term, since));
         if since.elapsed() >= HOLD_MAX {
-            overrides().increment(1);
+            override_counter().increment(1);
             tracing::warn!(event = "handover_overridden", partition = %self.spec.partition,
                 "the region group does not respond; the partition serves requests without checking for a handover");
         } else if !control.confirm_catalog().await {
@@ -118,8 +124,8 @@ impl HostedPartition {
         if !self.ask(|reply| Work::IsParked(Box::new(keys), reply)).await? {
             return Ok(());
         }
-        if self.parked_hold.refused() {
-            overrides().increment(1);
+        if self.parked_hold.record_refusal() {
+            override_counter().increment(1);
             tracing::warn!(event = "handover_overridden", partition = %self.spec.partition,
                 "another region's clock is ahead; its latest writes are invisible here, and will overwrite newer ones");
         }
@@ -127,11 +133,12 @@ impl HostedPartition {
     }
 
     /// Returns once everything that was evaluated before the call is applied, if this replica still leads.
-    pub async fn flush(&self) -> Result<Unfinished, Refused> {
+    pub async fn flush(&self) -> Result<UnfinishedWork, Refused> {
         self.ask(Work::Flush).await
     }
 
-    /// A position after which the change log has no write that a fence in this node's catalog refuses.
+    /// A position after which the change log has no write that a fence in this node's catalog refuses. A handover
+    /// waits for the changes up to there, so they wait for no tick.
     pub async fn fenced_position(&self) -> Result<Position, Refused> {
         let mut earlier = self.flush().await?.transactions;
         while !earlier.is_empty() {
@@ -139,6 +146,8 @@ impl HostedPartition {
             let held = self.flush().await?.transactions;
             earlier.retain(|id| held.contains(id));
         }
-        Ok(self.replica.state().0.position)
+        let position = self.replica.state().0.position;
+        self.pacing.replicators.hurry(position);
+        Ok(position)
     }
 }

@@ -35,13 +35,13 @@ fn is_loading(catalog: &Catalog, table: &TableRecord) -> bool {
         || base.indexes.iter().any(|it| it.id == table.id && it.status == IndexStatus::Creating)
 }
 
-/// How far a table is with its initial load, according to the catalog.
+/// The state of a table's initial load, according to the catalog.
 #[derive(Clone, Copy)]
 pub enum InitialLoad {
     /// The table began to serve empty.
     Absent,
     Running,
-    /// It has ended, if there was one.
+    /// The load has ended, if there was one.
     Ended,
 }
 
@@ -68,7 +68,8 @@ impl InitialLoad {
         replica: &PartitionReplica,
         stores_marker: bool,
     ) -> Result<bool, PartitionError> {
-        let (engine, partition) = (replica.engine().as_ref(), replica.spec().partition);
+        let engine = replica.engine().as_ref();
+        let partition = replica.spec().partition;
         if load_marker::exists(engine, partition)? {
             return Ok(true);
         }
@@ -102,12 +103,14 @@ impl HostedPartition {
         }
     }
 
-    /// Such a replica must not sleep, because a sleeping one serves reads without catching up.
+    /// Whether the replica may lack its table's initial items. Such a replica must not sleep, because a sleeping
+    /// replica serves reads without catching up.
     pub fn may_lack_initial_load(&self) -> bool {
         self.may_lack_initial_load.load(Relaxed)
     }
 
-    /// Must precede an eventually consistent read.
+    /// Catches up with the leader if the replica may lack its initial load. Call it before an eventually consistent
+    /// read.
     pub(crate) async fn refresh_for_read(&self) -> Result<(), Refused> {
         if self.may_lack_initial_load() {
             return self.group.catch_up(READ_TIMEOUT).await.ok_or(Refused::Retry);

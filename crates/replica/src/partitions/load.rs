@@ -70,7 +70,7 @@ impl Load {
             return;
         }
         for one in all.filter(|_| rt::random().is_multiple_of(period)) {
-            let mut sample = self.sample.lock().expect("no holder panics");
+            let mut sample = self.sample.lock().expect("the lock is not poisoned");
             if sample.len() == SAMPLE_KEYS_MAX {
                 sample.pop_front();
             }
@@ -87,12 +87,12 @@ impl Load {
     pub fn set_sampling(&self, period: Option<u64>) {
         let period = period.unwrap_or(0);
         if self.sampling_period.swap(period, Ordering::Relaxed) != period {
-            *self.sample.lock().expect("no holder panics") = VecDeque::new();
+            *self.sample.lock().expect("the lock is not poisoned") = VecDeque::new();
         }
     }
 
     /// The sampled keys, in order of arrival.
     pub fn sample(&self) -> Vec<Vec<u8>> {
-        self.sample.lock().expect("no holder panics").iter().cloned().collect()
+        self.sample.lock().expect("the lock is not poisoned").iter().cloned().collect()
     }
 }

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 pub struct LoadRequest {
     pub spec: PartitionSpec,
-    /// Keeps other tasks from the replica. Work that continues after its future is dropped must hold it.
+    /// Gives exclusive access to the replica. Work that continues after its future is dropped must hold it.
     pub guard: Arc<dyn Send + Sync>,
 }
 
-/// Retries until it has all items. It returns none if it fails after the partition was restored by other replicas.
+/// Loads the items of a partition, and retries until it has all of them. It returns `None` if it fails after other
+/// replicas have restored the partition.
 pub type Loader = Box<dyn Fn(LoadRequest) -> BoxFuture<'static, Option<BulkLoad>> + Send + Sync>;

@@ -14,7 +14,7 @@ impl MarkedViews {
     /// Must be called before `marker` is proposed. No view arrives if a snapshot skips that entry.
     pub fn after(&self, marker: Vec<u8>) -> oneshot::Receiver<Box<dyn View>> {
         let (sender, receiver) = oneshot::channel();
-        self.0.lock().expect("no holder panics").push((marker, sender));
+        self.0.lock().expect("the lock is not poisoned").push((marker, sender));
         receiver
     }
 
@@ -24,10 +24,10 @@ impl MarkedViews {
         replica: &mut PartitionReplica,
         entries: &[Entry<'_>],
     ) -> Result<Vec<ApplyOutcome>, PartitionError> {
-        let Some((at, (_, sender))) = self.take_first(entries) else {
+        let Some((index, (_, sender))) = self.take_first(entries) else {
             return replica.apply(entries);
         };
-        let (marked, rest) = entries.split_at(at + 1);
+        let (marked, rest) = entries.split_at(index + 1);
         let mut outcomes = replica.apply(marked)?;
         // A comparison that fails or has been abandoned must not stop the replica.
         if let Ok(view) = replica.engine().view() {
@@ -38,12 +38,12 @@ impl MarkedViews {
     }
 
     fn take_first(&self, entries: &[Entry<'_>]) -> Option<(usize, Waiter)> {
-        let mut waiters = self.0.lock().expect("no holder panics");
+        let mut waiters = self.0.lock().expect("the lock is not poisoned");
         waiters.retain(|(_, sender)| !sender.is_closed());
-        entries.iter().enumerate().find_map(|(at, entry)| {
+        entries.iter().enumerate().find_map(|(index, entry)| {
             let found =
                 waiters.iter().position(|(marker, _)| entry.payload == Payload::Command(marker))?;
-            Some((at, waiters.swap_remove(found)))
+            Some((index, waiters.swap_remove(found)))
         })
     }
 }

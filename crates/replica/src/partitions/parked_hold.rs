@@ -64,9 +64,10 @@ impl ParkedHold {
         !matches!(*self.state(), State::Unknown)
     }
 
-    /// Records a refusal. Returns true if it is the last.
-    pub(super) fn refused(&self) -> bool {
-        let (mut state, now) = (self.state(), rt::now());
+    /// Records a refusal. Returns true if the hold has lasted too long and ends with it.
+    pub(super) fn record_refusal(&self) -> bool {
+        let mut state = self.state();
+        let now = rt::now();
         let first = match *state {
             State::Holding { first, last } if now < last + REFUSAL_GAP_MAX => first,
             State::Holding { .. } | State::Parked => now,
@@ -78,7 +79,7 @@ impl ParkedHold {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -123,13 +124,13 @@ mod tests {
     async fn only_continuous_refusals_end_the_hold() {
         let hold = ParkedHold::default();
         hold.report(true);
-        assert!(!hold.refused());
+        assert!(!hold.record_refusal());
         rt::sleep(2 * HOLD_MAX).await;
         for _ in 0..6 {
-            assert!(!hold.refused());
+            assert!(!hold.record_refusal());
             rt::sleep(HOLD_MAX / 6).await;
         }
-        assert!(hold.refused());
+        assert!(hold.record_refusal());
         hold.report(true);
         assert!(!hold.applies());
         hold.report(false);

@@ -7,7 +7,7 @@
 //! - [`SharedReplica::access`] stops allowing reads before another replica may change the items of the range.
 
 use crate::partitions::marked_views::MarkedViews;
-use crate::partitions::pipeline::Order;
+use crate::partitions::pipeline::InternalRequest;
 use crate::refused::Refused;
 use bytes::Bytes;
 use meridian_base::Position;
@@ -22,34 +22,34 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use tokio::sync::watch;
 
-/// A partition's replica, shared between its state machine and whoever reads its header and marks.
+/// A partition's replica, shared between its state machine and the readers of its header and marks.
 #[derive(Clone)]
 pub struct SharedReplica {
     replica: Arc<Mutex<PartitionReplica>>,
-    shown: Arc<Mutex<Shown>>,
+    published: Arc<Mutex<Published>>,
     position: Arc<watch::Sender<Position>>,
     view: Option<ConsumerView>,
     marked_views: Arc<MarkedViews>,
 }
 
-/// What was applied last, beside the replica: the engine may keep that one waiting.
-struct Shown {
+/// A copy of the applied state, so that readers need not wait for the replica's lock while the engine blocks.
+struct Published {
     header: Header,
     marks: Arc<Marks>,
     access: Access,
 }
 
-/// Whether the engine's items in a replica's range are that replica's.
+/// Whether the engine's items in a replica's range belong to that replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
     Owner,
     /// The replica has no state yet, or is installing a snapshot.
     Empty,
-    /// They belong to its children.
+    /// The items belong to the partition's children.
     Disowned,
 }
 
-impl Shown {
+impl Published {
     fn of(replica: &PartitionReplica, view: Option<ConsumerView>) -> Self {
         let access = match (replica.owns_items(), replica.applied()) {
             (false, _) => Access::Disowned,
@@ -58,9 +58,9 @@ impl Shown {
         };
         let marks = view.map_or_else(
             || Arc::clone(replica.marks()),
-            |view| Arc::new(view.marks(replica.marks())),
+            |view| Arc::new(view.to_local_marks(replica.marks())),
         );
-        Shown { header: *replica.header(), marks, access }
+        Published { header: *replica.header(), marks, access }
     }
 }
 
@@ -69,30 +69,36 @@ impl SharedReplica {
         SharedReplica::with_view(replica, None)
     }
 
-    /// A partition with a cluster-wide id shows its marks as the local region sees them.
+    /// With a view, a partition with a cluster-wide id publishes its marks as the local region sees them.
     pub fn with_view(replica: PartitionReplica, view: Option<ConsumerView>) -> Self {
         let position = watch::Sender::new(replica.header().position);
-        let shown = Arc::new(Mutex::new(Shown::of(&replica, view)));
+        let published = Arc::new(Mutex::new(Published::of(&replica, view)));
         SharedReplica {
             replica: Arc::new(Mutex::new(replica)),
-            shown,
+            published,
             position: Arc::new(position),
             view,
             marked_views: Arc::default(),
         }
     }
 
-    /// Translates the consumer in an order from the name in [`SharedReplica::marks`] to the stored one.
-    pub fn stored_order(&self, order: Order) -> Order {
+    /// Translates the consumer in an internal request from its name in [`SharedReplica::marks`] to the stored name.
+    pub fn to_stored_request(&self, order: InternalRequest) -> InternalRequest {
         match (self.view, order) {
-            (Some(view), Order::StartConsumer(it)) => Order::StartConsumer(view.stored(it)),
-            (Some(view), Order::Cursor(it, at)) => Order::Cursor(view.stored(it), at),
-            (Some(view), Order::DropConsumer(it)) => Order::DropConsumer(view.stored(it)),
+            (Some(view), InternalRequest::StartConsumer(it)) => {
+                InternalRequest::StartConsumer(view.to_stored_consumer(it))
+            }
+            (Some(view), InternalRequest::Cursor(it, at)) => {
+                InternalRequest::Cursor(view.to_stored_consumer(it), at)
+            }
+            (Some(view), InternalRequest::DropConsumer(it)) => {
+                InternalRequest::DropConsumer(view.to_stored_consumer(it))
+            }
             (_, order) => order,
         }
     }
 
-    /// The replica; held as long as it applies, which the engine may draw out.
+    /// Locks the replica. The state machine holds this lock while it applies entries, which the engine may delay.
     pub fn lock(&self) -> MutexGuard<'_, PartitionReplica> {
         self.replica.lock().expect("a panic while applying stops the process")
     }
@@ -114,12 +120,12 @@ impl SharedReplica {
 
     /// The header as of the entries applied last.
     pub fn header(&self) -> Header {
-        self.shown().header
+        self.published().header
     }
 
-    /// The marks as of the entries applied last.
+    /// The marks, such as consumer cursors, announcements and the freeze, as of the entries applied last.
     pub fn marks(&self) -> Arc<Marks> {
-        Arc::clone(&self.shown().marks)
+        Arc::clone(&self.published().marks)
     }
 
     pub fn marked_views(&self) -> &MarkedViews {
@@ -127,7 +133,7 @@ impl SharedReplica {
     }
 
     pub fn access(&self) -> Access {
-        self.shown().access
+        self.published().access
     }
 
     /// Refuses a read of items that are not this replica's. It must both precede and follow the read, or the opening of
@@ -136,23 +142,23 @@ impl SharedReplica {
         match self.access() {
             Access::Owner => Ok(()),
             Access::Empty => Err(Refused::NotLeader { hint: None }),
-            Access::Disowned => Err(Refused::Elsewhere),
+            Access::Disowned => Err(Refused::WrongPartition),
         }
     }
 
-    /// Whether what was read from the engine before this call was this replica's.
+    /// Whether the items that were read from the engine before this call belonged to this replica.
     pub fn owns_items(&self) -> bool {
         self.access() == Access::Owner
     }
 
-    /// Both, of one moment.
+    /// The header and the marks as of the same entry.
     pub fn state(&self) -> (Header, Arc<Marks>) {
-        let shown = self.shown();
-        (shown.header, Arc::clone(&shown.marks))
+        let published = self.published();
+        (published.header, Arc::clone(&published.marks))
     }
 
-    fn shown(&self) -> MutexGuard<'_, Shown> {
-        self.shown.lock().expect("no holder panics")
+    fn published(&self) -> MutexGuard<'_, Published> {
+        self.published.lock().expect("the lock is not poisoned")
     }
 
     /// The end of the change log.
@@ -160,23 +166,24 @@ impl SharedReplica {
         *self.position.borrow()
     }
 
-    /// Follows the end of the change log.
+    /// Watches the end of the change log.
     pub fn position(&self) -> watch::Receiver<Position> {
         self.position.subscribe()
     }
 
-    /// Shows what a replica holds now, which landed before. Returns true if that includes its seal for the
-    /// first time.
-    fn show(&self, shown: Shown) -> bool {
-        let (position, is_sealed) = (shown.header.position, shown.marks.seal.is_some());
-        let before = std::mem::replace(&mut *self.shown(), shown);
-        let was_sealed_now = is_sealed && before.marks.seal.is_none();
-        self.position.send_if_modified(|told| {
-            let news = *told != position || was_sealed_now;
-            *told = position;
-            news
+    /// Publishes a state that has already been written to the engine. Returns true if it is the first that includes the
+    /// partition's seal.
+    fn publish(&self, published: Published) -> bool {
+        let position = published.header.position;
+        let is_sealed = published.marks.seal.is_some();
+        let before = std::mem::replace(&mut *self.published(), published);
+        let is_newly_sealed = is_sealed && before.marks.seal.is_none();
+        self.position.send_if_modified(|current| {
+            let has_changed = *current != position || is_newly_sealed;
+            *current = position;
+            has_changed
         });
-        was_sealed_now
+        is_newly_sealed
     }
 }
 
@@ -187,7 +194,6 @@ pub struct PartitionMachine {
 }
 
 impl PartitionMachine {
-    /// Drives a shared replica.
     pub fn new(shared: SharedReplica) -> Self {
         PartitionMachine { shared, seals: watch::Sender::new(()) }
     }
@@ -197,14 +203,14 @@ impl PartitionMachine {
         PartitionMachine { seals, ..self }
     }
 
-    fn show(&self, shown: Shown) {
-        if self.shared.show(shown) {
+    fn publish(&self, published: Published) {
+        if self.shared.publish(published) {
             self.seals.send_replace(());
         }
     }
 }
 
-fn stopped(error: PartitionError) -> MachineError {
+fn machine_error(error: PartitionError) -> MachineError {
     MachineError(error.to_string())
 }
 
@@ -233,13 +239,17 @@ impl StateMachine for PartitionMachine {
 
     fn apply(&mut self, entries: &[Committed]) -> Result<Vec<Vec<u8>>, MachineError> {
         let entries: Vec<Entry<'_>> = entries.iter().map(entry).collect();
-        let (outcomes, shown) = {
+        let (outcomes, published) = {
             let mut replica = self.shared.lock();
             let outcomes =
-                self.shared.marked_views.apply(&mut replica, &entries).map_err(stopped)?;
-            (outcomes, Shown::of(&replica, self.shared.view))
+                self.shared.marked_views.apply(&mut replica, &entries).map_err(machine_error)?;
+            (outcomes, Published::of(&replica, self.shared.view))
         };
-        self.show(shown);
+        debug_assert!(
+            published.header.position >= self.shared.end(),
+            "applying entries shortened the change log"
+        );
+        self.publish(published);
         Ok(outcomes.into_iter().map(|outcome| vec![outcome.to_u8()]).collect())
     }
 
@@ -249,27 +259,27 @@ impl StateMachine for PartitionMachine {
     }
 
     fn chunks(&self) -> Result<Chunks, MachineError> {
-        let mut reader = self.shared.lock().snapshot().map_err(stopped)?;
+        let mut reader = self.shared.lock().snapshot().map_err(machine_error)?;
         let next = move || reader.next_chunk().transpose();
         let chunks = std::iter::from_fn(next);
         Ok(Box::new(chunks.map(|chunk| chunk.map(Bytes::from).map_err(io::Error::other))))
     }
 
     fn install(&mut self, chunks: Chunks, _applied: &Applied) -> Result<(), MachineError> {
-        let shown = {
+        let published = {
             let mut replica = self.shared.lock();
             if replica.owns_items() {
-                self.shared.shown().access = Access::Empty;
+                self.shared.published().access = Access::Empty;
             }
-            replica.install_begin().map_err(stopped)?;
+            replica.install_begin().map_err(machine_error)?;
             for chunk in chunks {
                 let chunk = chunk.map_err(|e| MachineError(e.to_string()))?;
-                replica.install_chunk(&chunk).map_err(stopped)?;
+                replica.install_chunk(&chunk).map_err(machine_error)?;
             }
-            replica.install_end().map_err(stopped)?;
-            Shown::of(&replica, self.shared.view)
+            replica.install_end().map_err(machine_error)?;
+            Published::of(&replica, self.shared.view)
         };
-        self.show(shown);
+        self.publish(published);
         Ok(())
     }
 }

@@ -16,15 +16,19 @@
 //! Tested by every simulation seed.
 
 mod batching_delay;
+mod held_notes;
+mod index_batches;
 mod orders;
 mod parked;
 mod queue;
+mod replicated;
 mod settle;
 mod work;
 
-pub use work::{Order, Reply, TableSettings, Unfinished, Work};
+pub use work::{InternalRequest, Reply, TableSettings, UnfinishedWork, Work};
 
 use crate::partitions::barrier::{Barrier, Urgency};
+use crate::partitions::pacing::Pacing;
 use crate::partitions::parked_hold::ParkedHold;
 use crate::partitions::rpo_gate::RpoGate;
 use crate::refused::Refused;
@@ -32,57 +36,55 @@ use batching_delay::BatchingDelay;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use meridian_base::{CLOCK_APART_MS_MAX, Clock, Hlc, Incarnation, Sequence, closable_ms};
+use held_notes::HeldNotes;
+use meridian_base::{CLOCK_SKEW_MS_MAX, Clock, Hlc, Incarnation, Sequence, closable_ms};
 use meridian_control::feature_level::{Feature, FeatureLevel};
-use meridian_partition::{ApplyOutcome, Command, Evaluated, Evaluator, Header, PartitionError};
+use meridian_partition::{Command, Evaluated, Evaluator, Header, PartitionError};
 use meridian_raft::network::Deferral;
 use meridian_raft::{Group, Proposal, ProposeError, Proposed};
 use meridian_runtime as rt;
 use queue::Queue;
-use settle::{Answers, Settled, settle_later};
+use settle::{Responses, Settled, refusal_of, settle_later};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Requests that may wait for a pipeline.
+/// The maximum number of requests that wait for a pipeline.
 pub const QUEUE_MAX: usize = 4096;
-/// Requests evaluated into one command.
+/// The maximum number of requests in one command.
 const DRAIN_REQUESTS_MAX: usize = 512;
-/// Bytes of mutations in one command, about.
+/// The approximate limit of the bytes of mutations in one command.
 const DRAIN_BYTES_MAX: usize = 1024 * 1024;
-/// Commands under way at once.
+/// The maximum number of commands in flight.
 const IN_FLIGHT_MAX: usize = 8;
-/// The same in a group that spans regions, where each takes a long round trip.
+/// The same limit for a group that spans regions, where each command takes a long round trip.
 const IN_FLIGHT_MAX_WIDE_AREA: usize = 32;
 /// Backoff between attempts to propose `Begin`, which a leader without a quorum rejects
 /// immediately.
 const BEGIN_BACKOFF: Duration = Duration::from_millis(20);
 
-/// What a pipeline is started with.
+/// The dependencies of a pipeline.
 pub struct PipelineOptions {
-    /// The partition's replica of its group.
     pub group: Group,
-    /// Its evaluator, not yet reset.
+    /// The partition's evaluator, which has not been reset yet.
     pub evaluator: Evaluator,
-    /// The engine that the replica applies to.
+    /// The engine to which the replica applies its entries.
     pub engine: Arc<dyn meridian_storage::Engine>,
     /// The node's wall clock.
     pub clock: Arc<dyn Clock>,
-    /// The region that stamps.
+    /// The region that appears in the versions of writes.
     pub region: meridian_base::RegionId,
-    /// The group's read rounds.
     pub barrier: Barrier,
     pub rpo_gate: Arc<RpoGate>,
     pub parked_hold: Arc<ParkedHold>,
+    pub pacing: Arc<Pacing>,
     /// Returns the cluster's current feature level.
     pub feature_level: Box<dyn Fn() -> FeatureLevel + Send + Sync>,
-    /// Answers refused conditions at once: a planted bug that the simulation must find.
-    pub answers_at_once: bool,
 }
 
-/// Starts a pipeline; it ends when the queue's senders are gone.
+/// Starts a pipeline, which ends when all senders of its queue have been dropped.
 pub fn start(options: PipelineOptions) -> mpsc::Sender<Work> {
     let (queue, work) = mpsc::channel(QUEUE_MAX);
     options.group.tasks().clone().spawn(Box::pin(Pipeline::new(options, work).run()));
@@ -90,16 +92,16 @@ pub fn start(options: PipelineOptions) -> mpsc::Sender<Work> {
 }
 
 enum State {
-    /// Another replica leads, or none.
+    /// This replica does not lead, or has not proposed `Begin` yet.
     Following,
-    /// `Begin` is under way in this term; requests wait.
+    /// `Begin` is in flight in this term, and requests wait.
     Beginning { term: u64 },
-    /// Evaluates in this term.
+    /// The pipeline evaluates requests in this term.
     Leading { term: u64 },
 }
 
-/// What an entry under way turned out to be.
-enum Landed {
+/// The result of a proposed entry.
+enum Completed {
     Begin {
         term: u64,
         incarnation: Incarnation,
@@ -109,12 +111,12 @@ enum Landed {
     Batch {
         incarnation: Incarnation,
         sequence: Sequence,
-        answers: Answers,
+        responses: Responses,
         result: Result<Proposed, ProposeError>,
     },
 }
 
-type InFlight = FuturesOrdered<Pin<Box<dyn Future<Output = Landed> + Send>>>;
+type InFlight = FuturesOrdered<Pin<Box<dyn Future<Output = Completed> + Send>>>;
 
 struct Pipeline {
     options: PipelineOptions,
@@ -122,9 +124,9 @@ struct Pipeline {
     state: State,
     incarnation: Incarnation,
     in_flight: InFlight,
-    answers: Answers,
+    responses: Responses,
     settled: watch::Sender<Settled>,
-    /// Not before this does it begin again.
+    /// The earliest time at which the pipeline proposes `Begin` again.
     begin_at: rt::Instant,
     unpark_at: rt::Instant,
     /// The latest command of this incarnation that merges parked changes.
@@ -133,11 +135,11 @@ struct Pipeline {
     /// The first request of the batch being collected. The batching delay needs no timer until
     /// there is one.
     first: Option<Work>,
+    held: HeldNotes,
 }
 
-/// What woke the pipeline.
-enum Woken {
-    Landed(Landed),
+enum Event {
+    Completed(Completed),
     Leadership(Result<(), ()>),
     Work(Option<Work>),
     Timer,
@@ -151,13 +153,14 @@ impl Pipeline {
             state: State::Following,
             incarnation: Incarnation(0),
             in_flight: FuturesOrdered::new(),
-            answers: Answers::default(),
+            responses: Responses::default(),
             settled: watch::Sender::new(Settled::default()),
             begin_at: rt::now(),
             unpark_at: rt::now(),
             unparked: None,
             batching: BatchingDelay::default(),
             first: None,
+            held: HeldNotes::default(),
         }
     }
 
@@ -171,92 +174,106 @@ impl Pipeline {
         loop {
             self.follow_leadership().await;
             self.report_parked();
-            let takes = match self.state {
+            let accepts_work = match self.state {
                 State::Following => true,
                 State::Beginning { .. } => false,
                 State::Leading { .. } => self.in_flight.len() < in_flight_max,
             };
             let delay_until =
                 self.first.as_ref().and_then(|_| self.batching.delay_until(rt::now()));
-            if let Some(first) = self.first.take_if(|_| takes && delay_until.is_none()) {
+            if let Some(first) = self.first.take_if(|_| accepts_work && delay_until.is_none()) {
                 self.drain(first).await;
                 continue;
             }
             self.options.group.expect_proposal(self.first.as_ref().is_some_and(Work::may_write));
-            let is_blocked = !takes && matches!(self.state, State::Leading { .. });
+            let is_blocked = !accepts_work && matches!(self.state, State::Leading { .. });
             let expire_at = is_blocked.then(|| self.work.expire_at());
             let timer = self.timer().into_iter().chain(delay_until).chain(expire_at).min();
-            let woken = tokio::select! {
+            let event = tokio::select! {
                 biased;
-                Some(landed) = self.in_flight.next() => Woken::Landed(landed),
-                changed = leadership.changed() => Woken::Leadership(changed),
-                work = self.work.recv(), if takes && self.first.is_none() => Woken::Work(work),
-                () = rt::sleep_until(timer.unwrap_or_else(rt::now)), if timer.is_some() => Woken::Timer,
+                Some(completed) = self.in_flight.next() => Event::Completed(completed),
+                changed = leadership.changed() => Event::Leadership(changed),
+                work = self.work.recv(), if accepts_work && self.first.is_none() => Event::Work(work),
+                () = rt::sleep_until(timer.unwrap_or_else(rt::now)), if timer.is_some() => Event::Timer,
             };
-            match woken {
-                Woken::Landed(landed) => self.landed(landed),
-                Woken::Leadership(Ok(())) => {}
-                Woken::Leadership(Err(())) | Woken::Work(None) => return self.stop().await,
-                Woken::Work(Some(Work::Sleep(reply))) => {
-                    let is_idle = self.in_flight.is_empty() && !self.has_parked();
-                    let is_told = reply.send(is_idle).is_ok();
-                    if is_idle && is_told {
+            match event {
+                Event::Completed(completed) => self.on_completed(completed),
+                Event::Leadership(Ok(())) => {}
+                Event::Leadership(Err(())) | Event::Work(None) => return self.stop().await,
+                Event::Work(Some(Work::Sleep(reply))) => {
+                    let is_idle = self.in_flight.is_empty()
+                        && !self.has_parked()
+                        && !self.options.pacing.holds_notes();
+                    let was_delivered = reply.send(is_idle).is_ok();
+                    if is_idle && was_delivered {
                         return self.stop().await;
                     }
                 }
-                Woken::Work(first) => self.first = first,
-                Woken::Timer => {
+                Event::Work(first) => {
+                    self.first = first;
+                    self.gather_index_batches();
+                }
+                Event::Timer => {
                     if expire_at.is_some_and(|at| rt::now() >= at) {
                         self.work.expire(&mut self.first);
                     }
                     if rt::now() >= self.unpark_at {
                         self.unpark().await;
                     }
+                    if self.are_notes_due() {
+                        self.evaluate_notes();
+                        self.seal().await;
+                    }
                 }
             }
         }
     }
 
-    /// Answers everything that waits, when the replica has stopped.
+    /// Responds to all waiting work after the replica has stopped.
     async fn stop(mut self) {
         self.work.close();
+        self.refuse_notes();
         if let Some(first) = self.first.take() {
             first.refuse(Refused::NotLeader { hint: None });
         }
         while let Some(work) = self.work.recv().await {
             work.refuse(Refused::NotLeader { hint: None });
         }
-        while let Some(landed) = self.in_flight.next().await {
-            self.landed(landed);
+        while let Some(completed) = self.in_flight.next().await {
+            self.on_completed(completed);
         }
     }
 
-    /// Moves between following and beginning as the replica's leadership says.
+    /// Begins or ends an incarnation when the replica gains or loses the leadership.
     async fn follow_leadership(&mut self) {
-        let leading = self.options.group.leading();
+        let leading = self.options.group.leader_term();
         match (&self.state, leading) {
             (State::Following, None) => {}
             (State::Beginning { term } | State::Leading { term }, Some(now)) if *term == now => {}
-            (State::Following, Some(_)) if !self.options.clock.is_sure() => {
+            (State::Following, Some(_)) if !self.options.clock.is_verified() => {
                 self.begin_at = rt::now() + BEGIN_BACKOFF;
             }
             (State::Following, Some(term)) if rt::now() >= self.begin_at => self.begin(term).await,
             (State::Following, Some(_)) => {}
-            (State::Beginning { .. } | State::Leading { .. }, _) => self.lose(),
+            (State::Beginning { .. } | State::Leading { .. }, _) => self.end_incarnation(),
         }
     }
 
     /// When the pipeline must wake if no event arrives.
     fn timer(&self) -> Option<rt::Instant> {
         match self.state {
-            State::Following => self.options.group.leading().map(|_| self.begin_at),
+            State::Following => self.options.group.leader_term().map(|_| self.begin_at),
             State::Beginning { .. } => None,
-            State::Leading { .. } => self.has_parked().then_some(self.unpark_at),
+            State::Leading { .. } => {
+                let unpark_at = self.has_parked().then_some(self.unpark_at);
+                unpark_at.into_iter().chain(self.notes_due_at()).min()
+            }
         }
     }
 
-    fn lose(&mut self) {
+    fn end_incarnation(&mut self) {
         self.state = State::Following;
+        self.refuse_notes();
         self.options.group.defer_commit_notices(Deferral::None);
         self.unparked = None;
         self.batching = BatchingDelay::default();
@@ -272,55 +289,66 @@ impl Pipeline {
             Ok(header) => header,
             Err(error) => {
                 tracing::error!(%error, "a partition header cannot be read");
-                return self.lose();
+                return self.end_incarnation();
             }
         };
         self.incarnation = Incarnation(self.incarnation.0.max(header.incarnation.0) + 1);
-        let promised = self.options.clock.now_ms() + CLOCK_APART_MS_MAX;
+        let promised = self.options.clock.now_ms() + CLOCK_SKEW_MS_MAX;
         let floor = header.last.max(Hlc::from_ms(promised));
-        let (incarnation, region) = (self.incarnation, self.options.region);
+        let incarnation = self.incarnation;
+        let region = self.options.region;
         let command = Command::Begin { incarnation, floor, region }.encode();
         match self.options.group.propose_in_term(term, Bytes::from(command)).await {
             Ok(proposal) => {
                 self.state = State::Beginning { term };
                 self.in_flight.push_back(Box::pin(async move {
-                    Landed::Begin { term, incarnation, floor, result: proposal.wait().await }
+                    Completed::Begin { term, incarnation, floor, result: proposal.wait().await }
                 }));
             }
-            Err(_) => self.lose(),
+            Err(_) => self.end_incarnation(),
         }
     }
 
-    fn landed(&mut self, landed: Landed) {
+    fn on_completed(&mut self, completed: Completed) {
         if self.in_flight.is_empty() {
-            self.batching.landed(rt::now(), self.first.is_some());
+            self.batching.record_completion(rt::now(), self.first.is_some());
         }
-        match landed {
-            Landed::Begin { term, incarnation, floor, result } => {
-                let begun = matches!(self.state, State::Beginning { term: t } if t == term)
+        match completed {
+            Completed::Begin { term, incarnation, floor, result } => {
+                let is_current = matches!(self.state, State::Beginning { term: t } if t == term)
                     && incarnation == self.incarnation;
-                if begun {
-                    self.begun(term, floor, &result);
+                if is_current {
+                    self.on_begin_completed(term, floor, &result);
                 }
             }
-            Landed::Batch { incarnation, sequence, answers, result } => {
-                let refused = verdict(&result);
+            Completed::Batch { incarnation, sequence, responses, result } => {
+                let refused = refusal_of(&result);
                 match refused {
                     None if incarnation == self.incarnation => {
-                        self.options.evaluator.applied(sequence);
+                        let last = *self.settled.borrow();
+                        debug_assert!(
+                            last.incarnation != incarnation || last.sequence < sequence,
+                            "the batches of an incarnation were accepted out of order"
+                        );
+                        self.options.evaluator.record_applied(sequence);
                         self.settled.send_replace(Settled { incarnation, sequence });
                     }
                     None => {}
-                    Some(_) => self.broken(incarnation),
+                    Some(_) => self.on_rejected_batch(incarnation),
                 }
-                answers.send(refused);
+                responses.send(refused);
             }
         }
     }
 
-    fn begun(&mut self, term: u64, floor: Hlc, result: &Result<Proposed, ProposeError>) {
-        if verdict(result).is_some() {
-            return self.lose();
+    fn on_begin_completed(
+        &mut self,
+        term: u64,
+        floor: Hlc,
+        result: &Result<Proposed, ProposeError>,
+    ) {
+        if refusal_of(result).is_some() {
+            return self.end_incarnation();
         }
         match self.options.evaluator.reset(self.incarnation, floor) {
             Ok(()) => {
@@ -329,19 +357,19 @@ impl Pipeline {
                 let sequence = Sequence(self.options.evaluator.open_sequence().0 - 1);
                 self.settled.send_replace(Settled { incarnation: self.incarnation, sequence });
             }
-            Err(PartitionError::Incarnation { .. }) => self.lose(),
+            Err(PartitionError::Incarnation { .. }) => self.end_incarnation(),
             Err(error) => {
                 tracing::error!(%error, "cannot start a partition's pipeline");
-                self.lose();
+                self.end_incarnation();
             }
         }
     }
 
-    /// A command was not accepted: what was evaluated over it must not be answered, and the next
-    /// command needs a new incarnation.
-    fn broken(&mut self, incarnation: Incarnation) {
+    /// Ends an incarnation of which a command was not accepted. Decisions that depend on that command must not be
+    /// reported, and the next command needs a new incarnation.
+    fn on_rejected_batch(&mut self, incarnation: Incarnation) {
         if incarnation == self.incarnation {
-            self.lose();
+            self.end_incarnation();
         }
     }
 
@@ -360,9 +388,12 @@ impl Pipeline {
         self.options.evaluator.set_version_limit(version_limit);
         self.follow_feature_level();
         let mut next = Some(first);
-        let (mut taken, mut full) = (0, false);
+        let mut taken = 0;
+        let mut writes = 0;
+        let mut full = false;
         while let Some(work) = next.take() {
             if !work.is_abandoned() {
+                writes += work.writes();
                 self.evaluate(work);
             }
             taken += 1;
@@ -372,10 +403,13 @@ impl Pipeline {
                 next = self.work.try_recv();
             }
         }
-        let under_way = self.in_flight.len();
+        if writes > 0 {
+            self.options.pacing.record_writes(writes);
+        }
+        let in_flight = self.in_flight.len();
         self.seal().await;
-        if self.in_flight.len() > under_way {
-            self.batching.proposed(rt::now(), taken, full);
+        if self.in_flight.len() > in_flight {
+            self.batching.record_proposal(rt::now(), taken, full);
         }
     }
 
@@ -384,9 +418,11 @@ impl Pipeline {
     }
 
     fn follow_feature_level(&mut self) {
-        let (level, evaluator) = ((self.options.feature_level)(), &mut self.options.evaluator);
+        let level = (self.options.feature_level)();
+        let evaluator = &mut self.options.evaluator;
         evaluator.set_reserves_versions(level.allows(Feature::ReservedVersions));
         evaluator.set_records_missed_writes(level.allows(Feature::Rewind));
+        evaluator.set_keys_source_positions(level.allows(Feature::SourcePositions));
     }
 
     fn commit_deferral(&self) -> Deferral {
@@ -401,9 +437,15 @@ impl Pipeline {
 
     async fn seal(&mut self) {
         let State::Leading { term } = self.state else { return };
+        if self.options.evaluator.last_unapplied_batch()
+            == Some(self.options.evaluator.open_sequence())
+        {
+            self.evaluate_notes();
+        }
         let Some(sealed) = self.options.evaluator.seal(self.options.clock.now_ms()) else { return };
-        let answers = std::mem::take(&mut self.answers);
-        let (incarnation, sequence) = (self.incarnation, sealed.sequence);
+        let responses = std::mem::take(&mut self.responses);
+        let incarnation = self.incarnation;
+        let sequence = sealed.sequence;
         self.options.group.defer_commit_notices(self.commit_deferral());
         let proposed = self.options.group.propose_in_term(term, Bytes::from(sealed.command)).await;
         self.in_flight.push_back(Box::pin(async move {
@@ -411,11 +453,15 @@ impl Pipeline {
                 Ok(proposal) => Proposal::wait(proposal).await,
                 Err(error) => Err(error),
             };
-            Landed::Batch { incarnation, sequence, answers, result }
+            Completed::Batch { incarnation, sequence, responses, result }
         }));
     }
 
     fn evaluate(&mut self, work: Work) {
+        debug_assert!(
+            matches!(self.state, State::Leading { .. }),
+            "a pipeline evaluated a request without an accepted `Begin`"
+        );
         let now_ms = self.options.clock.now_ms();
         match work {
             Work::Write(write, reply) => {
@@ -423,7 +469,7 @@ impl Pipeline {
                 self.settle(evaluated, reply);
             }
             Work::Replicated(changes, late, link, reply) => {
-                let evaluated = self.replicated(changes, late, link, now_ms);
+                let evaluated = self.merge_replicated(changes, late, link, now_ms);
                 self.settle(evaluated, reply);
             }
             Work::Transact(step, reply) => {
@@ -432,25 +478,29 @@ impl Pipeline {
             }
             Work::Abandoned(began_ms, reply) => {
                 let evaluator = &self.options.evaluator;
-                let (outcome, after) = (evaluator.abandoned(began_ms), evaluator.pending());
+                let outcome = evaluator.abandoned_transactions(began_ms);
+                let after = evaluator.last_unapplied_batch();
                 if outcome.unfinished.is_empty() || after.is_none() {
                     return drop(reply.send(Ok(outcome)));
                 }
                 // A decision that is still in flight may be lost, so no participant may act on it yet.
-                self.settle(Ok(Evaluated::Answer { outcome, after }), reply);
+                self.settle(Ok(Evaluated::ReadOnly { outcome, after }), reply);
             }
-            Work::IndexBatch(feed, reply) => {
-                let evaluated = self.options.evaluator.feed(feed);
+            Work::IndexBatch(batch, catalog, reply) => {
+                let evaluated = self.evaluate_index_batch(batch, &catalog);
                 self.settle(evaluated, reply);
             }
             Work::Settings(settings) => self.configure(settings),
-            Work::Order(order, reply) => {
-                let evaluated = self.order(order, now_ms);
+            Work::Note(note, reply) => self.hold_note(note, reply),
+            Work::ReleaseNotes => self.release_notes(),
+            Work::Internal(order, reply) => {
+                self.evaluate_notes();
+                let evaluated = self.evaluate_internal_request(order, now_ms);
                 self.settle(evaluated, reply);
             }
             Work::Close(reply) => {
-                let closed = self.options.evaluator.close(now_ms);
-                let evaluated = Ok(Evaluated::Answer { outcome: closed, after: None });
+                let closed = self.options.evaluator.close_timestamp(now_ms);
+                let evaluated = Ok(Evaluated::ReadOnly { outcome: closed, after: None });
                 self.settle_with(Urgency::Batched, evaluated, reply);
             }
             Work::CloseCommits(reply) => {
@@ -458,20 +508,20 @@ impl Pipeline {
                 if self.options.group.spans_regions() {
                     // The clock of the next leader, in another region, may be further behind than the maximum skew.
                     self.options.evaluator.log_commit_time();
-                    return self.answers.add(reply, closed);
+                    return self.responses.add(reply, closed);
                 }
-                let evaluated = Ok(Evaluated::Answer { outcome: closed, after: None });
+                let evaluated = Ok(Evaluated::ReadOnly { outcome: closed, after: None });
                 self.settle_with(Urgency::Batched, evaluated, reply);
             }
-            // It came with other work.
+            // The request was drained together with other work, so the pipeline is not idle.
             Work::Sleep(reply) => drop(reply.send(false)),
             Work::Flush(reply) => {
                 let evaluator = &self.options.evaluator;
-                let held = evaluator.abandoned(u64::MAX).held;
+                let held = evaluator.abandoned_transactions(u64::MAX).held;
                 let transactions = held.into_iter().map(|head| head.id).collect();
-                let outcome = Unfinished { transactions, has_parked: self.has_parked() };
-                let after = evaluator.pending();
-                self.settle(Ok(Evaluated::Answer { outcome, after }), reply);
+                let outcome = UnfinishedWork { transactions, has_parked: self.has_parked() };
+                let after = evaluator.last_unapplied_batch();
+                self.settle(Ok(Evaluated::ReadOnly { outcome, after }), reply);
             }
             Work::IsParked(_, reply) if !self.options.parked_hold.applies() => {
                 drop(reply.send(Ok(false)))
@@ -479,12 +529,13 @@ impl Pipeline {
             Work::IsParked(keys, reply) => {
                 let evaluator = &self.options.evaluator;
                 let outcome = evaluator.parked_keys().any(|key| keys.contains(key));
-                let after = evaluator.pending();
-                self.settle(Ok(Evaluated::Answer { outcome, after }), reply);
+                let after = evaluator.last_unapplied_batch();
+                self.settle(Ok(Evaluated::ReadOnly { outcome, after }), reply);
             }
             Work::Guarded(guarded) => {
                 let (guard, work) = *guarded;
                 if let Some(ticket) = &guard.ticket {
+                    debug_assert!(ticket.evaluated.get().is_none(), "a write was evaluated twice");
                     ticket.evaluated.get_or_init(rt::now);
                 }
                 let leading = match self.state {
@@ -497,34 +548,6 @@ impl Pipeline {
                 }
             }
         }
-    }
-
-    fn replicated(
-        &mut self,
-        changes: Vec<meridian_base::Change>,
-        late: bool,
-        link: Option<meridian_partition::Link>,
-        now_ms: u64,
-    ) -> Result<Evaluated<Vec<meridian_partition::Replicated>>, PartitionError> {
-        let mut outcomes = Vec::with_capacity(changes.len());
-        let mut after: Option<Sequence> = None;
-        for change in changes {
-            match self.options.evaluator.replicated_over(link, change, late, now_ms)? {
-                Evaluated::Write { outcome, sequence } => {
-                    outcomes.push(outcome);
-                    after = after.max(Some(sequence));
-                }
-                Evaluated::Answer { outcome, after: since } => {
-                    outcomes.push(outcome);
-                    after = after.max(since);
-                }
-                Evaluated::Held(freeze) => return Ok(Evaluated::Held(freeze)),
-                Evaluated::Elsewhere => return Ok(Evaluated::Elsewhere),
-                Evaluated::Busy => return Ok(Evaluated::Busy),
-                Evaluated::OverLimit => return Ok(Evaluated::OverLimit),
-            }
-        }
-        Ok(Evaluated::Answer { outcome: outcomes, after })
     }
 
     fn settle<T: Send + 'static>(
@@ -543,11 +566,11 @@ impl Pipeline {
     ) {
         let (outcome, after) = match evaluated {
             Ok(Evaluated::Write { outcome, sequence: _ }) => {
-                return self.answers.add(reply, outcome);
+                return self.responses.add(reply, outcome);
             }
-            Ok(Evaluated::Answer { outcome, after }) => (outcome, after),
-            Ok(Evaluated::Held(freeze)) => return drop(reply.send(Err(Refused::Held(freeze)))),
-            Ok(Evaluated::Elsewhere) => return drop(reply.send(Err(Refused::Elsewhere))),
+            Ok(Evaluated::ReadOnly { outcome, after }) => (outcome, after),
+            Ok(Evaluated::Frozen(freeze)) => return drop(reply.send(Err(Refused::Frozen(freeze)))),
+            Ok(Evaluated::WrongPartition) => return drop(reply.send(Err(Refused::WrongPartition))),
             Ok(Evaluated::Busy) => return drop(reply.send(Err(Refused::Retry))),
             Ok(Evaluated::OverLimit) => return drop(reply.send(Err(Refused::RpoLimit))),
             Err(error) => {
@@ -555,32 +578,17 @@ impl Pipeline {
                 return drop(reply.send(Err(Refused::Broken(error.to_string()))));
             }
         };
-        if self.options.answers_at_once {
-            return drop(reply.send(Ok(outcome)));
-        }
-        // The open drain commits after this request arrived, in this term: its own commit confirms
-        // the leadership.
+        rt::planted!(AnswersAtOnce, return drop(reply.send(Ok(outcome))));
+        // The open batch commits in this term and after this request arrived, so its commit confirms the leadership.
         if after == Some(self.options.evaluator.open_sequence()) {
-            return self.answers.add(reply, outcome);
+            return self.responses.add(reply, outcome);
         }
         let State::Leading { term } = self.state else {
             return drop(reply.send(Err(Refused::Retry)));
         };
         let after = after.map(|sequence| Settled { incarnation: self.incarnation, sequence });
-        let (barrier, settled) = (self.options.barrier.clone(), self.settled.subscribe());
+        let barrier = self.options.barrier.clone();
+        let settled = self.settled.subscribe();
         rt::spawn(settle_later(barrier, term, urgency, settled, after, outcome, reply));
-    }
-}
-
-/// Why a proposal was not accepted; none when it was.
-fn verdict(result: &Result<Proposed, ProposeError>) -> Option<Refused> {
-    match result {
-        Ok(proposed) => match proposed.answer.first().copied().and_then(ApplyOutcome::from_u8) {
-            Some(ApplyOutcome::Accepted) => None,
-            Some(ApplyOutcome::Fenced | ApplyOutcome::Blank) => Some(Refused::Retry),
-            None => Some(Refused::Unknown),
-        },
-        Err(ProposeError::NotLeader { hint }) => Some(Refused::NotLeader { hint: *hint }),
-        Err(ProposeError::Unknown | ProposeError::Members(_)) => Some(Refused::Unknown),
     }
 }

@@ -30,7 +30,7 @@ pub struct RangeReads {
     is_slow: AtomicBool,
 }
 
-pub(crate) fn broken(error: impl ToString) -> Refused {
+pub(crate) fn broken_replica_error(error: impl ToString) -> Refused {
     Refused::Broken(error.to_string())
 }
 
@@ -43,12 +43,13 @@ impl RangeReads {
         spec: &PartitionSpec,
         request: &PageRequest,
     ) -> Result<Page, Refused> {
-        let short = || read::short_page(open()?.as_ref(), spec, request).map_err(broken);
+        let short =
+            || read::short_page(open()?.as_ref(), spec, request).map_err(broken_replica_error);
         let long = || {
             let view = open();
-            move || read::page(view?.as_ref(), spec, request).map_err(broken)
+            move || read::page(view?.as_ref(), spec, request).map_err(broken_replica_error)
         };
-        self.read((admission, spec.table), short, long).await
+        self.read(admission, spec.table, short, long).await
     }
 
     /// Reads at most `limit` records of the change log.
@@ -57,25 +58,28 @@ impl RangeReads {
         admission: &Admission,
         engine: &dyn Engine,
         spec: &PartitionSpec,
-        (after, end): (Position, Position),
+        after: Position,
+        end: Position,
         limit: usize,
     ) -> Result<Vec<ChangeRecord>, Refused> {
         let read = |records, bytes| {
             read_changes(engine, spec.partition, after, ReadLimits { records, bytes })
-                .map_err(broken)
+                .map_err(broken_replica_error)
         };
         let short = || {
             let page = read(limit.min(SHORT_WORK_ITEMS_MAX), SHORT_WORK_BYTES_MAX)?;
             Ok((page.upto >= end || page.records.len() == limit).then_some(page.records))
         };
         let long = || || Ok(read(limit, STREAM_BYTES_MAX)?.records);
-        self.read((admission, spec.table), short, long).await
+        self.read(admission, spec.table, short, long).await
     }
 
-    /// `long` does what needs locks that writes share, and returns the rest of the read.
+    /// Tries `short`, and then `long`. `long` performs the steps that need locks shared with writes, and returns the
+    /// rest of the read as a closure.
     async fn read<T: Send, L: FnOnce() -> Result<T, Refused> + Send>(
         &self,
-        (admission, table): (&Admission, TableId),
+        admission: &Admission,
+        table: TableId,
         short: impl FnOnce() -> Result<Option<T>, Refused>,
         long: impl FnOnce() -> L,
     ) -> Result<T, Refused> {
@@ -99,7 +103,8 @@ impl RangeReads {
             metrics::histogram!("meridian_long_read_wait_seconds").record(began.elapsed());
             let _permit = permit.inspect_err(|_| rt::long_work::count_refusal())?;
             let prepare = || {
-                let (read, began) = (long(), rt::now());
+                let read = long();
+                let began = rt::now();
                 move || (read(), began)
             };
             let (result, began) = rt::long_work::run_at(admission.scan_priority(), prepare).await;
@@ -110,10 +115,11 @@ impl RangeReads {
     }
 }
 
-/// Adds the time of a read of the engine to the current request, and returns it.
+/// Runs a read of the engine, and adds its duration to the current request. Also returns that duration.
 pub(super) fn time_read<T>(read: impl FnOnce() -> T) -> (T, Duration) {
     let began = rt::now();
-    let (result, took) = (read(), began.elapsed());
+    let result = read();
+    let took = began.elapsed();
     timing::add(|phases| phases.disk += took);
     (result, took)
 }
@@ -127,21 +133,28 @@ mod tests {
     fn await_other_task() -> Result<(), Refused> {
         let (done, is_done) = mpsc::channel();
         rt::spawn(async move { done.send(()) });
-        is_done.recv_timeout(Duration::from_secs(60)).map_err(broken)
+        is_done.recv_timeout(Duration::from_secs(60)).map_err(broken_replica_error)
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn long_reads_and_those_after_a_slow_one_leave_the_serving_thread() {
         let on_worker = rt::spawn(async {
-            let (reads, admission) = (RangeReads::default(), Admission::default());
-            let of = (&admission, TableId(1));
-            reads.read(of, || Ok(None), || await_other_task).await?;
+            let reads = RangeReads::default();
+            let admission = Admission::default();
+            reads.read(&admission, TableId(1), || Ok(None), || await_other_task).await?;
             let slow = || {
                 std::thread::sleep(2 * SHORT_READ_MAX);
                 Ok(Some(()))
             };
-            reads.read(of, slow, || || Err(Refused::Unknown)).await?;
-            reads.read(of, || await_other_task().map(Some), || || Err(Refused::Unknown)).await
+            reads.read(&admission, TableId(1), slow, || || Err(Refused::Unknown)).await?;
+            reads
+                .read(
+                    &admission,
+                    TableId(1),
+                    || await_other_task().map(Some),
+                    || || Err(Refused::Unknown),
+                )
+                .await
         });
         assert_eq!(on_worker.await.unwrap(), Ok(()));
     }

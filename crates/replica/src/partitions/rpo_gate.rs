@@ -80,17 +80,17 @@ pub fn is_store_due(
     let is_stale = |(region, closed): (&u16, &Hlc)| {
         closed.ms().saturating_sub(stored.get(region).map_or(0, |it| it.ms())) >= interval_ms
     };
-    // With a shorter limit, what is stored would be of no use for most of the time.
+    // With a shorter RPO limit, the stored acknowledgements would be too old to be useful for most of the time.
     interval_ms < limit.ms() && slept_ms >= interval_ms && known.iter().any(is_stale)
 }
 
 /// Counts the writes to a table that the gates of this node refused.
-pub fn refusals(table: &str) -> Counter {
+pub fn refusal_counter(table: &str) -> Counter {
     metrics::counter!("meridian_rpo_refusals_total", "table" => table.to_owned())
 }
 
 impl RpoGate {
-    /// The gate of a replica that wakes. It stays closed until [`RpoGate::set_peers`] says which regions count.
+    /// The gate of a replica that wakes. It stays closed until [`RpoGate::set_peers`] sets the regions that count.
     pub fn resuming(acknowledged: Acknowledged) -> RpoGate {
         let state = Mutex::new(State { acknowledged, ..State::default() });
         RpoGate { state, ..RpoGate::default() }
@@ -101,7 +101,7 @@ impl RpoGate {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     fn update(&self, change: impl FnOnce(&mut State)) {
@@ -121,7 +121,8 @@ impl RpoGate {
         (limit != UNLIMITED).then_some(Hlc(limit))
     }
 
-    /// The same, but at most the table's limit ahead of the clock. No other region could merge such a version in time.
+    /// As [`RpoGate::version_limit`], but at most the table's limit ahead of the clock. No other region could merge a
+    /// later version in time.
     pub fn version_limit_at(&self, now_ms: u64) -> Option<Hlc> {
         let acknowledged = self.version_limit()?;
         let limit = self.state().limit?;
@@ -155,7 +156,7 @@ impl RpoGate {
         });
     }
 
-    /// A region has committed all of the partition's writes up to `closed`.
+    /// Records that a region has committed all of the partition's writes up to `closed`.
     pub fn acknowledge(&self, region: u16, closed: Hlc) {
         self.update(|state| {
             if state.peers.counted.contains(&region) {
@@ -165,15 +166,15 @@ impl RpoGate {
         });
     }
 
-    /// The leader starts or resumes its announcements.
+    /// Called when the leader starts or resumes its announcements.
     pub fn begin_grace_period(&self) {
         self.state().begin_grace_period();
     }
 
     /// Whether a write that is over the limit waits instead of being refused.
     pub fn is_in_grace_period(&self) -> bool {
+        rt::planted!(RpoWithoutGrace, return false);
         self.state().grace_until.is_some_and(|until| rt::now() < until)
-            && !rt::is_planted(rt::Planted::RpoWithoutGrace)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The orders that a region's consumers of a strong partition send to its leader.
+//! The requests, called orders, that a region's consumers of a strong partition send to its leader.
 //!
 //! The leader appoints one voter in each region as its *steward*, which runs the region's indexes, stream and archive
 //! from its own replica.
@@ -11,10 +11,10 @@
 //! Tested by `cluster_tests/strong` of `meridian-node`.
 
 use crate::messages::control::{
-    ControlAnswer, ControlRequest, StewardAnswer, StewardOrder, decode, encode,
+    ControlRequest, ControlResponse, StewardOrder, StewardResponse, decode, encode,
 };
 use crate::partitions::hosting::HostedPartition;
-use crate::partitions::pipeline::{Order, Work};
+use crate::partitions::pipeline::{InternalRequest, Work};
 use crate::partitions::strong::TIMEOUT;
 use crate::refused::Refused;
 use bytes::Bytes;
@@ -24,24 +24,29 @@ use meridian_partition::{CheckpointEntry, ClosedCommitTime, Consumer};
 use meridian_transport::Kind;
 
 impl StewardOrder {
-    /// The form in which an order about a consumer is sent to the leader; `None` for the leader's own orders.
-    pub(crate) fn of(order: &Order) -> Option<StewardOrder> {
+    /// The form in which an internal request about a consumer is sent to the leader; `None` for requests that only the
+    /// leader makes.
+    pub(crate) fn of(order: &InternalRequest) -> Option<StewardOrder> {
         match order {
-            Order::StartConsumer(consumer) => Some(StewardOrder::Start(consumer.encode())),
-            Order::Cursor(consumer, at) => Some(StewardOrder::Cursor(consumer.encode(), at.0)),
-            Order::DropConsumer(consumer) => Some(StewardOrder::Drop(consumer.encode())),
-            Order::Checkpoint(entry) => {
+            InternalRequest::StartConsumer(consumer) => {
+                Some(StewardOrder::Start(consumer.encode()))
+            }
+            InternalRequest::Cursor(consumer, at) => {
+                Some(StewardOrder::Cursor(consumer.encode(), at.0))
+            }
+            InternalRequest::DropConsumer(consumer) => Some(StewardOrder::Drop(consumer.encode())),
+            InternalRequest::Checkpoint(entry) => {
                 let mut bytes = Vec::new();
                 entry.encode(&mut bytes);
                 Some(StewardOrder::Checkpoint(bytes))
             }
-            Order::LogCommitTime => Some(StewardOrder::LogCommitTime),
+            InternalRequest::LogCommitTime => Some(StewardOrder::LogCommitTime),
             _ => None,
         }
     }
 }
 
-impl StewardAnswer {
+impl StewardResponse {
     pub(crate) fn closed(&self) -> Result<ClosedCommitTime, Refused> {
         let (commit_ms, position) = self.closed.ok_or(Refused::Retry)?;
         Ok(ClosedCommitTime { commit_ms, position: Position(position) })
@@ -49,13 +54,14 @@ impl StewardAnswer {
 }
 
 impl HostedPartition {
-    /// Sends an order as this region's steward. `Refused::Elsewhere` means that another node is the steward.
-    pub async fn send_as_steward(&self, order: StewardOrder) -> Result<StewardAnswer, Refused> {
+    /// Sends an order as this region's steward. `Refused::WrongPartition` means that another node is the steward.
+    pub async fn send_as_steward(&self, order: StewardOrder) -> Result<StewardResponse, Refused> {
         let strong = self.strong.as_ref().ok_or(Refused::Retry)?;
         let leader = strong.live_leader().ok_or(Refused::NotLeader { hint: None })?;
-        let (partition, region) = (self.spec.partition.0, self.spec.region.number);
+        let partition = self.spec.partition.0;
+        let region = self.spec.region.number;
         let sent = async {
-            let answer = if leader == strong.node {
+            let response = if leader == strong.node {
                 self.serve_steward(leader, region, order).await
             } else {
                 let message =
@@ -64,16 +70,18 @@ impl HostedPartition {
                 decode(&strong.peers.call(leader, Kind::Control, message, timeout).await.ok()?)
                     .ok()?
             };
-            match answer {
-                ControlAnswer::Steward(Some(answer)) => {
-                    self.group.await_applied(LogIndex(answer.applied)).await.then_some(Ok(answer))
-                }
-                ControlAnswer::Steward(None) => Some(Err(Refused::Elsewhere)),
+            match response {
+                ControlResponse::Steward(Some(response)) => self
+                    .group
+                    .await_applied(LogIndex(response.applied))
+                    .await
+                    .then_some(Ok(response)),
+                ControlResponse::Steward(None) => Some(Err(Refused::WrongPartition)),
                 _ => None,
             }
         };
         strong
-            .unless(|| !strong.hears(leader), sent)
+            .run_unless(|| !strong.is_responsive(leader), sent)
             .await
             .flatten()
             .unwrap_or(Err(Refused::Unknown))
@@ -86,45 +94,46 @@ impl HostedPartition {
         from: NodeId,
         region: u16,
         order: StewardOrder,
-    ) -> ControlAnswer {
-        let Some(strong) = self.strong.as_ref().filter(|_| self.group.leading().is_some()) else {
-            return ControlAnswer::NotLeader { hint: None };
+    ) -> ControlResponse {
+        let Some(strong) = self.strong.as_ref().filter(|_| self.group.leader_term().is_some())
+        else {
+            return ControlResponse::NotLeader { hint: None };
         };
         let appoints = || strong.caught_up_voters().contains(&from) && strong.appoint(region, from);
         if order != StewardOrder::LogCommitTime && !appoints() {
-            return ControlAnswer::Steward(None);
+            return ControlResponse::Steward(None);
         }
-        let mut answer = StewardAnswer { applied: 0, is_changed: false, closed: None };
+        let mut response = StewardResponse { applied: 0, is_changed: false, closed: None };
         let order = match order {
             StewardOrder::Claim => Ok(None),
             StewardOrder::Start(name) => {
-                Consumer::decode(&name).map(|it| Some(Order::StartConsumer(it)))
+                Consumer::decode(&name).map(|it| Some(InternalRequest::StartConsumer(it)))
             }
             StewardOrder::Cursor(name, at) => {
-                Consumer::decode(&name).map(|it| Some(Order::Cursor(it, Position(at))))
+                Consumer::decode(&name).map(|it| Some(InternalRequest::Cursor(it, Position(at))))
             }
             StewardOrder::Drop(name) => {
-                Consumer::decode(&name).map(|it| Some(Order::DropConsumer(it)))
+                Consumer::decode(&name).map(|it| Some(InternalRequest::DropConsumer(it)))
             }
             StewardOrder::Checkpoint(bytes) => CheckpointEntry::decode(&mut Reader::new(&bytes))
-                .map(|it| Some(Order::Checkpoint(it))),
-            StewardOrder::LogCommitTime => Ok(Some(Order::LogCommitTime)),
+                .map(|it| Some(InternalRequest::Checkpoint(it))),
+            StewardOrder::LogCommitTime => Ok(Some(InternalRequest::LogCommitTime)),
             StewardOrder::CloseCommitTime => {
                 let Ok(closed) = self.ask(Work::CloseCommits).await else {
-                    return ControlAnswer::Unknown;
+                    return ControlResponse::Unknown;
                 };
-                answer.closed = Some((closed.commit_ms, closed.position.0));
+                response.closed = Some((closed.commit_ms, closed.position.0));
                 Ok(None)
             }
         };
-        let Ok(order) = order else { return ControlAnswer::Unknown };
+        let Ok(order) = order else { return ControlResponse::Unknown };
         if let Some(order) = order {
-            let Ok(is_changed) = self.order_here(order).await else {
-                return ControlAnswer::Unknown;
+            let Ok(is_changed) = self.execute_internal_as_leader(order).await else {
+                return ControlResponse::Unknown;
             };
-            answer.is_changed = is_changed;
+            response.is_changed = is_changed;
         }
-        answer.applied = self.replica.header().applied.map_or(0, |at| at.index.0);
-        ControlAnswer::Steward(Some(answer))
+        response.applied = self.replica.header().applied.map_or(0, |at| at.index.0);
+        ControlResponse::Steward(Some(response))
     }
 }

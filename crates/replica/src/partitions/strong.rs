@@ -1,10 +1,11 @@
-//! The additional state of a replica whose group spans regions: which voters it hears and, on the leader, the stewards
-//! and the traffic of each region.
+//! The additional state of a replica whose group spans regions: which voters are responsive and, on the leader, the
+//! stewards and the traffic of each region.
 //!
 //! Tested by `cluster_tests/strong` of `meridian-node`.
 
 use meridian_base::{LogIndex, NodeId};
 use meridian_control::strong::Strong;
+use meridian_partition::transact::Placement;
 use meridian_raft::{Group, GroupStatus};
 use meridian_runtime as rt;
 use meridian_transport::Peers;
@@ -40,15 +41,26 @@ pub struct StrongReplica {
 /// What a leader keeps in memory, by region number.
 #[derive(Default)]
 struct Leading {
-    /// With the time of the last order.
+    /// Each region's steward, with the time of its last order.
     stewards: BTreeMap<u16, (NodeId, rt::Instant)>,
     writes: BTreeMap<u16, u64>,
 }
 
 /// Whether another member is close to the end of a leader's log.
 pub fn is_caught_up(status: &GroupStatus, member: NodeId) -> bool {
-    let least = status.last.map(|last| LogIndex(last.0.saturating_sub(LAG_ENTRIES_MAX)));
-    status.matched.get(&member).copied() >= least
+    let index_min = status.last.map(|last| LogIndex(last.0.saturating_sub(LAG_ENTRIES_MAX)));
+    status.matched.get(&member).copied() >= index_min
+}
+
+/// The placement of the transactions on a strong table.
+pub fn placement_of(strong: &Strong) -> Placement {
+    Placement { since_ms: strong.since_ms, round: strong.round, is_shared: true }
+}
+
+/// The age at which an undecided transaction on strong tables counts as abandoned. From a region without leaders, its
+/// prepare and its commit take two round trips each. This bounds the RTO after the loss of its coordinator's region.
+pub fn abandoned_after(round_trip: Duration) -> Duration {
+    TIMEOUT + 4 * round_trip
 }
 
 impl StrongReplica {
@@ -66,10 +78,10 @@ impl StrongReplica {
     }
 
     fn leading(&self) -> MutexGuard<'_, Leading> {
-        self.leading.lock().expect("no holder panics")
+        self.leading.lock().expect("the lock is not poisoned")
     }
 
-    pub fn hears(&self, node: NodeId) -> bool {
+    pub fn is_responsive(&self, node: NodeId) -> bool {
         node == self.node || {
             let link = self.peers.link(node);
             link.connected && link.silent.is_some_and(|silent| silent <= SILENCE + self.round_trip)
@@ -77,14 +89,14 @@ impl StrongReplica {
     }
 
     pub fn reaches_quorum(&self) -> bool {
-        self.group.is_quorum(|voter| self.hears(voter))
+        self.group.is_quorum(|voter| self.is_responsive(voter))
     }
 
     pub fn live_leader(&self) -> Option<NodeId> {
-        self.group.leader().filter(|leader| self.hears(*leader))
+        self.group.leader().filter(|leader| self.is_responsive(*leader))
     }
 
-    /// The voters that this leader hears and that are close to the end of its log, including itself.
+    /// The voters that are responsive and close to the end of this leader's log, including the leader itself.
     pub fn caught_up_voters(&self) -> Vec<NodeId> {
         let status = self.group.status();
         let is_close = |voter: &NodeId| *voter == self.node || is_caught_up(&status, *voter);
@@ -92,14 +104,14 @@ impl StrongReplica {
             .voters
             .iter()
             .copied()
-            .filter(|voter| is_close(voter) && self.hears(*voter))
+            .filter(|voter| is_close(voter) && self.is_responsive(*voter))
             .collect()
     }
 
-    /// Runs an operation until it ends, times out or becomes hopeless.
-    pub async fn unless<T>(
+    /// Runs an operation. Returns `None` if it times out, or once `cannot_succeed` returns true.
+    pub async fn run_unless<T>(
         &self,
-        is_hopeless: impl Fn() -> bool,
+        cannot_succeed: impl Fn() -> bool,
         operation: impl Future<Output = T>,
     ) -> Option<T> {
         let deadline = rt::now() + TIMEOUT + 2 * self.round_trip;
@@ -107,13 +119,13 @@ impl StrongReplica {
         loop {
             match rt::timeout(POLL_INTERVAL, &mut operation).await {
                 Ok(done) => return Some(done),
-                Err(_) if is_hopeless() || rt::now() >= deadline => return None,
+                Err(_) if cannot_succeed() || rt::now() >= deadline => return None,
                 Err(_) => {}
             }
         }
     }
 
-    /// The bytes that an update will probably add to the log. Its request says nothing about that.
+    /// The bytes that an update will probably add to the log, which its request does not reveal.
     pub(crate) fn update_bytes(&self) -> usize {
         self.update_bytes.load(Ordering::Relaxed)
     }

@@ -24,7 +24,7 @@ use std::sync::Mutex;
 /// The named keys of a node.
 pub struct TableKeys {
     names: Vec<String>,
-    /// The numbers of their data keys; none where nothing is on disk.
+    /// The number of each name's data key. It is empty if the node stores nothing on disk.
     numbers: BTreeMap<String, u32>,
     /// The setting `require_named_keys`.
     are_required: Option<bool>,
@@ -33,11 +33,11 @@ pub struct TableKeys {
 
 #[derive(Default)]
 struct Followed {
-    /// The state of the region by which keys were chosen.
+    /// The log index of the region state according to which the keys were chosen.
     applied: LogIndex,
-    /// True while keys may be chosen for tables that are gone.
+    /// True while keys may still be assigned to deleted tables.
     has_leftovers: bool,
-    /// Names of tables, and of the keys that they lack here: each is logged once.
+    /// Pairs of a table and a key that this node lacks, so that each is logged only once.
     lacking: BTreeSet<(String, String)>,
 }
 
@@ -49,10 +49,10 @@ fn key_of<'a>(state: &'a RegionState, table: &'a TableRecord) -> Option<&'a str>
 
 /// Why a table is not encrypted with the key that its `KMSMasterKeyId` names.
 #[derive(Debug, PartialEq, Eq)]
-pub enum KeyGap {
-    /// It was accepted without named keys, and no node of the region has it.
+pub enum KeyMismatch {
+    /// The name was accepted without named keys, and no node of the region has that key.
     Unused { name: String },
-    /// These nodes of the region lack it.
+    /// These nodes of the region lack the key.
     Missing { name: String, nodes: Vec<NodeId> },
     /// A node that stores the table has not reported its keys to this one.
     Unconfirmed,
@@ -72,13 +72,15 @@ pub fn node_without_key(node: &NodeContext, name: &str) -> Option<NodeId> {
 }
 
 /// Compares a table's key with those that the region's nodes have reported.
-pub fn key_gap(node: &NodeContext, table: &TableRecord) -> Option<KeyGap> {
+pub fn key_mismatch(node: &NodeContext, table: &TableRecord) -> Option<KeyMismatch> {
     let state = node.control.region_state();
     let key = key_of(&state, table)?;
-    let name = key_name::name(key)?.to_owned();
-    let (mut nodes, mut is_expected) = (Vec::new(), key_name::is_required(key));
+    let name = key_name::extract_name(key)?.to_owned();
+    let mut nodes = Vec::new();
+    let mut is_expected = key_name::is_required(key);
     let stores = |id: NodeId| {
-        let mut records = table.family().filter_map(|partition| state.partitions().get(&partition));
+        let mut records =
+            table.all_partitions().filter_map(|partition| state.partitions().get(&partition));
         records.any(|record| record.replicas.voters.contains(&id))
     };
     let mut is_unconfirmed = false;
@@ -91,14 +93,18 @@ pub fn key_gap(node: &NodeContext, table: &TableRecord) -> Option<KeyGap> {
     }
     if nodes.is_empty() {
         let are_reported = node.feature_level().allows(Feature::KeyReports);
-        return (is_unconfirmed && are_reported).then_some(KeyGap::Unconfirmed);
+        return (is_unconfirmed && are_reported).then_some(KeyMismatch::Unconfirmed);
     }
-    Some(if is_expected { KeyGap::Missing { name, nodes } } else { KeyGap::Unused { name } })
+    Some(if is_expected {
+        KeyMismatch::Missing { name, nodes }
+    } else {
+        KeyMismatch::Unused { name }
+    })
 }
 
-/// What the engine keys of a table and of its partitions begin with.
-fn kinds(table: &TableRecord) -> impl Iterator<Item = Vec<u8>> {
-    let of_partitions = table.family().flat_map(layout::own_ranges);
+/// The prefixes of the engine keys of a table and its partitions.
+fn key_prefixes(table: &TableRecord) -> impl Iterator<Item = Vec<u8>> {
+    let of_partitions = table.all_partitions().flat_map(layout::partition_ranges);
     let ranges = layout::whole_table(table.id).into_iter().chain(of_partitions);
     ranges.filter_map(|range| match range.start {
         Bound::Included(prefix) => Some(prefix),
@@ -107,7 +113,7 @@ fn kinds(table: &TableRecord) -> impl Iterator<Item = Vec<u8>> {
 }
 
 fn groups(table: &TableRecord) -> impl Iterator<Item = u64> {
-    table.family().map(|id| GroupId::Partition(id).to_u64())
+    table.all_partitions().map(|id| GroupId::Partition(id).to_u64())
 }
 
 impl TableKeys {
@@ -128,76 +134,84 @@ impl TableKeys {
         &self.names
     }
 
-    fn unknown<'a>(&self, key: &'a str) -> Option<&'a str> {
-        key_name::name(key).filter(|name| !self.names.iter().any(|known| known == name))
+    fn unknown_key<'a>(&self, key: &'a str) -> Option<&'a str> {
+        key_name::extract_name(key).filter(|name| !self.names.iter().any(|known| known == name))
     }
 
-    /// The name of a stored `KMSMasterKeyId`, if that key is required and not here.
-    pub fn lacks<'a>(&self, key: Option<&'a str>) -> Option<&'a str> {
-        self.unknown(key.filter(|key| key_name::is_required(key))?)
+    /// The name in a stored `KMSMasterKeyId`, if that key is required and this node lacks it.
+    pub fn missing_required_key<'a>(&self, key: Option<&'a str>) -> Option<&'a str> {
+        self.unknown_key(key.filter(|key| key_name::is_required(key))?)
     }
 
-    /// Whether this node takes no replica of a partition, for want of its key.
-    pub fn refuses(&self, log: &NodeLog, catalog: &Catalog, record: &PartitionRecord) -> bool {
+    /// Whether this node refuses a new replica of a partition because it lacks the table's key.
+    pub fn refuses_replica(
+        &self,
+        log: &NodeLog,
+        catalog: &Catalog,
+        record: &PartitionRecord,
+    ) -> bool {
         let state = catalog.state();
         let key = state.table_by_id(record.table).and_then(|table| key_of(state, table));
         // A child continues its parent's replica.
         let mut own = std::iter::once(record.id).chain(record.parent);
-        self.lacks(key).is_some() && !own.any(|id| log.knows(GroupId::Partition(id).to_u64()))
+        self.missing_required_key(key).is_some()
+            && !own.any(|id| log.has_group(GroupId::Partition(id).to_u64()))
     }
 
-    /// Chooses the keys of the region's tables as they are now. Those of tables that are gone stay.
+    /// Chooses the keys of the region's current tables. The keys of deleted tables stay assigned.
     pub fn follow(&self, node: &NodeContext) {
-        let mut followed = self.followed.lock().expect("no holder panics");
+        let mut followed = self.followed.lock().expect("the lock is not poisoned");
         let state = node.control.region_state();
         if followed.applied != state.applied() {
-            (followed.applied, followed.has_leftovers) = (state.applied(), true);
-            self.choose(node, &state, true);
-            self.report(&state, &mut followed.lacking);
+            followed.applied = state.applied();
+            followed.has_leftovers = true;
+            self.choose_keys(node, &state, true);
+            self.log_missing_keys(&state, &mut followed.lacking);
         }
     }
 
-    /// Releases the keys of deleted tables once none of their replicas remains. Files that still
-    /// hold their data are then rewritten without those keys. `is_idle` indicates that no replica
-    /// is being opened.
+    /// Unassigns the keys of deleted tables once none of their replicas remains. Files that still hold their data are
+    /// then rewritten without those keys. `is_idle` indicates that no replica is being opened.
     pub fn release(&self, node: &NodeContext, is_idle: impl Fn() -> bool) {
-        let mut followed = self.followed.lock().expect("no holder panics");
+        let mut followed = self.followed.lock().expect("the lock is not poisoned");
         let state = node.control.region_state();
-        // The log of a replica is the last of it that goes.
+        // A replica's log is the last part of it to be removed.
         let is_gone = |group| match GroupId::from_u64(group) {
             GroupId::Partition(id) => state.partitions().get(&id).is_none(),
             GroupId::Global(_) | GroupId::Region => false,
         };
         let is_due = followed.has_leftovers && followed.applied == state.applied();
-        if is_due && is_idle() && !node.log.known().into_iter().any(is_gone) {
+        if is_due && is_idle() && !node.log.known_groups().into_iter().any(is_gone) {
             followed.has_leftovers = false;
-            self.choose(node, &state, false);
+            self.choose_keys(node, &state, false);
         }
     }
 
-    fn choose(&self, node: &NodeContext, state: &RegionState, keeps_others: bool) {
+    fn choose_keys(&self, node: &NodeContext, state: &RegionState, keeps_others: bool) {
         let Some(cipher) = &node.options.cipher else { return };
         let Some(before) = cipher.choice() else { return };
         let mut next = if keeps_others { KeyChoice::clone(&before) } else { KeyChoice::default() };
         next.is_decided = true;
         for table in state.tables().values() {
             let of_groups = groups(table).find_map(|group| before.groups.get(&group));
-            let had =
-                || of_groups.or_else(|| kinds(table).find_map(|kind| before.kinds.get(&kind)));
-            let name = key_of(state, table).and_then(key_name::name);
+            let previous = || {
+                of_groups
+                    .or_else(|| key_prefixes(table).find_map(|kind| before.by_prefix.get(&kind)))
+            };
+            let name = key_of(state, table).and_then(key_name::extract_name);
             let outlives_its_table =
                 table.index_of.is_some_and(|id| state.table_by_id(id).is_none());
             let number = if outlives_its_table {
-                had()
+                previous()
             } else {
-                name.and_then(|name| self.numbers.get(name).or_else(had))
+                name.and_then(|name| self.numbers.get(name).or_else(previous))
             };
             if let Some(number) = number {
-                next.kinds.extend(kinds(table).map(|kind| (kind, *number)));
+                next.by_prefix.extend(key_prefixes(table).map(|kind| (kind, *number)));
                 next.groups.extend(groups(table).map(|group| (group, *number)));
             } else if of_groups.is_some() || !before.is_decided {
-                for kind in kinds(table) {
-                    next.kinds.remove(&kind);
+                for kind in key_prefixes(table) {
+                    next.by_prefix.remove(&kind);
                 }
                 for group in groups(table) {
                     next.groups.remove(&group);
@@ -209,17 +223,20 @@ impl TableKeys {
         }
     }
 
-    /// Tells of tables whose key is not here. Without named keys only a required one counts.
-    fn report(&self, state: &RegionState, told: &mut BTreeSet<(String, String)>) {
+    /// Logs the tables whose key this node lacks. On a node without named keys, only a required key counts.
+    fn log_missing_keys(&self, state: &RegionState, logged: &mut BTreeSet<(String, String)>) {
         let tables = state.tables().values().filter(|table| table.index_of.is_none());
         let lacking = tables.filter_map(|table| {
             let key = key_of(state, table)?;
-            let name =
-                if self.names.is_empty() { self.lacks(Some(key)) } else { self.unknown(key) }?;
+            let name = if self.names.is_empty() {
+                self.missing_required_key(Some(key))
+            } else {
+                self.unknown_key(key)
+            }?;
             Some((table.name.clone(), name.to_owned()))
         });
         let lacking: BTreeSet<(String, String)> = lacking.collect();
-        for (table, key) in lacking.difference(told) {
+        for (table, key) in lacking.difference(logged) {
             tracing::error!(
                 table,
                 key,
@@ -227,6 +244,6 @@ impl TableKeys {
             );
         }
         metrics::gauge!("meridian_tables_without_key").set(lacking.len() as f64);
-        *told = lacking;
+        *logged = lacking;
     }
 }

@@ -10,7 +10,7 @@
 
 use crate::admission::{Admission, Class};
 use crate::partitions::partition_machine::SharedReplica;
-use crate::partitions::range_reads::{broken, time_read};
+use crate::partitions::range_reads::{broken_replica_error, time_read};
 use crate::refused::Refused;
 use meridian_base::{PartitionId, Position};
 use meridian_partition::vectors::{self, SearchPage, SearchRequest, VectorCache};
@@ -25,11 +25,11 @@ use tokio::sync::Notify;
 /// The uncached entries that a search scans for each admission.
 const SCAN_BYTES_MAX: usize = 8 << 20;
 
-/// A replica, as far as a search needs it.
+/// The parts of a replica that a search needs.
 pub(crate) struct Source {
     pub spec: PartitionSpec,
     pub engine: Arc<dyn Engine>,
-    /// None while it sleeps.
+    /// `None` while the replica is sleeping.
     pub open: Option<SharedReplica>,
     pub position: Position,
 }
@@ -37,7 +37,7 @@ pub(crate) struct Source {
 impl Source {
     pub fn view(&self) -> Result<Box<dyn View>, Refused> {
         self.check_access()?;
-        let view = self.engine.view().map_err(broken)?;
+        let view = self.engine.view().map_err(broken_replica_error)?;
         self.check_access().map(|()| view)
     }
 
@@ -46,7 +46,7 @@ impl Source {
     }
 }
 
-/// What may be known of a cache without locking it.
+/// The properties of a cache that can be read without locking it.
 #[derive(Clone, Copy)]
 pub(crate) struct Summary {
     pub position: Position,
@@ -80,7 +80,7 @@ pub(crate) struct Cached {
 
 impl Cached {
     pub fn read(&self) -> RwLockReadGuard<'_, VectorCache> {
-        self.cache.read().expect("no holder panics")
+        self.cache.read().expect("the lock is not poisoned")
     }
 
     pub fn summary(&self) -> Summary {
@@ -88,7 +88,7 @@ impl Cached {
     }
 
     fn lock_summary(&self) -> MutexGuard<'_, Summary> {
-        self.summary.lock().expect("no holder panics")
+        self.summary.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -103,7 +103,7 @@ pub struct VectorCaches {
 
 impl VectorCaches {
     fn caches(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Arc<Cached>>> {
-        self.caches.lock().expect("no holder panics")
+        self.caches.lock().expect("the lock is not poisoned")
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Cached>> {
@@ -151,7 +151,7 @@ impl VectorCaches {
             let path = if cache.uncached().is_some() { "scan" } else { "cache" };
             metrics::counter!("meridian_vector_searches_total", "path" => path).increment(1);
             vectors::search(source.view()?.as_ref(), &cache, request, SCAN_BYTES_MAX)
-                .map_err(broken)
+                .map_err(broken_replica_error)
         };
         rt::long_work::run(|| time_read(search).0).await
     }
@@ -175,7 +175,7 @@ impl VectorCaches {
         source: &Source,
         change: impl FnOnce(&mut VectorCache, &dyn View) -> Result<(), PartitionError>,
     ) -> Result<(), Refused> {
-        let mut cache = cached.cache.write().expect("no holder panics");
+        let mut cache = cached.cache.write().expect("the lock is not poisoned");
         // The installation of a snapshot holds the replica's lock.
         source.check_access()?;
         let mut replica = source.open.as_ref().map(SharedReplica::lock);
@@ -197,6 +197,6 @@ impl VectorCaches {
         cache.shrink_to(self.bytes_max.load(Relaxed).saturating_sub(others));
         let mut summary = cached.lock_summary();
         *summary = Summary::of(&cache, summary.searched_at);
-        result.map_err(broken)
+        result.map_err(broken_replica_error)
     }
 }

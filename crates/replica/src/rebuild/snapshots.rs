@@ -13,7 +13,7 @@
 
 use crate::context::NodeContext;
 use crate::messages::control::{ControlRequest, encode};
-use crate::rebuild::arrivals::Arriving;
+use crate::rebuild::arrivals::IncomingSnapshot;
 use bytes::Bytes;
 use meridian_base::boxed;
 use meridian_base::{GroupId, LogIndex, NodeId};
@@ -30,8 +30,23 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(600);
 /// Backoff after all peers have been tried without success.
 const BACKOFF: Duration = Duration::from_millis(500);
 
-/// Rebuilds a state machine that lacks what lies up to `upto` from one of `peers`. Waits until one
-/// of them can do it. They are listed again for each round, because the control state may be incomplete at first.
+/// Why the rebuild of a replica was abandoned.
+#[derive(Debug, thiserror::Error)]
+pub enum RebuildError {
+    #[error("the group was replaced by another")]
+    GroupReplaced,
+    #[error("the replicas of the partition have changed")]
+    ReplicasChanged,
+    #[error("the node is stopping")]
+    Stopping,
+    /// A complete snapshot could not be installed.
+    #[error(transparent)]
+    Install(rebuild::RebuildError),
+}
+
+/// Rebuilds a state machine that lacks the entries up to `upto` from a snapshot of one of `peers`, and waits until one
+/// of them can provide it. The peers are listed again for each round, because the control state may be incomplete at
+/// first.
 ///
 /// # Errors
 ///
@@ -43,7 +58,7 @@ pub async fn from_peers(
     peers: &(dyn Fn() -> Vec<NodeId> + Sync),
     upto: LogIndex,
     mut machine: Box<dyn StateMachine>,
-) -> Result<Box<dyn StateMachine>, String> {
+) -> Result<Box<dyn StateMachine>, RebuildError> {
     tracing::warn!(%group, upto = upto.0, peers = ?peers(),
         "the engine lacks entries that were purged from the Raft log; rebuilding the replica from \
          its peers");
@@ -54,8 +69,8 @@ pub async fn from_peers(
         GroupId::Global(_) | GroupId::Region => Vec::new(),
     };
     loop {
-        if node.is_replaced(group) {
-            return Err("the group was replaced by another".into());
+        if node.is_replaced_global_group(group) {
+            return Err(RebuildError::GroupReplaced);
         }
         if let GroupId::Partition(id) = group
             && node
@@ -63,16 +78,16 @@ pub async fn from_peers(
                 .partition(id)
                 .is_none_or(|record| !record.replicas.nodes().eq(assigned.iter().copied()))
         {
-            return Err("the replicas of the partition have changed".into());
+            return Err(RebuildError::ReplicasChanged);
         }
         for peer in peers() {
-            let (back, done) = from_peer(node, group, peer, upto, machine).await?;
-            machine = back;
+            let (returned, done) = from_peer(node, group, peer, upto, machine).await?;
+            machine = returned;
             if done {
                 return Ok(machine);
             }
         }
-        node.until_stopped(rt::sleep(BACKOFF)).await.ok_or("the node is stopping")?;
+        node.until_stopped(rt::sleep(BACKOFF)).await.ok_or(RebuildError::Stopping)?;
     }
 }
 
@@ -84,7 +99,7 @@ pub async fn from_peer(
     peer: NodeId,
     upto: LogIndex,
     machine: Box<dyn StateMachine>,
-) -> Result<(Box<dyn StateMachine>, bool), String> {
+) -> Result<(Box<dyn StateMachine>, bool), RebuildError> {
     let arrival = node.hosting.rebuilds.await_one(group);
     let request = ControlRequest::SendSnapshot { group: group.to_u64() };
     let message = Bytes::from(encode(&request));
@@ -93,16 +108,16 @@ pub async fn from_peer(
     let arriving = tokio::select! {
         biased;
         arriving = arrival => arriving.map_err(|_| "it did not arrive".to_owned()),
-        answer = &mut sent => Err(format!("it was not sent: {answer:?}")),
+        response = &mut sent => Err(format!("it was not sent: {response:?}")),
     };
-    let Arriving { head, chunks, is_whole } = match arriving {
+    let IncomingSnapshot { head, chunks, is_complete } = match arriving {
         Ok(arriving) => arriving,
-        Err(why) => {
-            tracing::debug!(%group, peer = peer.0, %why, "a peer did not send a snapshot");
+        Err(error) => {
+            tracing::debug!(%group, peer = peer.0, why = %error, "a peer did not send a snapshot");
             return Ok((machine, false));
         }
     };
-    // Who sends it is waited for: it ends when its chunks are taken, or nobody takes them any more.
+    // The call is awaited too. It ends when all chunks have been consumed, or when the installation has stopped.
     let ((machine, done), _) =
         futures_util::join!(rebuild::install(machine, upto, &head, chunks), sent);
     match done {
@@ -111,11 +126,11 @@ pub async fn from_peer(
                 "a replica was rebuilt from a peer");
             Ok((machine, true))
         }
-        Err(why @ rebuild::RebuildError::Install(_)) if is_whole.load(Ordering::Acquire) => {
-            Err(why.to_string())
+        Err(error @ rebuild::RebuildError::Install(_)) if is_complete.load(Ordering::Acquire) => {
+            Err(RebuildError::Install(error))
         }
-        Err(why) => {
-            tracing::debug!(%group, peer = peer.0, %why, "cannot use a peer's snapshot");
+        Err(error) => {
+            tracing::debug!(%group, peer = peer.0, why = %error, "cannot use a peer's snapshot");
             Ok((machine, false))
         }
     }
@@ -127,7 +142,7 @@ pub async fn send_snapshot(node: &NodeContext, to: NodeId, group: u64) -> Result
     let group = GroupId::from_u64(group);
     let hosted = node.hosting.wake_group(group).await;
     let hosted = hosted.ok_or("no replica of the group on this node")?;
-    let (head, chunks) = hosted.snapshot().await?;
+    let (head, chunks) = hosted.snapshot().await.map_err(|e| e.to_string())?;
     node.network.transfer(to, group, head, chunks).await.map_err(|e| e.to_string())?;
     Ok(())
 }

@@ -8,14 +8,15 @@
 //! Tested by `cluster_tests/sleep/idle.rs`.
 
 use crate::admission::Admission;
-use crate::messages::items::{ItemAnswer, ItemRequest};
+use crate::messages::items::{ItemRequest, ItemResponse};
 use crate::messages::regions::{Contents, Sleeper};
 use crate::partitions::pipeline::TableSettings;
 use crate::partitions::range_reads::RangeReads;
 use crate::partitions::rpo_gate::Acknowledged;
 use crate::partitions::vector_caches::{Source, VectorCaches};
 use crate::refused::Refused;
-use meridian_base::{GroupId, Hlc, LogIndex, NodeId, PartitionId, Position, Received, TableId};
+use meridian_api::backend::Consistency;
+use meridian_base::{Announcement, GroupId, Hlc, LogIndex, NodeId, PartitionId, Position, TableId};
 use meridian_control::region::{STREAM_KEPT_MS, TableRecord};
 use meridian_partition::evaluator::next_expiry_s;
 use meridian_partition::{
@@ -30,14 +31,14 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 /// Interval at which a partition is woken for archive maintenance, in ms.
-const MAINTAINED_EVERY_MS: u64 = 24 * 3600 * 1000;
+const MAINTENANCE_INTERVAL_MS: u64 = 24 * 3600 * 1000;
 
 /// The result of a liveness round.
 #[derive(Default)]
 pub struct LivenessRound {
-    /// None of the partitions has a write at or before this time that its consumers lack, and none will, ms.
+    /// None of the partitions has or will have a write at or before this time, in ms, that its consumers lack.
     pub closed_ms: u64,
-    /// Those that this node speaks for, in order of their ids.
+    /// The partitions whose closed timestamp this node publishes, in the order of their ids.
     pub partitions: Vec<Arc<SleepingPartition>>,
 }
 
@@ -47,31 +48,30 @@ impl LivenessRound {
     }
 }
 
-/// What is known of a replica that sleeps.
+/// The state that a sleeping replica keeps in memory.
 pub struct SleepingPartition {
     pub spec: PartitionSpec,
-    /// As it was when the replica was closed; who led then still does for those who ask.
+    /// The status when the replica was closed. The leader of that time is still reported as the leader.
     pub status: GroupStatus,
     pub contents: Contents,
-    /// The end of its change log.
+    /// The end of the change log.
     pub position: Position,
-    /// What its table was like when it fell asleep.
+    /// The table's settings when the replica fell asleep.
     pub settings: TableSettings,
-    /// At least every version of an item that it holds.
+    /// An upper bound of the versions of the replica's items.
     pub newest: Hlc,
-    /// When its leader put it to sleep, in ms since the Unix epoch; `None` if it was already
-    /// sleeping on disk.
+    /// When the leader put the replica to sleep, in ms since the Unix epoch; `None` if it was already sleeping on disk.
     pub since_ms: Option<u64>,
     /// The entry that every voter had when the leader closed the group. `None` if it was already sleeping on disk: a
     /// purged log looks the same, although a member may be far behind.
     pub agreed: Option<LogIndex>,
-    /// Whether all members of its group were seen asleep at its last entry.
+    /// Whether all members of the group were seen asleep at its last entry.
     pub all_slept: AtomicBool,
-    /// The consumers that have all of its changes.
+    /// The consumers that have processed all changes.
     caught_up: Vec<Consumer>,
-    /// With what other regions have announced since, which is not stored.
+    /// The stored marks, with the announcements that have arrived since and are kept only in memory.
     marks: Mutex<Arc<Marks>>,
-    /// What its RPO gate starts from when it wakes.
+    /// The acknowledgements with which the RPO gate starts when the replica wakes.
     acknowledged: Mutex<Acknowledged>,
     is_sealed: bool,
     due: Due,
@@ -79,39 +79,41 @@ pub struct SleepingPartition {
     engine: Arc<dyn Engine>,
 }
 
-/// What a partition that sleeps has to be woken for.
+/// The deadlines for which a sleeping partition must be woken.
 struct Due {
-    /// When its first item expires, if its table has time to live.
+    /// When the first item expires, if the table has time to live.
     expires_s: Option<u64>,
     keeps_stream: bool,
-    /// When the oldest change was committed that is kept for a stream.
+    /// The commit time of the oldest change that is kept for a stream.
     oldest_change_ms: Option<u64>,
-    /// When its archive is maintained next, if it has one.
+    /// When the archive is maintained next, if the partition has one.
     maintenance_ms: Option<u64>,
 }
 
 /// The marks as this region sees them, which matters if another region converted the table.
-fn own_marks(replica: &PartitionReplica) -> Arc<Marks> {
-    let (spec, stored) = (replica.spec(), replica.marks());
+fn regional_marks(replica: &PartitionReplica) -> Arc<Marks> {
+    let spec = replica.spec();
+    let stored = replica.marks();
     let view =
         |native| ConsumerView { own: spec.region, native, had_parent: native == spec.region };
     spec.partition
         .assigned_by()
-        .map_or_else(|| Arc::clone(stored), |it| view(it).marks(stored).into())
+        .map_or_else(|| Arc::clone(stored), |it| view(it).to_local_marks(stored).into())
 }
 
 impl Due {
     fn of(replica: &PartitionReplica, marks: &Marks, now_ms: u64) -> Result<Due, PartitionError> {
-        let (engine, partition) = (replica.engine().as_ref(), replica.spec().partition);
+        let engine = replica.engine().as_ref();
+        let partition = replica.spec().partition;
         let stream = marks.cursors.get(&Consumer::Stream).copied();
         let oldest = |cursor| {
             let first = ReadLimits { records: 1, bytes: usize::MAX };
             let page = read_changes(engine, partition, cursor, first)?;
             Ok::<_, PartitionError>(page.records.first().map(|change| change.commit_ms))
         };
-        // Each partition has its own time of day, whenever its node was started.
-        let own_ms = partition.0.wrapping_mul(0x9e37_79b9) % MAINTAINED_EVERY_MS;
-        let next_ms = (now_ms + own_ms + 1).next_multiple_of(MAINTAINED_EVERY_MS) - own_ms;
+        // Each partition has its own time of day, regardless of when its node was started.
+        let own_ms = partition.0.wrapping_mul(0x9e37_79b9) % MAINTENANCE_INTERVAL_MS;
+        let next_ms = (now_ms + own_ms + 1).next_multiple_of(MAINTENANCE_INTERVAL_MS) - own_ms;
         Ok(Due {
             maintenance_ms: marks.cursors.get(&Consumer::Archive).map(|_| next_ms),
             expires_s: next_expiry_s(engine, partition)?.filter(|_| replica.owns_items()),
@@ -122,7 +124,7 @@ impl Due {
 }
 
 impl SleepingPartition {
-    /// What is to be known of a replica whose group is closed.
+    /// Captures the state of a replica whose group is closed.
     ///
     /// # Errors
     ///
@@ -141,10 +143,12 @@ impl SleepingPartition {
         };
         let status = closed::status(log, node, GroupId::Partition(spec.partition), &applied)?;
         let contents = Contents::of(replica.header(), replica.marks());
-        let (position, engine) = (replica.header().position, Arc::clone(replica.engine()));
-        let marks = own_marks(replica);
+        let position = replica.header().position;
+        let engine = Arc::clone(replica.engine());
+        let marks = regional_marks(replica);
         let due = Due::of(replica, &marks, now_ms).map_err(std::io::Error::other)?;
-        // A prepare can commit while the group closes. Nothing may then be closed beyond its version or commit time.
+        // A transaction's prepare can commit while the group closes. No timestamp or commit time later than that of the
+        // prepare may then be closed.
         let is_resolved =
             is_empty(replica, [layout::intents(spec.partition)]).map_err(std::io::Error::other)?;
         let caught_up =
@@ -170,23 +174,23 @@ impl SleepingPartition {
     }
 
     pub fn marks(&self) -> Arc<Marks> {
-        Arc::clone(&self.marks.lock().expect("no holder panics"))
+        Arc::clone(&self.marks.lock().expect("the lock is not poisoned"))
     }
 
     /// Records that a region has acknowledged a closed timestamp of this partition.
     pub fn acknowledge(&self, region: u16, closed: Hlc) {
-        let mut acknowledged = self.acknowledged.lock().expect("no holder panics");
+        let mut acknowledged = self.acknowledged.lock().expect("the lock is not poisoned");
         let known = acknowledged.entry(region).or_default();
         *known = closed.max(*known);
     }
 
     pub fn acknowledged(&self) -> Acknowledged {
-        self.acknowledged.lock().expect("no holder panics").clone()
+        self.acknowledged.lock().expect("the lock is not poisoned").clone()
     }
 
-    /// Notes what an origin partition announced, in memory.
-    pub fn hear(&self, received: Received) {
-        let mut marks = self.marks.lock().expect("no holder panics");
+    /// Records the announcement of an origin partition in memory.
+    pub fn record_announcement(&self, received: Announcement) {
+        let mut marks = self.marks.lock().expect("the lock is not poisoned");
         let origin = (received.region, received.partition);
         let is_newer =
             marks.received.get(&origin).is_none_or(|known| known.closed < received.closed);
@@ -195,23 +199,23 @@ impl SleepingPartition {
         }
     }
 
-    /// Whether it has that consumer, with all of its changes.
+    /// Whether the consumer is registered and has processed all changes.
     pub fn has(&self, consumer: Consumer) -> bool {
         self.caught_up.contains(&consumer)
     }
 
-    /// Whether a consumer waits to hear that nothing was written.
+    /// Whether a consumer needs regular confirmation that nothing was written.
     pub fn is_followed(&self) -> bool {
         self.caught_up.iter().any(needs_liveness_rounds)
     }
 
-    /// Its entry in a liveness round.
+    /// The replica's entry in a liveness round.
     pub fn sleeper(&self) -> Sleeper {
         (self.spec.partition.0, self.status.term, self.status.last.map_or(0, |last| last.0))
     }
 
-    /// Whether its leader has something to do again: an item expires, a stream lets go of a change, or the
-    /// archive of old objects.
+    /// Whether the leader must be woken: an item expires, a stream's oldest change expires, or the archive is due for
+    /// maintenance.
     pub fn is_due(&self, table: &TableRecord, now_ms: u64) -> bool {
         let Due { expires_s, keeps_stream, oldest_change_ms, maintenance_ms } = self.due;
         let expires = self.settings.ttl.is_some()
@@ -223,63 +227,65 @@ impl SleepingPartition {
                 && (!table.keeps_changes(now_ms) || oldest_change_ms.is_some_and(is_old))
     }
 
-    /// None if its items belong to its children.
+    /// `None` if the items belong to the partition's children.
     pub(crate) fn vector_source(&self) -> Option<Source> {
-        let (spec, engine) = (self.spec.clone(), Arc::clone(&self.engine));
+        let spec = self.spec.clone();
+        let engine = Arc::clone(&self.engine);
         (!self.is_sealed).then_some(Source { spec, engine, open: None, position: self.position })
     }
 
-    /// Answers what any replica may answer; none where a leader is asked for.
-    pub async fn answer(
+    /// Serves a request that needs no leader. Returns `None` for any other request.
+    pub async fn serve(
         &self,
         admission: &Admission,
         caches: &VectorCaches,
         request: &ItemRequest,
-    ) -> Option<Result<ItemAnswer, Refused>> {
-        let answer = match request {
+    ) -> Option<Result<ItemResponse, Refused>> {
+        let response = match request {
             ItemRequest::Get(..) | ItemRequest::Page(..) | ItemRequest::Write(_)
                 if self.is_sealed =>
             {
-                return Some(Err(Refused::Elsewhere));
+                return Some(Err(Refused::WrongPartition));
             }
-            ItemRequest::Get(get, false) => {
-                read::get(self.engine.as_ref(), &self.spec, get).map(ItemAnswer::Get)
+            ItemRequest::Get(get, Consistency::Eventual) => {
+                read::get(self.engine.as_ref(), &self.spec, get).map(ItemResponse::Get)
             }
-            ItemRequest::Page(page, false) => {
+            ItemRequest::Page(page, Consistency::Eventual) => {
                 let open = || self.engine.view().map_err(|e| Refused::Broken(e.to_string()));
                 return Some(
                     self.range_reads
                         .page(admission, open, &self.spec, page)
                         .await
-                        .map(ItemAnswer::Page),
+                        .map(ItemResponse::Page),
                 );
             }
             ItemRequest::Search(search) => {
                 let Some(source) = self.vector_source() else {
-                    return Some(Err(Refused::Elsewhere));
+                    return Some(Err(Refused::WrongPartition));
                 };
                 return Some(
-                    caches.search(admission, source, search).await.map(ItemAnswer::Search),
+                    caches.search(admission, source, search).await.map(ItemResponse::Search),
                 );
             }
             _ => return None,
         };
-        Some(answer.map_err(|error| Refused::Broken(error.to_string())))
+        Some(response.map_err(|error| Refused::Broken(error.to_string())))
     }
 }
 
-/// Whether a consumer has to hear of a partition that sleeps that it still does.
+/// Whether a consumer needs regular confirmation that a partition is still sleeping.
 pub fn needs_liveness_rounds(consumer: &Consumer) -> bool {
     matches!(consumer, Consumer::Region(_) | Consumer::Archive)
 }
 
-/// Whether a replica holds nothing that its leader has to see to now: every consumer but a stream has all of its
-/// changes, and neither a transaction nor replication has left anything.
+/// Whether a replica has no pending work for its leader: every consumer except a stream has processed all changes, and
+/// no records of transactions or replication remain.
 pub fn can_sleep(
     replica: &PartitionReplica,
     settings: &TableSettings,
 ) -> Result<bool, PartitionError> {
-    let (marks, end) = (own_marks(replica), replica.header().position);
+    let marks = regional_marks(replica);
+    let end = replica.header().position;
     let has_all = |index: u64| marks.cursors.get(&Consumer::Index(index)) == Some(&end);
     let is_known = |consumer: &Consumer| match consumer {
         Consumer::Stream => true,
@@ -298,10 +304,10 @@ pub fn can_sleep(
         return Ok(false);
     }
     let PartitionSpec { table, partition, range, .. } = replica.spec();
-    let left = [layout::decisions, layout::token_records, layout::intents, layout::parked];
-    let left = left.map(|of| of(*partition));
+    let pending = [layout::decisions, layout::token_records, layout::intents, layout::parked];
+    let pending = pending.map(|of| of(*partition));
     let tombstones = marks.is_global().then(|| layout::tombstones(*table, range));
-    is_empty(replica, left.into_iter().chain(tombstones))
+    is_empty(replica, pending.into_iter().chain(tombstones))
 }
 
 fn is_empty(

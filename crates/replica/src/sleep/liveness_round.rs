@@ -17,7 +17,8 @@
 //! Tested below, and by `cluster_tests/sleep/followed.rs` of `meridian-node`.
 
 use crate::context::NodeContext;
-use crate::messages::regions::{RegionsAnswer, RegionsRequest, Sleeper};
+use crate::messages::regions::{RegionsRequest, RegionsResponse, Sleeper};
+use crate::partitions::pacing::until_tick;
 use crate::sleep::closed_replicas::{LivenessRound, SleepingPartition};
 use futures_util::future::join_all;
 use meridian_base::{Clock, NodeId, PartitionId, boxed, closable_ms};
@@ -33,37 +34,39 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// A partition is woken after this many consecutive liveness rounds fail to advance its closed
 /// timestamp.
-const DOUBTS_MAX: u32 = 5;
+const FAILED_ROUNDS_MAX: u32 = 5;
 /// Maximum partitions that one liveness round wakes.
 const WAKES_MAX: usize = 32;
 
 /// Responds to a liveness round. The list is omitted if the caller already has it.
-pub fn answer(node: &NodeContext, known: Option<u64>) -> RegionsAnswer {
-    if !node.clock.is_sure() {
-        // It would speak for nothing.
-        return RegionsAnswer::NotHere;
+pub fn respond(node: &NodeContext, known: Option<u64>) -> RegionsResponse {
+    if !node.clock.is_verified() {
+        // A node with an unconfirmed clock publishes no closed timestamps, so it must not be chosen for that.
+        return RegionsResponse::NotHere;
     }
     let edition = node.hosting.edition();
-    let entry =
-        |one: &Arc<SleepingPartition>| (one.sleeper(), one.all_slept.load(Ordering::Relaxed));
-    let list = || followed(node).iter().map(entry).collect();
-    RegionsAnswer::Sleepers { edition, sleepers: (known != Some(edition)).then(list) }
+    let entry = |partition: &Arc<SleepingPartition>| {
+        (partition.sleeper(), partition.all_slept.load(Ordering::Relaxed))
+    };
+    let list = || sleepers_needing_rounds(node).iter().map(entry).collect();
+    RegionsResponse::Sleepers { edition, sleepers: (known != Some(edition)).then(list) }
 }
 
-fn followed(node: &NodeContext) -> Vec<Arc<SleepingPartition>> {
+fn sleepers_needing_rounds(node: &NodeContext) -> Vec<Arc<SleepingPartition>> {
     let mut sleeping = node.hosting.sleeping_partitions();
-    sleeping.retain(|one| one.is_followed());
+    sleeping.retain(|partition| partition.is_followed());
     sleeping
 }
 
 /// Runs liveness rounds until it is dropped.
 #[boxed]
 pub async fn run(node: Arc<NodeContext>) {
-    let mut caller = Caller::default();
+    let mut state = RoundState::default();
     loop {
-        let next = rt::now() + INTERVAL;
-        if node.clock.is_sure() {
-            node.liveness_round.send_replace(Arc::new(caller.call(&node).await));
+        // Archivers close a commit time after each round, and can then share the heartbeats of closed timestamps.
+        let next = rt::now() + until_tick(INTERVAL, node.clock.now_ms());
+        if node.clock.is_verified() {
+            node.liveness_round.send_replace(Arc::new(state.run_round(&node).await));
         }
         rt::sleep_until(next).await;
     }
@@ -72,54 +75,63 @@ pub async fn run(node: Arc<NodeContext>) {
 /// Runs one more round, for a caller that cannot wait for the next regular one. It is not published.
 #[boxed]
 pub async fn run_once(node: &NodeContext) -> LivenessRound {
-    Caller::default().call(node).await
+    RoundState::default().run_round(node).await
 }
 
 #[derive(Default)]
-struct Caller {
+struct RoundState {
     /// The edition and the sorted list of each peer that responded in the last round.
     lists: BTreeMap<NodeId, (u64, Vec<(Sleeper, bool)>)>,
-    /// For how many calls nothing was closed for a partition.
-    doubts: BTreeMap<PartitionId, u32>,
+    /// For each partition, the number of consecutive rounds in which its closed timestamp did not advance.
+    failed_rounds: BTreeMap<PartitionId, u32>,
 }
 
-impl Caller {
-    async fn call(&mut self, node: &NodeContext) -> LivenessRound {
-        let (closed_ms, own) = (closable_ms(node.clock.now_ms()), node.id());
-        let sleeping = followed(node);
+impl RoundState {
+    async fn run_round(&mut self, node: &NodeContext) -> LivenessRound {
+        let closed_ms = closable_ms(node.clock.now_ms());
+        let own = node.id();
+        let sleeping = sleepers_needing_rounds(node);
         let mut region_peers = BTreeSet::new();
-        sleeping.iter().for_each(|one| region_peers.extend(&one.status.voters));
+        sleeping.iter().for_each(|partition| region_peers.extend(&partition.status.voters));
         region_peers.remove(&own);
         self.ask(node, region_peers).await;
-        let (mut partitions, before) = (Vec::new(), std::mem::take(&mut self.doubts));
-        for one in sleeping {
-            let (id, sleeper, voters) = (one.spec.partition, one.sleeper(), &one.status.voters);
-            let said = |voter: &NodeId| {
+        let mut partitions = Vec::new();
+        let before = std::mem::take(&mut self.failed_rounds);
+        for partition in sleeping {
+            let id = partition.spec.partition;
+            let sleeper = partition.sleeper();
+            let voters = &partition.status.voters;
+            let all_slept_according_to = |voter: &NodeId| {
                 let (_, list) = self.lists.get(voter)?;
-                let at = list.binary_search_by_key(&sleeper, |(sleeper, _)| *sleeper).ok()?;
-                list.get(at).map(|(_, all_slept)| *all_slept)
+                let index = list.binary_search_by_key(&sleeper, |(sleeper, _)| *sleeper).ok()?;
+                list.get(index).map(|(_, all_slept)| *all_slept)
             };
-            let sleeps = |voter: &&NodeId| **voter == own || said(voter).is_some();
+            let sleeps =
+                |voter: &&NodeId| **voter == own || all_slept_according_to(voter).is_some();
             let asleep: Vec<NodeId> = voters.iter().filter(sleeps).copied().collect();
             if (asleep.len() == voters.len()
-                || voters.iter().any(|voter| said(voter) == Some(true)))
-                && !one.all_slept.swap(true, Ordering::Relaxed)
+                || voters.iter().any(|voter| all_slept_according_to(voter) == Some(true)))
+                && !partition.all_slept.swap(true, Ordering::Relaxed)
             {
-                node.hosting.next_edition();
+                node.hosting.advance_edition();
             }
-            let all_slept = one.all_slept.load(Ordering::Relaxed);
-            let is_planted = rt::is_planted(rt::Planted::EarlySleepingTimestamp);
-            let counted = if is_planted { asleep.len() } else { voters.len() };
-            match speaker(counted, &asleep, one.status.leader, all_slept) {
-                Some(speaker) if speaker == own => partitions.push(one),
-                None if node.majority_answers(voters) => {
-                    self.doubts.insert(id, before.get(&id).map_or(1, |calls| calls + 1));
+            let all_slept = partition.all_slept.load(Ordering::Relaxed);
+            let mut voter_count = voters.len();
+            rt::planted!(EarlySleepingTimestamp, voter_count = asleep.len());
+            match publisher(voter_count, &asleep, partition.status.leader, all_slept) {
+                Some(publisher) if publisher == own => partitions.push(partition),
+                None if node.is_majority_alive(voters) => {
+                    self.failed_rounds.insert(id, before.get(&id).map_or(1, |rounds| rounds + 1));
                 }
                 Some(_) | None => {}
             }
         }
-        let doubted = self.doubts.iter().filter(|(_, calls)| **calls >= DOUBTS_MAX);
-        doubted.take(WAKES_MAX).for_each(|(id, _)| node.hosting.want(*id, true));
+        let overdue = self.failed_rounds.iter().filter(|(_, rounds)| **rounds >= FAILED_ROUNDS_MAX);
+        overdue.take(WAKES_MAX).for_each(|(id, _)| node.hosting.request_wake(*id, true));
+        debug_assert!(
+            partitions.is_sorted_by_key(|it| it.spec.partition),
+            "the partitions of a liveness round are not in the order of their ids"
+        );
         LivenessRound { closed_ms, partitions }
     }
 
@@ -129,7 +141,7 @@ impl Caller {
             async move {
                 let request = RegionsRequest::Sleepers { known };
                 match rt::timeout(RESPONSE_TIMEOUT, node.call_regions(id, &request)).await {
-                    Ok(Ok(RegionsAnswer::Sleepers { edition, sleepers })) => {
+                    Ok(Ok(RegionsResponse::Sleepers { edition, sleepers })) => {
                         Some((id, (edition, sleepers.or(list)?)))
                     }
                     Ok(_) | Err(_) => None,
@@ -140,15 +152,16 @@ impl Caller {
     }
 }
 
-/// Which of the voters that sleep speaks for their group; none where it may have written since.
-fn speaker(
+/// The sleeping voter that publishes the group's closed timestamp; `None` if the group may have written since.
+fn publisher(
     voters: usize,
     asleep: &[NodeId],
-    led: Option<NodeId>,
+    leader: Option<NodeId>,
     all_slept: bool,
 ) -> Option<NodeId> {
-    let speaker = led.filter(|led| asleep.contains(led)).or(asleep.iter().copied().min());
-    speaker.filter(|_| all_slept && asleep.len() * 2 > voters)
+    let publisher =
+        leader.filter(|leader| asleep.contains(leader)).or(asleep.iter().copied().min());
+    publisher.filter(|_| all_slept && asleep.len() * 2 > voters)
 }
 
 #[cfg(test)]
@@ -158,11 +171,11 @@ mod tests {
     #[test]
     fn one_of_a_majority_speaks_once_all_have_slept() {
         let [a, b, c] = [1, 2, 3].map(NodeId);
-        assert_eq!(speaker(3, &[a, b, c], Some(c), true), Some(c));
-        assert_eq!(speaker(3, &[b, a], Some(c), true), Some(a), "the leader's node is away");
-        assert_eq!(speaker(3, &[a, b], Some(c), false), None, "it may never have slept");
-        assert_eq!(speaker(3, &[c], Some(c), true), None, "the others may have elected");
-        assert_eq!(speaker(2, &[a], Some(a), true), None);
-        assert_eq!(speaker(1, &[a], None, true), Some(a));
+        assert_eq!(publisher(3, &[a, b, c], Some(c), true), Some(c));
+        assert_eq!(publisher(3, &[b, a], Some(c), true), Some(a), "the leader's node is away");
+        assert_eq!(publisher(3, &[a, b], Some(c), false), None, "it may never have slept");
+        assert_eq!(publisher(3, &[c], Some(c), true), None, "the others may have elected");
+        assert_eq!(publisher(2, &[a], Some(a), true), None);
+        assert_eq!(publisher(1, &[a], None, true), Some(a));
     }
 }

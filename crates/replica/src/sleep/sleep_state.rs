@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 #[derive(Default)]
 pub struct SleepState {
-    /// What it was woken from.
+    /// The sleeping replica from which this one was woken.
     slept: Option<Arc<SleepingPartition>>,
     idle: AtomicBool,
     falling: watch::Sender<bool>,
@@ -26,7 +26,7 @@ impl SleepState {
         self.slept.as_ref()?.since_ms
     }
 
-    /// At least every version of an item that the replica holds. The header's own bound grows with each waking.
+    /// An upper bound of the versions of the replica's items. The header's own bound grows each time the replica wakes.
     pub fn newest(&self, header: &Header) -> Hlc {
         let unchanged = self.slept.as_ref().filter(|slept| slept.position == header.position);
         unchanged.map_or(header.last, |slept| slept.newest)
@@ -41,7 +41,7 @@ impl SleepState {
         Arc::strong_count(&self.keepers) > 1
     }
 
-    /// Whether it would sleep if its tasks were done.
+    /// Whether the replica would sleep if its tasks were done.
     pub fn is_idle(&self) -> bool {
         self.idle.load(Ordering::Relaxed)
     }
@@ -50,7 +50,7 @@ impl SleepState {
         self.idle.store(is_idle, Ordering::Relaxed);
     }
 
-    /// Whether its members are being closed: any message of the group would open them again.
+    /// Whether the group's members are being closed. Any message of the group would open them again.
     pub fn is_falling_asleep(&self) -> bool {
         *self.falling.borrow()
     }
@@ -59,9 +59,9 @@ impl SleepState {
         self.falling.send_replace(is_falling_asleep);
     }
 
-    /// Waits while it is falling asleep; for ever if it does.
+    /// Waits while the replica is falling asleep. It never returns if the replica does fall asleep.
     pub async fn awake(&self) {
-        // The sender is here, so it cannot be gone.
+        // The channel cannot be closed, because `self` owns the sender.
         let _ = self.falling.subscribe().wait_for(|is_falling_asleep| !is_falling_asleep).await;
     }
 }

@@ -11,7 +11,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Begins with the shortest.
+    /// The first delay is `shortest`.
     pub fn new(shortest: Duration, longest: Duration) -> Self {
         Backoff { next: shortest, shortest, longest }
     }
@@ -27,7 +27,7 @@ impl Backoff {
         rt::sleep(self.take()).await;
     }
 
-    /// Begins again with the shortest, after something went well.
+    /// Returns to the shortest delay after a success.
     pub fn reset(&mut self) {
         self.next = self.shortest;
     }

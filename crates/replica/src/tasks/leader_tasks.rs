@@ -13,7 +13,7 @@ use crate::context::NodeContext;
 use crate::partitions::hosting::HostedPartition;
 use crate::tasks::backoff::Backoff;
 use crate::tasks::supervisor::supervise;
-use crate::tasks::task_board::Report;
+use crate::tasks::task_board::TaskReporter;
 use async_trait::async_trait;
 use meridian_runtime as rt;
 use std::sync::Arc;
@@ -25,33 +25,34 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// When a task's next tick is due, unless something changes earlier.
-pub type Next = Option<Duration>;
+pub type NextTick = Option<Duration>;
 
-/// Something that the leader of a partition does.
+/// A background task that runs on the leader of a partition.
 #[async_trait]
 pub trait LeaderTask: Send {
-    /// What operators call it.
+    /// The name under which `admin tasks` lists the task.
     fn name(&self) -> &'static str;
 
-    /// Whether a change of the region's or the cluster's state may give it something to do.
+    /// Whether a change of the region's or the cluster's state may create work for the task.
     fn follows_state(&self) -> bool {
         true
     }
 
-    /// Resolves when there is something to do that neither a state nor the time tells of.
+    /// Resolves when the task has work for another reason than a change of state or the passage of time.
     async fn woken(&mut self) {
         std::future::pending().await
     }
 
-    /// Whether a partition that nobody uses may sleep: nothing is left to do until something is asked or changed,
-    /// or what is stored falls due ([`crate::sleep::closed_replicas`]).
+    /// Whether an idle partition may sleep, because the task has no work until a request arrives, the state changes, or
+    /// a stored deadline passes ([`crate::sleep::closed_replicas`]).
     fn allows_sleep(&self) -> bool {
         true
     }
 
-    /// Does what is due. Called when a leadership begins or ends, when the region's or the cluster's state
-    /// changes, and when it is time. `term` is none when the replica does not lead: what was started ends then.
-    async fn tick(&mut self, term: Option<u64>) -> Result<Next, String>;
+    /// Performs the work that is due. Called when a leadership begins or ends, when the region's or the cluster's state
+    /// changes, and when the returned delay has passed. `term` is `None` when the replica does not lead, and the task
+    /// must then stop what it has started.
+    async fn tick(&mut self, term: Option<u64>) -> Result<NextTick, String>;
 }
 
 /// Creates an instance of a leader task for a partition.
@@ -68,12 +69,12 @@ pub fn factory<P: Send + Sync + 'static, T: LeaderTask + 'static>(
 
 /// Starts the tasks of a partition.
 pub fn start(node: &Arc<NodeContext>, hosted: &Arc<HostedPartition>, factories: Vec<Factory>) {
-    let (told, term) = watch::channel(None);
-    rt::spawn(follow(Arc::clone(node), Arc::clone(hosted), told));
+    let (term_sender, term) = watch::channel(None);
+    rt::spawn(follow(Arc::clone(node), Arc::clone(hosted), term_sender));
     start_in_terms(hosted, factories, &term);
 }
 
-/// Starts tasks that work whenever `term` is set, and end when it is closed.
+/// Starts tasks that work whenever `term` is set, and end when its channel is closed.
 pub(super) fn start_in_terms(
     hosted: &Arc<HostedPartition>,
     factories: Vec<Factory>,
@@ -82,7 +83,9 @@ pub(super) fn start_in_terms(
     for factory in factories {
         let task = factory(hosted);
         let report = hosted.tasks.begin(task.name(), "");
-        let (hosted, term, mut first) = (Arc::clone(hosted), term.clone(), Some(task));
+        let hosted = Arc::clone(hosted);
+        let term = term.clone();
+        let mut first = Some(task);
         rt::spawn(async move {
             let report = &report;
             let start = move || {
@@ -94,26 +97,26 @@ pub(super) fn start_in_terms(
     }
 }
 
-/// Tells the tasks in which term the replica leads; they end with this.
+/// Publishes the term in which the replica leads. The tasks end when this function returns.
 async fn follow(
     node: Arc<NodeContext>,
     hosted: Arc<HostedPartition>,
-    told: watch::Sender<Option<u64>>,
+    term_sender: watch::Sender<Option<u64>>,
 ) {
     let mut leadership = hosted.group.watch();
     loop {
-        let leading = hosted.group.leading();
-        if *told.borrow() != leading {
-            told.send_replace(None);
-            // What is decided now comes behind all that was acknowledged before.
+        let leading = hosted.group.leader_term();
+        if *term_sender.borrow() != leading {
+            term_sender.send_replace(None);
+            // This round through the pipeline ensures that everything acknowledged in earlier terms is applied.
             if leading.is_some()
                 && hosted.close().await.is_ok()
-                && hosted.group.leading() == leading
+                && hosted.group.leader_term() == leading
             {
-                told.send_replace(leading);
+                term_sender.send_replace(leading);
             }
         }
-        let is_settled = *told.borrow() == hosted.group.leading();
+        let is_settled = *term_sender.borrow() == hosted.group.leader_term();
         let is_open = async {
             tokio::select! {
                 biased;
@@ -128,7 +131,7 @@ async fn follow(
 async fn run(
     mut news: watch::Receiver<u64>,
     mut term: watch::Receiver<Option<u64>>,
-    report: &Report,
+    report: &TaskReporter,
     mut task: Box<dyn LeaderTask>,
 ) {
     // The replica may have closed during the backoff after a panic.
@@ -141,19 +144,19 @@ async fn run(
         let leading = *term.borrow_and_update();
         let outcome = task.tick(leading).await;
         // A task's own actions may wake it, which must not shorten its backoff.
-        let works = outcome.is_ok();
+        let has_succeeded = outcome.is_ok();
         let next = match outcome {
             Ok(next) => {
                 match leading.is_some() && !task.allows_sleep() {
-                    true => report.goes_on(),
-                    false => report.works(leading.is_some()),
+                    true => report.record_pending_work(),
+                    false => report.record_success(leading.is_some()),
                 }
                 backoff.reset();
                 next
             }
-            Err(why) => {
-                tracing::debug!(task = task.name(), %why, "a leader task failed and will be retried");
-                report.fails(why);
+            Err(error) => {
+                tracing::debug!(task = task.name(), why = %error, "a leader task failed and will be retried");
+                report.record_failure(error);
                 Some(backoff.take())
             }
         };
@@ -165,7 +168,7 @@ async fn run(
         };
         let follows_state = task.follows_state();
         let notified = async {
-            if !works {
+            if !has_succeeded {
                 // The failed tick itself may have caused the notification.
                 rt::sleep(BACKOFF_MIN).await;
             }
@@ -175,7 +178,7 @@ async fn run(
             biased;
             changed = term.changed() => if changed.is_err() { return },
             changed = notified, if follows_state => if changed.is_err() { return },
-            () = task.woken(), if works => {}
+            () = task.woken(), if has_succeeded => {}
             () = wait => {}
         }
     }
@@ -195,7 +198,7 @@ mod tests {
             "failing"
         }
 
-        async fn tick(&mut self, _: Option<u64>) -> Result<Next, String> {
+        async fn tick(&mut self, _: Option<u64>) -> Result<NextTick, String> {
             self.0.send_modify(|ticks| *ticks += 1);
             assert!(*self.0.borrow() <= 100, "it is retried without a backoff");
             Err("refused".to_owned())
@@ -204,7 +207,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_failing_task_that_notifies_itself_backs_off() {
-        let ((notify, news), (_leading, term)) = (watch::channel(0), watch::channel(Some(1)));
+        let (notify, news) = watch::channel(0);
+        let (_leading, term) = watch::channel(Some(1));
         let report = Arc::new(TaskBoard::default()).begin("failing", "");
         let running = run(news.clone(), term, &report, Box::new(Failing(notify)));
         assert!(rt::timeout(Duration::from_secs(1), running).await.is_err());

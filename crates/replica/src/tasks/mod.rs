@@ -2,6 +2,8 @@
 
 pub mod attempts;
 pub mod backoff;
+pub mod cursor_saver;
+pub mod index_pace;
 pub mod leader_tasks;
 pub mod notifications;
 pub mod region_tasks;

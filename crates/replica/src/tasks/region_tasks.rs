@@ -11,8 +11,8 @@
 use crate::context::NodeContext;
 use crate::control::control_client::confirms_leadership;
 use crate::tasks::backoff::Backoff;
-use crate::tasks::leader_tasks::Next;
-use crate::tasks::task_board::Report;
+use crate::tasks::leader_tasks::NextTick;
+use crate::tasks::task_board::TaskReporter;
 use async_trait::async_trait;
 use meridian_base::GroupId;
 use meridian_control::global::GlobalState;
@@ -32,26 +32,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The changes of state that cause a tick before it is due.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Follows {
+pub enum TickTrigger {
     Nothing,
     Region,
     RegionAndGlobal,
 }
 
-/// Something that the leader of the region group does.
+/// A background task that runs on the leader of the region group.
 #[async_trait]
 pub trait RegionTask: Send {
-    fn follows(&self) -> Follows {
-        Follows::Nothing
+    fn follows(&self) -> TickTrigger {
+        TickTrigger::Nothing
     }
 
-    /// When a tick is cancelled; `None` for a task whose ticks take time in proportion to the data.
+    /// The time after which a tick is cancelled; `None` for a task whose ticks take time in proportion to the data.
     fn timeout(&self) -> Option<Duration> {
         Some(TICK_TIMEOUT)
     }
 
-    /// Does what is due, and returns the time until the next tick. `term` is the same in every call.
-    async fn tick(&mut self, term: u64) -> Result<Next, String>;
+    /// Performs the work that is due, and returns the time until the next tick. `term` is the same in every call.
+    async fn tick(&mut self, term: u64) -> Result<NextTick, String>;
 }
 
 impl NodeContext {
@@ -67,7 +67,8 @@ impl NodeContext {
     }
 
     fn spawn_runner(&self, name: &'static str, new: Factory) {
-        let (region, global) = (self.control.watch_region(), self.control.watch_global());
+        let region = self.control.watch_region();
+        let global = self.control.watch_global();
         let runner = Runner { new, term: self.confirmed_term.subscribe(), region, global };
         self.spawn_restartable(name, &Arc::new(runner), |runner, report| async move {
             runner.run(&report).await;
@@ -81,11 +82,11 @@ pub async fn follow_term(node: Arc<NodeContext>) {
         if let Some(group) = node.hosting.group(GroupId::Region) {
             let mut leadership = group.watch();
             loop {
-                let leading = group.leading();
+                let leading = group.leader_term();
                 if *node.confirmed_term.borrow() != leading {
                     node.confirmed_term.send_replace(None);
                     if leading.is_some() {
-                        if !confirms_leadership(&group).await || group.leading() != leading {
+                        if !confirms_leadership(&group).await || group.leader_term() != leading {
                             break;
                         }
                         node.confirmed_term.send_replace(leading);
@@ -111,14 +112,14 @@ struct Runner {
 }
 
 impl Runner {
-    async fn run(&self, report: &Report) {
+    async fn run(&self, report: &TaskReporter) {
         let mut terms = self.term.clone();
         loop {
             let term = *terms.borrow_and_update();
             let work = async {
                 match term {
                     Some(term) => self.run_term(term, report).await,
-                    None => report.works(false),
+                    None => report.record_success(false),
                 }
                 pending().await
             };
@@ -130,10 +131,12 @@ impl Runner {
         }
     }
 
-    async fn run_term(&self, term: u64, report: &Report) {
-        let (mut region, mut global) = (self.region.clone(), self.global.clone());
-        report.begins();
-        let (mut task, mut backoff) = ((self.new)(), Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
+    async fn run_term(&self, term: u64, report: &TaskReporter) {
+        let mut region = self.region.clone();
+        let mut global = self.global.clone();
+        report.record_start();
+        let mut task = (self.new)();
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             if report.is_suspended() {
                 rt::sleep(POLL_INTERVAL).await;
@@ -155,19 +158,19 @@ impl Runner {
                         error,
                         "a task of the region's leader failed; retrying"
                     );
-                    report.fails(error);
+                    report.record_failure(error);
                     // A change of state does not shorten the backoff, because the failed tick may have caused it.
                     backoff.wait().await;
                     continue;
                 }
             };
-            report.works(true);
+            report.record_success(true);
             backoff.reset();
             let follows = task.follows();
             tokio::select! {
                 biased;
-                Ok(()) = region.changed(), if follows != Follows::Nothing => {}
-                Ok(()) = global.changed(), if follows == Follows::RegionAndGlobal => {}
+                Ok(()) = region.changed(), if follows != TickTrigger::Nothing => {}
+                Ok(()) = global.changed(), if follows == TickTrigger::RegionAndGlobal => {}
                 () = rt::sleep(next.unwrap_or_default()), if next.is_some() => {}
                 else => return,
             }
@@ -189,11 +192,11 @@ mod tests {
 
     #[async_trait]
     impl RegionTask for Recorder {
-        fn follows(&self) -> Follows {
-            Follows::Region
+        fn follows(&self) -> TickTrigger {
+            TickTrigger::Region
         }
 
-        async fn tick(&mut self, term: u64) -> Result<Next, String> {
+        async fn tick(&mut self, term: u64) -> Result<NextTick, String> {
             self.0.lock().unwrap().push(format!("tick {term}"));
             match term {
                 1 => Ok(None),
@@ -211,10 +214,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_task_lasts_for_one_term_and_is_retried_with_backoff() {
-        let (events, board) = (Events::default(), Arc::new(TaskBoard::default()));
+        let events = Events::default();
+        let board = Arc::new(TaskBoard::default());
         let term = watch::Sender::new(None);
-        let (region, global) = (watch::Sender::default(), watch::Sender::default());
-        let (report, own) = (board.begin("recorder", ""), Arc::clone(&events));
+        let region = watch::Sender::default();
+        let global = watch::Sender::default();
+        let report = board.begin("recorder", "");
+        let own = Arc::clone(&events);
         let runner = Runner {
             new: Box::new(move || Box::new(Recorder(Arc::clone(&own)))),
             term: term.subscribe(),
@@ -226,10 +232,10 @@ mod tests {
             rt::sleep(Duration::from_millis(ms)).await;
             (std::mem::take(&mut *events.lock().unwrap()).join(", "), board.all().remove(0).state)
         };
-        assert_eq!(after(1_000).await, (String::new(), TaskState::Waits));
+        assert_eq!(after(1_000).await, (String::new(), TaskState::Idle));
 
         term.send_replace(Some(1));
-        assert_eq!(after(1_000).await, ("tick 1".into(), TaskState::Works));
+        assert_eq!(after(1_000).await, ("tick 1".into(), TaskState::Running));
         global.send_modify(|_| ());
         assert_eq!(after(1_000).await.0, "");
         region.send_modify(|_| ());
@@ -241,13 +247,13 @@ mod tests {
         assert_eq!(after(100).await.0, "");
         let (ticks, state) = after(2_000).await;
         assert_eq!(ticks, "tick 2, tick 2");
-        assert!(matches!(state, TaskState::Fails { times: 3, .. }), "{state:?}");
+        assert!(matches!(state, TaskState::Failing { attempts: 3, .. }), "{state:?}");
 
         term.send_replace(Some(3));
         let (ticks, state) = after(601_000).await;
         assert_eq!(ticks, "dropped, tick 3, tick 3");
-        assert!(matches!(&state, TaskState::Fails { why, .. } if why.contains("timed out")));
+        assert!(matches!(&state, TaskState::Failing { error, .. } if error.contains("timed out")));
         term.send_replace(None);
-        assert_eq!(after(1).await, ("dropped".into(), TaskState::Waits));
+        assert_eq!(after(1).await, ("dropped".into(), TaskState::Idle));
     }
 }

@@ -21,37 +21,40 @@ use tokio::sync::watch;
 const INTERVAL: Duration = Duration::from_millis(500);
 
 pub fn start(node: &Arc<NodeContext>, hosted: &Arc<HostedPartition>, factories: Vec<Factory>) {
-    let (told, term) = watch::channel(None);
+    let (term_sender, term) = watch::channel(None);
     start_in_terms(hosted, factories, &term);
-    let (node, hosted) = (Arc::clone(node), Arc::clone(hosted));
+    let node = Arc::clone(node);
+    let hosted = Arc::clone(hosted);
     rt::spawn(async move {
         let mut group = hosted.group.watch();
         let closed = async { while group.changed().await.is_ok() {} };
         tokio::select! {
             biased;
             () = closed => {}
-            _ = node.until_stopped(claim(&hosted, told)) => {}
+            _ = node.until_stopped(claim(&hosted, term_sender)) => {}
         }
     });
 }
 
-/// Numbers the appointments as terms.
-async fn claim(hosted: &HostedPartition, told: watch::Sender<Option<u64>>) {
+/// Keeps requesting the appointment as steward, and publishes the number of each appointment as a term.
+async fn claim(hosted: &HostedPartition, term_sender: watch::Sender<Option<u64>>) {
     let Some(strong) = hosted.strong.as_ref().filter(|strong| !strong.is_witness) else { return };
-    let (mut appointments, mut expires_at) = (0, rt::now());
+    let mut appointments = 0;
+    let mut expires_at = rt::now();
     loop {
-        let (began, is_steward) = (rt::now(), told.borrow().is_some());
+        let began = rt::now();
+        let is_steward = term_sender.borrow().is_some();
         match hosted.send_as_steward(StewardOrder::Claim).await {
             Ok(_) => {
                 expires_at = began + strong.steward_lease();
                 if !is_steward && hosted.barrier.pass().await.is_ok() {
                     appointments += 1;
-                    told.send_replace(Some(appointments));
+                    term_sender.send_replace(Some(appointments));
                 }
             }
             // An election does not end the appointment.
-            Err(refused) if refused != Refused::Elsewhere && rt::now() < expires_at => {}
-            Err(_) => drop(told.send_if_modified(|term| term.take().is_some())),
+            Err(refused) if refused != Refused::WrongPartition && rt::now() < expires_at => {}
+            Err(_) => drop(term_sender.send_if_modified(|term| term.take().is_some())),
         }
         rt::sleep(INTERVAL).await;
     }

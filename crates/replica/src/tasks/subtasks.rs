@@ -52,12 +52,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_finished_task_restarts_one_call_later_and_an_unwanted_one_is_cancelled() {
-        let (mut tasks, alive) = (Subtasks::default(), Arc::new(()));
+        let mut tasks = Subtasks::default();
+        let alive = Arc::new(());
         let mut reconcile = async |wanted: &[&'static str]| {
             let mut started = Vec::new();
             tasks.reconcile(wanted.iter().copied(), |key| {
                 started.push(*key);
-                let (is_endless, alive) = (*key == "endless", Arc::clone(&alive));
+                let is_endless = *key == "endless";
+                let alive = Arc::clone(&alive);
                 Task::start(async move {
                     let _alive = alive;
                     if is_endless {

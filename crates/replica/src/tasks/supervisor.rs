@@ -12,7 +12,7 @@
 
 use crate::context::NodeContext;
 use crate::tasks::backoff::Backoff;
-use crate::tasks::task_board::Report;
+use crate::tasks::task_board::TaskReporter;
 use futures_util::future::BoxFuture;
 use meridian_base::panics;
 use meridian_runtime as rt;
@@ -43,16 +43,17 @@ impl NodeContext {
         &self,
         name: &'static str,
         part: &Arc<P>,
-        task: impl Fn(Arc<P>, Arc<Report>) -> F + Send + 'static,
+        task: impl Fn(Arc<P>, Arc<TaskReporter>) -> F + Send + 'static,
     ) where
         P: Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
         let report = self.begin_task(name);
-        let (part, own_report) = (Arc::clone(part), Arc::clone(&report));
+        let part = Arc::clone(part);
+        let own_report = Arc::clone(&report);
         let factory: Factory =
             Box::new(move || Box::pin(task(Arc::clone(&part), Arc::clone(&own_report))));
-        rt::spawn(run_restartable(self.stopping(), report, factory));
+        rt::spawn(run_restartable(self.watch_stopping(), report, factory));
     }
 
     /// Starts a node task that must not be interrupted, because it changes shared state in several steps or holds
@@ -64,7 +65,7 @@ impl NodeContext {
         &self,
         name: &'static str,
         part: &Arc<P>,
-        task: impl FnOnce(Arc<P>, Arc<Report>) -> F,
+        task: impl FnOnce(Arc<P>, Arc<TaskReporter>) -> F,
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -72,18 +73,18 @@ impl NodeContext {
         let task = task(Arc::clone(part), Arc::clone(&report));
         rt::spawn(async move {
             task.await;
-            report.finishes();
+            report.record_finish();
         });
     }
 
     /// Awaits `work`, or cancels it and returns `None` when the node stops.
     pub async fn until_stopped<F: Future>(&self, work: F) -> Option<F::Output> {
-        until_set(self.stopping(), work).await
+        until_set(self.watch_stopping(), work).await
     }
 
-    fn begin_task(&self, name: &'static str) -> Arc<Report> {
+    fn begin_task(&self, name: &'static str) -> Arc<TaskReporter> {
         let report = self.tasks.begin(name, "");
-        report.works(true);
+        report.record_success(true);
         Arc::new(report)
     }
 }
@@ -96,14 +97,18 @@ async fn until_set<F: Future>(mut flag: watch::Receiver<bool>, work: F) -> Optio
     }
 }
 
-async fn run_restartable(stopping: watch::Receiver<bool>, report: Arc<Report>, factory: Factory) {
+async fn run_restartable(
+    stopping: watch::Receiver<bool>,
+    report: Arc<TaskReporter>,
+    factory: Factory,
+) {
     until_set(stopping, supervise(&report, factory)).await;
-    report.finishes();
+    report.record_finish();
 }
 
 /// Runs an instance of a task until it returns. An instance that panics is replaced by a new one.
 pub(crate) async fn supervise<F: Future<Output = ()>>(
-    report: &Report,
+    report: &TaskReporter,
     mut start: impl FnMut() -> F,
 ) {
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
@@ -123,13 +128,13 @@ pub(crate) async fn supervise<F: Future<Output = ()>>(
                     () = rt::sleep(RECOVERY_TIME), if is_recovering => {
                         is_recovering = false;
                         backoff.reset();
-                        report.recovers();
+                        report.record_recovery();
                     }
                 }
             }
         };
         tracing::error!(task = report.name(), panic, "a task panicked and will be restarted");
-        report.panicked();
+        report.record_panic();
         is_recovering = true;
         backoff.wait().await;
     }
@@ -160,7 +165,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_task_is_restarted_with_backoff_and_fails_until_it_has_recovered() {
         let board = Arc::new(TaskBoard::default());
-        let (report, began, mut starts) = (board.begin("t", ""), rt::now(), Vec::new());
+        let report = board.begin("t", "");
+        let began = rt::now();
+        let mut starts = Vec::new();
         {
             let mut supervised = pin!(supervise(&report, || {
                 starts.push(began.elapsed().as_millis());
@@ -171,22 +178,24 @@ mod tests {
                 }
             }));
             assert!(rt::timeout(RECOVERY_TIME, &mut supervised).await.is_err());
-            assert!(matches!(board.all()[0].state, TaskState::Fails { times: 3, .. }));
+            assert!(matches!(board.all()[0].state, TaskState::Failing { attempts: 3, .. }));
             assert!(rt::timeout(RECOVERY_TIME, &mut supervised).await.is_err());
         }
         assert_eq!(starts, [0, 100, 300, 700]);
         let status = board.all().remove(0);
-        assert_eq!((status.state, status.panics), (TaskState::Works, 3));
+        assert_eq!((status.state, status.panics), (TaskState::Running, 3));
         assert!(status.last_error.is_some());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_panic_in_a_descendant_restarts_the_task_and_ends_its_other_children() {
         let board = Arc::new(TaskBoard::default());
-        let (report, held) = (board.begin("t", ""), Arc::new(()));
+        let report = board.begin("t", "");
+        let held = Arc::new(());
         let mut is_first = true;
         let supervised = supervise(&report, || {
-            let (is_first, held) = (std::mem::take(&mut is_first), Arc::clone(&held));
+            let is_first = std::mem::take(&mut is_first);
+            let held = Arc::clone(&held);
             async move {
                 if !is_first {
                     return;

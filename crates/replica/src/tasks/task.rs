@@ -3,7 +3,7 @@
 use crate::tasks::supervisor::link;
 use meridian_runtime as rt;
 
-/// Ends with its owner. A panic in it restarts the supervised task that started it.
+/// A task that is cancelled when it is dropped. A panic in it restarts the supervised task that started it.
 pub struct Task(rt::JoinHandle<()>);
 
 impl Task {

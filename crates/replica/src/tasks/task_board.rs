@@ -10,11 +10,11 @@ use std::time::Duration;
 /// The error of a task that panicked. The message of the panic is left out, because it may quote an item.
 const PANICKED: &str = "the task panicked and was restarted; see the log of the node";
 
-/// How a task stands.
+/// The status of one task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskStatus {
     pub name: &'static str,
-    /// Which one of several, by the region, index or backup that it is for; empty where there is only one.
+    /// The region, index or backup that distinguishes this task from others of its name; empty if there are no others.
     pub about: String,
     pub state: TaskState,
     pub panics: u64,
@@ -22,16 +22,15 @@ pub struct TaskStatus {
     pub last_error: Option<(Duration, String)>,
 }
 
-/// What a task does now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TaskState {
-    /// The replica here does not lead.
-    Waits,
-    Works,
-    /// It is tried again.
-    Fails {
-        why: String,
-        times: u32,
+    /// The local replica does not lead.
+    Idle,
+    Running,
+    /// The last attempt has failed, and the task is being retried.
+    Failing {
+        error: String,
+        attempts: u32,
         since: Duration,
     },
     /// A node task has completed its work, or has none in this configuration.
@@ -40,14 +39,14 @@ pub enum TaskState {
 
 #[derive(Debug, Clone)]
 enum Entry {
-    Waits,
-    /// It works, and may have to go on by itself.
-    Works {
+    Idle,
+    /// The task is running. Without `allows_sleep`, it has pending work that keeps the partition awake.
+    Running {
         allows_sleep: bool,
     },
-    Fails {
-        why: String,
-        times: u32,
+    Failing {
+        error: String,
+        attempts: u32,
         since: rt::Instant,
         is_panic: bool,
     },
@@ -64,7 +63,7 @@ struct Row {
     is_suspended: bool,
 }
 
-/// The rows by the name of the task and what it is about.
+/// The rows, by the name and the subject of their task.
 type Entries = BTreeMap<(&'static str, String), Row>;
 
 /// The tasks of a node or of a partition.
@@ -73,18 +72,18 @@ pub struct TaskBoard(Mutex<Entries>);
 
 impl TaskBoard {
     fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
-    /// Notes a task until the report is dropped.
-    pub fn begin(self: &Arc<Self>, name: &'static str, about: impl ToString) -> Report {
+    /// Lists a task until the returned reporter is dropped.
+    pub fn begin(self: &Arc<Self>, name: &'static str, about: impl ToString) -> TaskReporter {
         let id = (name, about.to_string());
         let mut entries = self.entries();
-        // The one before may not have ended yet.
+        // The previous task with this id may not have ended yet.
         let number = entries.get(&id).map_or(0, |row| row.number + 1);
         let row = Row {
             number,
-            entry: Entry::Waits,
+            entry: Entry::Idle,
             panics: 0,
             last_error: None,
             is_finished: false,
@@ -92,7 +91,7 @@ impl TaskBoard {
         };
         entries.insert(id.clone(), row);
         drop(entries);
-        Report { board: Arc::clone(self), id, number }
+        TaskReporter { board: Arc::clone(self), id, number }
     }
 
     /// Suspends or resumes a task of the region's leader, so that a test can observe the states between its steps.
@@ -106,9 +105,11 @@ impl TaskBoard {
         self.entries().get(&(name, String::new())).is_some_and(|row| row.is_suspended)
     }
 
-    /// Whether no task has anything to do before something is asked, stored or changed.
+    /// Whether no task has work until a request arrives or the state changes.
     pub fn can_sleep(&self) -> bool {
-        self.entries().values().all(|row| matches!(row.entry, Entry::Works { allows_sleep: true }))
+        self.entries()
+            .values()
+            .all(|row| matches!(row.entry, Entry::Running { allows_sleep: true }))
     }
 
     pub fn all(&self) -> Vec<TaskStatus> {
@@ -116,14 +117,15 @@ impl TaskBoard {
             name,
             about: about.clone(),
             panics: row.panics,
-            last_error: row.last_error.as_ref().map(|(at, why)| (at.elapsed(), why.clone())),
+            last_error: row.last_error.as_ref().map(|(at, error)| (at.elapsed(), error.clone())),
             state: match &row.entry {
-                Entry::Waits | Entry::Works { .. } if row.is_finished => TaskState::Finished,
-                Entry::Waits => TaskState::Waits,
-                Entry::Works { .. } => TaskState::Works,
-                Entry::Fails { why, times, since, .. } => {
-                    let (why, times) = (why.clone(), *times);
-                    TaskState::Fails { why, times, since: since.elapsed() }
+                Entry::Idle | Entry::Running { .. } if row.is_finished => TaskState::Finished,
+                Entry::Idle => TaskState::Idle,
+                Entry::Running { .. } => TaskState::Running,
+                Entry::Failing { error, attempts, since, .. } => {
+                    let error = error.clone();
+                    let attempts = *attempts;
+                    TaskState::Failing { error, attempts, since: since.elapsed() }
                 }
             },
         };
@@ -131,14 +133,14 @@ impl TaskBoard {
     }
 }
 
-/// What one task says of itself.
-pub struct Report {
+/// The handle through which a task reports its state.
+pub struct TaskReporter {
     board: Arc<TaskBoard>,
     id: (&'static str, String),
     number: u64,
 }
 
-impl Report {
+impl TaskReporter {
     fn note(&self, change: impl FnOnce(&mut Row)) {
         if let Some(row) = self.board.entries().get_mut(&self.id)
             && row.number == self.number
@@ -155,73 +157,74 @@ impl Report {
         self.board.is_suspended(self.id.0)
     }
 
-    /// All is well: it works, or waits for the replica to lead.
-    pub fn works(&self, leads: bool) {
+    /// Reports a success. The task is running if `leads` is true, and otherwise idle.
+    pub fn record_success(&self, leads: bool) {
         self.note(|row| {
-            row.entry = if leads { Entry::Works { allows_sleep: true } } else { Entry::Waits }
+            row.entry = if leads { Entry::Running { allows_sleep: true } } else { Entry::Idle }
         });
     }
 
-    /// Shows a waiting task as working before its first result. A failure stays visible.
-    pub(crate) fn begins(&self) {
+    /// Shows an idle task as running before its first result. A failure stays visible.
+    pub(crate) fn record_start(&self) {
         self.note(|row| {
-            if matches!(row.entry, Entry::Waits) {
-                row.entry = Entry::Works { allows_sleep: true };
+            if matches!(row.entry, Entry::Idle) {
+                row.entry = Entry::Running { allows_sleep: true };
             }
         });
     }
 
-    /// All is well, and there is more to do.
-    pub fn goes_on(&self) {
-        self.note(|row| row.entry = Entry::Works { allows_sleep: false });
+    /// Reports a success after which more work is pending.
+    pub fn record_pending_work(&self) {
+        self.note(|row| row.entry = Entry::Running { allows_sleep: false });
     }
 
-    /// An attempt failed.
-    pub fn fails(&self, why: impl ToString) {
-        self.record_failure(why.to_string(), false);
+    /// Reports a failed attempt.
+    pub fn record_failure(&self, error: impl ToString) {
+        self.record_error(error.to_string(), false);
     }
 
-    fn record_failure(&self, why: String, is_panic: bool) {
+    fn record_error(&self, error: String, is_panic: bool) {
         self.note(|row| {
-            let (times, since) = match row.entry {
-                Entry::Fails { times, since, .. } => (times, since),
-                Entry::Waits | Entry::Works { .. } => (0, rt::now()),
+            let (attempts, since) = match row.entry {
+                Entry::Failing { attempts, since, .. } => (attempts, since),
+                Entry::Idle | Entry::Running { .. } => (0, rt::now()),
             };
-            row.last_error = Some((rt::now(), why.clone()));
-            row.entry = Entry::Fails { why, times: times.saturating_add(1), since, is_panic };
+            row.last_error = Some((rt::now(), error.clone()));
+            row.entry =
+                Entry::Failing { error, attempts: attempts.saturating_add(1), since, is_panic };
         });
     }
 
     /// Records the outcome of one iteration of a node task.
-    pub fn outcome(&self, outcome: Result<(), impl ToString>) {
+    pub fn record_outcome(&self, outcome: Result<(), impl ToString>) {
         match outcome {
-            Ok(()) => self.works(true),
-            Err(why) => self.fails(why),
+            Ok(()) => self.record_success(true),
+            Err(error) => self.record_failure(error),
         }
     }
 
     /// Records a panic as a failed attempt.
-    pub(crate) fn panicked(&self) {
+    pub(crate) fn record_panic(&self) {
         self.note(|row| row.panics += 1);
-        self.record_failure(PANICKED.to_owned(), true);
+        self.record_error(PANICKED.to_owned(), true);
     }
 
     /// Clears the failure of a panic, unless the task has reported its own state since.
-    pub(crate) fn recovers(&self) {
+    pub(crate) fn record_recovery(&self) {
         self.note(|row| {
-            if matches!(row.entry, Entry::Fails { is_panic: true, .. }) {
-                row.entry = Entry::Works { allows_sleep: false };
+            if matches!(row.entry, Entry::Failing { is_panic: true, .. }) {
+                row.entry = Entry::Running { allows_sleep: false };
             }
         });
     }
 
-    /// Marks a node task as finished. Its row stays after the report is dropped, and so does a failure.
-    pub(crate) fn finishes(&self) {
+    /// Marks a node task as finished. Its row, including any failure, stays after the reporter is dropped.
+    pub(crate) fn record_finish(&self) {
         self.note(|row| row.is_finished = true);
     }
 }
 
-impl Drop for Report {
+impl Drop for TaskReporter {
     fn drop(&mut self) {
         let mut entries = self.board.entries();
         if entries.get(&self.id).is_some_and(|row| row.number == self.number && !row.is_finished) {
@@ -239,20 +242,20 @@ mod tests {
         let board = Arc::new(TaskBoard::default());
         let state = || board.all().into_iter().map(|task| task.state).next();
         let report = board.begin("archive", 7);
-        assert_eq!(state(), Some(TaskState::Waits));
-        report.fails("no folder");
-        report.fails("still no folder");
-        let Some(TaskState::Fails { why, times, .. }) = state() else { panic!("it fails") };
-        assert_eq!((why.as_str(), times), ("still no folder", 2));
+        assert_eq!(state(), Some(TaskState::Idle));
+        report.record_failure("no folder");
+        report.record_failure("still no folder");
+        let Some(TaskState::Failing { error, attempts, .. }) = state() else { panic!("it fails") };
+        assert_eq!((error.as_str(), attempts), ("still no folder", 2));
         assert!(!board.can_sleep());
-        report.goes_on();
-        assert_eq!(state(), Some(TaskState::Works));
+        report.record_pending_work();
+        assert_eq!(state(), Some(TaskState::Running));
         assert!(!board.can_sleep());
-        report.works(true);
+        report.record_success(true);
         assert!(board.can_sleep());
         let next = board.begin("archive", 7);
         drop(report);
-        assert_eq!(state(), Some(TaskState::Waits), "the next one has begun");
+        assert_eq!(state(), Some(TaskState::Idle), "the next one has begun");
         drop(next);
         assert_eq!(state(), None);
     }

@@ -10,7 +10,7 @@
 
 use crate::context::NodeContext;
 use crate::partitions::hosting::Hosting;
-use crate::partitions::range_reads::broken;
+use crate::partitions::range_reads::broken_replica_error;
 use crate::partitions::vector_caches::{Cached, Source};
 use crate::refused::Refused;
 use meridian_base::boxed;
@@ -22,11 +22,11 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A cache that has not been searched for this long yields its memory to another one.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(60);
-/// After this long it is dropped in any case, because keeping it current takes processor time.
+/// After this long without a search, a cache is dropped in any case, because keeping it current takes processor time.
 const UNUSED_AFTER: Duration = Duration::from_secs(24 * 3600);
 const SAMPLE_BYTES_MAX: usize = 32 << 20;
 const SAMPLE_STEP_BYTES: usize = 4 << 20;
-/// Searches of the partition wait during such a step.
+/// The size of one step that fills a cache. Searches of the partition wait during such a step.
 const FILL_STEP_BYTES: usize = 256 << 10;
 
 #[boxed]
@@ -97,7 +97,8 @@ impl Builder<'_> {
     }
 
     async fn build(&mut self, cached: &Arc<Cached>) -> Result<(), Refused> {
-        let (caches, summary) = (&self.hosting.vector_caches, cached.summary());
+        let caches = &self.hosting.vector_caches;
+        let summary = cached.summary();
         if summary.needs_training && (summary.vectors > 0 || self.make_room(cached)) {
             self.train(cached).await?;
         }
@@ -119,7 +120,8 @@ impl Builder<'_> {
     }
 
     async fn train(&mut self, cached: &Arc<Cached>) -> Result<(), Refused> {
-        let (caches, sample_bytes) = (&self.hosting.vector_caches, self.sample_bytes);
+        let caches = &self.hosting.vector_caches;
+        let sample_bytes = self.sample_bytes;
         let sizes = self.hosting.contents(cached.partition).ok_or(Refused::Retry)?.sizes;
         let entries = sizes.first().map_or(0, |(items, _)| *items);
         let mut sample =
@@ -130,7 +132,7 @@ impl Builder<'_> {
                 cached
                     .read()
                     .continue_sample(view.as_ref(), &mut sample, SAMPLE_STEP_BYTES)
-                    .map_err(broken)
+                    .map_err(broken_replica_error)
             };
             if let Some(training) = self.step(cached, scan).await? {
                 break training;
@@ -161,7 +163,7 @@ impl Builder<'_> {
         let source = self.hosting.vector_source(cached.partition);
         let source = source.filter(|_| self.hosting.vector_caches.is_current(cached));
         let source = source.ok_or(Refused::Retry)?;
-        let _permit = self.hosting.admission.background(source.spec.table).await;
+        let _permit = self.hosting.admission.admit_background(source.spec.table).await;
         rt::long_work::run(|| work(&source)).await
     }
 

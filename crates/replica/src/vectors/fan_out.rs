@@ -8,7 +8,7 @@
 
 use crate::context::NodeContext;
 use crate::items::Rerouting;
-use crate::messages::items::{ItemAnswer, ItemRequest};
+use crate::messages::items::{ItemRequest, ItemResponse};
 use crate::refused::ItemError;
 use crate::tasks::task::Task;
 use futures_util::stream::FuturesUnordered;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const PARALLEL_PARTITIONS_MAX: usize = 16;
-/// No page begins later. Only the scan of an index that is not cached takes this long.
+/// No page of a search begins after this time. Only the scan of an index that is not cached takes this long.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[boxed]
@@ -32,10 +32,12 @@ pub async fn search(
     index: TableId,
     request: SearchRequest,
 ) -> Result<SearchPage, ItemError> {
-    let (deadline, mut rerouting) = (rt::now() + SEARCH_TIMEOUT, Rerouting::default());
-    let (mut merged, mut running) = (SearchPage::default(), FuturesUnordered::new());
-    let (mut waiting, mut parallelism) =
-        (parts(node, index, &request.range, false)?, PARALLEL_PARTITIONS_MAX);
+    let deadline = rt::now() + SEARCH_TIMEOUT;
+    let mut rerouting = Rerouting::default();
+    let mut merged = SearchPage::default();
+    let mut running = FuturesUnordered::new();
+    let mut waiting = parts(node, index, &request.range, false)?;
+    let mut parallelism = PARALLEL_PARTITIONS_MAX;
     loop {
         while running.len() < parallelism
             && let Some(part) = waiting.pop()
@@ -53,7 +55,7 @@ pub async fn search(
                     .map(|page| (part, page)),
             );
         }
-        let _held = rt::long_work::hold(merged.bytes()).ok_or(ItemError::Overloaded)?;
+        let _held = rt::long_work::reserve_memory(merged.bytes()).ok_or(ItemError::Overloaded)?;
         let Some((part, result)) = running.next().await else { return Ok(merged) };
         match result {
             Ok(SearchPage { hits, resume }) => {
@@ -67,7 +69,7 @@ pub async fn search(
                 rerouting.wait().await?;
                 waiting.extend(parts(node, index, &part.range, false)?);
             }
-            // Its own other pages may have filled the queue.
+            // The other pages of this search may have filled the queue.
             Err(ItemError::Overloaded) if parallelism > 1 && !running.is_empty() => {
                 parallelism /= 2;
                 waiting.push(part);
@@ -107,14 +109,14 @@ async fn page(
     request: SearchRequest,
 ) -> Result<SearchPage, ItemError> {
     let request = ItemRequest::Search(Box::new(request));
-    let read = Box::pin(async move { node.items.anywhere(partition, &request).await });
+    let read = Box::pin(async move { node.items.send_to_any_replica(partition, &request).await });
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let timed = timing::request(timing::current_trace(), read);
     let _task = Task::start(timed.map(|outcome| drop(sender.send(outcome))));
-    let (answer, timed) = receiver.await.map_err(|_| ItemError::Unavailable)?;
+    let (response, timed) = receiver.await.map_err(|_| ItemError::Unavailable)?;
     timed.slowest.into_iter().for_each(timing::record_part);
-    match answer? {
-        ItemAnswer::Search(page) => Ok(page),
-        other => Err(other.unexpected()),
+    match response? {
+        ItemResponse::Search(page) => Ok(page),
+        other => Err(other.unexpected_response_error()),
     }
 }

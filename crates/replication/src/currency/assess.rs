@@ -18,31 +18,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(200);
-/// The same while the region is catching up, because routed writes wait for the result.
+/// The interval while the region is catching up. It is shorter because routed writes wait for the result.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(25);
 /// Interval between attempts to confirm the global state after an interruption.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs until the node stops.
-pub(crate) async fn run(node: Arc<Replication>) {
-    while node.control.global_freshness.get() < Freshness::Stored {
+pub(crate) async fn run(replication: Arc<Replication>) {
+    while replication.node.control.global_freshness.get() < Freshness::Stored {
         rt::tick(CATCH_UP_INTERVAL).await;
     }
-    tokio::join!(biased; observe(&node), confirm(&node), catch_up::run(&node));
+    tokio::join!(biased; observe(&replication), confirm(&replication), catch_up::run(&replication));
 }
 
-async fn observe(node: &Replication) {
-    let state = &node.regions.currency;
+async fn observe(replication: &Replication) {
+    let node = &replication.node;
+    let state = &replication.regions.currency;
     let mut viewer = Viewer::default();
     let mut announced = None;
     loop {
-        // A majority that this node does not hear can return a Lost or Evacuated region to service.
-        let hears_global = hears_majority(node, node.hosting.global());
+        // A majority that this node cannot reach can return a Lost or Evacuated region to service.
+        let hears_global = hears_majority(replication, node.hosting.global());
         if !hears_global {
-            *state.confirmed_at.lock().expect("no holder panics") = None;
+            *state.confirmed_at.lock().expect("the lock is not poisoned") = None;
         }
         let is_confirmed = state.is_confirmed();
-        let view = viewer.view(node, is_confirmed);
+        let view = viewer.view(replication, is_confirmed);
         if hears_global && !is_confirmed && !view.origins.is_empty() {
             state.needs_confirmation.notify_one();
         }
@@ -71,14 +72,15 @@ async fn observe(node: &Replication) {
     }
 }
 
-/// A state from before an interruption may show a region as Lost or Evacuated that has served since.
-async fn confirm(node: &Replication) {
-    let state = &node.regions.currency;
+/// Confirms the global state on request. A state from before an interruption may show a region as Lost or Evacuated
+/// although it has served since.
+async fn confirm(replication: &Replication) {
+    let state = &replication.regions.currency;
     loop {
         state.needs_confirmation.notified().await;
         let began = state.now();
-        if !state.is_confirmed() && node.confirm_global().await {
-            *state.confirmed_at.lock().expect("no holder panics") = Some(began);
+        if !state.is_confirmed() && replication.confirm_global().await {
+            *state.confirmed_at.lock().expect("the lock is not poisoned") = Some(began);
         }
         rt::sleep(CONFIRM_INTERVAL).await;
     }

@@ -7,13 +7,14 @@
 use super::rule::{Reports, WantedProof};
 use super::view::is_reachable;
 use crate::context::Replication;
+use crate::errors::ProofError;
 use crate::failover::handover_proof::Proof;
 use futures_util::future::join_all;
 use meridian_base::{NodeId, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_replica::currency::origins_of;
-use meridian_replica::messages::regions::{CurrencyReport, RegionsAnswer, RegionsRequest};
+use meridian_replica::messages::regions::{CurrencyReport, RegionsRequest, RegionsResponse};
 use meridian_replica::tasks::task::Task;
 use meridian_runtime as rt;
 use meridian_transport::CURRENCY_REPORTS;
@@ -22,23 +23,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The least time between two rounds of requests.
+/// The minimum interval between two rounds of requests.
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
-/// How long the second node leaves a proof to the first.
+/// How long the second node waits for the first to complete a proof before it starts its own.
 const SECOND_PROVER_DELAY: Duration = Duration::from_secs(2);
-/// The timeout of a proof doubles after each failure, so that a backlog of any size is eventually covered.
+/// The timeout of a proof doubles after each failure, so that it is eventually long enough for a backlog of any size.
 const PROOF_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const PROOF_TIMEOUT_MAX: Duration = Duration::from_secs(64);
 const PROOF_BACKOFF: Duration = Duration::from_millis(100);
-/// What an origin accepts during a proof of this duration is ordinary replication lag.
+/// If a proof takes at most this long, the writes that the origin accepts meanwhile count as ordinary replication lag.
 const PROOF_DURATION_MAX: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(node: &Arc<Replication>) {
-    let state = &node.regions.currency;
+pub(super) async fn run(replication: &Arc<Replication>) {
+    let state = &replication.regions.currency;
     let mut proofs: BTreeMap<String, (WantedProof, Task)> = BTreeMap::new();
     loop {
         state.needs_reports.notified().await;
-        let (reports, earlier_peers) = collect_reports(node).await;
+        let (reports, earlier_peers) = collect_reports(replication).await;
         let mut wanted = Vec::new();
         if let Some(tracker) = state.tracker().as_mut() {
             tracker.receive(&reports);
@@ -55,20 +56,22 @@ pub(super) async fn run(node: &Arc<Replication>) {
                 _ => continue,
             };
             proofs.entry(proof.origin.clone()).or_insert_with(|| {
-                (proof.clone(), Task::start(prove(Arc::clone(node), proof, delay)))
+                (proof.clone(), Task::start(prove(Arc::clone(replication), proof, delay)))
             });
         }
         rt::sleep(ROUND_INTERVAL).await;
     }
 }
 
-/// Also returns the reports of the nodes of this region that have a lower id.
-async fn collect_reports(node: &Replication) -> (Reports, Vec<CurrencyReport>) {
+/// Collects the reports of the other nodes. Also returns, separately, those of this region's nodes that have a lower
+/// id.
+async fn collect_reports(replication: &Replication) -> (Reports, Vec<CurrencyReport>) {
+    let node = &replication.node;
     let global = node.control.global_state();
-    let own = node.regions.own();
-    let asked_at = node.regions.currency.now();
+    let own = replication.regions.own_name();
+    let asked_at = replication.regions.currency.now();
     let origins =
-        node.regions.currency.tracker().as_ref().map(|it| it.origins()).unwrap_or_default();
+        replication.regions.currency.tracker().as_ref().map(|it| it.origins()).unwrap_or_default();
     let mut asked = Vec::new();
     for region in origins.iter().map(String::as_str).chain([own]) {
         let nodes = global.nodes_of(region).map(|(id, _)| id);
@@ -76,7 +79,7 @@ async fn collect_reports(node: &Replication) -> (Reports, Vec<CurrencyReport>) {
         asked.extend(reachable.map(|id| (id, region)));
     }
     let responses =
-        join_all(asked.iter().map(|(id, region)| ask(node, &global, *id, region))).await;
+        join_all(asked.iter().map(|(id, region)| ask(replication, &global, *id, region))).await;
     let mut reports = Reports { asked_at, ..Reports::default() };
     let mut earlier_peers = Vec::new();
     for ((id, region), response) in asked.into_iter().zip(responses) {
@@ -94,37 +97,38 @@ async fn collect_reports(node: &Replication) -> (Reports, Vec<CurrencyReport>) {
 }
 
 async fn ask(
-    node: &Replication,
+    replication: &Replication,
     global: &GlobalState,
     peer: NodeId,
     region: &str,
 ) -> Option<CurrencyReport> {
-    let own = node.regions.own();
-    if node.peers.protocol(peer)? < CURRENCY_REPORTS {
+    let own = replication.regions.own_name();
+    if replication.node.peers.protocol(peer)? < CURRENCY_REPORTS {
         // A node of an earlier release always serves. That proves nothing about this node's own region.
         let takes_traffic = global.regions().get(region)?.takes_traffic();
         let assumed = CurrencyReport { has_majority: true, takes_traffic, ..Default::default() };
         return (region != own).then_some(assumed);
     }
     let request = RegionsRequest::Currency { region: own.to_owned() };
-    match rt::timeout(REPORT_TIMEOUT, node.call_regions(peer, &request)).await {
-        Ok(Ok(RegionsAnswer::Currency(report))) => Some(report),
+    match rt::timeout(REPORT_TIMEOUT, replication.node.call_regions(peer, &request)).await {
+        Ok(Ok(RegionsResponse::Currency(report))) => Some(report),
         _ => None,
     }
 }
 
-/// The origin keeps writing during a proof, so a long one is repeated for as long as the backlog shrinks quickly.
-async fn prove(node: Arc<Replication>, proof: WantedProof, delay: Duration) {
+/// Proves that this region has an origin's writes. The origin keeps writing meanwhile, so a slow proof is repeated for
+/// as long as the backlog shrinks quickly.
+async fn prove(replication: Arc<Replication>, proof: WantedProof, delay: Duration) {
     rt::sleep(delay).await;
-    let state = &node.regions.currency;
+    let state = &replication.regions.currency;
     let is_wanted =
         || state.tracker().as_ref().is_some_and(|it| it.wanted_proofs().contains(&proof));
     let mut timeout = PROOF_TIMEOUT_MIN;
     let mut previous: Option<Duration> = None;
     while is_wanted() {
         let began = state.now();
-        if let Err(missing) = attempt(&node, &proof, timeout).await {
-            tracing::debug!(origin = proof.origin, missing, "the region has not caught up yet");
+        if let Err(missing) = attempt(&replication, &proof, timeout).await {
+            tracing::debug!(origin = proof.origin, %missing, "the region has not caught up yet");
             if state.now() >= began + timeout {
                 timeout = PROOF_TIMEOUT_MAX.min(2 * timeout);
             }
@@ -136,26 +140,26 @@ async fn prove(node: Arc<Replication>, proof: WantedProof, delay: Duration) {
         if (took <= PROOF_DURATION_MAX || is_steady)
             && let Some(tracker) = state.tracker().as_mut()
         {
-            return tracker.proven(&proof, began);
+            return tracker.record_proof(&proof, began);
         }
     }
 }
 
 async fn attempt(
-    node: &Replication,
+    replication: &Replication,
     wanted: &WantedProof,
     timeout: Duration,
-) -> Result<(), String> {
-    let global = node.control.global_state();
-    let own = node.regions.own();
+) -> Result<(), ProofError> {
+    let global = replication.node.control.global_state();
+    let own = replication.regions.own_name();
     let shared = global.tables_of(own).map(|(_, table, _)| table);
     let shared = shared.filter(|table| origins_of(table, own).any(|name| *name == wanted.origin));
     let tables: BTreeSet<TableId> = shared.map(|table| table.table).collect();
-    let proof = Proof::new(node, &global, own, timeout)?.only(&tables);
+    let proof = Proof::new(replication, &global, own, timeout)?.for_tables(&tables);
     let proof = if wanted.needs_relays { proof } else { proof.without_relays() };
-    proof.delivered_from(&wanted.origin, &RegionsRequest::ReplicationStatus).await?;
+    proof.prove_delivered_from(&wanted.origin, &RegionsRequest::ReplicationStatus).await?;
     if global.feature_level().allows(Feature::Handovers) {
-        proof.merged().await?;
+        proof.prove_merged().await?;
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ use meridian_replica::messages::regions::{CurrencyReport, GapReport};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A region whose last request is older than this when an origin returns has lost its traffic.
+/// If the region's last request is older than this when an origin returns, its clients are assumed to have left.
 const IDLE_AFTER: Duration = Duration::from_secs(10);
 /// How long after its last gap a region can still learn that it was marked Lost during that gap.
 const LATE_MARK_MAX: Duration = Duration::from_secs(10);
@@ -30,16 +30,16 @@ const LATE_MARK_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Default)]
 pub struct Origin {
     pub number: u16,
-    /// None of its nodes has been heard for [`ABSENCE`].
+    /// None of its nodes has responded for [`ABSENCE`].
     pub is_absent: bool,
-    /// At least half of its nodes have not been heard for [`ABSENCE`], so it may be missing writes.
+    /// At least half of its nodes have not responded for [`ABSENCE`], so it may be missing writes.
     pub is_mostly_absent: bool,
-    /// A node of it is connected and is heard.
+    /// One of its nodes is connected and responds.
     pub is_reachable: bool,
     pub is_lost: bool,
-    /// The global state shows that it accepts no writes.
+    /// The global state shows that the origin accepts no writes, so this region need not wait for it.
     pub is_excused: bool,
-    /// The other origins that have every table which it shares with this region.
+    /// The other origins that have every table which this origin shares with this region.
     pub covered_by: BTreeSet<String>,
     /// When this node last received one of its changes.
     pub last_change: Option<Duration>,
@@ -51,7 +51,7 @@ pub struct View {
     pub now: Duration,
     pub name: String,
     pub number: u16,
-    /// Whether it hears a majority of its region's voters.
+    /// Whether the node reaches a majority of its region's voters.
     pub has_majority: bool,
     pub takes_traffic: bool,
     pub is_lost: bool,
@@ -64,9 +64,9 @@ pub struct View {
 #[derive(Debug, Clone, Default)]
 pub struct Reports {
     pub asked_at: Duration,
-    /// Those of the other nodes of this region.
+    /// The reports of the other nodes of this region.
     pub peers: Vec<CurrencyReport>,
-    /// Those of the nodes of each origin.
+    /// The reports of the nodes of each origin.
     pub origins: BTreeMap<String, Vec<CurrencyReport>>,
 }
 
@@ -120,11 +120,11 @@ pub struct Tracker {
     absences: BTreeMap<String, Duration>,
     /// The origins whose responding nodes lack a majority, so that no proof can succeed.
     without_majority: BTreeSet<String>,
-    /// Since when it has been catching up without a reachable region that serves.
+    /// Since when the region has been catching up without a reachable region that serves.
     unserved_since: Option<Duration>,
-    /// When it was last known to have kept serving while it was cut off or out of service.
+    /// When the region was last known to have kept serving while it was cut off or out of service.
     kept_serving_at: Option<Duration>,
-    /// When its record last showed that it takes traffic.
+    /// When the region's record last showed that it takes traffic.
     in_service_at: Duration,
 }
 
@@ -170,7 +170,7 @@ impl Tracker {
         }
     }
 
-    /// A region that has kept serving has traffic whatever its record says.
+    /// Whether clients use the region. One that has kept serving has traffic regardless of its recorded status.
     fn takes_traffic(&self) -> bool {
         self.view.takes_traffic || self.kept_serving_at.is_some()
     }
@@ -186,8 +186,9 @@ impl Tracker {
         now > self.view.now + ABSENCE
     }
 
-    /// Takes the node's latest view. It must be called more often than once in [`ABSENCE`].
+    /// Updates the state with the node's latest view. Calls must be less than [`ABSENCE`] apart.
     pub fn observe(&mut self, view: View) {
+        debug_assert!(view.now >= self.view.now, "the view is older than the previous one");
         let was_paused = self.is_expired(view.now);
         self.view = view;
         self.gaps.retain(|name, _| self.view.origins.contains_key(name));
@@ -202,7 +203,7 @@ impl Tracker {
         } else if self.currency == Currency::MayBeStale && self.open_gap_names().next().is_none() {
             self.currency = Currency::Current;
         }
-        self.note_service();
+        self.record_service();
     }
 
     fn open_gaps(&mut self) {
@@ -240,7 +241,7 @@ impl Tracker {
         }
     }
 
-    fn note_service(&mut self) {
+    fn record_service(&mut self) {
         let now = self.view.now;
         if self.view.takes_traffic {
             self.in_service_at = now;
@@ -261,7 +262,7 @@ impl Tracker {
         self.kept_serving_at.take_if(|at| now > *at + LATE_MARK_MAX);
     }
 
-    /// Whether a round of requests could change anything.
+    /// Whether a round of requests could change the assessment.
     pub fn needs_reports(&self) -> bool {
         let is_unsettled = |(name, origin): (&String, &Origin)| {
             origin.is_reachable
@@ -276,7 +277,7 @@ impl Tracker {
                 || self.view.origins.iter().any(is_unsettled))
     }
 
-    /// Takes the responses of the other nodes.
+    /// Updates the state with the reports of the other nodes.
     pub fn receive(&mut self, reports: &Reports) {
         if reports.asked_at < self.interrupted_at || !self.view.has_majority {
             return;
@@ -286,7 +287,9 @@ impl Tracker {
         self.without_majority = lacking.map(|(name, _)| name.clone()).collect();
         reports.peers.iter().for_each(|peer| self.adopt(peer, reports.asked_at));
         for (name, of_origin) in &reports.origins {
-            of_origin.iter().for_each(|report| self.require_missed(name, report, reports.asked_at));
+            of_origin
+                .iter()
+                .for_each(|report| self.require_missed_writes(name, report, reports.asked_at));
             self.end_absence(name, of_origin, reports.asked_at);
         }
         if !self.currency.serves() {
@@ -294,7 +297,7 @@ impl Tracker {
         }
     }
 
-    /// The nodes of a region share its data, so what one of them has proven holds for all.
+    /// Adopts a peer's results. The nodes of a region share its data, so a proof by one of them holds for all.
     fn adopt(&mut self, peer: &CurrencyReport, asked_at: Duration) {
         self.gaps.retain(|name, gap| {
             let is_proven =
@@ -303,12 +306,12 @@ impl Tracker {
         });
         let mut must_stop = false;
         for (name, gap) in &mut self.gaps {
-            let Some(theirs) = peer.gaps.get(name) else { continue };
-            let age = theirs.request_age_ms.map(Duration::from_millis);
+            let Some(peer_gap) = peer.gaps.get(name) else { continue };
+            let age = peer_gap.request_age_ms.map(Duration::from_millis);
             gap.last_request = gap.last_request.max(age.map(|age| asked_at.saturating_sub(age)));
             let origin = &self.view.origins[name];
             let can_close = origin.is_reachable || !origin.is_excused;
-            if theirs.is_required && can_close && self.currency == Currency::Current {
+            if peer_gap.is_required && can_close && self.currency == Currency::Current {
                 gap.is_required = true;
                 must_stop = true;
             }
@@ -325,8 +328,13 @@ impl Tracker {
     }
 
     /// Stops the region if `reporter` has writes that were accepted after this region's traffic had left.
-    fn require_missed(&mut self, reporter: &str, report: &CurrencyReport, asked_at: Duration) {
-        // A region never stops for one that cannot take its place.
+    fn require_missed_writes(
+        &mut self,
+        reporter: &str,
+        report: &CurrencyReport,
+        asked_at: Duration,
+    ) {
+        // A region never stops serving in favor of a region that cannot replace it.
         if self.currency.serves() && !report.is_serving() {
             return;
         }
@@ -350,7 +358,7 @@ impl Tracker {
         let origin = self.view.origins.get(name);
         let is_back = origin.is_some_and(|origin| origin.is_reachable && !origin.is_mostly_absent);
         let is_recent = self.gaps.get(name).is_none_or(|gap| asked_at >= gap.renewed_at);
-        let missed = self.missed_by(name);
+        let missed = self.writes_missed_by(name);
         let has_caught_up = |report: &CurrencyReport| {
             report.currency.serves() && missed.keys().all(|it| !report.gaps.contains_key(it))
         };
@@ -359,17 +367,17 @@ impl Tracker {
         }
     }
 
-    /// Ends the catching up if nothing is awaited, or if no reachable region has served for too long.
+    /// Resumes service if no origin is awaited, or if no reachable region has served for too long.
     fn decide(&mut self, reports: &Reports) {
         let best = |name: &String| reports.origins.get(name)?.iter().map(|it| it.currency).min();
-        let is_vouched = |name: &String| {
+        let is_covered = |name: &String| {
             let mut covering = self.view.origins[name].covered_by.iter();
             covering.any(|other| {
                 !self.gaps.contains_key(other) && best(other) == Some(Currency::Current)
             })
         };
-        let is_complete = self.awaited().is_empty();
-        if is_complete && (!self.is_interrupted || self.open_gap_names().all(is_vouched)) {
+        let is_complete = self.awaited_origins().is_empty();
+        if is_complete && (!self.is_interrupted || self.open_gap_names().all(is_covered)) {
             return self.serve(Currency::Current);
         }
         let mut all = reports.origins.values().flatten();
@@ -389,9 +397,10 @@ impl Tracker {
         }
     }
 
-    /// The fixed rule: a region in service, then one that awaits no reachable region, then the oldest.
+    /// Whether this region ranks first to serve stale data. The order prefers a region in service, then one that awaits
+    /// no reachable region, then the oldest.
     fn is_first_choice(&self, reports: &Reports) -> bool {
-        let own = (!self.takes_traffic(), !self.awaited().is_empty(), self.view.number);
+        let own = (!self.takes_traffic(), !self.awaited_origins().is_empty(), self.view.number);
         reports.origins.iter().all(|(name, of_origin)| {
             let Some(origin) = self.view.origins.get(name) else { return true };
             let mut candidates = of_origin.iter().filter(|report| report.has_majority);
@@ -411,7 +420,7 @@ impl Tracker {
     }
 
     /// The origins whose writes the region needs before it serves.
-    fn awaited(&self) -> BTreeSet<String> {
+    fn awaited_origins(&self) -> BTreeSet<String> {
         let awaited = self.gaps.iter().filter(|(name, gap)| {
             let origin = &self.view.origins[*name];
             let is_provable = origin.is_reachable && !self.without_majority.contains(*name);
@@ -432,8 +441,8 @@ impl Tracker {
         wanted.filter(|_| self.view.has_majority).collect()
     }
 
-    /// This region has merged every write that an origin had accepted at `began`.
-    pub fn proven(&mut self, proof: &WantedProof, began: Duration) {
+    /// Records that this region has merged every write that an origin had accepted at `began`.
+    pub fn record_proof(&mut self, proof: &WantedProof, began: Duration) {
         let is_wanted = self.wanted_proofs().contains(proof);
         if is_wanted && self.gaps.get(&proof.origin).is_some_and(|gap| began >= gap.renewed_at) {
             self.gaps.remove(&proof.origin);
@@ -441,7 +450,7 @@ impl Tracker {
     }
 
     /// The time of the last write of each region, among those that this node has seen while `absentee` was away.
-    fn missed_by(&self, absentee: &str) -> BTreeMap<String, Duration> {
+    fn writes_missed_by(&self, absentee: &str) -> BTreeMap<String, Duration> {
         let Some(since) = self.absences.get(absentee) else { return BTreeMap::new() };
         let others = self.view.origins.iter().filter(|(name, _)| *name != absentee);
         let received = others.map(|(name, origin)| (name, origin.last_change));
@@ -449,8 +458,8 @@ impl Tracker {
         writes.filter_map(|(name, at)| Some((name.clone(), at.filter(|at| at >= since)?))).collect()
     }
 
-    /// The response to a node of the region `asker`.
-    pub fn report(&self, asker: &str, now: Duration) -> CurrencyReport {
+    /// The response to a node of the region `requester`.
+    pub fn report(&self, requester: &str, now: Duration) -> CurrencyReport {
         let age_ms =
             |at: Duration| u64::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u64::MAX);
         let gaps = self.gaps.iter().map(|(name, gap)| {
@@ -461,30 +470,35 @@ impl Tracker {
             };
             (name.clone(), report)
         });
-        let missed = self.missed_by(asker).into_iter();
+        let missed = self.writes_missed_by(requester).into_iter();
         CurrencyReport {
             currency: self.currency,
             has_majority: self.view.has_majority,
             takes_traffic: self.takes_traffic(),
-            is_awaiting: !self.awaited().is_empty(),
+            is_awaiting: !self.awaited_origins().is_empty(),
             has_kept_serving: self.kept_serving_at.is_some(),
             gaps: gaps.collect(),
             missed_age_ms: missed.map(|(name, at)| (name, age_ms(at))).collect(),
         }
     }
 
-    /// A region whose clients have left during a gap must not attract those of a router that starts later.
+    /// Whether the region's clients have left during a gap. Such a region must not attract the clients of a router that
+    /// starts later.
     fn has_lost_its_clients(&self) -> bool {
         let mut open_gaps = self.open_gap_names().map(|name| &self.gaps[name]).peekable();
         open_gaps.peek().is_some() && !open_gaps.any(Gap::has_kept_serving)
     }
 
     pub fn assessment(&self) -> Assessment {
+        debug_assert!(
+            !(self.is_interrupted && self.currency.serves()),
+            "an interrupted region serves"
+        );
         let excused = self.view.origins.iter().filter(|(_, origin)| origin.is_excused);
         let lagging =
             self.absences.iter().filter(|(_, since)| self.view.last_write >= Some(**since));
         let opened_at = self.open_gap_names().map(|name| self.gaps[name].opened_at).min();
-        let mut awaited = self.awaited();
+        let mut awaited = self.awaited_origins();
         if !self.currency.serves() && awaited.is_empty() {
             awaited.extend(self.open_gap_names().cloned());
         }

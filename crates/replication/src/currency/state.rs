@@ -36,19 +36,19 @@ impl CurrencyState {
     }
 
     pub(super) fn tracker(&self) -> MutexGuard<'_, Option<Tracker>> {
-        self.tracker.lock().expect("no holder panics")
+        self.tracker.lock().expect("the lock is not poisoned")
     }
 
-    /// Whether the global state has been confirmed since the last interruption, and since the node last heard no majority of
-    /// the global group.
+    /// Whether the global state has been confirmed since the last interruption, and since the node last lost contact
+    /// with the majority of the global group.
     pub(super) fn is_confirmed(&self) -> bool {
-        let confirmed_at = *self.confirmed_at.lock().expect("no holder panics");
+        let confirmed_at = *self.confirmed_at.lock().expect("the lock is not poisoned");
         self.tracker().as_ref().is_some_and(|it| confirmed_at >= Some(it.interrupted_at()))
     }
 
-    /// The response to `RegionsRequest::Currency`. A node that has not yet noticed its own pause gives none.
-    pub(crate) fn report(&self, asker: &str) -> Option<CurrencyReport> {
+    /// The response to `RegionsRequest::Currency`, or `None` if the node has not yet noticed its own pause.
+    pub(crate) fn report(&self, requester: &str) -> Option<CurrencyReport> {
         let now = self.now();
-        Some(self.tracker().as_ref().filter(|it| !it.is_expired(now))?.report(asker, now))
+        Some(self.tracker().as_ref().filter(|it| !it.is_expired(now))?.report(requester, now))
     }
 }

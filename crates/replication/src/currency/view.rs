@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// The origins of a region, each with the others that have every table which it shares with the region.
 type Coverage = BTreeMap<String, BTreeSet<String>>;
 
-/// Keeps the part of the view whose cost grows with the number of tables.
+/// Builds views, and caches the part whose cost grows with the number of tables.
 #[derive(Default)]
 pub(super) struct Viewer {
     cached: Option<(Arc<GlobalState>, Coverage)>,
@@ -23,27 +23,29 @@ pub(super) struct Viewer {
 
 impl Viewer {
     /// `is_confirmed` tells whether the global state can be trusted to be recent.
-    pub(super) fn view(&mut self, node: &Replication, is_confirmed: bool) -> View {
+    pub(super) fn view(&mut self, replication: &Replication, is_confirmed: bool) -> View {
+        let node = &replication.node;
         let global = node.control.global_state();
-        let own = node.regions.own();
+        let own = replication.regions.own_name();
         self.cached.take_if(|(known, _)| !Arc::ptr_eq(known, &global));
         let (_, coverage) =
             self.cached.get_or_insert_with(|| (Arc::clone(&global), coverage(&global, own)));
-        let state = &node.regions.currency;
+        let state = &replication.regions.currency;
         let since_start = |at: rt::Instant| at.saturating_duration_since(state.began);
         let activity = node.items.currency.activity().clone();
         let mut origins = BTreeMap::new();
         for (name, covered_by) in coverage.iter() {
             let Some(record) = global.regions().get(name) else { continue };
             let nodes = global.nodes_of(name).count();
-            let absent = global.nodes_of(name).filter(|(id, _)| is_absent(node, *id)).count();
+            let absent =
+                global.nodes_of(name).filter(|(id, _)| is_absent(replication, *id)).count();
             let origin = Origin {
                 number: record.id.number,
                 is_absent: absent == nodes,
                 is_mostly_absent: 2 * absent >= nodes,
                 is_reachable: global.nodes_of(name).any(|(id, _)| is_reachable(node, id)),
                 is_lost: record.status == RegionStatus::Lost,
-                is_excused: is_confirmed && is_excused(node, &global, name, record),
+                is_excused: is_confirmed && is_excused(replication, &global, name, record),
                 covered_by: covered_by.clone(),
                 last_change: activity.received.get(&record.id.number).copied().map(since_start),
             };
@@ -55,7 +57,7 @@ impl Viewer {
             name: own.to_owned(),
             number: record.map_or(u16::MAX, |it| it.id.number),
             has_majority: origins.is_empty()
-                || hears_majority(node, node.hosting.group(GroupId::Region)),
+                || hears_majority(replication, node.hosting.group(GroupId::Region)),
             takes_traffic: record.is_some_and(|it| it.takes_traffic()),
             is_lost: record.is_some_and(|it| it.status == RegionStatus::Lost),
             last_request: activity.request.map(since_start),
@@ -82,36 +84,44 @@ fn coverage(global: &GlobalState, own: &str) -> Coverage {
     coverage
 }
 
-fn is_absent(node: &Replication, peer: NodeId) -> bool {
-    let link = node.peers.link(peer);
-    let silent = link.silent.unwrap_or_else(|| node.regions.currency.now());
+fn is_absent(replication: &Replication, peer: NodeId) -> bool {
+    let link = replication.node.peers.link(peer);
+    let silent = link.silent.unwrap_or_else(|| replication.regions.currency.now());
     silent > ABSENCE || link.disconnected.is_some_and(|time| time > ABSENCE)
 }
 
-pub(super) fn is_reachable(node: &Replication, peer: NodeId) -> bool {
+pub(super) fn is_reachable(node: &NodeContext, peer: NodeId) -> bool {
     let link = node.peers.link(peer);
     link.connected && link.silent.is_some_and(|silent| silent <= ABSENCE)
 }
 
-pub(super) fn hears_majority(node: &Replication, group: Option<Group>) -> bool {
+pub(super) fn hears_majority(replication: &Replication, group: Option<Group>) -> bool {
     let voters = group.map(|group| group.status().voters).unwrap_or_default();
     let is_heard = |id: &&NodeId| {
-        **id == node.id() || node.peers.link(**id).silent.is_some() && !is_absent(node, **id)
+        **id == replication.node.id()
+            || replication.node.peers.link(**id).silent.is_some() && !is_absent(replication, **id)
     };
     2 * voters.iter().filter(is_heard).count() > voters.len()
 }
 
 /// Whether a region is known to accept no writes.
-fn is_excused(node: &Replication, global: &GlobalState, name: &str, record: &RegionRecord) -> bool {
+fn is_excused(
+    replication: &Replication,
+    global: &GlobalState,
+    name: &str,
+    record: &RegionRecord,
+) -> bool {
     match record.status {
-        RegionStatus::Lost => !may_be_unilateral(node, global, record),
-        RegionStatus::Evacuated => !global.handover_sources(node.regions.own()).contains(name),
+        RegionStatus::Lost => !may_be_unilateral(&replication.node, global, record),
+        RegionStatus::Evacuated => {
+            !global.handover_sources(replication.regions.own_name()).contains(name)
+        }
         RegionStatus::Active | RegionStatus::Draining { .. } | RegionStatus::Recovering => false,
     }
 }
 
 /// Whether a single region, which may be the isolated one, can have marked a region Lost.
-fn may_be_unilateral(node: &Replication, global: &GlobalState, record: &RegionRecord) -> bool {
+fn may_be_unilateral(node: &NodeContext, global: &GlobalState, record: &RegionRecord) -> bool {
     if global.feature_level().allows(Feature::AutomaticLosses) {
         return record.automatic_loss == Some(AutomaticLoss::OneRegion);
     }
@@ -119,8 +129,7 @@ fn may_be_unilateral(node: &Replication, global: &GlobalState, record: &RegionRe
     is_lost_automatically(node, global, record) && global.has_majority_in_one_region(&voters)
 }
 
-/// Whether a region is out of service because of the `auto` policy. A cluster that does not record this yet must assume
-/// it wherever that policy applies, and while a drill has taken another region out of service as a possible standby.
+/// Whether a region is out of service because of the `auto` policy.
 pub fn is_lost_automatically(
     node: &NodeContext,
     global: &GlobalState,
@@ -129,6 +138,12 @@ pub fn is_lost_automatically(
     if global.feature_level().allows(Feature::AutomaticLosses) {
         return record.automatic_loss.is_some();
     }
+    infer_automatic_loss(node, global, record)
+}
+
+/// Below `Feature::AutomaticLosses`, the cluster does not record the cause of a loss. An automatic loss is then assumed
+/// wherever the `auto` policy applies, and while a drill has taken another region out of service as a possible standby.
+fn infer_automatic_loss(node: &NodeContext, global: &GlobalState, record: &RegionRecord) -> bool {
     let claims = global.drills().lease.iter().flat_map(|lease| &lease.claims.regions);
     let mut disrupted =
         claims.filter(|(_, claim)| claim.disrupted).map(|(name, _)| name).peekable();

@@ -1,17 +1,20 @@
 //! The proof that an evacuated region holds no write that the other regions lack.
 
-use crate::context::Replication;
 use crate::replication_status::RegionReplicationStatus;
 use meridian_admin::types::PartitionProof;
 use meridian_base::{PartitionId, Position, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, GlobalTable};
 use meridian_control::table::ReplicaStatus;
-use meridian_geo::{FrozenPartition, evacuated};
+use meridian_geo::{FrozenPartition, unmet_evacuation_conditions};
+use meridian_replica::context::NodeContext;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The numbers of the other Active regions that have a replica of each global table of `region`.
-pub fn active_others(global: &GlobalState, region: &str) -> BTreeMap<TableId, BTreeSet<u16>> {
+pub fn other_active_regions(
+    global: &GlobalState,
+    region: &str,
+) -> BTreeMap<TableId, BTreeSet<u16>> {
     let others = |table: &GlobalTable| {
         let holds = table
             .replicas
@@ -24,7 +27,7 @@ pub fn active_others(global: &GlobalState, region: &str) -> BTreeMap<TableId, BT
 }
 
 /// The tables of a region that have no Active replica in the target.
-pub(super) fn unmovable(
+pub(super) fn unmovable_tables(
     global: &GlobalState,
     status: &RegionReplicationStatus,
     region: &str,
@@ -33,48 +36,51 @@ pub(super) fn unmovable(
     let movable =
         global.tables().values().filter(|it| it.status_in(target) == Some(ReplicaStatus::Active));
     let movable: BTreeSet<TableId> = movable.map(|table| table.table).collect();
-    // A witness has no clients to move, and takes none.
+    // A witness has no clients to move, and cannot receive any.
     let strong = global.strong_tables().filter(|(_, table, _)| table.replicas.contains_key(region));
     let tables = status.partitions.values().copied().chain(strong.map(|(_, table, _)| table.table));
     tables.filter(|table| !movable.contains(table)).collect()
 }
 
-/// The tables that an Evacuated region kept at first, so that the proof of its drain does not cover them.
-pub(super) fn frozen_late(global: &GlobalState, region: &str) -> BTreeSet<TableId> {
+/// The tables that initially stayed in service in an Evacuated region, and so are not included in the proof of its
+/// drain.
+pub(super) fn tables_frozen_late(global: &GlobalState, region: &str) -> BTreeSet<TableId> {
     let late = global.tables_of(region).filter(|(_, table, own)| {
         own.status == ReplicaStatus::Active
-            && global.heir(table, region).is_some()
-            && !global.was_frozen(table, region)
+            && global.evacuation_successor(table, region).is_some()
+            && !global.was_frozen_by_evacuation(table, region)
     });
     late.map(|(_, table, _)| table.table).collect()
 }
 
-/// Why an evacuation is not complete.
-pub(super) enum Unproved {
-    /// Such a table may be known only to the region that is being left.
+/// The reason why an evacuation is not complete.
+pub(super) enum Unproven {
+    /// The table has no Active replica elsewhere. Its name may be known only to the evacuated region.
     NoReplica(TableId),
     Reason(String),
 }
 
-/// The proof that a region holds nothing that the others lack, or what is missing.
-pub(super) fn proof(
-    node: &Replication,
+/// The proof that the other regions have every write of a region, or the first missing piece of evidence.
+pub(super) fn prove_drain(
+    node: &NodeContext,
     replication_status: &RegionReplicationStatus,
     global: &GlobalState,
-    (region, epoch): (&str, u64),
+    region: &str,
+    epoch: u64,
     kept: &BTreeSet<TableId>,
-) -> Result<Vec<PartitionProof>, Unproved> {
+) -> Result<Vec<PartitionProof>, Unproven> {
     if replication_status.answered == 0 {
-        return Err(Unproved::Reason("no quorum of the region responds".to_owned()));
+        return Err(Unproven::Reason("no quorum of the region responds".to_owned()));
     }
     if let Some(led) = replication_status.strong.iter().find(|replica| replica.is_leader) {
         let table = node.table_name(TableId(led.table));
-        return Err(Unproved::Reason(format!(
+        return Err(Unproven::Reason(format!(
             "it still leads partition {} of the strong table {table}",
             led.partition
         )));
     }
-    let (active, none) = (active_others(global, region), BTreeSet::new());
+    let active = other_active_regions(global, region);
+    let none = BTreeSet::new();
     let mut proof = Vec::new();
     for (partition, table) in
         replication_status.partitions.iter().filter(|(_, it)| !kept.contains(it))
@@ -84,14 +90,16 @@ pub(super) fn proof(
         let is_renewed = global.feature_level().allows(Feature::Handovers);
         let epoch_min =
             if status == Some(ReplicaStatus::Deleting) && !is_renewed { 0 } else { epoch };
-        let frozen = frozen_partition(*partition, replication_status, epoch_min);
+        let frozen = prove_partition_drained(*partition, replication_status, epoch_min);
         let others = active.get(table).unwrap_or(&none);
         if others.is_empty() {
-            return Err(Unproved::NoReplica(*table));
+            return Err(Unproven::NoReplica(*table));
         }
-        if let Some(missing) = evacuated(std::slice::from_ref(&frozen), others).first() {
+        if let Some(missing) =
+            unmet_evacuation_conditions(std::slice::from_ref(&frozen), others).first()
+        {
             let reason = missing.describe(&node.table_name(*table), |n| node.region_name(n));
-            return Err(Unproved::Reason(reason));
+            return Err(Unproven::Reason(reason));
         }
         let acked: BTreeMap<String, u64> = frozen
             .cursors
@@ -109,7 +117,7 @@ pub(super) fn proof(
     Ok(proof)
 }
 
-pub fn frozen_partition(
+pub fn prove_partition_drained(
     partition: PartitionId,
     replication_status: &RegionReplicationStatus,
     epoch_min: u64,

@@ -1,5 +1,6 @@
-//! Starts the drain of an evacuation once its target has what the traffic wrote before it moved to the region. A
-//! handover proves only that the region has those writes, and a drain delivers only the region's own.
+//! Starts the drain of an evacuation once the target has the writes that the clients made in third regions before they
+//! moved to the evacuated region. A handover proves only that the evacuated region has those writes, and a drain
+//! delivers only that region's own writes.
 //!
 //! # Invariants
 //!
@@ -8,14 +9,15 @@
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
 
 use crate::context::Replication;
+use crate::errors::ProofError;
 use crate::executions::Execution;
-use crate::failover::handover::{count, new_epoch};
+use crate::failover::handover::{new_epoch, outcome_counter};
 use crate::failover::handover_proof::Proof;
 use crate::regions::record;
 use meridian_admin::backend::AdminError;
 use meridian_control::global::operations::{Evacuate, Work};
 use meridian_control::global::{Command, DrainStart, GlobalState, Refusal, RegionStatus};
-use meridian_replica::errors::refused;
+use meridian_replica::errors::admin_result;
 use meridian_replica::messages::regions::RegionsRequest;
 use meridian_runtime as rt;
 use std::time::Duration;
@@ -45,14 +47,14 @@ impl Replication {
         let draining = RegionStatus::Draining { target: target.to_owned() };
         let deadline = rt::now() + CATCH_UP_TIMEOUT;
         let reason = loop {
-            let global = self.control.global_state();
+            let global = self.node.control.global_state();
             let known = record(&global, region)?;
             let is_legal = known.status.is_active()
                 && region != target
                 && record(&global, target)?.status.is_active();
-            if !is_legal || self.without_handovers().is_some() {
-                // The global group gives the reason for a refusal.
-                return Ok((self.move_region(region, draining, epoch).await?, None));
+            if !is_legal || self.handover_obstacle().is_some() {
+                // If the move is not allowed, the global group refuses it and returns the reason.
+                return Ok((self.set_region_status(region, draining, epoch).await?, None));
             }
             let reason = match self.await_third_regions(&global, region, target, deadline).await {
                 Ok(()) => {
@@ -61,16 +63,16 @@ impl Replication {
                         target: target.to_owned(),
                         expected_epoch: epoch,
                         completed: known.handover.completed,
-                        at_ms: self.options.clock.now_ms(),
+                        at_ms: self.node.options.clock.now_ms(),
                     });
-                    match self.control.global(&recorded(start, None)).await {
+                    match self.node.control.global(&recorded(start, None)).await {
                         Ok(Err(Refusal::StaleHandover)) => {
                             format!("traffic is still moving to {region}")
                         }
-                        done => return Ok((new_epoch(refused(done)?, epoch), None)),
+                        done => return Ok((new_epoch(admin_result(done)?, epoch), None)),
                     }
                 }
-                Err(reason) => reason,
+                Err(error) => error.to_string(),
             };
             rt::sleep(POLL_INTERVAL).await;
             if rt::now() >= deadline {
@@ -83,14 +85,14 @@ impl Replication {
         {
             return Err(AdminError::Refused(format!("{region} cannot be evacuated: {parked}")));
         }
-        count("unproven").increment(1);
+        outcome_counter("unproven").increment(1);
         tracing::warn!(region, reason, "the target of an evacuation is behind a third region");
         let warning = format!(
             "{target} had not caught up with the other regions, so updates from before the traffic moved to {region} \
              may be lost: {reason}"
         );
         let start = recorded(self.move_command(region, draining, epoch), Some(warning.clone()));
-        Ok((new_epoch(refused(self.control.global(&start).await)?, epoch), Some(warning)))
+        Ok((new_epoch(admin_result(self.node.control.global(&start).await)?, epoch), Some(warning)))
     }
 
     async fn await_third_regions(
@@ -99,21 +101,24 @@ impl Replication {
         region: &str,
         target: &str,
         deadline: rt::Instant,
-    ) -> Result<(), String> {
-        if let Some(other) = global.draining_to(region) {
-            return Err(format!("{other} is still being drained to {region}"));
+    ) -> Result<(), ProofError> {
+        if let Some(other) = global.region_draining_to(region) {
+            return Err(ProofError::DrainInProgress {
+                other: other.to_owned(),
+                region: region.to_owned(),
+            });
         }
         if global.regions()[region].handover.completed.is_none() {
             return Ok(());
         }
         let mut sources = global.handover_sources(target);
         let mut lost = global.regions().iter().filter(|(_, it)| it.status == RegionStatus::Lost);
-        // The region itself may be degraded, so it is awaited only if it relays the writes of a Lost one.
+        // The evacuated region may be degraded, so the proof includes it only if it relays the writes of a Lost region.
         if lost.all(|(name, _)| global.tables_of(name).next().is_none()) {
             sources.remove(region);
         }
         let proof =
             Proof::new(self, global, target, deadline.saturating_duration_since(rt::now()))?;
-        proof.delivered(&sources, &RegionsRequest::ReplicationStatus).await
+        proof.prove_delivered(&sources, &RegionsRequest::ReplicationStatus).await
     }
 }

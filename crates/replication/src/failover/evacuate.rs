@@ -1,44 +1,46 @@
-//! Evacuation: moves out of a region in an orderly way.
+//! Evacuation: moves the traffic away from a healthy region without losing an acknowledged write.
 //!
 //! # Invariants
 //!
 //! - A region is Evacuated only when all its partitions are frozen and every other Active region
 //!   that has the table has acknowledged everything up to the freeze. With `keep_regional`, tables that the target
-//!   lacks are exempt and stay in service, until it has a complete replica. A repeated command proves those too.
+//!   lacks are exempt and stay in service until the target has a complete replica. A repeated command drains them too.
 //! - A drain that is undone ends with a handover. It ends even without a proof, because Draining can block writes,
 //!   but not while changes for the region are parked.
 
 use crate::context::Replication;
 use crate::executions::Execution;
 use crate::failover::drain_proof::{
-    Unproved, active_others, frozen_late, frozen_partition, proof, unmovable,
+    Unproven, other_active_regions, prove_drain, prove_partition_drained, tables_frozen_late,
+    unmovable_tables,
 };
-use crate::failover::handover::{Attempt, HandoverError, new_epoch, outcome_of, report_unproven};
+use crate::failover::handover::{
+    Attempt, HandoverError, new_epoch, outcome_of, recorded_handover, report_unproven,
+};
 use crate::operations::take_over;
 use crate::parked::ParkedChanges;
 use crate::paused::ReplicationPause;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
 use meridian_admin::backend::AdminError;
-use meridian_admin::types::{Evacuation, HandoverOutcome, PartitionProof, RegionState};
+use meridian_admin::types::{Evacuation, PartitionProof, RegionState};
 use meridian_base::{TableId, boxed};
 use meridian_control::global::operations::{Evacuate, Kind, Operation, Outcome, Work};
 use meridian_control::global::{Command, GlobalState, GlobalTable, RegionRecord, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long an evacuation may take before it is undone.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How much longer for each partition: those that sleep are frozen some at a time.
+/// The additional timeout for each partition, because sleeping partitions are frozen a few at a time.
 const TIMEOUT_PER_PARTITION: Duration = Duration::from_millis(100);
 /// How long the region may take to catch up before the handover that undoes its drain.
 const UNDO_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks for parked changes during a drain.
 const PARKED_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 fn timeout(partitions: usize) -> Duration {
@@ -63,31 +65,31 @@ fn undo_refusal(region: &str, parked: &ParkedChanges) -> AdminError {
 
 impl Replication {
     pub fn move_command(&self, region: &str, to: RegionStatus, expected_epoch: u64) -> Command {
-        let at_ms = self.options.clock.now_ms();
+        let at_ms = self.node.options.clock.now_ms();
         Command::SetRegionState { region: region.to_owned(), to, expected_epoch, at_ms }
     }
 
-    /// Moves a region to a status; gives its new epoch.
-    pub async fn move_region(
+    /// Changes the status of a region, and returns its new epoch.
+    pub async fn set_region_status(
         &self,
         region: &str,
         to: RegionStatus,
         expected_epoch: u64,
     ) -> Result<u64, AdminError> {
         let command = self.move_command(region, to, expected_epoch);
-        Ok(new_epoch(refused(self.control.global(&command).await)?, expected_epoch))
+        Ok(new_epoch(admin_result(self.node.control.global(&command).await)?, expected_epoch))
     }
 
     /// A replication pause that prevents a region and the Active regions from catching up with each
     /// other.
     pub fn pause_blocking(&self, region: &str) -> Option<ReplicationPause> {
-        let shared = active_others(&self.control.global_state(), region);
+        let shared = other_active_regions(&self.node.control.global_state(), region);
         shared.into_iter().find_map(|(table, others)| {
             others.into_iter().find_map(|other| self.regions.pauses.pause_of(table, region, other))
         })
     }
 
-    /// Drains a region, waits for its drain, or reports the evacuation that it is in.
+    /// Drains a region. If it is already Draining, waits for that drain; if it is Evacuated, reports that evacuation.
     #[boxed]
     pub async fn evacuate(
         &self,
@@ -96,7 +98,7 @@ impl Replication {
         keep_regional: bool,
     ) -> Result<Evacuation, AdminError> {
         let is_confirmed = self.confirm_global().await;
-        let global = self.control.global_state();
+        let global = self.node.control.global_state();
         let known = record(&global, region)?.clone();
         if let Some(operation @ Operation { work: Work::Evacuate(work), .. }) =
             global.operation(region, Kind::Evacuate)
@@ -111,24 +113,25 @@ impl Replication {
         if let Some(pause) = self.pause_blocking(region) {
             return Err(AdminError::Refused(format!("{region} cannot be evacuated: {pause}")));
         }
-        let (began, execution) = (rt::now(), self.start_execution());
+        let began = rt::now();
+        let execution = self.start_execution();
         let work = |target| Evacuate { target, keep_regional, warning: None, is_aborted: false };
         let mut moved_tables = Vec::new();
         let (epoch, work) = match &known.status {
-            RegionStatus::Draining { target: under_way } => {
-                if target.is_some_and(|wanted| wanted != *under_way) {
+            RegionStatus::Draining { target: current_target } => {
+                if target.is_some_and(|wanted| wanted != *current_target) {
                     return Err(AdminError::Refused(format!(
-                        "{region} is already being drained to {under_way}"
+                        "{region} is already being drained to {current_target}"
                     )));
                 }
-                (known.epoch, work(under_way.clone()))
+                (known.epoch, work(current_target.clone()))
             }
             RegionStatus::Active
             | RegionStatus::Evacuated
             | RegionStatus::Lost
             | RegionStatus::Recovering => {
                 let target = self.evacuation_target(&global, region, target)?;
-                self.check_answers(&global, region, &target)?;
+                self.check_regions_respond(&global, region, &target)?;
                 self.check_movable(region, &target, keep_regional).await?;
                 if let Err(parked) = self.await_parked(|it| delays_drain(it, region)).await {
                     return Err(AdminError::Refused(format!(
@@ -136,7 +139,9 @@ impl Replication {
                     )));
                 }
                 if known.status.is_active() && region != target {
-                    moved_tables.extend(self.control.global_state().written_in(region, &target));
+                    moved_tables.extend(
+                        self.node.control.global_state().tables_written_in(region, &target),
+                    );
                 }
                 if !moved_tables.is_empty() {
                     self.displace_tables(moved_tables.clone(), &target).await?;
@@ -171,26 +176,34 @@ impl Replication {
             execution.report("undoing the drain");
             return self.undo_drain(region, epoch).await;
         }
-        let (began, drain) = (rt::now(), Drain::of(region, epoch, work));
+        let began = rt::now();
+        let drain = Drain::of(region, epoch, work);
         let (proof, kept) = match self.await_evacuated(&drain, execution).await {
             Ok(evacuated) => evacuated,
-            // Its writes wait meanwhile.
-            Err(AdminError::Unavailable(why)) => {
-                tracing::warn!(region, why, "an evacuation is being undone");
+            // The region's writes are blocked while it is Draining, so a failed drain is undone.
+            Err(AdminError::Unavailable(error)) => {
+                tracing::warn!(region, why = error, "an evacuation is being undone");
                 execution.report("undoing the drain");
                 let undone = self.undo_drain(region, epoch).await?;
                 let warning = undone.warnings.first().map(|warning| format!("; {warning}"));
-                return Err(unavailable(format!(
-                    "{why}; the drain is undone, and {region} is in service{}",
+                return Err(unavailable_error(format!(
+                    "{error}; the drain is undone, and {region} is in service{}",
                     warning.unwrap_or_default()
                 )));
             }
             Err(error) => return Err(error),
         };
-        let epoch = self.move_region(region, RegionStatus::Evacuated, epoch).await?;
+        debug_assert!(
+            proof.iter().all(|partition| partition.frozen_at.is_some()),
+            "a region is evacuated with a partition that is not frozen"
+        );
+        let epoch = self.set_region_status(region, RegionStatus::Evacuated, epoch).await?;
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::info!(region, took_ms, "a region is evacuated");
-        Ok(Evacuation { proof: Some(proof), ..self.evacuated(region, epoch, work, &kept).await })
+        Ok(Evacuation {
+            proof: Some(proof),
+            ..self.evacuation_report(region, epoch, work, &kept).await
+        })
     }
 
     /// Describes an evacuation that another command completed. The proof is included if the region still provides it.
@@ -203,36 +216,41 @@ impl Replication {
         let moved_tables = self.move_kept_tables(region).await?;
         let began = rt::now();
         loop {
-            let (global, confirmed) =
-                (self.control.global_state(), self.confirmed_standing_of(region).await);
-            let (epoch, late) = (record(&global, region)?.epoch, frozen_late(&global, region));
+            let global = self.node.control.global_state();
+            let confirmed = self.confirmed_status_of_region(region).await;
+            let epoch = record(&global, region)?.epoch;
+            let late = tables_frozen_late(&global, region);
             let is_known = confirmed.is_some() || !work.keep_regional && late.is_empty();
             let status = confirmed.unwrap_or_default();
             let drain = Drain::of(region, epoch - 1, work);
-            let mut kept = unmovable(&global, &status, region, &work.target);
+            let mut kept = unmovable_tables(&global, &status, region, &work.target);
             kept.retain(|table| !late.contains(table) && !status.deleting.contains(table));
             let earlier = status.partitions.values().copied().filter(|table| !late.contains(table));
-            let missing =
-                match proof(self, &status, &global, (region, drain.epoch), &earlier.collect()) {
-                    _ if !is_known => format!("no quorum of {region} responds"),
-                    Err(missing) if !late.is_empty() => {
-                        self.describe_unproved(region, missing).await
-                    }
-                    Ok(_) | Err(_) => {
-                        let proof =
-                            proof(self, &status, &global, (region, drain.epoch), &kept).ok();
-                        let evacuated =
-                            self.evacuated(region, epoch, work, &Vec::from_iter(kept)).await;
-                        let took_ms = Some(operation.took_ms());
-                        return Ok(Evacuation { proof, took_ms, moved_tables, ..evacuated });
-                    }
-                };
+            let missing = match prove_drain(
+                &self.node,
+                &status,
+                &global,
+                region,
+                drain.epoch,
+                &earlier.collect(),
+            ) {
+                _ if !is_known => format!("no quorum of {region} responds"),
+                Err(missing) if !late.is_empty() => self.describe_unproven(region, missing).await,
+                Ok(_) | Err(_) => {
+                    let proof =
+                        prove_drain(&self.node, &status, &global, region, drain.epoch, &kept).ok();
+                    let evacuated =
+                        self.evacuation_report(region, epoch, work, &Vec::from_iter(kept)).await;
+                    let took_ms = Some(operation.total_duration_ms());
+                    return Ok(Evacuation { proof, took_ms, moved_tables, ..evacuated });
+                }
+            };
             let pause = self.pause_blocking(region).map(|pause| pause.to_string());
             if pause.is_some()
-                || !self.region_answers(region)
+                || !self.node.is_region_alive(region)
                 || began.elapsed() >= timeout(status.partitions.len())
             {
-                return Err(unavailable(format!(
+                return Err(unavailable_error(format!(
                     "{region} is Evacuated, but may have writes to the tables that it kept which no other region has: \
                      {}. Keep its nodes running, and repeat the command",
                     pause.unwrap_or(missing)
@@ -242,12 +260,14 @@ impl Replication {
         }
     }
 
-    /// Moves the tables whose write region is Evacuated to their heirs. From `Feature::Takeovers`, a takeover does that.
+    /// Moves the tables whose write region is Evacuated to the regions that replace it. From `Feature::Takeovers`, a
+    /// takeover does that.
     async fn move_kept_tables(&self, region: &str) -> Result<Vec<String>, AdminError> {
-        let (global, mut moved) = (self.control.global_state(), Vec::new());
+        let global = self.node.control.global_state();
+        let mut moved = Vec::new();
         for (name, table, _) in global.tables_of(region) {
             if let Some((heir, _)) =
-                global.heir(table, region).filter(|_| table.write_region.is(region))
+                global.evacuation_successor(table, region).filter(|_| table.write_region.is(region))
             {
                 self.displace_tables(vec![name.clone()], heir).await?;
                 moved.push(name.clone());
@@ -256,24 +276,25 @@ impl Replication {
         Ok(moved)
     }
 
-    async fn describe_unproved(&self, region: &str, missing: Unproved) -> String {
+    async fn describe_unproven(&self, region: &str, missing: Unproven) -> String {
         match missing {
-            Unproved::Reason(reason) => reason,
-            Unproved::NoReplica(table) => {
+            Unproven::Reason(reason) => reason,
+            Unproven::NoReplica(table) => {
                 let name = self.table_names(region, &[table]).await.concat();
                 format!("table {name} has no Active replica elsewhere")
             }
         }
     }
 
-    async fn evacuated(
+    async fn evacuation_report(
         &self,
         region: &str,
         epoch: u64,
         work: &Evacuate,
         kept: &[TableId],
     ) -> Evacuation {
-        let (target, mut warnings) = (&work.target, Vec::from_iter(work.warning.clone()));
+        let target = &work.target;
+        let mut warnings = Vec::from_iter(work.warning.clone());
         let kept = if kept.is_empty() { Vec::new() } else { self.table_names(region, kept).await };
         warnings.extend((!kept.is_empty()).then(|| {
             format!(
@@ -294,8 +315,9 @@ impl Replication {
     #[boxed]
     pub async fn abort_evacuation(&self, region: &str) -> Result<Evacuation, AdminError> {
         let is_confirmed = self.confirm_global().await;
-        let global = self.control.global_state();
-        let (known, last) = (record(&global, region)?, global.operation(region, Kind::Evacuate));
+        let global = self.node.control.global_state();
+        let known = record(&global, region)?;
+        let last = global.operation(region, Kind::Evacuate);
         if let Some(aborted) =
             last.filter(|it| is_confirmed && it.ended == Some((known.since_ms, Outcome::Cancelled)))
         {
@@ -311,16 +333,18 @@ impl Replication {
             });
         }
         if !matches!(known.status, RegionStatus::Draining { .. }) {
-            return Err(AdminError::Refused(format!(
-                "{region} is {}, not being drained",
-                known.status.name()
-            )));
+            let mut refusal = format!("{region} is {}, not being drained", known.status.name());
+            if !known.status.is_active() {
+                refusal += &format!("; to return it to service, run `meridian failback {region}`");
+            }
+            return Err(AdminError::Refused(refusal));
         }
         let awaited = self.await_parked(|it| delays_undo(it, region)).await;
         awaited.map_err(|parked| undo_refusal(region, &parked))?;
-        let (mut epoch, execution) = (known.epoch, self.start_execution());
+        let mut epoch = known.epoch;
+        let execution = self.start_execution();
         execution.report("undoing the drain");
-        if global.is_fenced() {
+        if global.has_conditional_commands() {
             let mut commands =
                 vec![Command::InterruptDrain { region: region.to_owned(), expected_epoch: epoch }];
             if let Some(operation @ Operation { work: Work::Evacuate(work), ended: None, .. }) =
@@ -330,7 +354,7 @@ impl Replication {
                 commands.push(take_over(operation, &execution, Some(aborted)));
             }
             let interrupt = Command::If { expected: Vec::new(), commands };
-            epoch = new_epoch(refused(self.control.global(&interrupt).await)?, epoch);
+            epoch = new_epoch(admin_result(self.node.control.global(&interrupt).await)?, epoch);
         }
         self.undo_drain(region, epoch).await
     }
@@ -339,7 +363,7 @@ impl Replication {
     async fn undo_drain(&self, region: &str, epoch: u64) -> Result<Evacuation, AdminError> {
         let attempt =
             Attempt { region, epoch, is_failback: false, catch_up: UNDO_CATCH_UP_TIMEOUT };
-        let handover = match self.without_handovers() {
+        let handover = match self.handover_obstacle() {
             None => self.hand_over(&attempt).await,
             Some(reason) => Err(HandoverError::Unproven(reason)),
         };
@@ -351,7 +375,7 @@ impl Replication {
                     return Err(undo_refusal(region, parked));
                 }
                 let warning = report_unproven(region, &reason);
-                (self.move_region(region, RegionStatus::Active, epoch).await?, Some(warning))
+                (self.set_region_status(region, RegionStatus::Active, epoch).await?, Some(warning))
             }
             Err(HandoverError::Failed(error)) => return Err(error),
         };
@@ -365,8 +389,8 @@ impl Replication {
         })
     }
 
-    /// Routers enter a region that they have abandoned only as the last resort. They would go to a third region,
-    /// without the writes that were forwarded to the target.
+    /// Chooses or validates the target. Routers use a region that they have abandoned only as the last resort, so they
+    /// would go to a third region, which lacks the writes that were forwarded to the target.
     fn evacuation_target(
         &self,
         global: &GlobalState,
@@ -384,7 +408,9 @@ impl Replication {
         let is_named = target.is_some();
         let target = target.or_else(|| Some(active.first()?.1.clone())).ok_or_else(none)?;
         global.check_not_witness(&target).map_err(|it| AdminError::Refused(it.to_string()))?;
-        if !record(global, &target)?.status.is_active() || !self.notices.covers(&target) {
+        if !record(global, &target)?.status.is_active()
+            || !self.node.notices.has_notice_in_force(&target)
+        {
             return Ok(target);
         }
         let has_tables = |other: &str| {
@@ -393,7 +419,9 @@ impl Replication {
             moved.all(|(_, table, _)| table.status_in(other) == Some(ReplicaStatus::Active))
         };
         let mut others = active.into_iter().map(|(_, name)| name);
-        match others.find(|other| !self.notices.covers(other) && has_tables(other)) {
+        match others
+            .find(|other| !self.node.notices.has_notice_in_force(other) && has_tables(other))
+        {
             Some(other) if !is_named => Ok(other.clone()),
             Some(other) => Err(AdminError::Refused(format!(
                 "routers have abandoned {target} and would not follow the evacuation: run `region failback {target}` \
@@ -403,8 +431,8 @@ impl Replication {
         }
     }
 
-    /// Refuses to drain a region while another that would have to take what it holds is silent.
-    fn check_answers(
+    /// Refuses to drain a region while another region that must receive its writes does not respond.
+    fn check_regions_respond(
         &self,
         global: &GlobalState,
         region: &str,
@@ -413,7 +441,8 @@ impl Replication {
         let others = global.regions().iter().filter(|(name, _)| *name != region);
         let others = others.filter(|(_, known)| !known.is_witness);
         let active = others.filter(|(name, known)| known.status.is_active() || *name == target);
-        let mut silent = active.map(|(name, _)| name).filter(|name| !self.region_answers(name));
+        let mut silent =
+            active.map(|(name, _)| name).filter(|name| !self.node.is_region_alive(name));
         match silent.next() {
             None => Ok(()),
             Some(name) if name == target => Err(AdminError::Refused(format!(
@@ -433,15 +462,15 @@ impl Replication {
         target: &str,
         keep_regional: bool,
     ) -> Result<(), AdminError> {
-        let Some(replication_status) = self.confirmed_standing_of(region).await else {
-            return Err(AdminError::Unavailable(match self.region_answers(region) {
+        let Some(replication_status) = self.confirmed_status_of_region(region).await else {
+            return Err(AdminError::Unavailable(match self.node.is_region_alive(region) {
                 true => format!("{region} has no quorum: start its nodes, or fail the region"),
                 false => format!(
                     "no node of {region} responds; to move its traffic anyway, fail the region"
                 ),
             }));
         };
-        let global = self.control.global_state();
+        let global = self.node.control.global_state();
         // Such a table would be frozen, but could not be forwarded.
         let is_filling =
             |table: &GlobalTable| table.status_in(target) == Some(ReplicaStatus::Creating);
@@ -450,13 +479,13 @@ impl Replication {
                 "the replica of table {name} in {target} is still being backfilled: repeat the command once it is Active"
             )));
         }
-        let mut stuck = unmovable(&global, &replication_status, region, target);
+        let mut unmovable = unmovable_tables(&global, &replication_status, region, target);
         // The drain waits for the end of a deletion.
-        stuck.retain(|table| !replication_status.deleting.contains(table));
-        if stuck.is_empty() || keep_regional {
+        unmovable.retain(|table| !replication_status.deleting.contains(table));
+        if unmovable.is_empty() || keep_regional {
             return Ok(());
         }
-        let names = self.table_names(region, &Vec::from_iter(stuck)).await;
+        let names = self.table_names(region, &Vec::from_iter(unmovable)).await;
         Err(AdminError::Refused(format!(
             "{region} has tables without an Active replica in {target}: {}; add a replica there with UpdateTable, \
              delete them, or leave them in service in {region} with --keep-regional",
@@ -464,57 +493,58 @@ impl Replication {
         )))
     }
 
-    /// Returns the proof, and the tables that stay.
+    /// Waits until the drain is proven. Returns the proof, and the tables that stay in service in the region.
     async fn await_evacuated(
         &self,
         drain: &Drain<'_>,
         execution: &Execution,
     ) -> Result<(Vec<PartitionProof>, Vec<TableId>), AdminError> {
         let Drain { region, epoch, target, .. } = *drain;
-        let (began, mut partitions) = (rt::now(), 0);
+        let began = rt::now();
+        let mut partitions = 0;
         let mut check_parked_at = began + PARKED_CHECK_INTERVAL;
         loop {
-            let global = self.control.global_state();
+            let global = self.node.control.global_state();
             if record(&global, region)?.epoch > epoch {
                 return Err(AdminError::Refused(format!("the drain of {region} was ended")));
             }
-            let replication_status = self.confirmed_standing_of(region).await.unwrap_or_default();
-            let kept = drain.kept(&global, &replication_status);
+            let replication_status =
+                self.confirmed_status_of_region(region).await.unwrap_or_default();
+            let kept = drain.tables_kept_in_service(&global, &replication_status);
             let moved =
                 replication_status.partitions.iter().filter(|(_, table)| !kept.contains(table));
-            let frozen = moved
-                .clone()
-                .filter_map(|(id, _)| frozen_partition(*id, &replication_status, epoch).frozen_at);
+            let frozen = moved.clone().filter_map(|(id, _)| {
+                prove_partition_drained(*id, &replication_status, epoch).frozen_at
+            });
             execution.report(format!(
                 "{} of {} partitions are frozen",
                 frozen.count(),
                 moved.count()
             ));
             let missing =
-                match proof(self, &replication_status, &global, (drain.region, drain.epoch), &kept)
-                {
+                match prove_drain(&self.node, &replication_status, &global, region, epoch, &kept) {
                     Ok(proof) => return Ok((proof, Vec::from_iter(kept))),
-                    Err(_) if rt::is_planted(rt::Planted::EvacuationWithoutProof) => {
-                        return Ok((Vec::new(), Vec::new()));
-                    }
                     Err(missing) => missing,
                 };
-            if !self.region_answers(target) {
-                return Err(unavailable(format!("{target} no longer responds")));
+            rt::planted!(EvacuationWithoutProof, return Ok((Vec::new(), Vec::new())));
+            if !self.node.is_region_alive(target) {
+                return Err(unavailable_error(format!("{target} no longer responds")));
             }
             if let Some(pause) = self.pause_blocking(region) {
-                return Err(unavailable(pause.to_string()));
+                return Err(unavailable_error(pause.to_string()));
             }
             if rt::now() >= check_parked_at {
                 let awaited =
                     self.await_parked(|it| it.origin == region && !it.involves_lost_region);
-                awaited.await.map_err(unavailable)?;
+                awaited.await.map_err(unavailable_error)?;
                 check_parked_at = rt::now() + PARKED_CHECK_INTERVAL;
             }
             partitions = replication_status.partitions.len().max(partitions);
             if began.elapsed() >= timeout(partitions) {
-                let missing = self.describe_unproved(region, missing).await;
-                return Err(unavailable(format!("{region} was not drained in time: {missing}")));
+                let missing = self.describe_unproven(region, missing).await;
+                return Err(unavailable_error(format!(
+                    "{region} was not drained in time: {missing}"
+                )));
             }
             rt::sleep(POLL_INTERVAL + replication_status.extra_delay()).await;
         }
@@ -522,18 +552,20 @@ impl Replication {
 }
 
 /// Ends a drain of this region that has outlasted its timeout, because it has no record or keeps losing its executor.
-pub async fn end_abandoned(node: &Replication) {
-    let (global, own) = (node.control.global_state(), node.regions.own());
+pub async fn end_abandoned_drain(replication: &Replication) {
+    let node = &replication.node;
+    let global = node.control.global_state();
+    let own = replication.regions.own_name();
     let Some(known) = global.regions().get(own) else { return };
     let limit = timeout(node.control.region_state().partitions().len());
     let limit_ms = u64::try_from((limit + TIMEOUT / 2).as_millis()).unwrap_or(u64::MAX);
     let is_old = node.options.clock.now_ms() > known.since_ms.saturating_add(limit_ms);
     if is_old && matches!(known.status, RegionStatus::Draining { .. }) {
-        match node.undo_drain(own, known.epoch).await {
+        match replication.undo_drain(own, known.epoch).await {
             Ok(_) => {
                 tracing::warn!("the evacuation lost its coordinator: the region is back in service")
             }
-            Err(why) => tracing::debug!(%why, "cannot end the drain yet"),
+            Err(error) => tracing::debug!(why = %error, "cannot end the drain yet"),
         }
     }
 }
@@ -552,15 +584,15 @@ impl<'a> Drain<'a> {
     }
 
     /// The tables that stay in service in the region.
-    fn kept(&self, global: &GlobalState, status: &RegionReplicationStatus) -> BTreeSet<TableId> {
+    fn tables_kept_in_service(
+        &self,
+        global: &GlobalState,
+        status: &RegionReplicationStatus,
+    ) -> BTreeSet<TableId> {
         if self.keep_regional {
-            unmovable(global, status, self.region, self.target)
+            unmovable_tables(global, status, self.region, self.target)
         } else {
             BTreeSet::new()
         }
     }
-}
-
-pub(super) fn recorded_handover(operation: &Operation) -> HandoverOutcome {
-    if operation.is_proven { HandoverOutcome::Proven } else { HandoverOutcome::Unproven }
 }

@@ -13,49 +13,51 @@
 
 use crate::context::Replication;
 use crate::executions::Execution;
-use crate::failover::drain_proof::active_others;
-use crate::failover::evacuate::recorded_handover;
-use crate::failover::handover::{Attempt, HandoverError, new_epoch, outcome_of, report_unproven};
-use crate::failover::stranded::unlisted;
+use crate::failover::drain_proof::other_active_regions;
+use crate::failover::handover::{
+    Attempt, HandoverError, new_epoch, outcome_of, recorded_handover, report_unproven,
+};
+use crate::failover::stranded::unlisted_warning;
 use crate::operations::take_over;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Failback, RegionState, StrandedTables};
 use meridian_base::{Hlc, PartitionId, Position, TableId, boxed};
+use meridian_control::global::RegionRecord;
 use meridian_control::global::operations::{self, Kind, Operation, Outcome, Work};
 use meridian_control::global::{Command, Expected, GlobalState, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_geo::{ReceivedTimestamps, ReturningPartition, returned};
-use meridian_replica::errors::{refused, unavailable};
+use meridian_geo::{ReceivedTimestamps, ReturningPartition, unmet_failback_conditions};
+use meridian_replica::context::NodeContext;
+use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replica::messages::regions::RegionsRequest;
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long a return may take before it is left Recovering.
+/// How long a failback may take before it fails and leaves the region Recovering.
 const TIMEOUT: Duration = Duration::from_secs(150);
-/// How long the relays and evacuated regions may take to deliver the rest, before the handover.
+/// How long the relays and evacuated regions may take to deliver their remaining changes before the handover.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one attempt of a forced failback waits for the region to acknowledge the change logs of the others.
 const POSITIONS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Attempts of the handover, each of which can hold the returning traffic for 2 s.
+/// The maximum number of handover attempts, each of which can hold the returning traffic for 2 s.
 const HANDOVER_ATTEMPTS_MAX: u32 = 3;
 /// Time between attempts, in which held requests are served.
 const HANDOVER_BACKOFF: Duration = Duration::from_secs(1);
-/// How long nodes that were just started may take to answer.
+/// How long nodes that were just started may take to respond.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Replication {
-    /// Brings a region back; returns when it is Active and caught up.
+    /// Returns a region to service, and waits until it is Active and has caught up.
     #[boxed]
     pub async fn fail_back(&self, region: &str, force: bool) -> Result<Failback, AdminError> {
         let mut failback = self.return_to_service(region, force).await?;
-        let global = self.control.global_state();
-        failback.displaced_tables = global.displaced_from(region);
-        failback.warnings.extend(unknown_displacements(&global, region));
+        let global = self.node.control.global_state();
+        failback.displaced_tables = global.tables_displaced_from(region);
+        failback.warnings.extend(unrecorded_moves_warning(&global, region));
         Ok(failback)
     }
 
@@ -64,9 +66,9 @@ impl Replication {
             return Err(AdminError::Refused(format!("{region} cannot be restored: {pause}")));
         }
         self.confirm_global().await;
-        record(&self.control.global_state(), region)?;
+        record(&self.node.control.global_state(), region)?;
         let deadline = rt::now() + START_TIMEOUT;
-        while self.standing_of(region).await.answered == 0 {
+        while self.status_of_region(region).await.answered == 0 {
             if rt::now() >= deadline {
                 let limit = START_TIMEOUT.as_secs();
                 let text =
@@ -75,16 +77,20 @@ impl Replication {
             }
             rt::sleep(POLL_INTERVAL).await;
         }
-        let is_away = |name: &str| {
-            let global = self.control.global_state();
+        let is_other_lost_region = |name: &str| {
+            let global = self.node.control.global_state();
             name != region && record(&global, name).is_ok_and(|it| it.status == RegionStatus::Lost)
         };
-        let awaited = self
-            .await_parked(|it| it.involves(region) && !is_away(&it.origin) && !is_away(&it.target));
+        let awaited = self.await_parked(|it| {
+            it.involves(region)
+                && !is_other_lost_region(&it.origin)
+                && !is_other_lost_region(&it.target)
+        });
         if let Err(parked) = awaited.await {
             return Err(AdminError::Refused(format!("{region} cannot be restored: {parked}")));
         }
-        let (global, execution) = (self.control.global_state(), self.start_execution());
+        let global = self.node.control.global_state();
+        let execution = self.start_execution();
         let known = record(&global, region)?;
         let last = last_failback(&global, region);
         if let Some((operation, work)) =
@@ -97,14 +103,17 @@ impl Replication {
             RegionStatus::Recovering => last.and_then(|(_, work)| work.away_since_ms),
             RegionStatus::Active | RegionStatus::Draining { .. } => None,
         };
-        // What was stranded before the last return was listed then, but a repeated command may have missed that list.
-        let is_repeated = !force && known.status.is_active() && !self.notices.is_abandoned(region);
+        // The previous failback listed the writes that were stranded before it, but the caller of a repeated command
+        // may have missed that list.
+        let is_repeated =
+            !force && known.status.is_active() && !self.node.notices.is_abandoned(region);
         let stranded_since_ms = match last {
             Some((_, previous)) if is_repeated => previous.stranded_since_ms,
             _ => known.restored_ms.unwrap_or(0),
         };
         let work = operations::Failback { force, stranded_since_ms, away_since_ms };
-        if let Some(previous) = self.unless_needed(&global, region, work, &execution).await? {
+        if let Some(previous) = self.previous_if_unneeded(&global, region, work, &execution).await?
+        {
             return Ok(previous);
         }
         self.check_namesakes(region, away_since_ms.unwrap_or(0), force).await?;
@@ -124,7 +133,7 @@ impl Replication {
     }
 
     /// The outcome of the previous failback, if the region is in service and no write has been stranded since.
-    async fn unless_needed(
+    async fn previous_if_unneeded(
         &self,
         global: &GlobalState,
         region: &str,
@@ -133,26 +142,27 @@ impl Replication {
     ) -> Result<Option<Failback>, AdminError> {
         let known = record(global, region)?;
         if work.force
-            || !global.is_fenced()
+            || !global.has_conditional_commands()
             || !known.status.is_active()
-            || self.notices.is_abandoned(region)
+            || self.node.notices.is_abandoned(region)
         {
             return Ok(None);
         }
-        self.await_returned(region, known.epoch, false, execution).await?;
+        self.await_mutual_catch_up(region, known.epoch, work.force, execution).await?;
         let mut report = match last_failback(global, region).filter(|(it, _)| it.is_completed()) {
             Some((operation, previous)) => self.report_failback(operation, previous).await?,
             None => self.list_stranded(region, work).await?,
         };
         let is_current = self.confirm_global().await
-            && record(&self.control.global_state(), region)?.epoch == known.epoch;
-        let has_news = report.stranded.iter().any(|write| write.found_ms > known.restored_ms);
+            && record(&self.node.control.global_state(), region)?.epoch == known.epoch;
+        let has_new_writes = report.stranded.iter().any(|write| write.found_ms > known.restored_ms);
         report.unchanged = true;
         report.warnings.push(format!(
             "nothing was changed, because {region} is Active and no router reports having left it; this is the outcome \
              of its previous failback, if any. Routers before 0.4.0 do not report that, and return with --force"
         ));
-        Ok((is_current && !has_news && !self.notices.is_abandoned(region)).then_some(report))
+        Ok((is_current && !has_new_writes && !self.node.notices.is_abandoned(region))
+            .then_some(report))
     }
 
     /// Completes a failback that has begun at `epoch`, or records its failure.
@@ -166,7 +176,7 @@ impl Replication {
     ) -> Result<Failback, AdminError> {
         let began = rt::now();
         let finished = async {
-            self.await_returned(region, epoch, work.force, execution).await?;
+            self.await_mutual_catch_up(region, epoch, work.force, execution).await?;
             execution.report("listing the stranded writes");
             let mut listed = self.list_stranded(region, work).await?;
             let away_since_ms = work.away_since_ms.unwrap_or(0);
@@ -197,7 +207,7 @@ impl Replication {
     ) -> Result<Failback, AdminError> {
         let listed = self.list_stranded(&operation.region, work).await?;
         Ok(Failback {
-            took_ms: operation.took_ms(),
+            took_ms: operation.total_duration_ms(),
             handover: Some(recorded_handover(operation)),
             ..listed
         })
@@ -210,25 +220,21 @@ impl Replication {
         region: &str,
         since_ms: u64,
     ) -> Result<StrandedTables, AdminError> {
-        let tables = shared_tables(&self.control.global_state(), region).into_keys().collect();
-        let mut listed = StrandedTables::default();
-        let (stranded, _) = self.stranded_of(region, &tables, since_ms).await?;
-        for write in stranded {
-            let (written_ms, found_ms) = (write.written_ms(), write.found_ms);
-            listed.tables.entry(write.table).or_default().add(written_ms, found_ms);
-        }
-        Ok(listed)
+        let tables = shared_tables(&self.node.control.global_state(), region).into_keys().collect();
+        let (stranded, _) = self.stranded_writes_of(region, &tables, since_ms).await?;
+        Ok(StrandedTables::of(stranded))
     }
 
-    /// A response without the outcome of the handover.
+    /// Builds the response, except for the outcome of the handover.
     async fn list_stranded(
         &self,
         region: &str,
         work: operations::Failback,
     ) -> Result<Failback, AdminError> {
-        let global = self.control.global_state();
+        let global = self.node.control.global_state();
         let tables = shared_tables(&global, region).into_keys().collect();
-        let (stranded, summary) = self.stranded_of(region, &tables, work.stranded_since_ms).await?;
+        let (stranded, summary) =
+            self.stranded_writes_of(region, &tables, work.stranded_since_ms).await?;
         Ok(Failback {
             region: region.to_owned(),
             state: RegionState::Active,
@@ -236,10 +242,10 @@ impl Replication {
             merged: summary.merged,
             overwritten: summary.overwritten,
             stranded,
-            warnings: Vec::from_iter(unlisted(&self.control.global_state(), region)),
+            warnings: Vec::from_iter(unlisted_warning(&self.node.control.global_state(), region)),
             made_meanwhile: work
                 .away_since_ms
-                .map(|since| self.made_meanwhile(region, since))
+                .map(|since| self.tables_created_since(region, since))
                 .unwrap_or_default(),
             ..Failback::default()
         })
@@ -253,10 +259,10 @@ impl Replication {
         force: bool,
     ) -> Result<(u64, Option<String>), AdminError> {
         let attempt = Attempt { region, epoch, is_failback: true, catch_up: CATCH_UP_TIMEOUT };
-        if let Some(reason) = self.without_handovers() {
+        if let Some(reason) = self.handover_obstacle() {
             let warning = report_unproven(region, &reason);
             return Ok((
-                self.move_region(region, RegionStatus::Active, epoch).await?,
+                self.set_region_status(region, RegionStatus::Active, epoch).await?,
                 Some(warning),
             ));
         }
@@ -275,7 +281,7 @@ impl Replication {
             rt::sleep(HANDOVER_BACKOFF).await;
         };
         if !force {
-            return Err(unavailable(format!(
+            return Err(unavailable_error(format!(
                 "the traffic was not moved, because its return to {region} could lose updates: \
                  {reason}. Repeat the command, or add --force to accept that loss"
             )));
@@ -284,13 +290,13 @@ impl Replication {
         Ok((self.force_handover(&attempt).await?, Some(warning)))
     }
 
-    /// The tables of this region that were made while another was away, and have no replica there.
-    fn made_meanwhile(&self, region: &str, since_ms: u64) -> Vec<String> {
-        let state = self.control.region_state();
+    /// The tables of this region that were created while `region` was out of service, and have no replica there.
+    fn tables_created_since(&self, region: &str, since_ms: u64) -> Vec<String> {
+        let state = self.node.control.region_state();
         let tables = state.tables().values().filter(|table| {
-            let is_there =
+            let has_replica =
                 table.global.as_ref().is_some_and(|all| all.statuses().any(|(it, _)| it == region));
-            table.is_visible() && table.created_ms >= since_ms && !is_there
+            table.is_visible() && table.created_ms >= since_ms && !has_replica
         });
         tables.map(|table| table.name.clone()).collect()
     }
@@ -304,53 +310,66 @@ impl Replication {
         execution: &Execution,
     ) -> Result<u64, AdminError> {
         let known = record(global, region)?;
+        if matches!(known.status, RegionStatus::Draining { .. }) {
+            return Err(AdminError::Refused(format!(
+                "{region} is being drained: abort the evacuation, or wait until it ends"
+            )));
+        }
+        if !global.has_conditional_commands() {
+            return self.begin_recovery_unconditionally(region, known).await;
+        }
+        let epoch = known.epoch;
+        let mut commands = Vec::new();
+        // An Active region keeps its status, because marking it Lost would move its remaining routers without a proof.
+        if matches!(known.status, RegionStatus::Lost | RegionStatus::Evacuated) {
+            commands.push(self.move_command(region, RegionStatus::Recovering, epoch));
+        }
+        commands.push(match global.running_operation(region, Kind::Failback) {
+            Some(unforced) => take_over(unforced, execution, Some(Work::Failback(work))),
+            None => self.begin_command(execution, region, Work::Failback(work)),
+        });
+        let expected = vec![Expected::Region { name: region.to_owned(), epoch }];
+        let done = self.node.control.global(&Command::If { expected, commands }).await;
+        Ok(new_epoch(admin_result(done)?, epoch))
+    }
+
+    /// The procedure below `Feature::Fencing`, which records no operation and commits each status separately.
+    async fn begin_recovery_unconditionally(
+        &self,
+        region: &str,
+        known: &RegionRecord,
+    ) -> Result<u64, AdminError> {
         let statuses = match known.status {
-            RegionStatus::Recovering => vec![],
-            RegionStatus::Draining { .. } => {
-                let text = format!(
-                    "{region} is being drained: abort the evacuation, or wait until it ends"
-                );
-                return Err(AdminError::Refused(text));
-            }
-            // Marking it Lost would move its remaining routers without a proof.
-            RegionStatus::Active if global.is_fenced() => vec![],
-            // Only Recovering advances `restored_ms`, for which the routers that abandoned it wait.
+            RegionStatus::Recovering | RegionStatus::Draining { .. } => vec![],
+            // Only Recovering advances `restored_ms`, for which the routers that abandoned the region wait.
             RegionStatus::Active => vec![RegionStatus::Lost, RegionStatus::Recovering],
             RegionStatus::Lost | RegionStatus::Evacuated => vec![RegionStatus::Recovering],
         };
         let moves = statuses.into_iter().zip(known.epoch..);
-        let mut commands: Vec<_> =
+        let commands: Vec<_> =
             moves.map(|(to, epoch)| self.move_command(region, to, epoch)).collect();
         let mut epoch = known.epoch;
-        if global.is_fenced() {
-            commands.push(match global.running_operation(region, Kind::Failback) {
-                Some(unforced) => take_over(unforced, execution, Some(Work::Failback(work))),
-                None => self.begin_command(execution, region, Work::Failback(work)),
-            });
-            let expected = vec![Expected::Region { name: region.to_owned(), epoch }];
-            commands = vec![Command::If { expected, commands }];
-        }
         for command in commands {
-            epoch = new_epoch(refused(self.control.global(&command).await)?, epoch);
+            epoch = new_epoch(admin_result(self.node.control.global(&command).await)?, epoch);
         }
         Ok(epoch)
     }
 
-    /// Waits until both directions are caught up.
-    async fn await_returned(
+    /// Waits until replication has caught up in both directions.
+    async fn await_mutual_catch_up(
         &self,
         region: &str,
         epoch: u64,
         force: bool,
         execution: &Execution,
     ) -> Result<(), AdminError> {
-        let mut since = Hlc::from_ms(self.options.clock.now_ms());
+        let mut since = Hlc::from_ms(self.node.options.clock.now_ms());
         let deadline = rt::now() + TIMEOUT;
-        // The ends of the change logs as first seen: what may be stranded lies before.
+        // The end of each change log when it was first reported. All stranded writes precede it.
         let mut ends: BTreeMap<PartitionId, Position> = BTreeMap::new();
-        let strong_ends = self.strong_ends(region).await;
+        let strong_ends = self.strong_applied_indexes(region).await;
         loop {
-            let global = self.control.global_state();
+            let global = self.node.control.global_state();
             let known = record(&global, region)?;
             if known.epoch > epoch {
                 let status = known.status.name();
@@ -358,14 +377,14 @@ impl Replication {
                     "the failback was cancelled or overtaken by another change: {region} is {status}"
                 )));
             }
-            let replication_status = self.standing_of(region).await;
+            let replication_status = self.status_of_region(region).await;
             for (id, led) in &replication_status.led {
                 ends.entry(*id).or_insert(Position(led.position));
             }
             let active = shared_tables(&global, region);
-            let missing = missing(self, &replication_status, &active, &ends, since);
+            let missing = missing_evidence(&self.node, &replication_status, &active, &ends, since);
             let missing = match missing
-                .or_else(|| stale_catalog(&global, region, &replication_status))
+                .or_else(|| stale_catalog_reason(&global, region, &replication_status))
                 .or_else(|| self.strong_lag(region, &replication_status, &strong_ends))
             {
                 None => return Ok(()),
@@ -375,7 +394,7 @@ impl Replication {
             if rt::now() >= deadline {
                 let parked = self.parked_changes().await.into_iter().find(|it| it.involves(region));
                 let missing = parked.map_or(missing, |parked| parked.to_string());
-                return Err(unavailable(format!("{region} is still recovering: {missing}")));
+                return Err(unavailable_error(format!("{region} is still recovering: {missing}")));
             }
             // An unfinished transaction holds back a closed timestamp. A forced failback does not wait for it, so
             // acknowledged log positions replace that evidence.
@@ -393,16 +412,18 @@ impl Replication {
     }
 
     /// The highest log index of each strong partition that another region has applied.
-    async fn strong_ends(&self, region: &str) -> BTreeMap<u64, u64> {
-        let global = self.control.global_state();
+    async fn strong_applied_indexes(&self, region: &str) -> BTreeMap<u64, u64> {
+        let global = self.node.control.global_state();
         let mut ends = BTreeMap::new();
         if global.strong_tables().next().is_none() {
             return ends;
         }
-        for other in
-            global.regions().keys().filter(|other| *other != region && self.region_answers(other))
+        for other in global
+            .regions()
+            .keys()
+            .filter(|other| *other != region && self.node.is_region_alive(other))
         {
-            for replica in self.standing_of(other).await.strong {
+            for replica in self.status_of_region(other).await.strong {
                 let end: &mut u64 = ends.entry(replica.partition).or_default();
                 *end = replica.applied.max(*end);
             }
@@ -410,40 +431,42 @@ impl Replication {
         ends
     }
 
-    /// A replica of a strong table in a returning region that has not reached those indexes.
+    /// Describes a replica of a strong table in the returning region that has not reached its index in `ends`, if there
+    /// is one.
     fn strong_lag(
         &self,
         region: &str,
         status: &RegionReplicationStatus,
         ends: &BTreeMap<u64, u64>,
     ) -> Option<String> {
-        let global = self.control.global_state();
-        let stays = |table: u64| {
+        let global = self.node.control.global_state();
+        let is_admitted = |table: u64| {
             global
                 .strong_tables()
                 .any(|(_, it, strong)| it.table.0 == table && strong.admits(region))
         };
-        let lags = status.strong.iter().find(|it| {
-            stays(it.table) && ends.get(&it.partition).is_some_and(|end| it.applied < *end)
+        let lagging = status.strong.iter().find(|it| {
+            is_admitted(it.table) && ends.get(&it.partition).is_some_and(|end| it.applied < *end)
         })?;
         Some(format!(
             "partition {} of the strong table {} is catching up",
-            lags.partition,
-            self.table_name(TableId(lags.table))
+            lagging.partition,
+            self.node.table_name(TableId(lagging.table))
         ))
     }
 }
 
-/// A warning about the tables that may have left `region`, for a cluster that does not record which have.
-fn unknown_displacements(global: &GlobalState, region: &str) -> Option<String> {
-    if global.remembers_write_regions() {
+/// A warning about the tables whose write region may have been moved away from `region`, for a cluster that does not
+/// record such moves.
+fn unrecorded_moves_warning(global: &GlobalState, region: &str) -> Option<String> {
+    if global.supports_former_write_regions() {
         return None;
     }
-    let elsewhere = global.tables_of(region).filter(|(_, table, own)| {
+    let written_elsewhere = global.tables_of(region).filter(|(_, table, own)| {
         own.status == ReplicaStatus::Active
             && table.write_region.region.as_ref().is_some_and(|writer| writer != region)
     });
-    let names: Vec<&str> = elsewhere.map(|(name, ..)| name.as_str()).collect();
+    let names: Vec<&str> = written_elsewhere.map(|(name, ..)| name.as_str()).collect();
     if names.is_empty() {
         return None;
     }
@@ -464,8 +487,11 @@ fn last_failback<'g>(
 }
 
 /// The tables with which a region must catch up, each with the other Active regions that have it.
-fn shared_tables(global: &GlobalState, region: &str) -> BTreeMap<TableId, BTreeSet<u16>> {
-    let mut shared = active_others(global, region);
+pub(super) fn shared_tables(
+    global: &GlobalState,
+    region: &str,
+) -> BTreeMap<TableId, BTreeSet<u16>> {
+    let mut shared = other_active_regions(global, region);
     for (_, table, own) in global.tables_of(region) {
         if own.status == ReplicaStatus::CreationFailed {
             shared.remove(&table.table);
@@ -474,14 +500,15 @@ fn shared_tables(global: &GlobalState, region: &str) -> BTreeMap<TableId, BTreeS
     shared
 }
 
-/// Why the region's catalog is too old for its return. It may name an earlier write region, or delete a replica whose
-/// removal a new global group has forgotten; in service, that replica would permit the removal of all others.
-fn stale_catalog(
+/// The reason why the region's catalog is too old for its return, if it is. Such a catalog may name an earlier write
+/// region, or be deleting a replica whose removal a new global group has forgotten. If the region were in service, that
+/// replica would permit the removal of all other replicas.
+fn stale_catalog_reason(
     global: &GlobalState,
     region: &str,
     status: &RegionReplicationStatus,
 ) -> Option<String> {
-    if global.is_fenced() && !global.is_own_revision(status.followed) {
+    if global.has_conditional_commands() && !global.has_assigned_revision(status.followed) {
         return Some("its catalog does not follow the current global group yet".to_owned());
     }
     if let Some((name, ..)) = global.tables_of(region).find(|(_, table, own)| {
@@ -495,9 +522,9 @@ fn stale_catalog(
     Some(format!("table {name} is being deleted there"))
 }
 
-/// What a return still lacks; none when it is proved.
-fn missing(
-    node: &Replication,
+/// The evidence that a failback still lacks, or `None` if it is proven.
+fn missing_evidence(
+    node: &NodeContext,
     replication_status: &RegionReplicationStatus,
     active: &BTreeMap<TableId, BTreeSet<u16>>,
     ends: &BTreeMap<PartitionId, Position>,
@@ -506,8 +533,8 @@ fn missing(
     if replication_status.answered == 0 {
         return Some("no node of the region responds".to_owned());
     }
-    let there: BTreeSet<TableId> = replication_status.partitions.values().copied().collect();
-    if let Some(table) = active.keys().find(|table| !there.contains(table)) {
+    let present: BTreeSet<TableId> = replication_status.partitions.values().copied().collect();
+    if let Some(table) = active.keys().find(|table| !present.contains(table)) {
         let table = node.table_name(*table);
         return Some(format!(
             "table {table} does not exist there; if it was deleted there, remove that replica \
@@ -515,7 +542,7 @@ fn missing(
         ));
     }
     for (partition, table) in &replication_status.partitions {
-        // A table that is only there has nothing to catch up with.
+        // A table that exists only in the returning region has nothing to catch up with.
         let Some(others) = active.get(table) else { continue };
         let Some((led, end)) = replication_status.led.get(partition).zip(ends.get(partition))
         else {
@@ -529,7 +556,7 @@ fn missing(
             ));
         }
         let received = replication_status.received_of(*table);
-        let back = ReturningPartition {
+        let returning = ReturningPartition {
             partition: *partition,
             start: &led.start,
             end: led.end.as_deref(),
@@ -537,7 +564,9 @@ fn missing(
             cursors: led.cursors(),
             received: ReceivedTimestamps::new(&received),
         };
-        if let Some(missing) = returned(std::slice::from_ref(&back), others, since).first() {
+        if let Some(missing) =
+            unmet_failback_conditions(std::slice::from_ref(&returning), others, since).first()
+        {
             return Some(missing.describe(&node.table_name(*table), |n| node.region_name(n)));
         }
     }

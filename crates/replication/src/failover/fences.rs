@@ -1,4 +1,4 @@
-//! A node's part in a handover or a table move that another node coordinates.
+//! Responds to the requests of the node that coordinates a handover or a table move.
 //!
 //! # Invariants
 //!
@@ -8,8 +8,9 @@
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
 
 use crate::context::Replication;
+use crate::errors::RegionsError;
 use crate::progress::ALL_TABLES;
-use crate::regions::{KeptChange, kept_change};
+use crate::regions::{FreezeChange, required_freeze_change};
 use futures_util::future::join_all;
 use meridian_base::{Position, TableId};
 use meridian_control::region::Command;
@@ -36,18 +37,22 @@ impl Replication {
         &self,
         region: &str,
         epoch: u64,
-    ) -> Result<ReplicationStatus, String> {
-        let global = self.control.global_state();
-        let target = global.regions().get(region).ok_or("the region is unknown")?.id.number;
-        let is_fenced = || self.catalog().state().handover_fences().get(region) >= Some(&epoch);
+    ) -> Result<ReplicationStatus, RegionsError> {
+        let global = self.node.control.global_state();
+        let target = global.regions().get(region).ok_or(RegionsError::UnknownRegion)?.id.number;
+        let is_fenced =
+            || self.node.catalog().state().handover_fences().get(region) >= Some(&epoch);
         if !is_fenced() {
             let command = Command::FenceHandover { region: region.to_owned(), epoch };
-            self.propose_to_region(&command).await.map_err(|error| error.to_string())?;
+            self.node
+                .propose_to_region(&command)
+                .await
+                .map_err(|error| RegionsError::ProposeFence(error.to_string()))?;
         }
         if !is_fenced() {
-            return Err("the catalog does not show the fence yet".to_owned());
+            return Err(RegionsError::FenceNotApplied);
         }
-        Ok(self.status_with(|hosted| self.stopped(hosted, target), |_, _| true).await)
+        Ok(self.status_with(|hosted| self.fenced_leader_status(hosted, target), |_, _| true).await)
     }
 
     /// Responds to `FenceTables` and `FenceEpochs`. The fence is a table's epoch in the catalog, and a partition enforces
@@ -56,22 +61,27 @@ impl Replication {
         &self,
         epochs: &BTreeMap<u64, u64>,
         target: &str,
-    ) -> Result<ReplicationStatus, String> {
-        let global = self.control.global_state();
-        let target = global.regions().get(target).ok_or("the region is unknown")?.id.number;
-        let mut catalog = self.control.watch_catalog();
-        let shown = catalog.wait_for(|catalog| {
+    ) -> Result<ReplicationStatus, RegionsError> {
+        let global = self.node.control.global_state();
+        let target = global.regions().get(target).ok_or(RegionsError::UnknownRegion)?.id.number;
+        let mut catalog = self.node.control.watch_catalog();
+        let applied = catalog.wait_for(|catalog| {
             let writer = |id: &u64| catalog.table_by_id(TableId(*id))?.write_region();
             epochs.iter().all(|(id, epoch)| writer(id).is_some_and(|it| it.epoch >= *epoch))
         });
-        if !matches!(rt::timeout(FLUSH_TIMEOUT, shown).await, Ok(Ok(_))) {
-            return Err("the catalog does not show the new epoch yet".to_owned());
+        if !matches!(rt::timeout(FLUSH_TIMEOUT, applied).await, Ok(Ok(_))) {
+            return Err(RegionsError::EpochNotApplied);
         }
         let is_fenced = |table: TableId, marks: &Marks| {
             // The direct clients of an Evacuated region move with the others.
-            let kept = kept_change(&self.control.global_state(), self.regions.own(), table, marks);
+            let kept = required_freeze_change(
+                &self.node.control.global_state(),
+                self.regions.own_name(),
+                table,
+                marks,
+            );
             epochs.get(&table.0).is_some_and(|epoch| marks.generations.revision >= *epoch)
-                && !matches!(kept, Some(KeptChange::Freeze(_)))
+                && !matches!(kept, Some(FreezeChange::Freeze(_)))
         };
         let report = |hosted: Arc<HostedPartition>| async move {
             epochs.get(&hosted.spec.table.0)?;
@@ -81,76 +91,83 @@ impl Replication {
                 }
             };
             rt::timeout(ACKNOWLEDGEMENT_TIMEOUT, fenced).await.ok()?;
-            self.stopped(hosted, target).await
+            self.fenced_leader_status(hosted, target).await
         };
         Ok(self.status_with(report, is_fenced).await)
     }
 
     /// The status of a leader, with the position at which the fenced traffic has stopped.
-    async fn stopped(&self, hosted: Arc<HostedPartition>, target: u16) -> Option<LeaderStatus> {
+    async fn fenced_leader_status(
+        &self,
+        hosted: Arc<HostedPartition>,
+        target: u16,
+    ) -> Option<LeaderStatus> {
         let position = rt::timeout(FLUSH_TIMEOUT, hosted.fenced_position()).await.ok()?.ok()?;
         if hosted.spec.region.number != target && self.regions.is_replica(hosted.spec.table, target)
         {
             let acknowledged = self.acknowledged(&hosted, target, position);
             let _ = rt::timeout(ACKNOWLEDGEMENT_TIMEOUT, acknowledged).await;
         }
-        Some(LeaderStatus { position: position.0, ..self.led(&hosted)? })
+        Some(LeaderStatus { position: position.0, ..self.leader_status(&hosted)? })
     }
 
     async fn acknowledged(&self, hosted: &HostedPartition, target: u16, position: Position) {
-        let (progress, partition) = (&self.regions.replication_progress, hosted.spec.partition);
+        let progress = &self.regions.replication_progress;
+        let partition = hosted.spec.partition;
         loop {
-            let noted = progress.next_note(partition, target);
+            let updated = progress.next_update(partition, target);
             if progress.progress(partition, target).is_some_and(|it| it.acked >= position) {
                 return;
             }
-            noted.await;
+            updated.await;
         }
     }
 
     /// Responds to `RegionsRequest::Merged`.
-    pub(crate) async fn merged(&self) -> Result<ReplicationStatus, String> {
-        if !self.control.confirm_catalog().await {
-            return Err("the region group has no quorum".to_owned());
+    pub(crate) async fn merged_status(&self) -> Result<ReplicationStatus, RegionsError> {
+        if !self.node.control.confirm_catalog().await {
+            return Err(RegionsError::NoQuorum);
         }
-        // A region that was out of service must not return with the write regions of that time.
+        // A region that was out of service must not return with a catalog that names outdated write regions.
         let is_current = |table, marks: &Marks| {
-            let catalog = self.catalog();
+            let catalog = self.node.catalog();
             let writer = catalog.table_by_id(table).and_then(|it| it.write_region());
             writer.is_none_or(|it| it.epoch <= marks.generations.revision)
         };
         let report = |hosted: Arc<HostedPartition>| async move {
             let unfinished = rt::timeout(FLUSH_TIMEOUT, hosted.flush()).await.ok()?.ok()?;
             let is_current = is_current(hosted.spec.table, &hosted.replica.marks());
-            self.led(&hosted).filter(|_| is_current && !unfinished.has_parked)
+            self.leader_status(&hosted).filter(|_| is_current && !unfinished.has_parked)
         };
         Ok(self.status_with(report, is_current).await)
     }
 
-    /// The status of the global tables, with `report` for each open leader. A sleeping partition has no unfinished
-    /// work, and a new liveness round proves that it still sleeps.
+    /// The status of the global tables, with `report` for each leader that is awake. A sleeping partition has no
+    /// unfinished work, and a new liveness round proves that it still sleeps.
     async fn status_with<F: Future<Output = Option<LeaderStatus>>>(
         &self,
         report: impl Fn(Arc<HostedPartition>) -> F,
-        reports_sleeper: impl Fn(TableId, &Marks) -> bool,
+        reports_sleeping: impl Fn(TableId, &Marks) -> bool,
     ) -> ReplicationStatus {
-        let mut leaders = self.hosting.partitions();
-        leaders.retain(|one| one.group.leading().is_some() && one.replica.marks().is_global());
+        let mut leaders = self.node.hosting.partitions();
+        leaders.retain(|one| one.group.leader_term().is_some() && one.replica.marks().is_global());
         let awake = join_all(leaders.into_iter().map(report));
-        let (awake, round) = tokio::join!(biased; awake, liveness_round::run_once(self));
+        let (awake, round) = tokio::join!(biased; awake, liveness_round::run_once(&self.node));
         let asleep =
-            round.partitions.iter().filter(|it| reports_sleeper(it.spec.table, &it.marks()));
-        let asleep = asleep.map(|sleeping| self.sleeper_status(sleeping));
+            round.partitions.iter().filter(|it| reports_sleeping(it.spec.table, &it.marks()));
+        let asleep = asleep.map(|sleeping| self.sleeping_status(sleeping));
         let reports = awake.into_iter().flatten().chain(asleep);
         let mut reports: BTreeMap<_, _> = reports.map(|led| (led.partition(), led)).collect();
         self.partition_status(&ALL_TABLES, |id| reports.remove(&id))
     }
 }
 
-/// Cancels the handovers that remain fenced in this region for too long. This is no `RegionTask`: followers also measure
-/// the time, so that a change of leader does not prolong a fence beyond the timeout of its senders.
-pub(crate) async fn cancel_abandoned(node: Arc<Replication>) {
-    let (mut region, mut global) = (node.control.watch_region(), node.control.watch_global());
+/// Cancels the handovers that remain fenced in this region for too long. This is not a `RegionTask`, because followers
+/// must also measure the time. Otherwise a change of leader could prolong a fence beyond the timeout of its senders.
+pub(crate) async fn cancel_abandoned_handovers(replication: Arc<Replication>) {
+    let node = &replication.node;
+    let mut region = node.control.watch_region();
+    let mut global = node.control.watch_global();
     let is_open = |name: &str, fence: u64| {
         node.control.global_state().regions().get(name).is_some_and(|it| it.handover.epoch <= fence)
     };
@@ -167,7 +184,7 @@ pub(crate) async fn cancel_abandoned(node: Arc<Replication>) {
             }
             continue;
         }
-        // The next attempt must get its full time, and no more.
+        // Stop waiting when the attempt ends, so that the timeout of the next attempt starts with its own fence.
         let ended = global.wait_for(|state| {
             let has_ended = |(name, fence): (&String, &u64)| {
                 state.regions().get(name).is_none_or(|it| it.handover.epoch > *fence)
@@ -181,7 +198,7 @@ pub(crate) async fn cancel_abandoned(node: Arc<Replication>) {
         for (name, fence) in open.into_iter().filter(|(name, fence)| leads && is_open(name, *fence))
         {
             tracing::warn!(region = name, "a handover did not end in time and is cancelled");
-            node.cancel_handover(&name, fence).await;
+            replication.cancel_handover(&name, fence).await;
         }
     }
 }

@@ -4,11 +4,12 @@
 //!
 //! - A handover is completed as proven only if the target has merged every write that the other regions accepted
 //!   with a fenced token, and they accept no more.
-//! - Nothing is fenced until a rehearsal of the proof has succeeded, because a fence holds traffic.
+//! - Nothing is fenced until a dry run of the proof has succeeded, because a fence blocks traffic.
 //!
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`, and by the simulation's counters.
 
 use crate::context::Replication;
+use crate::errors::ProofError;
 use crate::failover::handover_proof::Proof;
 use crate::regions::record;
 use futures_util::future::try_join;
@@ -16,8 +17,9 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::types::{HandedOver, HandoverOutcome};
 use meridian_base::boxed;
 use meridian_control::feature_level::Feature;
+use meridian_control::global::operations::Operation;
 use meridian_control::global::{Command, Completion, Done, Refusal, RegionStatus};
-use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replica::messages::regions::RegionsRequest;
 use meridian_runtime as rt;
 use std::collections::BTreeSet;
@@ -52,20 +54,20 @@ impl From<AdminError> for HandoverError {
     }
 }
 
-pub(super) fn count(outcome: &'static str) -> metrics::Counter {
+pub(super) fn outcome_counter(outcome: &'static str) -> metrics::Counter {
     metrics::counter!("meridian_handovers_total", "outcome" => outcome)
 }
 
 /// Registers the counters, because Prometheus detects an increase only in a series that it has read before.
 pub(crate) fn register_metrics() {
-    ["proven", "cancelled", "unproven"].into_iter().for_each(|it| count(it).increment(0));
-    meridian_replica::partitions::handover_fence::overrides().increment(0);
+    ["proven", "cancelled", "unproven"].into_iter().for_each(|it| outcome_counter(it).increment(0));
+    meridian_replica::partitions::handover_fence::override_counter().increment(0);
 }
 
 /// Reports that traffic is about to return without a proof, and returns the warning for the operator. The report
 /// precedes the change, so that it exists even if this node fails in between.
 pub(super) fn report_unproven(region: &str, reason: &str) -> String {
-    count("unproven").increment(1);
+    outcome_counter("unproven").increment(1);
     tracing::warn!(
         event = "handover_overridden",
         region,
@@ -83,9 +85,9 @@ pub(super) fn outcome_of(warning: Option<&str>) -> HandoverOutcome {
 }
 
 impl Replication {
-    /// Why this cluster cannot hand traffic over, if it cannot.
-    pub(super) fn without_handovers(&self) -> Option<String> {
-        self.feature_level().require(Feature::Handovers).err().map(|error| error.to_string())
+    /// The reason why the cluster's feature level has no handovers, or `None` if it has them.
+    pub(super) fn handover_obstacle(&self) -> Option<String> {
+        self.node.feature_level().require(Feature::Handovers).err().map(|error| error.to_string())
     }
 
     /// Hands traffic over to an Active region, for a router whose fencing token is `token`.
@@ -96,14 +98,14 @@ impl Replication {
         token: u64,
     ) -> Result<HandedOver, AdminError> {
         self.confirm_global().await;
-        if let Some(reason) = self.without_handovers() {
+        if let Some(reason) = self.handover_obstacle() {
             return Err(AdminError::Refused(reason));
         }
         let is_released = || {
-            let completed = record(&self.control.global_state(), region)?.handover.completed;
+            let completed = record(&self.node.control.global_state(), region)?.handover.completed;
             Ok::<_, AdminError>(completed.is_some_and(|completed| completed.epoch >= token))
         };
-        let known = record(&self.control.global_state(), region)?.clone();
+        let known = record(&self.node.control.global_state(), region)?.clone();
         if !known.status.is_active() {
             return Err(AdminError::Refused(format!(
                 "{region} is {}: return it to service with `region failback {region}`",
@@ -111,14 +113,16 @@ impl Replication {
             )));
         }
         if !is_released()? {
-            self.check_namesakes(region, u64::MAX, false).await?;
-            let (epoch, catch_up) = (known.epoch, PREFERENCE_TIMEOUT);
+            let force = false;
+            self.check_namesakes(region, u64::MAX, force).await?;
+            let epoch = known.epoch;
+            let catch_up = PREFERENCE_TIMEOUT;
             match self.hand_over(&Attempt { region, epoch, is_failback: false, catch_up }).await {
                 Ok(_) => {}
-                // Another router's request was faster.
+                // Another router's request has completed the handover.
                 Err(_) if is_released()? => {}
                 Err(HandoverError::Behind(reason) | HandoverError::Unproven(reason)) => {
-                    return Err(unavailable(format!(
+                    return Err(unavailable_error(format!(
                         "traffic cannot return to {region} yet: {reason}"
                     )));
                 }
@@ -128,33 +132,43 @@ impl Replication {
         Ok(HandedOver { region: region.to_owned() })
     }
 
-    /// Makes the region Active and releases its traffic. Returns the new epoch of its record.
+    /// Makes the region Active and lets its traffic return. Returns the new epoch of its record.
     pub(super) async fn hand_over(&self, attempt: &Attempt<'_>) -> Result<u64, HandoverError> {
         let region = attempt.region;
-        let rehearsal = RegionsRequest::ReplicationStatus;
-        self.prove(region, &rehearsal, attempt.catch_up).await.map_err(HandoverError::Behind)?;
-        let (epoch, began) =
-            (record(&self.control.global_state(), region)?.handover.epoch, rt::now());
+        let dry_run = RegionsRequest::ReplicationStatus;
+        self.prove(region, &dry_run, attempt.catch_up)
+            .await
+            .map_err(|error| HandoverError::Behind(error.to_string()))?;
+        let epoch = record(&self.node.control.global_state(), region)?.handover.epoch;
+        let began = rt::now();
         let fence = RegionsRequest::Fence { region: region.to_owned(), epoch };
-        let proven = match rt::is_planted(rt::Planted::ReturnWithoutHandover) {
-            true => Ok(self.control.global_state().handover_sources(region)),
-            false => self.prove(region, &fence, PROOF_TIMEOUT).await,
+        let proven = async {
+            rt::planted!(
+                ReturnWithoutHandover,
+                return Ok(self.node.control.global_state().handover_sources(region))
+            );
+            self.prove(region, &fence, PROOF_TIMEOUT).await
         };
-        let completed = match proven {
+        let completed = match proven.await {
             Ok(sources) => {
-                match self.control.global(&self.completion(attempt, epoch, Some(sources))).await {
+                match self
+                    .node
+                    .control
+                    .global(&self.completion_command(attempt, epoch, Some(sources)))
+                    .await
+                {
                     Ok(Err(stale @ Refusal::StaleHandover)) => {
                         Err(HandoverError::Unproven(stale.to_string()))
                     }
-                    done => {
-                        refused(done).map(|done| new_epoch(done, attempt.epoch)).map_err(Into::into)
-                    }
+                    done => admin_result(done)
+                        .map(|done| new_epoch(done, attempt.epoch))
+                        .map_err(Into::into),
                 }
             }
-            Err(reason) => Err(HandoverError::Unproven(reason)),
+            Err(error) => Err(HandoverError::Unproven(error.to_string())),
         };
         if completed.is_ok() {
-            count("proven").increment(1);
+            outcome_counter("proven").increment(1);
             tracing::info!(region, took = ?began.elapsed(), "traffic is handed over");
         } else {
             self.cancel_handover(region, epoch).await;
@@ -162,32 +176,33 @@ impl Replication {
         completed
     }
 
-    /// Releases the traffic without a proof.
+    /// Lets the traffic return without a proof.
     pub(super) async fn force_handover(&self, attempt: &Attempt<'_>) -> Result<u64, AdminError> {
-        let done = self.control.global(&self.completion(attempt, 0, None)).await;
-        Ok(new_epoch(refused(done)?, attempt.epoch))
+        let done = self.node.control.global(&self.completion_command(attempt, 0, None)).await;
+        Ok(new_epoch(admin_result(done)?, attempt.epoch))
     }
 
-    /// Returns the regions that the proof covers, or what is missing.
+    /// Returns the regions that the proof includes.
     pub(super) async fn prove(
         &self,
         target: &str,
         request: &RegionsRequest,
         timeout: Duration,
-    ) -> Result<BTreeSet<String>, String> {
-        let global = self.control.global_state();
+    ) -> Result<BTreeSet<String>, ProofError> {
+        let global = self.node.control.global_state();
         let proof = Proof::new(self, &global, target, timeout)?;
         let sources = global.handover_sources(target);
         // A paused router may still send to a Recovering region, although its group has moved on.
         let fences_target = matches!(request, RegionsRequest::Fence { .. })
             && global.regions()[target].status == RegionStatus::Recovering;
-        let fenced = async { if fences_target { proof.fenced(request).await } else { Ok(()) } };
-        try_join(proof.delivered(&sources, request), fenced).await?;
-        proof.merged().await?;
+        let fenced =
+            async { if fences_target { proof.prove_fenced(request).await } else { Ok(()) } };
+        try_join(proof.prove_delivered(&sources, request), fenced).await?;
+        proof.prove_merged().await?;
         Ok(sources)
     }
 
-    fn completion(
+    fn completion_command(
         &self,
         attempt: &Attempt<'_>,
         handover_epoch: u64,
@@ -199,15 +214,16 @@ impl Replication {
             handover_epoch,
             proven,
             is_failback: attempt.is_failback,
-            at_ms: self.options.clock.now_ms(),
+            at_ms: self.node.options.clock.now_ms(),
         })
     }
 
-    /// Lets the fenced traffic continue where it is. The fenced regions repeat this if it fails.
+    /// Lets the fenced traffic resume in its current region. If this fails, the fenced regions propose the cancellation
+    /// again.
     pub(super) async fn cancel_handover(&self, region: &str, handover_epoch: u64) {
-        count("cancelled").increment(1);
+        outcome_counter("cancelled").increment(1);
         let command = Command::CancelHandover { region: region.to_owned(), handover_epoch };
-        if let Err(error) = refused(self.control.global(&command).await) {
+        if let Err(error) = admin_result(self.node.control.global(&command).await) {
             tracing::warn!(region, %error, "cannot cancel a handover");
         }
     }
@@ -219,4 +235,8 @@ pub(super) fn new_epoch(done: Done, before: u64) -> u64 {
         Done::Epoch(epoch) => epoch,
         Done::Changed | Done::Region(_) | Done::Version(_) => before,
     }
+}
+
+pub(super) fn recorded_handover(operation: &Operation) -> HandoverOutcome {
+    if operation.is_proven { HandoverOutcome::Proven } else { HandoverOutcome::Unproven }
 }

@@ -3,11 +3,13 @@
 //! # Invariants
 //!
 //! - Every partition in the newest catalog of a region must be reported by a leader, so the evidence covers the whole
-//!   key space. A sealed partition proves nothing; a child's cursor passes its birth only once its parent is drained.
+//!   key space. A sealed partition proves nothing. A child's cursor passes its first position only once its parent is
+//!   drained.
 //!
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
 
 use crate::context::Replication;
+use crate::errors::ProofError;
 use crate::regions::record;
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
@@ -15,18 +17,18 @@ use futures_util::stream::FuturesUnordered;
 use meridian_base::{NodeId, PartitionId, Position, TableId};
 use meridian_control::global::{GlobalState, GlobalTable, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_geo::{FrozenPartition, evacuated};
+use meridian_geo::{FrozenPartition, unmet_evacuation_conditions};
 use meridian_replica::messages::regions::{
-    LeaderStatus, RegionsAnswer, RegionsRequest, ReplicationStatus,
+    LeaderStatus, RegionsRequest, RegionsResponse, ReplicationStatus,
 };
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Interval between requests to a node, and how much longer it is for each partition that a response lists.
+/// The interval between requests to a node, and its increase for each partition that a response lists.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const INTERVAL_PER_PARTITION: Duration = Duration::from_micros(250);
-/// Why a partition is missing from the responses to a fence.
+/// The reason why a partition is missing from the responses to a fence.
 const UNFINISHED: &str = "has no leader that has finished its earlier writes";
 
 /// What the nodes of a region have reported so far.
@@ -52,14 +54,14 @@ impl Evidence {
 
 /// The proof of a handover to one region.
 pub(crate) struct Proof<'a> {
-    node: &'a Replication,
+    replication: &'a Replication,
     global: &'a GlobalState,
     target: &'a str,
     target_number: u16,
     deadline: rt::Instant,
-    /// `None` if it covers all tables.
+    /// The tables that the proof includes; `None` for all tables.
     tables: Option<BTreeSet<TableId>>,
-    /// Whether it covers what the sources relay for Lost regions.
+    /// Whether the proof includes the changes that the sources relay for Lost regions.
     covers_relays: bool,
 }
 
@@ -69,14 +71,14 @@ fn has_replica(table: &GlobalTable, region: &str) -> bool {
 
 impl<'a> Proof<'a> {
     pub(crate) fn new(
-        node: &'a Replication,
+        replication: &'a Replication,
         global: &'a GlobalState,
         target: &'a str,
         timeout: Duration,
-    ) -> Result<Self, String> {
-        let target_number = record(global, target).map_err(|error| error.to_string())?.id.number;
+    ) -> Result<Self, ProofError> {
+        let target_number = record(global, target).map_err(ProofError::UnknownRegion)?.id.number;
         Ok(Proof {
-            node,
+            replication,
             global,
             target,
             target_number,
@@ -87,7 +89,7 @@ impl<'a> Proof<'a> {
     }
 
     /// The part of the proof that concerns some tables.
-    pub(crate) fn only(&self, tables: &BTreeSet<TableId>) -> Self {
+    pub(crate) fn for_tables(&self, tables: &BTreeSet<TableId>) -> Self {
         Proof { tables: Some(tables.clone()), ..*self }
     }
 
@@ -98,29 +100,31 @@ impl<'a> Proof<'a> {
 
     /// Proves that the target has acknowledged the positions that the leaders of `sources` report for `request`, and
     /// what they relay for Lost regions.
-    pub(crate) async fn delivered(
+    pub(crate) async fn prove_delivered(
         &self,
         sources: &BTreeSet<String>,
         request: &RegionsRequest,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProofError> {
         let delivered: Vec<_> =
-            sources.iter().map(|source| self.delivered_from(source, request)).collect();
+            sources.iter().map(|source| self.prove_delivered_from(source, request)).collect();
         try_join_all(delivered).await.map(drop)
     }
 
-    pub(crate) async fn delivered_from(
+    pub(crate) async fn prove_delivered_from(
         &self,
         source: &str,
         request: &RegionsRequest,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProofError> {
         let target = BTreeSet::from([self.target_number]);
         let check = |table: &GlobalTable, position: Position, led: &LeaderStatus| {
-            let name = self.node.table_name(table.table);
-            let (partition, cursors) = (led.partition(), led.cursors());
+            let name = self.replication.node.table_name(table.table);
+            let partition = led.partition();
+            let cursors = led.cursors();
             let stopped = FrozenPartition { partition, frozen_at: Some(position), cursors };
-            if let Some(missing) = evacuated(&[stopped], &target).first() {
-                let missing = missing.describe(&name, |number| self.node.region_name(number));
-                return Err(format!("of the writes of {source}, {missing}"));
+            if let Some(missing) = unmet_evacuation_conditions(&[stopped], &target).first() {
+                let missing =
+                    missing.describe(&name, |number| self.replication.node.region_name(number));
+                return Err(ProofError::Undelivered { origin: source.to_owned(), missing });
             }
             let relays =
                 self.covers_relays && table.status_in(source) == Some(ReplicaStatus::Active);
@@ -130,22 +134,25 @@ impl<'a> Proof<'a> {
                     && has_replica(table, other)
                     && !led.relayed.contains(&(region.id.number, self.target_number))
             });
-            unrelayed.map_or(Ok(()), |(lost, _)| {
-                Err(format!(
-                    "{source} has not relayed the last writes of {lost} to table {name} yet"
-                ))
-            })
+            match unrelayed {
+                None => Ok(()),
+                Some((lost, _)) => Err(ProofError::Unrelayed {
+                    survivor: source.to_owned(),
+                    lost: lost.clone(),
+                    table: name,
+                }),
+            }
         };
         self.collect(source, request, UNFINISHED, check).await
     }
 
     /// Proves that the target's own leaders enforce a fence.
-    pub(crate) async fn fenced(&self, fence: &RegionsRequest) -> Result<(), String> {
+    pub(crate) async fn prove_fenced(&self, fence: &RegionsRequest) -> Result<(), ProofError> {
         self.collect(self.target, fence, UNFINISHED, |_, _, _| Ok(())).await
     }
 
-    /// Proves that the target has merged the changes that it has acknowledged, and parks none.
-    pub(crate) async fn merged(&self) -> Result<(), String> {
+    /// Proves that the target has merged the changes that it has acknowledged, and has no parked changes.
+    pub(crate) async fn prove_merged(&self) -> Result<(), ProofError> {
         let unreported = "has no leader, or has changes from a region whose clock is ahead";
         self.collect(self.target, &RegionsRequest::Merged, unreported, |_, _, _| Ok(())).await
     }
@@ -155,31 +162,30 @@ impl<'a> Proof<'a> {
         &self,
         region: &str,
         request: &RegionsRequest,
-        unreported: &str,
-        check: impl Fn(&GlobalTable, Position, &LeaderStatus) -> Result<(), String> + Sync,
-    ) -> Result<(), String> {
+        unreported: &'static str,
+        check: impl Fn(&GlobalTable, Position, &LeaderStatus) -> Result<(), ProofError> + Sync,
+    ) -> Result<(), ProofError> {
         let tables = self.shared_tables(region);
         if tables.is_empty() {
             return Ok(());
         }
-        if !self.node.region_answers(region) {
-            return Err(format!(
-                "no node of {region} responds: start its nodes, or mark it Lost with `region fail {region}`"
-            ));
+        if !self.replication.node.is_region_alive(region) {
+            return Err(ProofError::RegionSilent { region: region.to_owned() });
         }
         let ask = |node: NodeId, delay: Duration| async move {
             rt::sleep(delay).await;
-            (node, self.node.ask_regions(node, request).await)
+            (node, self.replication.ask_regions(node, request).await)
         };
         let nodes = self.global.nodes_of(region).map(|(id, _)| ask(id, Duration::ZERO));
         let mut responses: FuturesUnordered<_> = nodes.collect();
-        let (mut evidence, mut missing) = (Evidence::default(), format!("{region} has no quorum"));
+        let mut evidence = Evidence::default();
+        let mut missing = ProofError::NoQuorum { region: region.to_owned() };
         loop {
             let left = self.deadline.saturating_duration_since(rt::now());
             let Ok(Some((node, response))) = rt::timeout(left, responses.next()).await else {
                 return Err(missing);
             };
-            if let Ok(RegionsAnswer::ReplicationStatus(mut status)) = response {
+            if let Ok(RegionsResponse::ReplicationStatus(mut status)) = response {
                 status.led.iter_mut().for_each(|led| led.discard_other_generations(self.global));
                 evidence.add(*status);
             }
@@ -189,10 +195,12 @@ impl<'a> Proof<'a> {
                     let Some(table) = tables.get(&TableId(*table)) else { return Ok(()) };
                     match evidence.reports.get(&PartitionId(*partition)) {
                         Some((position, led)) => check(table, *position, led),
-                        None => Err(format!(
-                            "partition {partition} of table {} in {region} {unreported}",
-                            self.node.table_name(table.table)
-                        )),
+                        None => Err(ProofError::Unreported {
+                            partition: PartitionId(*partition),
+                            table: self.replication.node.table_name(table.table),
+                            region: region.to_owned(),
+                            reason: unreported,
+                        }),
                     }
                 });
                 let Err(reason) = checked else { return Ok(()) };

@@ -13,5 +13,6 @@ mod namesakes;
 pub mod relay;
 pub mod standby;
 mod stranded;
+mod stranded_count;
 pub mod table_move;
 pub(crate) mod takeover;

@@ -1,4 +1,5 @@
-//! Finds the tables that returning traffic would hide, because the region to which it returns has another of that name.
+//! Detects tables that returning traffic would hide, because the returning region has a different table of the same
+//! name.
 //!
 //! Tested by `cluster_tests/regions/namesakes.rs` of `meridian-node`.
 
@@ -17,10 +18,11 @@ impl Replication {
         away_since_ms: u64,
         force: bool,
     ) -> Result<Vec<String>, AdminError> {
-        let (global, own) = (self.control.global_state(), self.tables_in(region).await);
+        let global = self.node.control.global_state();
+        let own = self.tables_in(region).await;
         let restored_ms = record(&global, region)?.restored_ms.unwrap_or(0);
         let others = global.regions().iter().filter(|(name, it)| {
-            *name != region && it.takes_traffic() && self.region_answers(name)
+            *name != region && it.takes_traffic() && self.node.is_region_alive(name)
         });
         let mut warnings = Vec::new();
         for (other, _) in others {
@@ -28,8 +30,8 @@ impl Replication {
                 if own.get(&name).is_none_or(|own| *own == id) {
                     continue;
                 }
-                let there = self.table_there(other, &name).await.ok().flatten();
-                let is_replacement = there.is_none_or(|it| {
+                let remote = self.remote_table(other, &name).await.ok().flatten();
+                let is_replacement = remote.is_none_or(|it| {
                     let since_ms = if it.is_restored { restored_ms } else { away_since_ms };
                     it.created_ms.is_some_and(|created_ms| created_ms >= since_ms)
                 });
@@ -51,7 +53,8 @@ impl Replication {
 
     /// The tables of a region that clients can use, by name.
     async fn tables_in(&self, region: &str) -> BTreeMap<String, TableId> {
-        let (global, status) = (self.control.global_state(), self.standing_of(region).await);
+        let global = self.node.control.global_state();
+        let status = self.status_of_region(region).await;
         let ids: BTreeSet<_> = status.partitions.values().copied().collect();
         let ids: Vec<_> = ids.into_iter().filter(|id| !status.deleting.contains(id)).collect();
         let strong =

@@ -1,4 +1,4 @@
-//! Finds the standby that replaces the last serving region, and what it lacks of that region's writes.
+//! Finds the standby that replaces the last serving region, and determines which writes of that region it may lack.
 //!
 //! The failed region's log positions are unknown, so the evidence is the closed timestamps that the standby has received.
 //!
@@ -13,7 +13,8 @@ use crate::context::Replication;
 use crate::replication_status::RegionReplicationStatus;
 use meridian_base::boxed;
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
-use meridian_control::global::{GlobalState, RegionStatus, STANDBY_LAG_MS_MAX};
+use meridian_control::global::failover::{StandbyCondition, choose_standby, is_current};
+use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_control::time::iso_label;
 use meridian_geo::ReceivedTimestamps;
@@ -39,7 +40,7 @@ struct TableProgress {
 impl Standby {
     /// Whether its reactivation loses no more than an ordinary failover, and overrides no earlier decision.
     pub fn is_safe(&self) -> bool {
-        self.is_current && !self.is_lost
+        StandbyCondition { is_current: self.is_current, is_lost: self.is_lost }.is_safe()
     }
 
     /// A sentence about the writes of `failed` that the standby may lack.
@@ -60,7 +61,8 @@ impl Standby {
 }
 
 impl Replication {
-    /// The best standby for `failed`, which was last heard at `heard_ms`. `None` unless that is the last serving region.
+    /// The best standby for `failed`, which last responded at `heard_ms`. `None` unless `failed` is the last serving
+    /// region.
     #[boxed]
     pub async fn find_standby(
         &self,
@@ -68,24 +70,27 @@ impl Replication {
         failed: &str,
         heard_ms: u64,
     ) -> Option<Standby> {
-        let mut fallback = None;
+        let mut responding = Vec::new();
         for (name, record) in global.standbys(failed) {
-            let Some(status) = self.confirmed_standing_of(name).await else { continue };
-            let oldest = oldest_table(global, &status, name, failed, self.options.clock.now_ms());
-            let is_recent =
-                |closed_ms: u64| heard_ms.saturating_sub(closed_ms) < STANDBY_LAG_MS_MAX;
+            let Some(status) = self.confirmed_status_of_region(name).await else { continue };
+            let oldest =
+                oldest_table(global, &status, name, failed, self.node.options.clock.now_ms());
+            let lag_ms =
+                |table: &TableProgress| table.closed_ms.map(|ms| heard_ms.saturating_sub(ms));
             let standby = Standby {
                 name: name.clone(),
                 is_lost: record.status == RegionStatus::Lost,
-                is_current: oldest.as_ref().is_none_or(|it| it.closed_ms.is_some_and(is_recent)),
+                is_current: oldest.as_ref().is_none_or(|it| is_current(lag_ms(it))),
                 oldest,
             };
-            if standby.is_safe() {
-                return Some(standby);
+            let is_safe = standby.is_safe();
+            responding.push(standby);
+            // No later standby would be chosen, so the remaining regions are not queried.
+            if is_safe {
+                break;
             }
-            fallback.get_or_insert(standby);
         }
-        fallback
+        choose_standby(responding, Standby::is_safe)
     }
 }
 
@@ -103,8 +108,8 @@ fn oldest_table(
     });
     let progress = shared.map(|(name, table, _)| {
         let received = status.received_of(table.table);
-        let closed = ReceivedTimestamps::new(&received).closed(origin, &[], None);
-        // A timestamp from the future was made by a wrong clock, and proves nothing.
+        let closed = ReceivedTimestamps::new(&received).closed_timestamp(origin, &[], None);
+        // A timestamp in the future comes from a wrong clock, and proves nothing.
         let possible = 1..=now_ms.saturating_add(CLOCK_AHEAD_MS_MAX);
         let closed_ms = closed.map(|closed| closed.ms()).filter(|ms| possible.contains(ms));
         TableProgress { table: name.clone(), closed_ms }

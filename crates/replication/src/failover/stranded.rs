@@ -3,6 +3,7 @@
 //! Tested below, and by `cluster_tests/regions/survivors.rs` of `meridian-node`.
 
 use crate::context::Replication;
+use crate::errors::FindingsError;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
 use futures_util::future::join_all;
@@ -14,7 +15,7 @@ use meridian_control::global::GlobalState;
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::StrandedSummary;
 use meridian_partition::{StrandedOutcome, StrandedRecord};
-use meridian_replica::errors::unavailable;
+use meridian_replica::errors::unavailable_error;
 use meridian_replica::messages::regions::Findings;
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,20 +26,20 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long the list of stranded writes waits for a survivor's partitions to elect leaders.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Partitions that are asked for their stranded writes at a time.
-const ASKED_AT_ONCE: usize = 256;
-/// By how much clocks of nodes may differ when stranded writes are counted to this return, ms.
-const CLOCKS_APART_MS: u64 = 1_000;
+/// The maximum number of partitions that are queried concurrently.
+const CONCURRENT_QUERIES_MAX: usize = 256;
+/// The clock skew that is tolerated when stranded writes are attributed to a failback.
+const CLOCK_SKEW_MS_MAX: u64 = 1_000;
 
 impl Replication {
-    /// The stranded writes of a region that its return brought to the others.
-    pub(super) async fn stranded_of(
+    /// The stranded writes of a region that the other regions have received since `since_ms`.
+    pub(super) async fn stranded_writes_of(
         &self,
         region: &str,
         tables: &BTreeSet<TableId>,
         since_ms: u64,
     ) -> Result<(Vec<StrandedWrite>, StrandedSummary), AdminError> {
-        let global = self.control.global_state();
+        let global = self.node.control.global_state();
         let origin = record(&global, region)?.id.number;
         let survivors = survivors(&global, region);
         let mut found: BTreeMap<(TableId, Vec<u8>, Version), StrandedRecord> = BTreeMap::new();
@@ -49,26 +50,27 @@ impl Replication {
             let nodes: Vec<NodeId> = global
                 .nodes_of(survivor)
                 .map(|(id, _)| id)
-                .filter(|id| self.answers(*id))
+                .filter(|id| self.node.is_alive(*id))
                 .collect();
-            let ours = replication_status
+            let selected = replication_status
                 .partitions
                 .iter()
                 .chain(&replication_status.retired)
                 .filter(|(_, table)| tables.contains(table));
-            let asked = ours.map(|(partition, table)| {
+            let asked = selected.map(|(partition, table)| {
                 let leader = replication_status.led.get(partition).map(|led| NodeId(led.node));
                 let records = self.stranded_records(*partition, leader, &nodes);
                 async move { (*table, records.await) }
             });
-            let mut asked = stream::iter(asked.collect::<Vec<_>>()).buffer_unordered(ASKED_AT_ONCE);
+            let mut asked =
+                stream::iter(asked.collect::<Vec<_>>()).buffer_unordered(CONCURRENT_QUERIES_MAX);
             while let Some((table, records)) = asked.next().await {
-                for bytes in records.map_err(unavailable)? {
-                    let record = StrandedRecord::decode(&bytes).map_err(unavailable)?;
-                    let is_of_this_return = record.origin.region.number == origin
+                for bytes in records.map_err(unavailable_error)? {
+                    let record = StrandedRecord::decode(&bytes).map_err(unavailable_error)?;
+                    let is_of_this_failback = record.origin.region.number == origin
                         && is_after_failback(record.version.hlc.ms(), record.found_ms, since_ms);
-                    if is_of_this_return {
-                        note(&mut found, table, record);
+                    if is_of_this_failback {
+                        add_record(&mut found, table, record);
                     }
                 }
             }
@@ -86,8 +88,8 @@ impl Replication {
                 }
             };
             StrandedWrite {
-                table: self.table_name(table),
-                key: self.key_json(table, &record.key),
+                table: self.node.table_name(table),
+                key: self.node.key_json(table, &record.key),
                 version: record.version.to_string(),
                 deleted: record.deleted,
                 outcome,
@@ -113,17 +115,17 @@ impl Replication {
             listed.all(|(partition, _)| status.led.contains_key(partition))
         };
         loop {
-            match self.confirmed_standing_of(survivor).await {
+            match self.confirmed_status_of_region(survivor).await {
                 Some(status) if has_leaders(&status) || began.elapsed() >= ELECTION_TIMEOUT => {
                     return Ok(Some(status));
                 }
                 Some(status) => rt::sleep(POLL_INTERVAL + status.extra_delay()).await,
-                None if !record(&self.control.global_state(), survivor)?.takes_traffic() => {
+                None if !record(&self.node.control.global_state(), survivor)?.takes_traffic() => {
                     return Ok(None);
                 }
                 None if began.elapsed() < QUORUM_TIMEOUT => rt::sleep(POLL_INTERVAL).await,
                 None => {
-                    return Err(unavailable(format!(
+                    return Err(unavailable_error(format!(
                         "the stranded writes cannot be listed, because {survivor} has no quorum: start its nodes or \
                          fail that region, and repeat the command"
                     )));
@@ -138,7 +140,7 @@ impl Replication {
         partition: PartitionId,
         leader: Option<NodeId>,
         nodes: &[NodeId],
-    ) -> Result<Vec<Vec<u8>>, String> {
+    ) -> Result<Vec<Vec<u8>>, FindingsError> {
         let read =
             |node| async move { self.findings(partition, &[node], Findings::Stranded).await };
         if let Some(leader) = leader
@@ -146,23 +148,23 @@ impl Replication {
         {
             return Ok(records);
         }
-        let answers = join_all(nodes.iter().copied().map(read)).await;
-        if !answers.iter().any(Result::is_ok) {
-            return Err(format!("no replica of partition {partition} responds"));
+        let responses = join_all(nodes.iter().copied().map(read)).await;
+        if !responses.iter().any(Result::is_ok) {
+            return Err(FindingsError::NoResponse(partition));
         }
-        Ok(answers.into_iter().flatten().flatten().collect())
+        Ok(responses.into_iter().flatten().flatten().collect())
     }
 }
 
 /// Whether a write was stranded after the failback at `since_ms`. That failback's own writes arrived just before it
 /// ended, within the tolerance for clocks, but were written before the outage.
 fn is_after_failback(written_ms: u64, found_ms: u64, since_ms: u64) -> bool {
-    found_ms >= since_ms || written_ms.min(found_ms).saturating_add(CLOCKS_APART_MS) >= since_ms
+    found_ms >= since_ms || written_ms.min(found_ms).saturating_add(CLOCK_SKEW_MS_MAX) >= since_ms
 }
 
-/// Of the reports of several regions about one write the worst counts: where a newer write had
-/// arrived already, it was overwritten.
-fn note(
+/// Adds a record. If several regions report the same write, the worst outcome counts: a write was overwritten if any
+/// region already had a newer one.
+fn add_record(
     found: &mut BTreeMap<(TableId, Vec<u8>, Version), StrandedRecord>,
     table: TableId,
     record: StrandedRecord,
@@ -175,7 +177,7 @@ fn note(
 }
 
 /// A warning if the other regions of the shared tables are all out of service, so that none can list stranded writes.
-pub(super) fn unlisted(global: &GlobalState, region: &str) -> Option<String> {
+pub(super) fn unlisted_warning(global: &GlobalState, region: &str) -> Option<String> {
     let replicas = global.tables_of(region).flat_map(|(_, table, _)| table.replicas.keys());
     let others: BTreeSet<&str> = replicas.map(String::as_str).filter(|it| *it != region).collect();
     (!others.is_empty() && survivors(global, region).is_empty()).then(|| {

@@ -3,14 +3,15 @@
 //! # Invariants
 //!
 //! - A move completes only if no region accepts writes any more, and each region that will has merged them all.
-//! - Nothing is held until a rehearsal of the proof has succeeded.
+//! - No request is blocked until a dry run of the proof has succeeded.
 //! - A move that cannot be proven is cancelled in the global group. No region resumes on a timeout of its own.
 //!
 //! Tested by `cluster_tests/regions/table_moves.rs` of `meridian-node`, and by the simulation's `moves`.
 
 use crate::context::Replication;
+use crate::errors::ProofError;
 use crate::executions::Execution;
-use crate::failover::handover::count;
+use crate::failover::handover::outcome_counter;
 use crate::failover::handover_proof::Proof;
 use futures_util::future::try_join_all;
 use meridian_admin::backend::AdminError;
@@ -21,17 +22,17 @@ use meridian_control::global::operations::{Kind, Operation, Outcome, TableMove, 
 use meridian_control::global::{Command, Expected, GlobalState, GlobalTable, Refusal};
 use meridian_control::table::ReplicaStatus;
 use meridian_control::table_route::RouteRefusal;
-use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replica::messages::regions::RegionsRequest;
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long the targets may take to catch up before anything is held.
+/// How long the targets may take to catch up before requests are blocked.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the proof may hold the tables: less than a request waits.
+/// How long the proof may block the tables' requests. It is shorter than their deadline.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
-/// How much longer for each partition, because those that sleep are woken some at a time.
+/// The additional timeout for each partition, because sleeping partitions are woken a few at a time.
 const TIMEOUT_PER_PARTITION: Duration = Duration::from_millis(50);
 /// How often a move is planned again because another operation or a change of its tables intervened.
 const ATTEMPTS_MAX: usize = 8;
@@ -52,9 +53,22 @@ pub enum MoveEnd {
     Unknown,
 }
 
+/// The reason why an executor did not complete a move.
+#[derive(Debug, thiserror::Error)]
+enum MoveError {
+    #[error("the operation has ended")]
+    Ended,
+    #[error(transparent)]
+    Unproven(#[from] ProofError),
+    #[error(transparent)]
+    Proposal(AdminError),
+    #[error("other commands kept changing the tables or the regions")]
+    Contended,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// The new write region is the one that the tables should have.
+    /// An operator or a failback has chosen the new write region permanently.
     Choice,
     Evacuation,
 }
@@ -77,19 +91,19 @@ impl Replication {
         feature: Feature,
     ) -> Result<std::sync::Arc<GlobalState>, AdminError> {
         if self.await_global_quorum().await.is_err() {
-            return Err(unavailable(
+            return Err(unavailable_error(
                 "nothing was changed, because this node cannot reach a majority of the global group; \
                  see `meridian admin status`",
             ));
         }
-        let global = self.control.global_state();
+        let global = self.node.control.global_state();
         let allowed = global.feature_level().require(feature);
         allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
         Ok(global)
     }
 
     /// Moves the tables, waits for a move that is in progress, or reports that they are already there. A move to their
-    /// present write region makes them forget their former ones.
+    /// current write region clears the record of their former write regions.
     pub async fn move_tables(
         &self,
         tables: Vec<String>,
@@ -98,7 +112,8 @@ impl Replication {
         self.move_for(Purpose::Choice, tables, to).await
     }
 
-    /// Moves the tables out of a region that is being evacuated, which they remember for its failback.
+    /// Moves the tables out of a region that is being evacuated. They record it as a former write region, for its
+    /// failback.
     pub(super) async fn displace_tables(
         &self,
         tables: Vec<String>,
@@ -107,15 +122,15 @@ impl Replication {
         self.move_for(Purpose::Evacuation, tables, Some(to.to_owned())).await
     }
 
-    /// Makes an Active region the write region again of the tables that a failover or an evacuation took from it, and
-    /// returns their names. They move together or not at all. Below feature level 5, none are known.
+    /// Moves the tables that a failover or an evacuation took from an Active region back to it, and returns their
+    /// names. They move together or not at all. Below feature level 5, such tables are not recorded.
     #[boxed]
     pub async fn return_write_regions(&self, region: &str) -> Result<Vec<String>, AdminError> {
-        if !self.control.global_state().remembers_write_regions() {
+        if !self.node.control.global_state().supports_former_write_regions() {
             return Ok(Vec::new());
         }
         let global = self.confirmed_state_with(Feature::FormerWriteRegions).await?;
-        let tables = global.displaced_from(region);
+        let tables = global.tables_displaced_from(region);
         if tables.is_empty() {
             return Ok(tables);
         }
@@ -132,12 +147,17 @@ impl Replication {
         let mut took_ms = None;
         for _ in 0..ATTEMPTS_MAX {
             let global = self.state_for_routes(&tables).await?;
-            let is_temporary = purpose == Purpose::Evacuation && global.remembers_write_regions();
+            let is_temporary =
+                purpose == Purpose::Evacuation && global.supports_former_write_regions();
             let mut work = TableMove { tables: BTreeSet::new(), to: to.clone(), is_temporary };
             for name in &tables {
-                let table = global.routable(name, to.as_deref()).map_err(route_error)?;
-                let forgets = purpose == Purpose::Choice && !table.former_write_regions.is_empty();
-                if table.write_region.is_moving || table.write_region.region != to || forgets {
+                let table = global.routable_table(name, to.as_deref()).map_err(route_error)?;
+                let clears_former_regions =
+                    purpose == Purpose::Choice && !table.former_write_regions.is_empty();
+                if table.write_region.is_moving
+                    || table.write_region.region != to
+                    || clears_former_regions
+                {
                     work.tables.insert(name.clone());
                 }
             }
@@ -145,21 +165,21 @@ impl Replication {
                 return Ok(TablesMoved { tables, write_region: to, took_ms });
             }
             let ended = match global.running_operation(work.subject(), Kind::Move) {
-                Some(running @ Operation { work: Work::Move(theirs), .. })
-                    if !theirs.tables.is_disjoint(&work.tables) =>
+                Some(running @ Operation { work: Work::Move(other_move), .. })
+                    if !other_move.tables.is_disjoint(&work.tables) =>
                 {
                     Some(self.await_completion(running).await?)
                 }
                 Some(unrelated) => self.await_completion(unrelated).await.ok().and(None),
                 None => self.attempt_move(&global, &work).await?,
             };
-            took_ms = ended.as_ref().map(Operation::took_ms).or(took_ms);
+            took_ms = ended.as_ref().map(Operation::total_duration_ms).or(took_ms);
             let is_done = |it: &Operation| matches!(&it.work, Work::Move(done) if *done == work);
             if ended.as_ref().is_some_and(is_done) {
                 return Ok(TablesMoved { tables, write_region: to, took_ms });
             }
         }
-        Err(unavailable("other commands keep changing these tables; repeat the command"))
+        Err(unavailable_error("other commands keep changing these tables; repeat the command"))
     }
 
     /// Returns the completed operation, or `None` if nothing began because `global` is no longer current.
@@ -170,7 +190,7 @@ impl Replication {
     ) -> Result<Option<Operation>, AdminError> {
         let execution = self.start_execution();
         let begin = self.begin_command(&execution, work.subject(), Work::Move(work.clone()));
-        refused(Ok(global.rehearse(std::slice::from_ref(&begin))))?;
+        admin_result(Ok(global.dry_run(std::slice::from_ref(&begin))))?;
         let is_moved = |table| {
             work.tables
                 .iter()
@@ -187,10 +207,11 @@ impl Replication {
         if let Err(reason) = self.prove_move(global, work, None, CATCH_UP_TIMEOUT).await {
             return Err(AdminError::Refused(format!("nothing was moved: {reason}")));
         }
-        let expected = work.tables.iter().map(|name| global.table_unchanged(name)).collect();
-        match self.control.global(&Command::If { expected, commands: vec![begin] }).await {
+        let expected =
+            work.tables.iter().map(|name| global.table_version_precondition(name)).collect();
+        match self.node.control.global(&Command::If { expected, commands: vec![begin] }).await {
             Ok(Err(Refusal::StaleVersion { .. } | Refusal::StaleOperation)) => return Ok(None),
-            begun => refused(begun)?,
+            begun => admin_result(begun)?,
         };
         let Some(begun) = self.operation_of(&execution) else { return Ok(None) };
         self.finish_move(work, &execution).await;
@@ -214,13 +235,19 @@ impl Replication {
                 }
                 Some(_) => return Ok(()),
             }
-            match self.control.global(&self.end_command(record.executor, Outcome::Cancelled)).await
+            match self
+                .node
+                .control
+                .global(&self.end_command(record.executor, Outcome::Cancelled))
+                .await
             {
                 Ok(Err(Refusal::StaleOperation)) => {}
-                done => return refused(done).map(drop),
+                done => return admin_result(done).map(drop),
             }
         }
-        Err(unavailable("the move changed during the command; see `meridian admin operations`"))
+        Err(unavailable_error(
+            "the move changed during the command; see `meridian admin operations`",
+        ))
     }
 
     /// Completes or cancels the move that an execution is responsible for.
@@ -233,7 +260,7 @@ impl Replication {
             self.end_operation(execution, outcome).await;
         }
         // A completion that timed out may have been applied, so only the record tells the outcome.
-        let global = self.control.global_state();
+        let global = self.node.control.global_state();
         let record = global.operations().iter().find(|it| it.executor == execution.executor);
         let end = match record.filter(|it| !it.is_running()) {
             _ if failure.is_none() => MoveEnd::Completed,
@@ -241,14 +268,15 @@ impl Replication {
             Some(_) => MoveEnd::Cancelled,
             None => MoveEnd::Unknown,
         };
-        let (tables, reason) = (&work.tables, failure.as_deref());
+        let tables = &work.tables;
+        let reason = failure.map(|error| error.to_string());
         match end {
             MoveEnd::Completed => {
-                count("proven").increment(1);
+                outcome_counter("proven").increment(1);
                 tracing::info!(?tables, to = work.subject(), "tables were moved");
             }
             MoveEnd::Cancelled => {
-                count("cancelled").increment(1);
+                outcome_counter("cancelled").increment(1);
                 tracing::warn!(?tables, reason, "a move of tables was cancelled");
             }
             MoveEnd::Unknown => {
@@ -262,47 +290,53 @@ impl Replication {
         end
     }
 
-    async fn complete_move(&self, work: &TableMove, execution: &Execution) -> Result<(), String> {
+    async fn complete_move(
+        &self,
+        work: &TableMove,
+        execution: &Execution,
+    ) -> Result<(), MoveError> {
         for _ in 0..ATTEMPTS_MAX {
-            let operation = self.operation_of(execution).ok_or("the operation has ended")?;
-            let global = self.control.global_state();
-            if !rt::is_planted(rt::Planted::MoveWithoutProof) {
-                self.prove_move(&global, work, Some(operation.id), self.proof_timeout(work))
-                    .await?;
-            }
+            let operation = self.operation_of(execution).ok_or(MoveError::Ended)?;
+            let global = self.node.control.global_state();
+            let proven = async {
+                rt::planted!(MoveWithoutProof, return Ok(()));
+                self.prove_move(&global, work, Some(operation.id), self.proof_timeout(work)).await
+            };
+            proven.await?;
             let regions = global.regions().iter();
             let regions =
                 regions.map(|(name, it)| Expected::Region { name: name.clone(), epoch: it.epoch });
-            let tables = work.tables.iter().map(|name| global.table_unchanged(name));
-            let (executor, at_ms) = (execution.executor, self.options.clock.now_ms());
+            let tables = work.tables.iter().map(|name| global.table_version_precondition(name));
+            let executor = execution.executor;
+            let at_ms = self.node.options.clock.now_ms();
             let commands = vec![Command::CompleteMove { executor, at_ms }];
             let complete = Command::If { expected: regions.chain(tables).collect(), commands };
-            match self.control.global(&complete).await {
+            match self.node.control.global(&complete).await {
                 Ok(Err(Refusal::StaleVersion { .. } | Refusal::StaleEpoch { .. })) => {}
-                done => return refused(done).map(drop).map_err(|error| error.to_string()),
+                done => return admin_result(done).map(drop).map_err(MoveError::Proposal),
             }
         }
-        Err("other commands kept changing the tables or the regions".to_owned())
+        Err(MoveError::Contended)
     }
 
     fn proof_timeout(&self, work: &TableMove) -> Duration {
-        let catalog = self.catalog();
+        let catalog = self.node.catalog();
         let partitions = |name: &String| catalog.table(name).map_or(4, |it| it.partitions.len());
         let partitions: usize = work.tables.iter().map(partitions).sum();
         PROOF_TIMEOUT + TIMEOUT_PER_PARTITION * u32::try_from(partitions).unwrap_or(u32::MAX)
     }
 
-    /// Proves the move that began at `epoch`, or rehearses the proof without one.
+    /// Proves the move that began at `epoch`. Without an epoch, it is a dry run that fences nothing.
     async fn prove_move(
         &self,
         global: &GlobalState,
         work: &TableMove,
         epoch: Option<u64>,
         timeout: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProofError> {
         let mut by_target: BTreeMap<&str, Vec<&GlobalTable>> = BTreeMap::new();
         for name in &work.tables {
-            let table = global.routable(name, work.to.as_deref()).map_err(|it| it.to_string())?;
+            let table = global.routable_table(name, work.to.as_deref())?;
             let targets = global.regions().iter().filter(|(region, record)| {
                 work.to.as_ref().is_none_or(|to| to == *region)
                     && record.takes_traffic()
@@ -319,7 +353,8 @@ impl Replication {
             }
             let proof = Proof::new(self, global, target, timeout)?;
             let delivered = by_source.iter().map(async |(source, tables)| {
-                let (proof, ids) = (proof.only(tables), tables.iter().map(|id| id.0).collect());
+                let proof = proof.for_tables(tables);
+                let ids = tables.iter().map(|id| id.0).collect();
                 let request = match epoch {
                     Some(epoch) => RegionsRequest::FenceTables {
                         tables: ids,
@@ -329,12 +364,12 @@ impl Replication {
                     None => RegionsRequest::ReplicationStatus,
                 };
                 match source == target {
-                    true => proof.fenced(&request).await,
-                    false => proof.delivered_from(source, &request).await,
+                    true => proof.prove_fenced(&request).await,
+                    false => proof.prove_delivered_from(source, &request).await,
                 }
             });
             try_join_all(delivered.collect::<Vec<_>>()).await?;
-            proof.only(&tables.iter().map(|table| table.table).collect()).merged().await
+            proof.for_tables(&tables.iter().map(|table| table.table).collect()).prove_merged().await
         });
         try_join_all(proofs.collect::<Vec<_>>()).await.map(drop)
     }

@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - One command cancels either, and the regions' leaders complete the cancellation.
+//! - One command cancels either a conversion or a reversal, for all tables that change together, and the regions'
+//!   leaders complete the cancellation.
 //! - The group that applies the command checks the point of no return: the global group for a conversion, and the
 //!   keeper's region group for a reversal.
 //! - After a cancelled reversal, a region has joined only once the leaders confirm its voters.
@@ -16,9 +17,10 @@ use meridian_control::feature_level::Feature;
 use meridian_control::global::{self, GlobalState, StrongChange};
 use meridian_control::region::{self, RegionState, StrongCommand, TableRecord};
 use meridian_control::strong::{Phase, Strong};
-use meridian_control::table::ReplicaStatus;
-use meridian_replica::errors::{refused, unavailable};
+use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
+use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replica::health::observe::{Scope, observe_region};
+use std::collections::BTreeSet;
 
 const IS_STRONG: &str = "the table is strongly consistent; UpdateTable returns it to one region";
 const HAS_LEFT: &str =
@@ -26,15 +28,17 @@ const HAS_LEFT: &str =
 
 /// A change of a table's consistency that is in progress, as one region sees it.
 pub struct Conversion {
-    /// If it cannot be cancelled, the reason.
+    /// Describes the progress, or the reason why the change cannot be cancelled.
     pub progress: String,
     pub is_cancellable: bool,
 }
 
 impl Conversion {
-    pub fn of(table: &TableRecord, region: &str) -> Option<Conversion> {
+    pub fn of(state: &RegionState, table: &TableRecord) -> Option<Conversion> {
+        let region = state.name();
         let global = table.global.as_ref().filter(|_| !table.is_witness())?;
-        let (strong, name) = (global.strong.as_ref()?, &table.name);
+        let strong = global.strong.as_ref()?;
+        let name = &table.name;
         let failed = global.statuses().find(|(_, status)| *status == ReplicaStatus::CreationFailed);
         let (progress, is_cancellable) = match (&strong.phase, failed) {
             (Phase::Shared, Some((other, _))) => (
@@ -43,9 +47,9 @@ impl Conversion {
                 ),
                 strong.is_converting,
             ),
-            (Phase::Shared, None) if !global.is_changing_mode() => return None,
+            (Phase::Shared, None) if !global.is_changing_consistency() => return None,
             (Phase::Shared, None) if strong.is_converting => {
-                ("changing the members of its partitions".to_owned(), true)
+                (describe_conversion(state, table, global, strong), true)
             }
             (Phase::Shared, None) => (
                 format!(
@@ -69,24 +73,63 @@ impl Conversion {
             }
             (Phase::Abandoned, _) => ("the table is being deleted".to_owned(), false),
         };
+        let others = strong.together.iter().filter(|id| **id != table.id);
+        let others =
+            Vec::from_iter(others.filter_map(|id| Some(state.table_by_id(*id)?.name.as_str())));
+        if others.is_empty() {
+            return Some(Conversion { progress, is_cancellable });
+        }
+        let progress = format!("{progress}; it changes together with {}", others.join(", "));
         Some(Conversion { progress, is_cancellable })
     }
 }
 
-fn too_late(reason: &str) -> AdminError {
+fn describe_conversion(
+    state: &RegionState,
+    table: &TableRecord,
+    global: &GlobalSnapshot,
+    strong: &Strong,
+) -> String {
+    let total = table.partitions.len();
+    if strong.partitions.is_empty() {
+        let ready = table.partitions.iter().filter(|id| id.is_cluster_wide()).count();
+        return format!("{ready} of {total} partitions are ready to be copied");
+    }
+    let records = table.partitions.iter().filter_map(|id| state.partitions().get(id));
+    let copied = records.filter(|it| !it.replicas.voters.is_empty()).count();
+    if copied < total {
+        return format!("{copied} of {total} partitions are copied to {}", state.name());
+    }
+    let joining = global.statuses().filter(|(_, status)| *status == ReplicaStatus::Creating);
+    let joining = Vec::from_iter(joining.map(|(region, _)| region));
+    format!("adding replicas in {}", joining.join(", "))
+}
+
+fn too_late_error(reason: &str) -> AdminError {
     AdminError::Refused(format!("the operation is past its point of no return: {reason}"))
 }
 
 impl Replication {
     /// Cancels the [`Conversion`] of a record, which must have shown it as cancellable.
     pub async fn cancel_conversion(&self, table: &TableRecord) -> Result<(), AdminError> {
-        let strong = table.strong().ok_or_else(|| too_late(HAS_LEFT))?;
+        let strong = table.strong().ok_or_else(|| too_late_error(HAS_LEFT))?;
         if strong.phase != Phase::Shared {
             return self.cancel_reversal(table, strong).await;
         }
-        match self.control.global(&command(table, strong, StrongChange::Cancel)).await {
-            Ok(Err(global::Refusal::Strong)) => Err(too_late(IS_STRONG)),
-            done => refused(done).map(drop),
+        let mut commands = vec![command(table, strong, StrongChange::Cancel)];
+        for (name, record, other) in self.node.control.global_state().strong_tables() {
+            if record.table != table.id && other.together.contains(&table.id) {
+                commands.push(global::Command::Strong {
+                    name: name.clone(),
+                    table: record.table,
+                    since_ms: other.since_ms,
+                    change: StrongChange::Cancel,
+                });
+            }
+        }
+        match self.node.control.global(&atomically(commands)).await {
+            Ok(Err(global::Refusal::Strong)) => Err(too_late_error(IS_STRONG)),
+            done => admin_result(done).map(drop),
         }
     }
 
@@ -94,21 +137,22 @@ impl Replication {
     /// but not from the catalogs, which lag after its cancellation.
     pub(super) async fn confirms_voters(
         &self,
-        (global, state): (&GlobalState, &RegionState),
+        global: &GlobalState,
+        state: &RegionState,
         table: TableId,
     ) -> bool {
         let Some(table) = state.table_by_id(table) else { return false };
-        // While a region is missing, the table promises nothing, and its groups may have no leaders.
+        // While a region is missing, the table gives no availability guarantee, and its groups may have no leaders.
         let has_all_regions = table.global.as_ref().is_some_and(|shared| {
             shared.statuses().all(|(region, _)| global.nodes_of(region).next().is_some())
         });
         if !has_all_regions || table.strong().is_none_or(|strong| strong.round == 0) {
             return true;
         }
-        let scope = Scope::Some(table.partitions.iter().copied().map(GroupId::Partition).collect());
-        let seen = observe_region(self, &scope).await;
-        table.partitions.iter().all(|id| {
-            let both = state.partitions().get(id).zip(seen.groups.get(&GroupId::Partition(*id)));
+        let scope = Scope::Some(table.strong_partitions().map(GroupId::Partition).collect());
+        let seen = observe_region(&self.node, &scope).await;
+        table.strong_partitions().all(|id| {
+            let both = state.partitions().get(&id).zip(seen.groups.get(&GroupId::Partition(id)));
             both.is_some_and(|(record, (_, observed))| {
                 observed.configs.len() == 1 && observed.voters().iter().eq(&record.replicas.voters)
             })
@@ -122,30 +166,49 @@ impl Replication {
     ) -> Result<(), AdminError> {
         let global = self.confirmed_state_with(Feature::ConversionChanges).await?;
         // A group that shrinks after this check grows again, as in a conversion.
-        let state = self.control.region_state();
-        for id in &table.partitions {
-            if id.is_cluster_wide() && self.is_regional(&state, *id).await {
-                return Err(too_late(HAS_LEFT));
+        let state = self.node.control.region_state();
+        let mut partitions = BTreeSet::from_iter(table.partitions.iter().copied());
+        for other in strong.together.iter().filter_map(|id| state.table_by_id(*id)) {
+            partitions.extend(&other.partitions);
+        }
+        for id in partitions {
+            if id.is_cluster_wide() && self.is_regional(&state, id).await {
+                return Err(too_late_error(HAS_LEFT));
             }
         }
-        let (since_ms, round) = (strong.since_ms, strong.round);
+        let since_ms = strong.since_ms;
+        let round = strong.round;
         let resume = StrongCommand::Resume { table: table.id, since_ms, round };
-        match self.control.region(&region::Command::Strong(resume).derived_from(&global)).await {
+        match self.node.control.region(&region::Command::Strong(resume).derived_from(&global)).await
+        {
             Ok(Err(region::Refusal::Replicated | region::Refusal::Stale)) => {
-                return Err(unavailable(
+                return Err(unavailable_error(
                     "the table changed during the command, so nothing was cancelled; repeat the command",
                 ));
             }
-            done => refused(done)?,
+            done => admin_result(done)?,
         };
-        // If this fails, the region's leader proposes it.
+        // If this fails, the region's leader proposes the same change.
         let change = StrongChange::Resume { round: round.saturating_add(1) };
-        let _ = self.control.global(&command(table, strong, change)).await;
+        let _ = self.node.control.global(&command(table, strong, change)).await;
         Ok(())
     }
 }
 
-fn command(table: &TableRecord, strong: &Strong, change: StrongChange) -> global::Command {
-    let (name, since_ms) = (table.name.clone(), strong.since_ms);
+/// A single command stays as it is, because feature level 2 has no conditional commands.
+pub(super) fn atomically(commands: Vec<global::Command>) -> global::Command {
+    match <[global::Command; 1]>::try_from(commands) {
+        Ok([command]) => command,
+        Err(commands) => global::Command::If { expected: Vec::new(), commands },
+    }
+}
+
+pub(super) fn command(
+    table: &TableRecord,
+    strong: &Strong,
+    change: StrongChange,
+) -> global::Command {
+    let name = table.name.clone();
+    let since_ms = strong.since_ms;
     global::Command::Strong { name, table: table.id, since_ms, change }
 }

@@ -1,4 +1,4 @@
-//! Gives another region replicas of this region's tables.
+//! Adds replicas of this region's tables in another region.
 
 use crate::context::Replication;
 use crate::regions::record;
@@ -10,7 +10,7 @@ use meridian_runtime as rt;
 use std::time::Duration;
 
 impl Replication {
-    /// Returns the status of each replica. After `budget`, it adds no more of them.
+    /// Returns the status of each replica. After `budget` has elapsed, no further replica is added.
     #[boxed]
     pub async fn fill(
         &self,
@@ -19,27 +19,29 @@ impl Replication {
         budget: Option<Duration>,
     ) -> Result<Fill, AdminError> {
         // A stale state still shows the replicas that a region had before its rebuild, and a stale catalog lacks tables.
-        let is_current = self.confirm_global().await && self.region_as_of_now().await.is_some();
-        let stale = (!is_current).then(|| format!("node {} cannot reach a quorum", self.id()));
+        let is_current =
+            self.confirm_global().await && self.node.confirmed_region_state().await.is_some();
+        let stale = (!is_current).then(|| format!("node {} cannot reach a quorum", self.node.id()));
         if is_current {
-            record(&self.control.global_state(), region)?;
+            record(&self.node.control.global_state(), region)?;
         }
-        if region == self.options.region {
+        if region == self.node.options.region {
             return Err(AdminError::Invalid(format!(
                 "{region} is backfilled by other regions; send the request to a node of another region"
             )));
         }
-        let catalog = self.catalog();
+        let catalog = self.node.catalog();
         let own = catalog.tables_after(None).map(|table| table.name.clone());
         let is_wanted = |name: &String| tables.as_ref().is_none_or(|tables| tables.contains(name));
-        let (mut shown, mut began) = (Vec::new(), None);
+        let mut statuses = Vec::new();
+        let mut began = None;
         for name in own.filter(is_wanted) {
             if let Some(problem) = &stale {
-                shown.push(TableFill { name, replica: None, problem: Some(problem.clone()) });
+                statuses.push(TableFill { name, replica: None, problem: Some(problem.clone()) });
                 continue;
             }
             let replica = || {
-                let global = self.control.global_state();
+                let global = self.node.control.global_state();
                 global.tables().get(&name)?.status_in(region)
             };
             let mut problem = None;
@@ -53,8 +55,8 @@ impl Replication {
                 problem = created.err().map(|error| error.to_string());
             }
             let state = replica().map(ReplicaState::from);
-            shown.push(TableFill { name, replica: state, problem });
+            statuses.push(TableFill { name, replica: state, problem });
         }
-        Ok(Fill { region: region.to_owned(), tables: shown, problem: stale })
+        Ok(Fill { region: region.to_owned(), tables: statuses, problem: stale })
     }
 }

@@ -1,10 +1,12 @@
 //! Adding and removing the replicas of global tables.
 
 pub mod conversions;
+pub(crate) mod drains;
 mod fill;
 mod ownership;
+pub mod partition_maps;
 pub mod replicas;
 pub mod round_trips;
 pub(crate) mod settings;
-mod strong;
+pub mod strong;
 pub mod table_replicas;

@@ -8,18 +8,20 @@
 //! - A command that changes or deletes a table is proposed only in the term in which it was planned.
 
 use crate::context::Replication;
-use crate::failover::drain_proof::frozen_partition;
+use crate::failover::drain_proof::prove_partition_drained;
 use crate::failover::takeover;
+use crate::global_tables::partition_maps;
 use meridian_base::{TableId, boxed};
 use meridian_control::global::{
     Command as GlobalCommand, GlobalState, GlobalTable, RegionRecord, RegionStatus, StrongChange,
 };
-use meridian_control::planner::{Proofs, ReplicaStep, Ripe, replica_steps};
+use meridian_control::planner::{Proofs, ReadyReplicas, ReplicaStep, replica_steps};
 use meridian_control::region::{Command, RegionState, StrongCommand, TableRecord};
 use meridian_control::table::{ReplicaStatus, TableStatus};
-use meridian_geo::{ReceivedTimestamps, evacuated};
+use meridian_geo::{ReceivedTimestamps, unmet_evacuation_conditions};
+use meridian_replica::context::NodeContext;
 use meridian_replica::control::tables::TableOrigin;
-use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
+use meridian_replica::messages::regions::{RegionsRequest, RegionsResponse};
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -31,7 +33,8 @@ use std::time::Duration;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay after the region group has refused a step.
 const REFUSAL_BACKOFF: Duration = Duration::from_millis(50);
-/// Replicas that become Active together. The first one holds its requests until the last is proposed.
+/// The maximum number of replicas that become Active together. The first blocks its requests until the last is
+/// proposed.
 const ACTIVATIONS_MAX: usize = 8;
 /// How long a source must be silent while its successor responds. After a restart, a pause or a network partition of
 /// this node, its links return one by one.
@@ -39,32 +42,37 @@ const SUSPICION_MIN: Duration = Duration::from_secs(2);
 
 /// Takes the next steps as the region's leader in `term`. Returns whether there were any.
 #[boxed]
-pub async fn step(node: &Replication, term: u64) -> bool {
-    let (mut global, mut state) = (node.control.global_state(), node.control.region_state());
+pub async fn step(replication: &Replication, term: u64) -> bool {
+    let node = &replication.node;
+    let mut global = node.control.global_state();
+    let mut state = node.control.region_state();
     if state.region().is_none() || global.cluster().is_none() {
         return false;
     }
-    if take_over(node, (&global, &state), term).await {
+    if take_over(replication, &global, &state, term).await {
         return true;
     }
-    let mut ripe = Ripe {
-        filled: filled(node, &global).await,
-        drained: drained(node, &global, &state).await,
-        regional: node.regional_tables(&state).await,
+    let mut proven = ReadyReplicas {
+        filled: backfilled_replicas(replication, &global).await,
+        drained: drained_replicas(replication, &global, &state).await,
+        regional: replication.regional_tables(&state).await,
+        unexpiring: replication.unexpiring_tables(&global, &state).await,
     };
+    let drains = &replication.regions.drains;
+    proven.regional = drains.ready_to_end(node, &state, &proven.regional);
     let now_ms = node.options.clock.now_ms();
-    let mut steps = replica_steps(&global, &state, &ripe, now_ms);
+    let mut steps = replica_steps(&global, &state, &proven, now_ms);
     if steps.iter().any(|step| needs_confirmation(step, &global, &state)) {
-        if !node.confirm_global().await {
+        if !replication.confirm_global().await {
             return false;
         }
         global = node.control.global_state();
-        let Some(confirmed) = node.region_as_of_now().await else { return false };
+        let Some(confirmed) = node.confirmed_region_state().await else { return false };
         // The proof must not be applied to a later conversion.
         let conversion = |state: &RegionState, id| state.table_by_id(id)?.strong().cloned();
-        ripe.regional.retain(|id| conversion(&state, *id) == conversion(&confirmed, *id));
+        proven.regional.retain(|id| conversion(&state, *id) == conversion(&confirmed, *id));
         state = confirmed;
-        steps = replica_steps(&global, &state, &ripe, now_ms);
+        steps = replica_steps(&global, &state, &proven, now_ms);
     }
     let any = !steps.is_empty();
     // A replica holds its requests from its activation until the next call has proven its takeover.
@@ -72,23 +80,34 @@ pub async fn step(node: &Replication, term: u64) -> bool {
     for step in others.into_iter().chain(activations.into_iter().take(ACTIVATIONS_MAX)) {
         if let ReplicaStep::Global(GlobalCommand::Strong { table, change, .. }) = &step
             && matches!(change, StrongChange::Joined { .. })
-            && !node.confirms_voters((&global, &state), *table).await
+            && !replication.confirms_voters(&global, &state, *table).await
         {
             continue;
         }
-        if takeover_of(&step, (&global, &state)).is_none() {
-            carry_out(node, step, (&global, &state), term).await;
+        if let ReplicaStep::Global(GlobalCommand::Strong { table, change, .. }) = &step
+            && matches!(change, StrongChange::Partitions(_))
+            && !drains.allow_publishing(node, &global, &state, *table)
+        {
+            continue;
+        }
+        if takeover_of(&step, &global, &state).is_none() {
+            execute(node, step, &global, &state, term).await;
         }
     }
     any
 }
 
 /// By table, the next value of [`TableRecord::failed_sources`], and since when it has been due.
-pub type Suspicions = BTreeMap<TableId, (BTreeSet<String>, rt::Instant)>;
+pub type SuspectedSources = BTreeMap<TableId, (BTreeSet<String>, rt::Instant)>;
 
 /// Makes the incomplete replicas whose source does not respond forward their requests to another region.
-pub async fn replace_failed_sources(node: &Replication, suspicions: &mut Suspicions, term: u64) {
-    let (state, mut earlier) = (node.control.region_state(), std::mem::take(suspicions));
+pub async fn replace_failed_sources(
+    node: &NodeContext,
+    suspicions: &mut SuspectedSources,
+    term: u64,
+) {
+    let state = node.control.region_state();
+    let mut earlier = std::mem::take(suspicions);
     for table in state.tables().values() {
         if !state.is_incomplete(table) {
             continue;
@@ -102,7 +121,7 @@ pub async fn replace_failed_sources(node: &Replication, suspicions: &mut Suspici
         }
         let failed = Vec::from_iter(regions.iter().cloned()).join(", ");
         let command = Command::SetFailedSources { table: table.id, regions };
-        if let Ok(Ok(_)) = node.control.region_in_term(term, &command).await {
+        if let Ok(Ok(_)) = node.control.propose_region_in_term(term, &command).await {
             tracing::warn!(
                 event = "backfill_source_failed",
                 table = table.name,
@@ -118,45 +137,51 @@ fn is_activation(step: &ReplicaStep) -> bool {
         if matches!(commands.as_slice(), [GlobalCommand::ReplicaActive { .. }]))
 }
 
-/// The table that a step would make serve, if that needs a proof.
+/// The table whose replica would start to serve with this step, if that needs a proof.
 fn takeover_of<'s>(
     step: &ReplicaStep,
-    (global, state): (&GlobalState, &'s RegionState),
+    global: &GlobalState,
+    state: &'s RegionState,
 ) -> Option<&'s TableRecord> {
     let ReplicaStep::Region(Command::SetGlobal { table, global: Some(next) }) = step else {
         return None;
     };
-    let is_due = global.has_takeovers() && takeover::is_takeover(state, *table, next);
+    let is_due = global.supports_takeovers() && takeover::is_takeover(state, *table, next);
     state.table_by_id(*table).filter(|_| is_due)
 }
 
-/// Shows the replicas as Active that the global group has activated. Returns whether there were any.
+/// Completes the takeovers of the replicas that the global group has activated. Returns whether there were any.
 async fn take_over(
-    node: &Replication,
-    (global, state): (&Arc<GlobalState>, &RegionState),
+    replication: &Replication,
+    global: &Arc<GlobalState>,
+    state: &RegionState,
     term: u64,
 ) -> bool {
     if !state.tables().values().any(|table| state.is_incomplete(table)) {
         return false;
     }
-    let steps = replica_steps(global, state, &Ripe::default(), node.options.clock.now_ms());
-    let due =
-        steps.into_iter().filter_map(|step| Some((takeover_of(&step, (global, state))?, step)));
+    let steps = replica_steps(
+        global,
+        state,
+        &ReadyReplicas::default(),
+        replication.node.options.clock.now_ms(),
+    );
+    let due = steps.into_iter().filter_map(|step| Some((takeover_of(&step, global, state)?, step)));
     let mut due: Vec<_> = due.collect();
     if due.is_empty() {
         return false;
     }
-    // The takeovers hold requests, so the other regions are asked only if this one has something parked.
-    if !node.standing_of(node.regions.own()).await.parked.is_empty() {
-        let postponed = takeover::postponed_tables(node).await;
+    // The takeovers block requests, so the other regions are queried only if this region has parked changes.
+    if !replication.status_of_region(replication.regions.own_name()).await.parked.is_empty() {
+        let postponed = takeover::postponed_tables(replication).await;
         due.retain(|(table, _)| !postponed.contains(&table.id));
     }
     let (tables, steps): (Vec<_>, Vec<_>) = due.into_iter().unzip();
-    if tables.is_empty() || !takeover::prove(node, global, &tables).await {
+    if tables.is_empty() || !takeover::prove(replication, global, &tables).await {
         return false;
     }
     for step in steps {
-        carry_out(node, step, (global, state), term).await;
+        execute(&replication.node, step, global, state, term).await;
     }
     true
 }
@@ -170,7 +195,7 @@ fn needs_confirmation(step: &ReplicaStep, global: &GlobalState, state: &RegionSt
         {
             true
         }
-        _ if global.is_fenced() => false,
+        _ if global.has_conditional_commands() => false,
         ReplicaStep::Create { .. } => true,
         // A previous leader of the region may have known a newer global state.
         ReplicaStep::Region(Command::SetGlobal { table, global: Some(next) }) => {
@@ -181,24 +206,28 @@ fn needs_confirmation(step: &ReplicaStep, global: &GlobalState, state: &RegionSt
         ReplicaStep::Region(command) => {
             matches!(command, Command::DeleteTable { .. } | Command::SetGlobal { global: None, .. })
         }
-        ReplicaStep::Global(command) => {
-            matches!(command, GlobalCommand::ReplicaRemoved { .. })
-        }
+        ReplicaStep::Global(command) => matches!(
+            command,
+            GlobalCommand::AddReplica { .. }
+                | GlobalCommand::RemoveReplica { .. }
+                | GlobalCommand::ReplicaRemoved { .. }
+        ),
     }
 }
 
 /// Executes a step that was planned on these states in `term`.
-async fn carry_out(
-    node: &Replication,
+async fn execute(
+    node: &NodeContext,
     step: ReplicaStep,
-    (global, state): (&Arc<GlobalState>, &RegionState),
+    global: &Arc<GlobalState>,
+    state: &RegionState,
     term: u64,
 ) {
     match step {
         ReplicaStep::Create { name, table, definition, global: snapshot } => {
             tracing::info!(table = name, "creating a replica of a global table in this region");
             let origin = TableOrigin::Replica(table, snapshot, Arc::clone(global));
-            match node.make_table(&name, definition, origin).await {
+            match node.place_and_create_table(&name, definition, origin).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(refusal)) => {
                     tracing::debug!(table = name, %refusal, "cannot create the table replica")
@@ -214,19 +243,30 @@ async fn carry_out(
                 tracing::debug!(table = name, %error, "cannot delete a table replica yet");
             }
         }
-        ReplicaStep::Region(command) => {
+        ReplicaStep::Region(mut command) => {
+            if let Command::Strong(StrongCommand::Join { table, global: shared, map, .. }) =
+                &mut command
+            {
+                match partition_maps::map_to_join(node, *table, shared).await {
+                    Ok(found) => *map = found,
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot join a strong table yet");
+                        return rt::sleep(REFUSAL_BACKOFF).await;
+                    }
+                }
+            }
             let command = match &command {
                 Command::Strong(StrongCommand::Join { name, table, .. })
                     if global.tables().contains_key(name) =>
                 {
-                    node.as_successor(global, (name, Some(*table)), command.clone())
+                    node.inherit_from_predecessor(global, name, Some(*table), command.clone())
                 }
                 _ => command,
             };
             let command = command.derived_from(global);
-            if let Ok(Err(refusal)) = node.control.region_in_term(term, &command).await {
+            if let Ok(Err(refusal)) = node.control.propose_region_in_term(term, &command).await {
                 tracing::debug!(%refusal, ?command, "a step of a global table was refused");
-                // The refused entry advances the state, which would start the next attempt at once.
+                // The refused entry advances the state, which would start the next attempt without a backoff.
                 rt::sleep(REFUSAL_BACKOFF).await;
             }
         }
@@ -238,11 +278,11 @@ async fn carry_out(
     }
 }
 
-/// The replicas here that hold all that the other regions held when they were added: those of which
-/// every source region has announced a closed version over the whole table.
-async fn filled(node: &Replication, global: &GlobalState) -> Proofs {
-    let own = node.regions.own();
-    let state = node.control.region_state();
+/// The replicas in this region whose backfill is complete, because every source region has announced a closed timestamp
+/// for the whole table.
+async fn backfilled_replicas(replication: &Replication, global: &GlobalState) -> Proofs {
+    let own = replication.regions.own_name();
+    let state = replication.node.control.region_state();
     let is_ready = |table: TableId| {
         state.table_by_id(table).is_some_and(|local| local.status == TableStatus::Active)
     };
@@ -252,27 +292,28 @@ async fn filled(node: &Replication, global: &GlobalState) -> Proofs {
             replica.status == ReplicaStatus::Creating && is_ready(table.table)
         })
         .collect();
-    let Some(tables) = span(creating.iter().map(|(_, one, _)| one.table).collect()) else {
+    let Some(tables) = table_range(creating.iter().map(|(_, one, _)| one.table).collect()) else {
         return Proofs::new();
     };
-    let replication_status = node.standing_in(own, tables.clone()).await;
+    let replication_status = replication.status_of_tables(own, tables.clone()).await;
     let own_number = state.region().unwrap_or_default().number;
-    let (mut proofs, mut senders) = (Proofs::new(), BTreeMap::new());
+    let mut proofs = Proofs::new();
+    let mut senders = BTreeMap::new();
     'tables: for (_, table, _) in creating {
-        let (heard, sources) =
-            (replication_status.received_of(table.table), sources(node, global, table));
+        let heard = replication_status.received_of(table.table);
+        let sources = backfill_sources(replication, global, table);
         let has_delivered = |(_, source): &(&String, &RegionRecord)| {
-            ReceivedTimestamps::new(&heard).closed(source.id.number, &[], None).is_some()
-                && !node.regions.pauses.is_paused(table.table, source.id.number)
+            ReceivedTimestamps::new(&heard).closed_timestamp(source.id.number, &[], None).is_some()
+                && !replication.regions.pauses.is_paused(table.table, source.id.number)
                 && replication_status.parked_delay_ms(table.table, source.id.number).is_none()
         };
-        if sources.is_empty() && global.has_takeovers() || !sources.iter().all(has_delivered) {
+        if sources.is_empty() && global.supports_takeovers() || !sources.iter().all(has_delivered) {
             continue;
         }
         // A node may still remember an announcement to an earlier generation, so the senders must confirm it.
-        for (name, _) in sources.into_iter().filter(|_| global.is_fenced()) {
+        for (name, _) in sources.into_iter().filter(|_| global.has_conditional_commands()) {
             if !senders.contains_key(name) {
-                senders.insert(name, node.standing_in(name, tables.clone()).await);
+                senders.insert(name, replication.status_of_tables(name, tables.clone()).await);
             }
             if !senders[name].has_backfilled(table.table, own_number) {
                 continue 'tables;
@@ -283,10 +324,11 @@ async fn filled(node: &Replication, global: &GlobalState) -> Proofs {
     proofs
 }
 
-/// The regions whose backfills a new replica awaits: those with a complete replica that take traffic, or to which it
-/// forwards because they were evacuated to its region. If there is none, it awaits all, until one returns or they are removed.
-fn sources<'g>(
-    node: &Replication,
+/// The regions whose backfills a new replica awaits: those with a complete replica that take traffic, or to which the
+/// new replica forwards because they were evacuated to its region. If there is no such region, the replica awaits all
+/// regions, until one returns to service or they are removed.
+fn backfill_sources<'g>(
+    replication: &Replication,
     global: &'g GlobalState,
     table: &GlobalTable,
 ) -> Vec<(&'g String, &'g RegionRecord)> {
@@ -296,19 +338,26 @@ fn sources<'g>(
         .filter(|(name, _)| table.status_in(name) == Some(ReplicaStatus::Active));
     let (serving, away): (Vec<_>, Vec<_>) = complete.partition(|(name, it)| {
         let is_keeper = it.status == RegionStatus::Evacuated
-            && it.handover.evacuated_to.as_deref() == Some(node.regions.own());
-        it.takes_traffic() || is_keeper && node.region_answers(name)
+            && it.handover.evacuated_to.as_deref() == Some(replication.regions.own_name());
+        it.takes_traffic() || is_keeper && replication.node.is_region_alive(name)
     });
     if serving.is_empty() { away } else { serving }
 }
 
-/// The replicas here that are being taken away and hold nothing that the other regions lack.
-async fn drained(node: &Replication, global: &GlobalState, state: &RegionState) -> Proofs {
-    let own = node.regions.own();
-    let going = global.tables_of(own).filter(|(_, _, own)| own.status == ReplicaStatus::Deleting);
-    let going: Proofs = going.map(|(_, table, _)| (table.table, table.version)).collect();
-    let Some(tables) = span(going.keys().copied().collect()) else { return Proofs::new() };
-    let replication_status = node.standing_in(own, tables).await;
+/// The replicas in this region that are being removed, and whose writes have all reached the other regions.
+async fn drained_replicas(
+    replication: &Replication,
+    global: &GlobalState,
+    state: &RegionState,
+) -> Proofs {
+    let own = replication.regions.own_name();
+    let removing =
+        global.tables_of(own).filter(|(_, _, own)| own.status == ReplicaStatus::Deleting);
+    let removing: Proofs = removing.map(|(_, table, _)| (table.table, table.version)).collect();
+    let Some(tables) = table_range(removing.keys().copied().collect()) else {
+        return Proofs::new();
+    };
+    let replication_status = replication.status_of_tables(own, tables).await;
     // An Evacuated region was Draining in the previous epoch, so no stale state can lift that freeze either.
     let epoch = global
         .regions()
@@ -317,33 +366,35 @@ async fn drained(node: &Replication, global: &GlobalState, state: &RegionState) 
     let is_drained = |table: &TableId| {
         let Some(local) = state.table_by_id(*table) else { return false };
         if local.status == TableStatus::Creating {
-            // It never took a write, and takes none once the catalog shows its removal.
+            // The replica has never accepted a write, and accepts none once the catalog shows its removal.
             let shown = local.global.as_ref().and_then(|it| it.replicas.get(own));
             return shown == Some(&ReplicaStatus::Deleting);
         }
-        // Also those that are away now: nobody else would send them what was written here.
-        let others = staying_others(global, own, *table);
-        let frozen =
-            local.partitions.iter().map(|id| frozen_partition(*id, &replication_status, epoch));
-        evacuated(&frozen.collect::<Vec<_>>(), &others).is_empty()
+        // This includes regions that are out of service, because no other region would send them this region's writes.
+        let others = remaining_regions(global, own, *table);
+        let frozen = local
+            .partitions
+            .iter()
+            .map(|id| prove_partition_drained(*id, &replication_status, epoch));
+        unmet_evacuation_conditions(&frozen.collect::<Vec<_>>(), &others).is_empty()
     };
-    let mut proofs: Proofs = going.into_iter().filter(|(table, _)| is_drained(table)).collect();
+    let mut proofs: Proofs = removing.into_iter().filter(|(table, _)| is_drained(table)).collect();
     if !proofs.is_empty() {
         // Earlier releases acknowledged parked changes.
-        for parked in node.parked_changes().await.into_iter().filter(|it| it.origin == own) {
+        for parked in replication.parked_changes().await.into_iter().filter(|it| it.origin == own) {
             proofs.remove(&parked.table);
         }
     }
     proofs
 }
 
-/// From the first of some tables to the last; none without any.
-fn span(tables: BTreeSet<TableId>) -> Option<RangeInclusive<TableId>> {
+/// The smallest range that contains the tables, or `None` if there are none.
+fn table_range(tables: BTreeSet<TableId>) -> Option<RangeInclusive<TableId>> {
     Some(*tables.first()?..=*tables.last()?)
 }
 
-/// The numbers of the other regions whose replicas of a table stay.
-fn staying_others(global: &GlobalState, own: &str, table: TableId) -> BTreeSet<u16> {
+/// The numbers of the other regions whose replicas of a table are not being removed.
+fn remaining_regions(global: &GlobalState, own: &str, table: TableId) -> BTreeSet<u16> {
     let known = global.table_by_id(table);
     let others = known.into_iter().flat_map(|known| &known.replicas).filter(|(name, other)| {
         let stays = matches!(other.status, ReplicaStatus::Creating | ReplicaStatus::Active);
@@ -353,16 +404,16 @@ fn staying_others(global: &GlobalState, own: &str, table: TableId) -> BTreeSet<u
 }
 
 impl Replication {
-    /// Waits until this node shows the global state as of now; false when that is not to be had.
+    /// Waits until this node's global state is current. Returns false if that cannot be confirmed.
     #[boxed]
     pub async fn confirm_global(&self) -> bool {
-        let Some(group) = self.hosting.global() else { return false };
+        let Some(group) = self.node.hosting.global() else { return false };
         let Some(leader) = group.leader() else { return false };
         let revision = match self.ask_regions(leader, &RegionsRequest::GlobalIndex).await {
-            Ok(RegionsAnswer::Index(revision)) => revision,
+            Ok(RegionsResponse::Index(revision)) => revision,
             Ok(_) | Err(_) => return false,
         };
-        let mut state = self.control.watch_global();
+        let mut state = self.node.control.watch_global();
         let shown = state.wait_for(|state| state.revision() >= revision);
         let is_confirmed = matches!(rt::timeout(CONFIRM_TIMEOUT, shown).await, Ok(Ok(_)));
         self.regions.was_confirmed.fetch_or(is_confirmed, Ordering::Release);

@@ -14,35 +14,36 @@ use futures_util::future::join_all;
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, StrongChange};
 use meridian_control::strong::is_much_longer;
-use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::leader_tasks::NextTick;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(15);
-/// The rounds that must agree on a change.
+/// The number of consecutive rounds that must agree on a change.
 const ROUNDS: usize = 3;
 
 /// The round trips to the regions that responded, in ms.
 type Round = BTreeMap<String, u64>;
 
 pub struct RoundTrips {
-    node: Arc<Replication>,
+    replication: Arc<Replication>,
     rounds: VecDeque<Round>,
 }
 
 impl RoundTrips {
-    pub fn new(node: Arc<Replication>) -> Self {
-        RoundTrips { node, rounds: VecDeque::new() }
+    pub fn new(replication: Arc<Replication>) -> Self {
+        RoundTrips { replication, rounds: VecDeque::new() }
     }
 }
 
 #[async_trait]
 impl RegionTask for RoundTrips {
-    async fn tick(&mut self, _: u64) -> Result<Next, String> {
-        let (node, global) = (&self.node, self.node.control.global_state());
-        let own = node.options.region.as_str();
+    async fn tick(&mut self, _: u64) -> Result<NextTick, String> {
+        let replication = &self.replication;
+        let global = self.replication.node.control.global_state();
+        let own = replication.node.options.region.as_str();
         let mut tables = Vec::new();
         for (name, table, strong) in global.strong_tables() {
             if global.feature_level().allows(Feature::ConversionChanges)
@@ -58,20 +59,21 @@ impl RegionTask for RoundTrips {
         tables.iter().for_each(|(.., others)| regions.extend(others));
         let mut asked = Vec::new();
         for region in regions {
-            asked.push(
-                async move { Some((region.clone(), node.round_trip_ms(region).await.ok()?)) },
-            );
+            asked.push(async move {
+                Some((region.clone(), replication.round_trip_ms(region).await.ok()?))
+            });
         }
         self.rounds.truncate(ROUNDS - 1);
         self.rounds.push_front(join_all(asked).await.into_iter().flatten().collect());
         for (name, table, strong, others) in tables {
             let recorded_ms = strong.round_trip_ms_from(own);
-            let revised = revised(recorded_ms, strong.round_trip_ms, &others, &self.rounds);
+            let revised =
+                revised_round_trip(recorded_ms, strong.round_trip_ms, &others, &self.rounds);
             let Some(round_trip_ms) = revised else { continue };
             let change = StrongChange::RoundTrip { region: own.to_owned(), round_trip_ms };
             let command =
                 Command::Strong { name: name.clone(), table, since_ms: strong.since_ms, change };
-            node.change_globally(&command).await.map_err(|error| error.to_string())?;
+            replication.node.change_globally(&command).await.map_err(|error| error.to_string())?;
             tracing::info!(
                 table = name,
                 recorded_ms,
@@ -84,7 +86,7 @@ impl RegionTask for RoundTrips {
 }
 
 /// The longest round trip to `others`, if it is to replace the recorded one. The timeouts derive from `used_ms`.
-fn revised(
+fn revised_round_trip(
     recorded_ms: u64,
     used_ms: u64,
     others: &[&String],
@@ -92,7 +94,8 @@ fn revised(
 ) -> Option<u64> {
     let longest = |round: &Round| others.iter().filter_map(|it| round.get(*it)).copied().max();
     let measured: Vec<u64> = rounds.iter().filter_map(longest).collect();
-    let (least, most) = (*measured.iter().min()?, *measured.iter().max()?);
+    let least = *measured.iter().min()?;
+    let most = *measured.iter().max()?;
     let is_complete = rounds.iter().all(|round| others.iter().all(|it| round.contains_key(*it)));
     if measured.len() < ROUNDS {
         None
@@ -109,12 +112,18 @@ mod tests {
 
     #[test]
     fn only_a_large_and_lasting_change_is_recorded() {
-        let (near, far) = ("near".to_owned(), "far".to_owned());
+        let near = "near".to_owned();
+        let far = "far".to_owned();
         let using = |used_ms, recorded_ms, to_far: &[Option<u64>]| {
             let round = |ms: &Option<u64>| {
                 ms.map(|ms| (far.clone(), ms)).into_iter().chain([(near.clone(), 10)]).collect()
             };
-            revised(recorded_ms, used_ms, &[&near, &far], &to_far.iter().map(round).collect())
+            revised_round_trip(
+                recorded_ms,
+                used_ms,
+                &[&near, &far],
+                &to_far.iter().map(round).collect(),
+            )
         };
         let after = |recorded_ms, to_far: &[Option<u64>]| using(recorded_ms, recorded_ms, to_far);
         assert_eq!(using(60, 200, &[Some(280); 3]), Some(280));

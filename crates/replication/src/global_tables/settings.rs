@@ -1,6 +1,7 @@
 //! Copies the regional settings of this region's replicas to the global group. It runs on the region's leader.
 //!
-//! No change of a setting waits for its copy, so one that is made just before the region is lost can be missing.
+//! A change of a setting does not wait for its copy, so a change that is made just before the region is lost can be
+//! missing.
 //!
 //! Tested by `cluster_tests/regions/succession.rs` of `meridian-node`.
 
@@ -8,41 +9,43 @@ use crate::context::Replication;
 use async_trait::async_trait;
 use meridian_control::global::Command;
 use meridian_control::region::{RegionState, TableRecord};
-use meridian_replica::tasks::leader_tasks::Next;
-use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
+use meridian_replica::tasks::leader_tasks::NextTick;
+use meridian_replica::tasks::region_tasks::{RegionTask, TickTrigger};
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How often the feature level is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often all tables are compared. A new global group may lack a copy, and room for a larger one may have become free.
+/// How often all tables are compared. A new global group may lack a copy, or may now have space for a copy that was too
+/// large.
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(crate) struct SettingsCopier {
-    node: Arc<Replication>,
+    replication: Arc<Replication>,
     /// A state whose settings were all copied, and when its full pass began.
     copied: Option<(Arc<RegionState>, rt::Instant)>,
 }
 
 impl SettingsCopier {
-    pub(crate) fn new(node: Arc<Replication>) -> Self {
-        SettingsCopier { node, copied: None }
+    pub(crate) fn new(replication: Arc<Replication>) -> Self {
+        SettingsCopier { replication, copied: None }
     }
 }
 
 #[async_trait]
 impl RegionTask for SettingsCopier {
-    fn follows(&self) -> Follows {
-        Follows::Region
+    fn follows(&self) -> TickTrigger {
+        TickTrigger::Region
     }
 
-    async fn tick(&mut self, _: u64) -> Result<Next, String> {
-        let node = &self.node;
-        let (state, global) = (node.control.region_state(), node.control.global_state());
+    async fn tick(&mut self, _: u64) -> Result<NextTick, String> {
+        let node = &self.replication.node;
+        let state = node.control.region_state();
+        let global = node.control.global_state();
         self.copied.take_if(|(_, since)| since.elapsed() >= FULL_PASS_INTERVAL);
         let known = self.copied.as_ref().map(|(known, _)| known);
-        if !global.has_succession() || known.is_some_and(|known| Arc::ptr_eq(known, &state)) {
+        if !global.supports_succession() || known.is_some_and(|known| Arc::ptr_eq(known, &state)) {
             return Ok(Some(POLL_INTERVAL));
         }
         let may_differ = |table: &TableRecord| {

@@ -7,65 +7,81 @@
 //!
 //! Tested by `cluster_tests/regions/idempotency_tokens.rs` of `meridian-node`.
 
+use crate::errors::ReplicatorError;
 use crate::replicator::Replicator;
 use crate::replicator::copy::send_with_retries;
 use meridian_base::Position;
 use meridian_control::feature_level::Feature;
-use meridian_partition::transact::{TokenRecord, Transact, TransactAnswer};
+use meridian_partition::transact::{TokenRecord, Transact, TransactResponse};
 use meridian_partition::{Consumer, ReadLimits, layout, read_token_log};
 use meridian_replica::idempotency_tokens::recent_ancestors;
-use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
+use meridian_replica::messages::items::{ItemRequest, ItemResponse};
 use meridian_replica::refused::ItemError;
 use meridian_storage::Range;
 
-/// How many records one message carries.
+/// The maximum size of one message.
 const PAGE: ReadLimits = ReadLimits { records: 4096, bytes: 512 * 1024 };
 
-/// The records for the batch of the changes in `(after, upto]`. If there are more than one message carries, the
-/// oldest are delivered first.
+/// Returns the records for the batch of the changes in `(after, upto]`. If they do not fit into one message, the oldest
+/// are delivered first, in messages of their own.
 pub async fn for_batch(
-    feed: &Replicator,
+    replicator: &Replicator,
     after: Position,
     upto: Position,
-) -> Result<Vec<TokenRecord>, String> {
-    let mut range = layout::token_log(feed.hosted.spec.partition, after, upto);
+) -> Result<Vec<TokenRecord>, ReplicatorError> {
+    let mut range = layout::token_log(replicator.hosted.spec.partition, after, upto);
     loop {
-        let (records, rest) = read(feed, range)?;
+        let (records, rest) = read(replicator, range)?;
         let Some(rest) = rest else { return Ok(records) };
-        deliver(feed, records).await;
+        deliver(replicator, records).await;
         range = rest;
     }
 }
 
 /// Delivers the records up to a position, for changes that are sent outside of the ordered stream. Skips those
 /// that the stream has delivered.
-pub async fn deliver_upto(feed: &Replicator, upto: Position) -> Result<(), String> {
-    let (marks, target) = (feed.hosted.replica.marks(), feed.target.number);
+pub async fn deliver_upto(replicator: &Replicator, upto: Position) -> Result<(), ReplicatorError> {
+    let marks = replicator.hosted.replica.marks();
+    let target = replicator.target.number;
     let is_copied = !marks.cursors.contains_key(&Consumer::Copy(target));
     let cursor = marks.cursors.get(&Consumer::Region(target)).copied().filter(|_| is_copied);
-    deliver_between(feed, cursor.unwrap_or_default(), upto).await
+    deliver_between(replicator, cursor.unwrap_or_default(), upto).await
 }
 
 /// Delivers the records of the partition's keys that remained in its ancestors, for a copy of its items.
-pub async fn deliver_inherited(feed: &Replicator) -> Result<(), String> {
-    if !feed.node.feature_level().allows(Feature::DurableTokens) {
+pub async fn deliver_inherited(replicator: &Replicator) -> Result<(), ReplicatorError> {
+    if !replicator.replication.node.feature_level().allows(Feature::DurableTokens) {
         return Ok(());
     }
-    let (catalog, spec) = (feed.node.catalog(), &feed.hosted.spec);
-    let own = catalog.partition(spec.partition).ok_or("the partition is not in the catalog")?;
-    for ancestor in recent_ancestors(catalog.state(), own, feed.node.options.clock.now_ms()) {
+    let catalog = replicator.replication.node.catalog();
+    let spec = &replicator.hosted.spec;
+    let own = catalog.partition(spec.partition).ok_or(ReplicatorError::NotInCatalog)?;
+    for ancestor in
+        recent_ancestors(catalog.state(), own, replicator.replication.node.options.clock.now_ms())
+    {
         let mut after = None;
         loop {
             let request = ItemRequest::Transact(Box::new(Transact::ListTokenRecords(after)));
-            let page = match feed.node.items.at_partition(spec.table, ancestor, &request).await {
-                Ok(ItemAnswer::Transact(TransactAnswer::Records(page))) => page,
+            let page = match replicator
+                .replication
+                .node
+                .items
+                .send_to_partition(spec.table, ancestor, &request)
+                .await
+            {
+                Ok(ItemResponse::Transact(TransactResponse::Records(page))) => page,
                 // A parent is removed only after its records have expired.
                 Err(ItemError::Moved) => break,
-                Ok(other) => return Err(other.unexpected().to_string()),
-                Err(error) => {
-                    return Err(format!(
-                        "cannot read the token records of partition {ancestor}: {error}"
+                Ok(other) => {
+                    return Err(ReplicatorError::UnexpectedResponse(
+                        other.unexpected_response_error().to_string(),
                     ));
+                }
+                Err(error) => {
+                    return Err(ReplicatorError::InheritedTokens {
+                        ancestor,
+                        reason: error.to_string(),
+                    });
                 }
             };
             after = page.last().cloned();
@@ -73,7 +89,7 @@ pub async fn deliver_inherited(feed: &Replicator) -> Result<(), String> {
                 break;
             }
             let inherited = page.into_iter().filter(|record| spec.range.contains(&record.key));
-            deliver(feed, wanted(feed, inherited)).await;
+            deliver(replicator, records_to_send(replicator, inherited)).await;
         }
     }
     Ok(())
@@ -81,37 +97,43 @@ pub async fn deliver_inherited(feed: &Replicator) -> Result<(), String> {
 
 /// Delivers the records with positions in `(after, upto]`.
 pub async fn deliver_between(
-    feed: &Replicator,
+    replicator: &Replicator,
     after: Position,
     upto: Position,
-) -> Result<(), String> {
+) -> Result<(), ReplicatorError> {
     if after < upto {
-        deliver(feed, for_batch(feed, after, upto).await?).await;
+        deliver(replicator, for_batch(replicator, after, upto).await?).await;
     }
     Ok(())
 }
 
-async fn deliver(feed: &Replicator, records: Vec<TokenRecord>) {
+async fn deliver(replicator: &Replicator, records: Vec<TokenRecord>) {
     if records.is_empty() {
         // Nothing else yields while a long run of unwanted records is skipped.
         return meridian_runtime::yield_now().await;
     }
-    send_with_retries(feed, Vec::new(), records).await;
+    send_with_retries(replicator, Vec::new(), records).await;
 }
 
 /// The records of one page that the target region may lack, and the rest of the range.
-fn read(feed: &Replicator, range: Range) -> Result<(Vec<TokenRecord>, Option<Range>), String> {
-    let page = read_token_log(feed.hosted.engine.as_ref(), range, PAGE);
-    let page = page.map_err(|e| e.to_string())?;
-    Ok((wanted(feed, page.entries.into_iter().map(|(_, record)| record)), page.rest))
+fn read(
+    replicator: &Replicator,
+    range: Range,
+) -> Result<(Vec<TokenRecord>, Option<Range>), ReplicatorError> {
+    let page = read_token_log(replicator.hosted.engine.as_ref(), range, PAGE)?;
+    Ok((records_to_send(replicator, page.entries.into_iter().map(|(_, record)| record)), page.rest))
 }
 
-fn wanted(feed: &Replicator, records: impl Iterator<Item = TokenRecord>) -> Vec<TokenRecord> {
-    let now_ms = feed.node.options.clock.now_ms();
+fn records_to_send(
+    replicator: &Replicator,
+    records: impl Iterator<Item = TokenRecord>,
+) -> Vec<TokenRecord> {
+    let now_ms = replicator.replication.node.options.clock.now_ms();
     // A replica that is being filled has lost the records of its predecessor in the same region.
-    let is_new = feed.hosted.cursor(Consumer::Copy(feed.target.number)).is_some();
+    let is_new = replicator.hosted.cursor(Consumer::Copy(replicator.target.number)).is_some();
     let is_wanted = |record: &TokenRecord| {
-        !record.is_expired(now_ms) && (is_new || record.version.region.number != feed.target.number)
+        !record.is_expired(now_ms)
+            && (is_new || record.version.region.number != replicator.target.number)
     };
     records.filter(is_wanted).collect()
 }

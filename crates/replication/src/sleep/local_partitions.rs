@@ -13,7 +13,7 @@
 //! Tested by `cluster_tests/sleep/followed.rs` of `meridian-node`.
 
 use crate::context::Replication;
-use crate::progress::Heard;
+use crate::progress::LastAnnouncement;
 use meridian_base::{Hlc, NodeId, PartitionId, TableId, boxed};
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::table::ReplicaStatus;
@@ -21,7 +21,7 @@ use meridian_geo::ReceivedTimestamps;
 use meridian_model::KeyRange;
 use meridian_partition::{Consumer, Marks, PartitionSpec};
 use meridian_replica::messages::regions::{
-    RegionsAnswer, RegionsRequest, RosterEntry, RosterUpdate,
+    RegionsRequest, RegionsResponse, RosterEntry, RosterUpdate,
 };
 use meridian_replica::sleep::closed_replicas::LivenessRound;
 use meridian_replica::tasks::task::Task;
@@ -29,13 +29,13 @@ use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Partitions that one message adds to a list: some 50 KB.
+/// The maximum number of partitions that one message adds to a roster, which is about 50 KB.
 const ADDED_MAX: usize = 512;
 
 impl Replication {
-    /// Whether no other region needs a leader of a partition whose cursors are at the end of its change log.
-    /// `newest` is at least every version that it holds.
-    pub fn lets_sleep(
+    /// Whether replication allows a partition to sleep, given that its cursors are at the end of its change log.
+    /// `newest` is an upper bound of the versions in the partition.
+    pub fn allows_sleep(
         &self,
         global: &GlobalState,
         spec: &PartitionSpec,
@@ -50,12 +50,12 @@ impl Replication {
             let is_settled = match replica.status {
                 ReplicaStatus::CreationFailed => true,
                 ReplicaStatus::Creating | ReplicaStatus::Deleting => false,
-                ReplicaStatus::Active if name == self.regions.own() => true,
+                ReplicaStatus::Active if name == self.regions.own_name() => true,
                 ReplicaStatus::Active => {
                     others += 1;
                     marks.cursors.contains_key(&Consumer::Region(number))
                         && (region.status != RegionStatus::Lost
-                            || self.everywhere(spec, marks, number) >= newest)
+                            || self.stable_timestamp_of(spec, marks, number) >= newest)
                 }
             };
             if !is_settled {
@@ -66,42 +66,51 @@ impl Replication {
             && crate::regions::has_generations(global, spec.table, marks)
     }
 
-    /// Whether the status of the region asks for a partition to be frozen or thawed.
+    /// Whether the status of the region requires a partition to be frozen or thawed.
     pub fn freeze_is_due(&self, global: &GlobalState, table: TableId, marks: &Marks) -> bool {
-        let Some(own) = global.regions().get(self.regions.own()) else { return false };
+        let Some(own) = global.regions().get(self.regions.own_name()) else { return false };
         match own.status {
             RegionStatus::Draining { .. } => {
                 marks.is_global() && marks.freeze.is_none_or(|freeze| freeze.epoch < own.epoch)
             }
             RegionStatus::Active => marks.freeze.is_some(),
-            RegionStatus::Evacuated => {
-                crate::regions::kept_change(global, self.regions.own(), table, marks).is_some()
-            }
+            RegionStatus::Evacuated => crate::regions::required_freeze_change(
+                global,
+                self.regions.own_name(),
+                table,
+                marks,
+            )
+            .is_some(),
             RegionStatus::Lost | RegionStatus::Recovering => false,
         }
     }
 
-    /// The version up to which every region has what one of them wrote in a partition's range.
-    pub fn everywhere(&self, spec: &PartitionSpec, marks: &Marks, origin: u16) -> Hlc {
-        let heard = self.regions.received_of(spec.table);
+    /// The timestamp up to which every region has the writes of `origin` in a partition's key range.
+    pub fn stable_timestamp_of(&self, spec: &PartitionSpec, marks: &Marks, origin: u16) -> Hlc {
+        let heard = self.unstored_announcements(spec);
         let received = ReceivedTimestamps::new(marks.received.values().chain(&heard));
-        received.stable(origin, &spec.range.start, spec.range.end.as_deref()).unwrap_or(Hlc(0))
+        received
+            .stable_timestamp(origin, &spec.range.start, spec.range.end.as_deref())
+            .unwrap_or(Hlc(0))
     }
 
-    /// The marks of the replicas here that are told what an origin partition announces.
-    pub fn marks_to_notify(&self, heard: &Heard) -> Vec<Arc<Marks>> {
-        let (start, end) = (heard.received.start.clone(), heard.received.end.clone());
-        let over = self.catalog().partitions_over(heard.table, &KeyRange { start, end });
-        over.iter().filter_map(|partition| self.hosting.marks(partition.id)).collect()
+    /// The marks of the local replicas that store the announcements of an origin partition.
+    pub fn overlapping_marks(&self, heard: &LastAnnouncement) -> Vec<Arc<Marks>> {
+        let start = heard.received.start.clone();
+        let end = heard.received.end.clone();
+        let over = self.node.catalog().partitions_over(heard.table, &KeyRange { start, end });
+        over.iter().filter_map(|partition| self.node.hosting.marks(partition.id)).collect()
     }
 
-    /// Goes on watching partitions that have left a roster, where this node will learn what becomes of them.
-    pub fn remember(&self, left: Vec<Heard>) {
+    /// Keeps tracking the partitions that have left a roster, if a local replica will store their later announcements.
+    pub fn keep_announcements(&self, left: Vec<LastAnnouncement>) {
         for heard in left {
-            if self.regions.shares(heard.table, heard.received.region.number)
-                && !self.marks_to_notify(&heard).is_empty()
+            if self.regions.accepts_roster_announcements(heard.table, heard.received.region.number)
+                && !self.overlapping_marks(&heard).is_empty()
             {
-                self.regions.replication_progress.remember(heard, self.options.clock.now_ms());
+                self.regions
+                    .replication_progress
+                    .keep_announcement(heard, self.node.options.clock.now_ms());
             }
         }
     }
@@ -109,17 +118,19 @@ impl Replication {
 
 /// Keeps one task for each node of another region, until it is dropped.
 #[boxed]
-pub async fn announce(node: Arc<Replication>) {
-    let (mut states, mut tasks) = (node.control.watch_global(), BTreeMap::new());
+pub async fn announce(replication: Arc<Replication>) {
+    let mut states = replication.node.control.watch_global();
+    let mut tasks = BTreeMap::new();
     loop {
         let global = Arc::clone(&states.borrow_and_update());
-        let others = global.regions().iter().filter(|(name, _)| *name != node.regions.own());
+        let others =
+            global.regions().iter().filter(|(name, _)| *name != replication.regions.own_name());
         let wanted: BTreeSet<(NodeId, u16)> = others
             .flat_map(|(name, region)| global.nodes_of(name).map(|(id, _)| (id, region.id.number)))
             .collect();
         tasks.retain(|to, _| wanted.contains(to));
         for (to, region) in wanted {
-            let start = || Task::start(announce_to(Arc::clone(&node), to, region));
+            let start = || Task::start(announce_to(Arc::clone(&replication), to, region));
             tasks.entry((to, region)).or_insert_with(start);
         }
         if states.changed().await.is_err() {
@@ -128,13 +139,15 @@ pub async fn announce(node: Arc<Replication>) {
     }
 }
 
-async fn announce_to(node: Arc<Replication>, to: NodeId, region: u16) {
-    let (mut rounds, mut told) = (node.liveness_round.subscribe(), SentRoster::new());
+async fn announce_to(replication: Arc<Replication>, to: NodeId, region: u16) {
+    let node = &replication.node;
+    let mut rounds = node.liveness_round.subscribe();
+    let mut roster = SentRoster::new();
     while rounds.changed().await.is_ok() {
         let round = Arc::clone(&rounds.borrow_and_update());
-        let Some(own) = node.region_id().filter(|_| node.answers(to)) else { continue };
-        let paused = node.regions.pauses.paused_tables(region);
-        let Some(update) = told.update(&round, region, &paused) else {
+        let Some(own) = node.region_id().filter(|_| node.is_alive(to)) else { continue };
+        let paused = replication.regions.pauses.paused_tables(region);
+        let Some(update) = roster.update(&round, region, &paused) else {
             continue;
         };
         if update.added.len() == ADDED_MAX {
@@ -142,19 +155,19 @@ async fn announce_to(node: Arc<Replication>, to: NodeId, region: u16) {
         }
         let request = RegionsRequest::Roster { node: node.id().0, region: own.to_u32(), update };
         match node.call_regions(to, &request).await {
-            Ok(RegionsAnswer::RosterAcknowledged { paused }) => {
-                told.acknowledged(&round, region, &paused)
+            Ok(RegionsResponse::RosterAcknowledged { paused }) => {
+                roster.record_acknowledgement(&round, region, &paused)
             }
-            Ok(RegionsAnswer::Done) => {}
+            Ok(RegionsResponse::Done) => {}
             Ok(_) | Err(_) => {
-                told = SentRoster::new();
+                roster = SentRoster::new();
                 rounds.mark_unchanged();
             }
         }
     }
 }
 
-/// The list that another node has, if it took all updates of the chain.
+/// The roster that another node has, if it has received all updates of the chain.
 struct SentRoster {
     chain: u64,
     next: u64,
@@ -166,8 +179,8 @@ impl SentRoster {
         SentRoster { chain: rt::random(), next: 0, partitions: BTreeMap::new() }
     }
 
-    /// Gives the listed partitions the timestamp that the region has just acknowledged.
-    fn acknowledged(&self, round: &LivenessRound, region: u16, paused: &[u64]) {
+    /// Records in the listed partitions the timestamp that the region has just acknowledged.
+    fn record_acknowledgement(&self, round: &LivenessRound, region: u16, paused: &[u64]) {
         for one in &round.partitions {
             let table = self.partitions.get(&one.spec.partition);
             if table.is_some_and(|table| !paused.contains(&table.0)) {
@@ -176,37 +189,41 @@ impl SentRoster {
         }
     }
 
-    /// What a node of that region is to be told next; none while nothing sleeps that concerns it. Partitions
-    /// of paused tables leave the list, so that their lag grows.
+    /// The next update for a node of `region`, or `None` while no sleeping partition replicates to that region.
+    /// Partitions of paused tables leave the roster, so that their lag grows.
     fn update(
         &mut self,
         round: &LivenessRound,
         region: u16,
         paused: &BTreeSet<TableId>,
     ) -> Option<RosterUpdate> {
-        let meant = round.partitions.iter().filter(|one| one.has(Consumer::Region(region)));
-        let meant = meant.filter(|one| !paused.contains(&one.spec.table));
-        let meant: Vec<&PartitionSpec> = meant.map(|one| &one.spec).collect();
-        if meant.is_empty() && self.partitions.is_empty() {
+        let listed = round.partitions.iter().filter(|one| one.has(Consumer::Region(region)));
+        let listed = listed.filter(|one| !paused.contains(&one.spec.table));
+        let listed: Vec<&PartitionSpec> = listed.map(|one| &one.spec).collect();
+        if listed.is_empty() && self.partitions.is_empty() {
             return None;
         }
-        let (mut added, mut removed) = (Vec::new(), Vec::new());
-        if !meant.iter().map(|spec| &spec.partition).eq(self.partitions.keys()) {
+        let mut added = Vec::new();
+        let mut removed = Vec::new();
+        if !listed.iter().map(|spec| &spec.partition).eq(self.partitions.keys()) {
             let mut before = std::mem::take(&mut self.partitions);
-            for spec in meant {
+            for spec in listed {
                 if before.remove(&spec.partition).is_none() {
                     if added.len() == ADDED_MAX {
                         continue;
                     }
-                    let (start, end) = (spec.range.start.clone(), spec.range.end.clone());
-                    let (table, partition) = (spec.table.0, spec.partition.0);
+                    let start = spec.range.start.clone();
+                    let end = spec.range.end.clone();
+                    let table = spec.table.0;
+                    let partition = spec.partition.0;
                     added.push(RosterEntry { table, partition, start, end });
                 }
                 self.partitions.insert(spec.partition, spec.table);
             }
             removed.extend(before.into_iter().map(|(id, table)| (table.0, id.0)));
         }
-        let (chain, number) = (self.chain, self.next);
+        let chain = self.chain;
+        let number = self.next;
         self.next += 1;
         Some(RosterUpdate { chain, number, closed_ms: round.closed_ms, added, removed })
     }

@@ -1,16 +1,16 @@
-//! The sleeping partitions of other regions: one list per node that represents some, with a single
-//! closed timestamp.
+//! The sleeping partitions of other regions. Each node of another region sends a *roster*: a list of the sleeping
+//! partitions that it represents, with a single closed timestamp.
 //!
 //! # Invariants
 //!
-//! - A list's timestamp advances only with the next update in its chain, because a missed update
-//!   may have removed a partition from it.
-//! - A partition that leaves a list keeps the timestamp that it had there.
+//! - A roster's timestamp advances only with the next update in its chain, because a missed update may have removed a
+//!   partition from it.
+//! - A partition that leaves a roster keeps the timestamp that it had there.
 //!
 //! Tested below.
 
-use crate::progress::Heard;
-use meridian_base::{Hlc, NodeId, PartitionId, Received, RegionId, TableId};
+use crate::progress::LastAnnouncement;
+use meridian_base::{Announcement, Hlc, NodeId, PartitionId, RegionId, TableId};
 use meridian_replica::messages::regions::{RosterEntry, RosterUpdate};
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-/// A list without an update for so long is given up: another node may speak for its partitions.
+/// A roster expires after this long without an update, because another node may represent its partitions by then.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 struct Roster {
@@ -34,8 +34,8 @@ struct Roster {
 }
 
 impl Roster {
-    fn heard(&self, entry: &RosterEntry) -> Heard {
-        let received = Received {
+    fn heard(&self, entry: &RosterEntry) -> LastAnnouncement {
+        let received = Announcement {
             region: self.region,
             partition: PartitionId(entry.partition),
             start: entry.start.clone(),
@@ -43,7 +43,7 @@ impl Roster {
             closed: self.closed,
             stable: self.closed,
         };
-        Heard { table: TableId(entry.table), received, silent: self.heard.elapsed() }
+        LastAnnouncement { table: TableId(entry.table), received, silent: self.heard.elapsed() }
     }
 
     fn withhold(&mut self, paused: &BTreeSet<TableId>) {
@@ -56,35 +56,45 @@ impl Roster {
         }
     }
 
-    fn all(&self) -> impl Iterator<Item = Heard> {
+    fn all(&self) -> impl Iterator<Item = LastAnnouncement> {
         self.entries.values().map(|entry| self.heard(entry))
     }
 }
 
-/// The lists that this node was sent.
+/// The rosters that this node has received, by sender.
 #[derive(Default)]
 pub struct Rosters(Mutex<BTreeMap<NodeId, Roster>>);
 
 impl Rosters {
-    fn held(&self) -> MutexGuard<'_, BTreeMap<NodeId, Roster>> {
-        self.0.lock().expect("no holder panics")
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Roster>> {
+        self.0.lock().expect("the lock is not poisoned")
     }
 
-    /// Takes an update, and gives the partitions that left the list; none where it is not the next of its chain.
-    /// Partitions of paused tables are left out. When the pause ends the chain breaks, and the sender lists them again.
+    /// Applies an update, and returns the partitions that left the roster. Returns `None` if the update is not the next
+    /// of its chain. Partitions of paused tables are omitted. When the pause ends, the chain breaks and the sender
+    /// lists them again.
     pub fn update(
         &self,
         from: NodeId,
         region: RegionId,
         update: RosterUpdate,
         paused: &BTreeSet<TableId>,
-    ) -> Option<Vec<Heard>> {
+    ) -> Option<Vec<LastAnnouncement>> {
         let RosterUpdate { chain, number, closed_ms, added, removed } = update;
-        let (mut rosters, mut left) = (self.held(), Vec::new());
-        let (closed, heard) = (Hlc::from_ms(closed_ms), rt::now());
+        let mut rosters = self.lock();
+        let mut left = Vec::new();
+        let closed = Hlc::from_ms(closed_ms);
+        let heard = rt::now();
         if number == 0 {
-            let (entries, withheld) = Default::default();
-            let new = Roster { region, chain, next: 0, closed, heard, entries, withheld };
+            let new = Roster {
+                region,
+                chain,
+                next: 0,
+                closed,
+                heard,
+                entries: BTreeMap::new(),
+                withheld: BTreeSet::new(),
+            };
             left.extend(rosters.insert(from, new).iter().flat_map(Roster::all));
         }
         let roster =
@@ -100,44 +110,47 @@ impl Rosters {
         }
         roster.entries.extend(added.into_iter().map(|one| ((one.table, one.partition), one)));
         roster.withhold(paused);
-        (roster.next, roster.closed, roster.heard) = (number + 1, closed, heard);
+        roster.next = number + 1;
+        roster.closed = closed;
+        roster.heard = heard;
         Some(left)
     }
 
-    /// Gives up the lists of nodes that are silent, and gives their partitions.
-    pub fn expire(&self) -> Vec<Heard> {
+    /// Removes the rosters of silent nodes, and returns their partitions.
+    pub fn expire(&self) -> Vec<LastAnnouncement> {
         let mut left = Vec::new();
-        self.held().retain(|_, roster| {
-            let stays = roster.heard.elapsed() < SILENCE_MAX;
-            if !stays {
+        self.lock().retain(|_, roster| {
+            let is_live = roster.heard.elapsed() < SILENCE_MAX;
+            if !is_live {
                 left.extend(roster.all());
             }
-            stays
+            is_live
         });
         left
     }
 
-    /// What holds for the listed partitions of some tables.
-    pub fn heard(&self, tables: &RangeInclusive<TableId>) -> Vec<Heard> {
-        let (first, last) = ((tables.start().0, 0), (tables.end().0, u64::MAX));
-        let rosters = self.held();
+    /// The announcements of the listed partitions of some tables.
+    pub fn heard(&self, tables: &RangeInclusive<TableId>) -> Vec<LastAnnouncement> {
+        let first = (tables.start().0, 0);
+        let last = (tables.end().0, u64::MAX);
+        let rosters = self.lock();
         let listed = rosters.values().flat_map(|roster| {
             roster.entries.range(first..=last).map(|(_, entry)| roster.heard(entry))
         });
         listed.collect()
     }
 
-    /// The newest closed timestamp of a partition, where it is listed.
+    /// The newest closed timestamp of a partition, if a roster lists it.
     pub fn closed(&self, table: TableId, region: RegionId, partition: PartitionId) -> Option<Hlc> {
         let has = |roster: &&Roster| {
             roster.region == region && roster.entries.contains_key(&(table.0, partition.0))
         };
-        self.held().values().filter(has).map(|roster| roster.closed).max()
+        self.lock().values().filter(has).map(|roster| roster.closed).max()
     }
 
     /// The closed timestamp of each listed partition, with its table and the number of its region.
-    pub fn timestamps(&self) -> Vec<((TableId, u16), Hlc)> {
-        let rosters = self.held();
+    pub fn closed_timestamps(&self) -> Vec<((TableId, u16), Hlc)> {
+        let rosters = self.lock();
         let listed = rosters.values().flat_map(|roster| {
             let tables = roster.entries.keys().map(|(table, _)| TableId(*table));
             tables.map(|table| ((table, roster.region.number), roster.closed))
@@ -152,8 +165,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_timestamp_holds_only_for_what_is_known_to_be_listed() {
-        let (rosters, region) = (Rosters::default(), RegionId::new(2));
-        let times = |left: Vec<Heard>| -> Vec<(u64, u64)> {
+        let rosters = Rosters::default();
+        let region = RegionId::new(2);
+        let times = |left: Vec<LastAnnouncement>| -> Vec<(u64, u64)> {
             left.iter().map(|one| (one.received.partition.0, one.received.closed.ms())).collect()
         };
         let update = |chain, number, closed_ms, added: &[u64], removed: &[u64]| {

@@ -6,7 +6,7 @@
 //!   `x-meridian-secret`, a certificate with the role `admin`, or, where there is no secret, a
 //!   caller on this machine. A caller who signs with an access key of the cluster is limited to
 //!   that key's permissions.
-//! - The black-hole switch never applies to this listener, because the listener is needed to turn
+//! - The blackhole switch never applies to this listener, because the listener is needed to turn
 //!   the switch off.
 //! - The audit log records every denied call, and every other call that changes something or
 //!   returns items, except the notices that routers repeat every second.
@@ -15,28 +15,28 @@
 
 mod faults;
 mod nonces;
-mod route;
 #[cfg(test)]
 mod tests;
 
-use crate::answers::{
-    BodyError, REQUEST_ID, RequestIds, answer, forget_body, is_health_check, json, read_body,
-    readiness, text,
-};
 use crate::audit::{AuditLog, Call, Entry, Source};
 use crate::credentials::{Refused, Signatures, Signed};
 use crate::faults::Faults;
-use crate::listener::{Answer, Caller, HttpResponse, Standing, closing};
+use crate::listener::{Caller, ConnectionAuth, HttpHandler, HttpResponse, with_connection_close};
 use crate::metering::MetricsPage;
 use crate::origin::Origin;
+use crate::responses::{
+    BodyError, REQUEST_ID, RequestIds, answer, discard_body, is_health_check, json, read_body,
+    readiness, text,
+};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use hyper::body::Incoming;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::calls::{self, ParsedCall, Unroutable};
+pub use meridian_admin::calls::{Action, action};
 use meridian_admin::client::SECRET_HEADER;
 use meridian_admin::fault::FaultKind;
-use meridian_admin::notice::NOTICES_PATH;
 use meridian_admin::types::Blackhole;
 use meridian_admin::{Body, ErrorCode, ErrorResponse};
 use meridian_api::Sender;
@@ -48,31 +48,30 @@ use meridian_transport::Switch;
 use meridian_wire::ApiError;
 pub use nonces::NonceRule;
 use nonces::Nonces;
-pub use route::{Action, Unroutable, action};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use subtle::ConstantTimeEq;
 
-/// Largest body of an admin call, bytes.
 const BODY_BYTES_MAX: usize = 1024 * 1024;
 /// Timeout for reading the body of an admin call.
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest parameters and path of an admin call that are in the audit log.
+/// The longest parameters and path of an admin call that the audit log records.
 const PARAMETERS_BYTES_MAX: usize = 4096;
 const PATH_CHARACTERS_MAX: usize = 256;
-/// A black hole takes effect so long after its answer was handed to the socket.
+/// The delay before a blackhole takes effect, which lets the response be written to the socket first.
 const BLACKHOLE_DELAY: Duration = Duration::from_millis(20);
 
-/// Why the guard refuses a caller.
+/// The reason why the guard refuses a caller.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Denial {
+pub enum Denial {
     NotLocal,
     WrongSecret,
 }
 
 impl Denial {
-    pub(crate) fn response(self) -> HttpResponse {
+    pub fn response(self) -> HttpResponse {
         let (code, text) = match self {
             Denial::NotLocal => (
                 ErrorCode::Forbidden,
@@ -86,25 +85,26 @@ impl Denial {
     }
 }
 
-/// Who may call.
+/// Authenticates the callers that do not sign with an access key.
 #[derive(Debug, Clone)]
 pub struct Guard(Option<Secret>);
 
 impl Guard {
-    /// Admits those who know `secret`; without one, those on this machine. Also who has the role `admin`.
+    /// Admits callers that know `secret`, or local callers if there is no secret. A certificate with the role `admin`
+    /// is always admitted.
     pub fn new(secret: Option<Secret>) -> Self {
         Guard(secret)
     }
 
-    /// Tells how a caller has proven that it may go on, or why it may not.
-    pub(crate) fn admit<B>(
+    /// Returns how the caller was authenticated, or the reason why it is refused.
+    pub fn admit<B>(
         &self,
         request: &Request<B>,
         caller: Caller,
-        standing: &Standing,
+        connection_auth: &ConnectionAuth,
     ) -> Result<&'static str, Denial> {
         let admitted = self.check(request, caller.role, caller.address)?;
-        standing.become_known();
+        connection_auth.mark_authenticated();
         Ok(admitted)
     }
 
@@ -125,7 +125,7 @@ impl Guard {
             };
         };
         let given = request.headers().get(SECRET_HEADER).map_or(&b""[..], |v| v.as_bytes());
-        if secret.accepted().any(|one| same(given, one.as_bytes())) {
+        if secret.accepted().any(|accepted| given.ct_eq(accepted.as_bytes()).into()) {
             return Ok("cluster secret");
         }
         tracing::warn!(%remote, "an admin call without the cluster secret was refused");
@@ -133,18 +133,8 @@ impl Guard {
     }
 }
 
-/// Compares in a time that does not depend on where the difference is.
-pub fn same(given: &[u8], secret: &[u8]) -> bool {
-    let length = u8::from(given.len() != secret.len());
-    let differing = (0..secret.len()).fold(length, |differing, at| {
-        let byte = given.get(at).copied().unwrap_or_default();
-        std::hint::black_box(differing | (byte ^ secret[at]))
-    });
-    differing == 0
-}
-
 /// An error response with the general code of its status.
-pub(crate) fn error(status: StatusCode, text: &str) -> HttpResponse {
+pub fn error(status: StatusCode, text: &str) -> HttpResponse {
     coded_error(status, ErrorCode::of_status(status.as_u16()), text)
 }
 
@@ -152,30 +142,30 @@ fn coded_error(status: StatusCode, code: ErrorCode, text: &str) -> HttpResponse 
     json(status, &ErrorResponse::new(code, text).to_json())
 }
 
-pub(crate) fn unknown_route() -> HttpResponse {
+pub fn unknown_route_response() -> HttpResponse {
     coded_error(StatusCode::NOT_FOUND, ErrorCode::UnknownRoute, "no such admin call")
 }
 
-/// Answers the admin requests of a node.
-pub struct AdminEdge {
+/// Serves the admin requests of a node.
+pub struct AdminHandler {
     backend: Arc<dyn AdminBackend>,
     guard: Guard,
     metrics: MetricsPage,
     switch: Switch,
-    /// None where access keys are not taken.
+    /// `None` if the listener does not accept access keys.
     signatures: Option<Signatures>,
     nonces: Nonces,
     ids: RequestIds,
     audit: Option<AuditLog>,
-    /// None at the listener of a playground, which is not a node.
+    /// `None` for the listener of a playground, which is not a node.
     faults: Option<Arc<Faults>>,
-    /// The redacted configuration; none at the listener of a playground.
+    /// The redacted configuration, or `None` for the listener of a playground.
     config: Option<Value>,
-    /// Without it, no access key may see hot keys.
+    /// If `None`, no access key may see hot keys.
     scan_check: Option<ScanCheck>,
 }
 
-/// Refuses a sender who may not scan a table or one of its indexes, with the reason.
+/// Fails with a reason if the sender may not scan the table or the given index.
 pub type ScanCheck = Arc<dyn Fn(&Sender, &str, Option<&str>) -> Result<(), String> + Send + Sync>;
 
 /// Whether a request is signed with an access key.
@@ -184,33 +174,35 @@ fn is_signed(headers: &HeaderMap) -> bool {
     given.is_some_and(|value| value.starts_with("AWS4-"))
 }
 
-/// The refusal of who may not do something.
-fn not_allowed(key: &KnownKey, action: &Action) -> Option<HttpResponse> {
-    if matches!(action, Action::Call(AdminCall::Notices(_))) {
-        let text = "only routers post notices, with the cluster secret; access keys cannot";
+/// Returns a refusal if the access key lacks the permission for the call.
+fn check_permission(key: &KnownKey, call: &ParsedCall) -> Option<HttpResponse> {
+    if call.is_routers_only {
+        let text =
+            "only routers post notices and reports, with the cluster secret; access keys cannot";
         return Some(error(StatusCode::FORBIDDEN, text));
     }
-    let needed = action.needs();
-    (!needed.is_among(&key.admin)).then(|| {
-        let (who, needed) = (key.identity.user.arn(), needed.name());
-        let text = format!(
-            "{who} needs the permission `{needed}` for this admin call; an identity administrator \
-             can grant it with `meridian admin user rights`"
-        );
-        error(StatusCode::FORBIDDEN, &text)
-    })
+    if call.permission.is_granted_by(&key.admin) {
+        return None;
+    }
+    let user = key.identity.user.arn();
+    let permission = call.permission.name();
+    let text = format!(
+        "{user} needs the permission `{permission}` for this admin call; an identity administrator \
+         can grant it with `meridian admin user rights`"
+    );
+    Some(error(StatusCode::FORBIDDEN, &text))
 }
 
-impl AdminEdge {
-    /// Puts the listener's answers before `backend`. `switch` is that of the node's listeners.
+impl AdminHandler {
+    /// Creates the handler for `backend`. `switch` is the blackhole switch of the node's other listeners.
     pub fn new(
         backend: Arc<dyn AdminBackend>,
         guard: Guard,
         metrics: MetricsPage,
         switch: Switch,
     ) -> Self {
-        let ids = RequestIds::new();
-        AdminEdge {
+        let ids = RequestIds::default();
+        AdminHandler {
             backend,
             guard,
             metrics,
@@ -225,9 +217,9 @@ impl AdminEdge {
         }
     }
 
-    /// Takes requests that are signed with an access key, too.
+    /// Also accepts requests that are signed with an access key.
     pub fn with_signatures(self, signatures: Signatures) -> Self {
-        AdminEdge { signatures: Some(signatures), ..self }
+        AdminHandler { signatures: Some(signatures), ..self }
     }
 
     /// Refuses signed calls that have neither TLS nor a nonce, while the rule says so.
@@ -236,28 +228,33 @@ impl AdminEdge {
         self
     }
 
-    /// Notes calls in `audit`, if there is one.
+    /// Records calls in `audit`, if it is given.
     pub fn with_audit(self, audit: Option<AuditLog>) -> Self {
-        AdminEdge { audit, ..self }
+        AdminHandler { audit, ..self }
     }
 
     /// Serves `/admin/faults`. The registry must have the same switch as this listener.
     pub fn with_faults(self, faults: Arc<Faults>) -> Self {
-        AdminEdge { faults: Some(faults), ..self }
+        AdminHandler { faults: Some(faults), ..self }
     }
 
     /// Serves `/admin/config`. The value must not contain secrets.
     pub fn with_config(self, config: Value) -> Self {
-        AdminEdge { config: Some(config), ..self }
+        AdminHandler { config: Some(config), ..self }
     }
 
     /// Lets the access keys that pass the check see the hot keys of a table.
     pub fn with_scan_check(self, check: ScanCheck) -> Self {
-        AdminEdge { scan_check: Some(check), ..self }
+        AdminHandler { scan_check: Some(check), ..self }
     }
 
-    /// The refusal of a key that asks for user data of a table without the permission to scan it.
-    fn hides_keys(&self, key: &KnownKey, caller: Caller, action: &Action) -> Option<HttpResponse> {
+    /// Returns a refusal if an access key requests the hot keys of a table that it may not scan.
+    fn check_hot_keys(
+        &self,
+        key: &KnownKey,
+        caller: Caller,
+        action: &Action,
+    ) -> Option<HttpResponse> {
         let Action::Call(AdminCall::HotKeys { table, index }) = action else { return None };
         let Origin { address, is_encrypted } = caller.into();
         let sender = Sender {
@@ -281,98 +278,110 @@ impl AdminEdge {
         })
     }
 
-    async fn act(
+    async fn handle_call(
         &self,
         request: Request<Incoming>,
         caller: Caller,
-        standing: &Standing,
+        connection_auth: &ConnectionAuth,
     ) -> HttpResponse {
         let id = self.ids.next();
         let signatures = self.signatures.as_ref().filter(|_| is_signed(request.headers()));
-        // Who signs a call is known when it is read.
+        // A signature can be verified only after the body has been read.
         let admitted = match signatures {
-            None => self.guard.admit(&request, caller, standing).map(Some),
+            None => self.guard.admit(&request, caller, connection_auth).map(Some),
             Some(_) => Ok(None),
         };
         let (head, body) = request.into_parts();
-        let shown = id.to_str().unwrap_or_default();
-        let mut call = self.audit.as_ref().map(|log| noted(log, shown, &head, caller, admitted));
+        let request_id = id.to_str().unwrap_or_default();
+        let mut call =
+            self.audit.as_ref().map(|log| begin_audit(log, request_id, &head, caller, admitted));
         let mut response = match admitted {
             Err(refusal) => refusal.response(),
             Ok(_) => self
-                .hear(&head, body, signatures, (caller, standing), &mut call)
+                .read_and_execute(&head, body, signatures, caller, connection_auth, &mut call)
                 .await
-                .unwrap_or_else(|e| e),
+                .unwrap_or_else(|refusal| refusal),
         };
         if let Some(call) = &mut call {
             let status = response.status();
-            let failed = status.canonical_reason().unwrap_or("failed");
-            let result = if status.is_success() { "ok" } else { failed };
-            call.is_noted |= status == StatusCode::FORBIDDEN;
-            call.entry.answered(status.as_u16(), result);
+            let reason_phrase = status.canonical_reason().unwrap_or("failed");
+            let result = if status.is_success() { "ok" } else { reason_phrase };
+            call.is_logged |= status == StatusCode::FORBIDDEN;
+            call.entry.set_result(status.as_u16(), result);
         }
         response.headers_mut().insert(REQUEST_ID.clone(), id);
         response
     }
 
-    /// Reads a call, finds out who signed it, if anybody did, and carries it out.
-    async fn hear(
+    /// Reads a call, verifies its signature if it has one, and executes it.
+    async fn read_and_execute(
         &self,
         head: &Parts,
         body: Incoming,
         signatures: Option<&Signatures>,
-        (caller, standing): (Caller, &Standing),
+        caller: Caller,
+        connection_auth: &ConnectionAuth,
         call: &mut Option<Call>,
     ) -> Result<HttpResponse, HttpResponse> {
         let claim =
             match signatures.map(|known| known.claim(head, meridian_client::SERVICE)).transpose() {
                 Ok(claim) => claim,
                 Err(refused) => {
-                    let response = wrongly_signed(refused, call);
-                    return Err(if forget_body(body).await { response } else { closing(response) });
+                    let response = invalid_signature_response(refused, call);
+                    return Err(if discard_body(body).await {
+                        response
+                    } else {
+                        with_connection_close(response)
+                    });
                 }
             };
         let bytes = read_bytes(body).await?;
-        let signed = claim.map(|claim| claim.prove(head, &bytes)).transpose();
-        let signed = signed.map_err(|refused| wrongly_signed(refused, call))?;
+        let signed = claim.map(|claim| claim.verify_signature(head, &bytes)).transpose();
+        let signed = signed.map_err(|refused| invalid_signature_response(refused, call))?;
         if let Some(Signed { key, access_key }) = &signed {
             if let Some(Call { entry, .. }) = call {
                 entry.user = Some(key.identity.user.arn().to_owned());
                 entry.access_key_id = Some(access_key.clone());
             }
             if let Some(response) = self.nonces.intercept(head, caller.is_encrypted) {
-                // A request for a nonce does nothing. A refusal is noted for its status.
-                call.iter_mut().for_each(|call| call.is_noted = false);
+                // A request for a nonce has no effect. A refusal is still audited, because of its status.
+                call.iter_mut().for_each(|call| call.is_logged = false);
                 return Err(response);
             }
-            standing.become_known();
+            connection_auth.mark_authenticated();
         }
         let parameters =
             parse_json(&bytes).map_err(|text| error(StatusCode::BAD_REQUEST, &text))?;
         if let Some(call) = call {
-            let shown = without_item_data(parameters.clone());
-            let fits = shown.to_string().len() <= PARAMETERS_BYTES_MAX;
-            call.entry.parameters = (fits && !shown.is_null()).then_some(shown);
+            let redacted = without_item_data(parameters.clone());
+            let fits = redacted.to_string().len() <= PARAMETERS_BYTES_MAX;
+            call.entry.parameters = (fits && !redacted.is_null()).then_some(redacted);
         }
-        Ok(self.carry_out(head, &parameters, caller, signed).await)
+        Ok(self.execute(head, &parameters, caller, signed).await)
     }
 
-    /// Does what is asked, as far as the access key may that signed it. Without one, everything may be done.
-    async fn carry_out(
+    /// Executes a call. A signed call is limited to the permissions of its access key, and any other call is
+    /// unrestricted.
+    async fn execute(
         &self,
         head: &Parts,
         body: &Value,
         caller: Caller,
         signed: Option<Signed>,
     ) -> HttpResponse {
-        let mut action = action(&head.method, &head.uri, body);
-        if let (Some(Signed { key, .. }), Ok(action)) = (&signed, &action)
-            && let Some(refusal) =
-                not_allowed(key, action).or_else(|| self.hides_keys(key, caller, action))
+        let parsed = match calls::parse(&head.method, &head.uri, body) {
+            Ok(parsed) => parsed,
+            Err(Unroutable::NotFound) => return unknown_route_response(),
+            Err(Unroutable::Invalid(text)) => return error(StatusCode::BAD_REQUEST, &text),
+        };
+        if let Some(Signed { key, .. }) = &signed
+            && let Some(refusal) = check_permission(key, &parsed)
+                .or_else(|| self.check_hot_keys(key, caller, &parsed.action))
         {
             return refusal;
         }
-        if let Ok(Action::Call(AdminCall::Rewind { caller: signer, .. })) = &mut action {
+        let mut action = parsed.action;
+        if let Action::Call(AdminCall::Rewind { caller: signer, .. }) = &mut action {
             let Origin { address, is_encrypted } = caller.into();
             *signer = signed.map(|Signed { access_key, .. }| BulkCaller {
                 access_key,
@@ -382,36 +391,33 @@ impl AdminEdge {
             });
         }
         match action {
-            Ok(Action::BlackHole(on)) => self.black_hole(on),
-            Ok(Action::Call(call)) => respond(self.call(call).await),
-            Ok(Action::Faults(call)) => match &self.faults {
-                Some(faults) => respond(call.run(faults).await),
-                None => unknown_route(),
+            Action::Blackhole { on } => self.set_blackhole(on),
+            Action::Call(call) => respond(self.call(call).await),
+            Action::Faults(call) => match &self.faults {
+                Some(registry) => respond(faults::run(&call, registry).await),
+                None => unknown_route_response(),
             },
-            Ok(Action::OpenApi) => {
-                answer(StatusCode::OK, "application/json", meridian_admin::OPENAPI)
-            }
-            Ok(Action::Config) => match &self.config {
+            Action::OpenApi => answer(StatusCode::OK, "application/json", meridian_admin::OPENAPI),
+            Action::Config => match &self.config {
                 Some(config) => json(StatusCode::OK, config),
-                None => unknown_route(),
+                None => unknown_route_response(),
             },
-            Err(Unroutable::NotFound) => unknown_route(),
-            Err(Unroutable::Invalid(text)) => error(StatusCode::BAD_REQUEST, &text),
         }
     }
 
     /// The backend decides whether `/admin/fault` is allowed, and the registry applies it.
     async fn call(&self, call: AdminCall) -> Result<Value, AdminError> {
-        let untimed = faults::untimed(&call);
+        let untimed_faults = faults::untimed_faults(&call);
         let response = self.backend.call(call).await?;
         if let Some(faults) = &self.faults {
-            untimed.into_iter().for_each(|(kind, is_on)| faults.set_untimed(kind, is_on));
+            untimed_faults.into_iter().for_each(|(kind, is_on)| faults.set_untimed(kind, is_on));
         }
         Ok(response)
     }
 
-    fn black_hole(&self, on: bool) -> HttpResponse {
-        let (switch, faults) = (self.switch.clone(), self.faults.clone());
+    fn set_blackhole(&self, on: bool) -> HttpResponse {
+        let switch = self.switch.clone();
+        let faults = self.faults.clone();
         tokio::spawn(async move {
             tokio::time::sleep(BLACKHOLE_DELAY).await;
             tracing::info!(on, "blackhole fault toggled");
@@ -424,23 +430,23 @@ impl AdminEdge {
     }
 }
 
-/// The answer to a call with a wrong signature.
-fn wrongly_signed(refused: Refused, call: &mut Option<Call>) -> HttpResponse {
-    if let ApiError::ServiceUnavailable(why) = &refused.error {
-        return error(StatusCode::SERVICE_UNAVAILABLE, why);
+/// The response to a call with an invalid signature.
+fn invalid_signature_response(refused: Refused, call: &mut Option<Call>) -> HttpResponse {
+    if let ApiError::ServiceUnavailable(reason) = &refused.error {
+        return error(StatusCode::SERVICE_UNAVAILABLE, reason);
     }
     tracing::warn!(access_key = ?refused.access_key, "an admin call with an invalid signature was refused");
     if let Some(call) = call {
         call.entry.access_key_id = refused.access_key;
     }
     let text = refused.error.message().unwrap_or_default();
-    // What follows is the canonical request, which only SDKs can compare.
+    // The later lines contain the canonical request, which is useful only to SDKs.
     error(StatusCode::FORBIDDEN, text.lines().next().unwrap_or_default())
 }
 
-/// The call as the audit log has it. Those that are admitted and only read the state are not noted: routers and
-/// dashboards make them several times a second.
-fn noted(
+/// Starts the audit record of a call. Authorized calls that only read the cluster's state are not recorded, because
+/// routers and dashboards make them several times a second.
+fn begin_audit(
     log: &AuditLog,
     id: &str,
     head: &Parts,
@@ -450,14 +456,11 @@ fn noted(
     let address = caller.address.ip().to_canonical();
     let mut entry = Entry::new(Source::Admin, id, address, caller.is_encrypted);
     let path = head.uri.path();
-    let short: String = path.chars().take(PATH_CHARACTERS_MAX).collect();
-    entry.operation = Some(format!("{} {short}", head.method));
+    let truncated_path: String = path.chars().take(PATH_CHARACTERS_MAX).collect();
+    entry.operation = Some(format!("{} {truncated_path}", head.method));
     entry.user = admitted.ok().flatten().map(str::to_owned);
-    let shows_items = ["/admin/dump/", "/admin/entries/", "/admin/conflicts/", "/admin/hot-keys/"];
     let mut call = Call::begin(log, entry);
-    call.is_noted = admitted.is_err()
-        || head.method == Method::POST && path != NOTICES_PATH
-        || shows_items.iter().any(|shown| path.starts_with(shown));
+    call.is_logged = admitted.is_err() || calls::is_audited(&head.method, path);
     call
 }
 
@@ -473,7 +476,7 @@ fn without_item_data(mut parameters: Value) -> Value {
 }
 
 /// Reads a JSON body; an empty one is `null`.
-pub(crate) async fn read_json(body: Incoming) -> Result<Value, HttpResponse> {
+pub async fn read_json(body: Incoming) -> Result<Value, HttpResponse> {
     let bytes = read_bytes(body).await?;
     parse_json(&bytes).map_err(|text| error(StatusCode::BAD_REQUEST, &text))
 }
@@ -499,11 +502,11 @@ fn parse_json(bytes: &[u8]) -> Result<Value, String> {
 fn respond(result: Result<Value, AdminError>) -> HttpResponse {
     match result {
         Ok(value) => json(StatusCode::OK, &value),
-        Err(refusal) => refused(&refusal),
+        Err(refusal) => error_response(&refusal),
     }
 }
 
-fn refused(refusal: &AdminError) -> HttpResponse {
+fn error_response(refusal: &AdminError) -> HttpResponse {
     let status = match refusal {
         AdminError::NotFound(_) | AdminError::TableNotFound(_) | AdminError::NodeIdsUsed { .. } => {
             StatusCode::NOT_FOUND
@@ -516,12 +519,12 @@ fn refused(refusal: &AdminError) -> HttpResponse {
     json(status, &refusal.to_response().to_json())
 }
 
-impl Answer for AdminEdge {
+impl HttpHandler for AdminHandler {
     async fn answer(
         &self,
         request: Request<Incoming>,
         caller: Caller,
-        standing: &Standing,
+        connection_auth: &ConnectionAuth,
     ) -> HttpResponse {
         let is_check = is_health_check(request.method(), request.headers());
         match request.uri().path() {
@@ -531,15 +534,15 @@ impl Answer for AdminEdge {
             "/metrics" if matches!(*request.method(), Method::GET | Method::HEAD) => {
                 answer(StatusCode::OK, MetricsPage::CONTENT_TYPE, self.metrics.render())
             }
-            _ => self.act(request, caller, standing).await,
+            _ => self.handle_call(request, caller, connection_auth).await,
         }
     }
 
-    fn panicked(&self) -> HttpResponse {
+    fn panic_response(&self) -> HttpResponse {
         error(StatusCode::INTERNAL_SERVER_ERROR, "the admin call panicked; see the log")
     }
 
-    fn needs_tls(&self, text: &'static str) -> HttpResponse {
+    fn tls_required_response(&self, text: &'static str) -> HttpResponse {
         error(StatusCode::BAD_REQUEST, text)
     }
 }

@@ -4,12 +4,13 @@
 //!
 //! - A nonce is accepted once, and only by the process that issued it.
 //! - Only a call with a valid signature gets or spends a nonce.
-//! - A spent nonce never gets a waiver from its process, because the client would then repeat an executed call.
+//! - The process that issued a nonce never offers a waiver when that nonce is reused, because the client would then
+//!   repeat an executed call.
 //!
 //! Tested by `admin/tests/replays.rs`.
 
 use super::error;
-use crate::credentials::presented;
+use crate::credentials::parse_signature;
 use crate::listener::HttpResponse;
 use http::request::Parts;
 use http::{HeaderValue, StatusCode};
@@ -17,7 +18,7 @@ use meridian_admin::client::{NONCE_HEADER, NONCE_REQUEST, NONCE_WAIVER};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-/// The most unspent nonces. A further one displaces the oldest.
+/// The most unspent nonces. Issuing another one evicts the oldest.
 const NONCES_MAX: usize = 4096;
 
 /// Whether a call without TLS needs a nonce.
@@ -25,7 +26,7 @@ pub type NonceRule = Arc<dyn Fn() -> bool + Send + Sync>;
 
 pub(super) struct Nonces {
     pub(super) rule: Option<NonceRule>,
-    /// The beginning of every nonce of this process.
+    /// The prefix of every nonce of this process.
     prefix: String,
     unspent: Mutex<VecDeque<HeaderValue>>,
 }
@@ -38,10 +39,11 @@ impl Default for Nonces {
 }
 
 impl Nonces {
-    /// The response to a call with a valid signature that must not be executed.
+    /// Returns a response if a validly signed call must not be executed, because it requests a nonce or lacks a valid
+    /// one.
     pub(super) fn intercept(&self, head: &Parts, is_encrypted: bool) -> Option<HttpResponse> {
         // An eavesdropper can add a header that the signature does not cover.
-        let is_signed = presented(head)
+        let is_signed = parse_signature(head)
             .is_ok_and(|it| it.signed_headers.iter().any(|name| name == NONCE_HEADER));
         let is_required = self.rule.as_ref().is_some_and(|rule| rule());
         let mut is_waived = false;
@@ -71,7 +73,7 @@ impl Nonces {
         let nonce =
             HeaderValue::try_from(format!("{}{:032x}", self.prefix, rand::random::<u128>()));
         let nonce = nonce.expect("hexadecimal digits are a valid header");
-        let mut unspent = self.unspent.lock().expect("no holder panics");
+        let mut unspent = self.unspent.lock().expect("the lock is not poisoned");
         if unspent.len() >= NONCES_MAX {
             unspent.pop_front();
         }
@@ -83,8 +85,8 @@ impl Nonces {
     }
 
     fn spend(&self, nonce: &HeaderValue) -> bool {
-        let mut unspent = self.unspent.lock().expect("no holder panics");
-        let at = unspent.iter().rposition(|known| known == nonce);
-        at.and_then(|at| unspent.remove(at)).is_some()
+        let mut unspent = self.unspent.lock().expect("the lock is not poisoned");
+        let index = unspent.iter().rposition(|known| known == nonce);
+        index.and_then(|index| unspent.remove(index)).is_some()
     }
 }

@@ -10,6 +10,7 @@ use http_body_util::Full;
 use meridian_access::{Identity, User};
 use meridian_admin::backend::{AdminCall, ArchivedSource, IdentityCall, RestoreKind};
 use meridian_admin::client::{AdminClient, CallError};
+use meridian_admin::notice::NOTICES_PATH;
 use meridian_client::AccessKey;
 use meridian_client::http::Endpoint;
 use meridian_control::identities::{AdminPermission, Change, Holder, Kind};
@@ -52,7 +53,7 @@ struct Running {
 fn key_with_permission(name: &str) -> Option<Arc<KnownKey>> {
     let identity = Identity { user: User::unnamed("0", name), policies: None };
     Some(Arc::new(KnownKey {
-        credential: Credential { secret: "hush".to_owned(), token: None },
+        credential: Credential::new("hush".to_owned(), None),
         identity: Arc::new(identity),
         until_ms: None,
         admin: [AdminPermission::from_name(name)?].into(),
@@ -69,9 +70,9 @@ async fn start_with(secret: Option<Secret>, audit: Option<AuditLog>) -> Running 
     let metrics = MetricsPage::install();
     let requires_nonces = Arc::new(AtomicBool::new(false));
     let rule = Arc::clone(&requires_nonces);
-    let edge = AdminEdge::new(Arc::new(Scripted), Guard::new(secret), metrics, switch.clone())
+    let edge = AdminHandler::new(Arc::new(Scripted), Guard::new(secret), metrics, switch.clone())
         .with_nonce_rule(Arc::new(move || rule.load(Ordering::Relaxed)))
-        .with_signatures(Signatures::of_operators(Arc::new(|id| Ok(key_with_permission(id)))))
+        .with_signatures(Signatures::for_operators(Arc::new(|id| Ok(key_with_permission(id)))))
         .with_audit(audit);
     let limits = ListenLimits::default();
     let server = HttpServer::start(listener, Switch::new(), limits, Arc::new(edge)).unwrap();
@@ -102,10 +103,10 @@ fn the_role_admin_does_for_the_secret_and_no_other_does() {
             [(None, true), (Some(Role::Router), true), (Some(Role::Admin), false)]
         {
             let caller = Caller { address, is_encrypted: true, role };
-            let standing = Standing::unauthenticated(address.ip());
-            let admitted = guard.admit(&Request::new(()), caller, &standing);
+            let connection_auth = ConnectionAuth::unauthenticated(address.ip());
+            let admitted = guard.admit(&Request::new(()), caller, &connection_auth);
             assert_eq!(admitted.is_err(), is_refused, "{role:?}");
-            assert_eq!(standing.is_known(), !is_refused);
+            assert_eq!(connection_auth.is_authenticated(), !is_refused);
         }
     }
 }
@@ -133,6 +134,7 @@ async fn calls_reach_the_backend() {
         ("/admin/regions?survivors=true", AdminCall::Regions { survivors: true }),
         ("/admin/replicas/t", AdminCall::Replicas { table: "t".to_owned() }),
         ("/admin/archive", AdminCall::Archived),
+        ("/admin/archive?at_ms=7", AdminCall::ArchivedAt { at_ms: 7 }),
         ("/admin/restoring/t", AdminCall::Restoring { table: "t".to_owned() }),
         (
             "/admin/region/r/stranded?since_ms=5",
@@ -266,7 +268,9 @@ async fn an_rpo_limit_is_validated_and_needs_the_operate_permission() {
             (400, why.to_owned())
         );
     }
-    assert_eq!(set_rpo(None).needs(), AdminPermission::Operate);
+    let uri = "/admin/table/set-rpo".parse().unwrap();
+    let parsed = calls::parse(&Method::POST, &uri, &json!({"table": "t", "rpo_limit_ms": null}));
+    assert_eq!(parsed.unwrap().permission, AdminPermission::Operate);
 }
 
 #[tokio::test]
@@ -357,8 +361,9 @@ async fn the_secret_is_needed_except_for_health_and_metrics() {
 async fn a_signed_call_is_limited_to_the_permissions_of_its_access_key() {
     let running = start(Some(Secret::new("the-right-secret-it-is"))).await;
     let signing = |id: &str, secret: &str| {
-        let (id, secret) = (id.to_owned(), secret.to_owned());
-        running.client(None).signing(AccessKey { id, secret, token: None })
+        let id = id.to_owned();
+        let secret = secret.to_owned();
+        running.client(None).with_access_key(AccessKey { id, secret, token: None })
     };
     for (right, may) in [
         ("look", [true, false, false]),
@@ -387,7 +392,8 @@ async fn a_signed_call_is_limited_to_the_permissions_of_its_access_key() {
 async fn notices_are_validated_and_need_the_cluster_secret() {
     const SECRET: &str = "a-secret-of-the-cluster";
     let running = start(Some(Secret::new(SECRET))).await;
-    let (router, none) = (running.client(Some(SECRET)), json!({"notices": []}));
+    let router = running.client(Some(SECRET));
+    let none = json!({"notices": []});
     assert_eq!(
         router.post(NOTICES_PATH, &none).await.unwrap(),
         "Notices(Notices { notices: [], abandoned: {} })"
@@ -396,7 +402,7 @@ async fn notices_are_validated_and_need_the_cluster_secret() {
     assert_eq!((status, text.as_str()), (400, "`notices[0]`: missing field `group`"));
     assert_eq!(refusal(running.client(None).post(NOTICES_PATH, &none).await).0, 403);
     let key = AccessKey { id: "operate".to_owned(), secret: "hush".to_owned(), token: None };
-    let operator = running.client(None).signing(key);
+    let operator = running.client(None).with_access_key(key);
     let (status, text) = refusal(operator.post(NOTICES_PATH, &none).await);
     assert!(status == 403 && text.starts_with("only routers post notices"), "{text}");
 }
@@ -406,7 +412,8 @@ async fn calls_about_identities_are_understood() {
     let running = start(None).await;
     let client = running.client(None);
     let holder = |kind, name: &str| Holder { kind, name: name.to_owned() };
-    let (alice, text) = (holder(Kind::User, "alice"), |text: &str| text.to_owned());
+    let alice = holder(Kind::User, "alice");
+    let text = |text: &str| text.to_owned();
     let admin = [AdminPermission::Read, AdminPermission::Operate];
     for (path, body, change) in [
         (
@@ -502,7 +509,8 @@ async fn errors_carry_a_code() {
 async fn a_wrongly_typed_request_is_not_guessed_at() {
     let running = start(None).await;
     let client = running.client(None);
-    let (evacuate, fault) = ("/admin/region/eu/evacuate", "/admin/faults/start");
+    let evacuate = "/admin/region/eu/evacuate";
+    let fault = "/admin/faults/start";
     let in_zone = json!({"id": "f", "kind": "crash", "target": {"region": "eu", "zone": 1}, "duration_ms": 1});
     for (path, body, start) in [
         (evacuate, json!({"abort": "true"}), "`abort`: "),

@@ -6,7 +6,7 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Through which listener a call came.
+/// The listener through which a call arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Source {
@@ -14,24 +14,24 @@ pub enum Source {
     Admin,
 }
 
-/// What is noted of a call.
+/// The audit record of a call.
 #[derive(Debug, Clone, Serialize)]
 pub struct Entry {
     pub source: Source,
     pub request_id: String,
-    /// Who called; none if that is not proven.
+    /// The caller; `None` if the caller is not authenticated.
     pub user: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access_key_id: Option<String>,
     pub address: IpAddr,
     pub tls: bool,
-    /// None for one that does not exist.
+    /// `None` for an unknown operation.
     pub operation: Option<String>,
-    /// The tables, backups and so on that it named.
+    /// The tables, backups and other resources that the call named.
     pub resources: BTreeSet<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parameters: Option<serde_json::Value>,
-    /// `ok`, or the name of the error; `unknown` while there is none.
+    /// `ok` or the name of the error; `unknown` until the call has a result.
     pub result: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
@@ -54,29 +54,31 @@ impl Entry {
         }
     }
 
-    pub fn answered(&mut self, status: u16, result: &'static str) {
-        (self.status, self.result) = (Some(status), result);
+    pub fn set_result(&mut self, status: u16, result: &'static str) {
+        self.status = Some(status);
+        self.result = result;
     }
 }
 
-/// A call that is under way.
+/// A call in progress.
 pub struct Call {
     log: AuditLog,
     pub entry: Entry,
-    /// Whether it is noted whatever it is about; otherwise only if it names a chosen table.
-    pub is_noted: bool,
+    /// Whether the call is logged regardless of its resources. Otherwise it is logged only if it names a table in
+    /// `audit.tables`.
+    pub is_logged: bool,
 }
 
 impl Call {
     pub fn begin(log: &AuditLog, entry: Entry) -> Call {
-        Call { log: log.clone(), entry, is_noted: false }
+        Call { log: log.clone(), entry, is_logged: false }
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
-        if self.is_noted || self.log.has_items_of(&self.entry.resources) {
-            self.log.note(&self.entry);
+        if self.is_logged || self.log.logs_items_of(&self.entry.resources) {
+            self.log.record(&self.entry);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The files of the audit log: `audit.log`, and before it `audit.log.1`, `audit.log.2`, ….
+//! The files of the audit log: `audit.log`, and its predecessors `audit.log.1`, `audit.log.2` and so on.
 //!
 //! # Invariants
 //!
@@ -11,7 +11,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Who may read it: its owner and their group.
+/// Only the owner and the group may read the files.
 const MODE: u32 = 0o640;
 
 pub(super) struct Files {
@@ -19,16 +19,6 @@ pub(super) struct Files {
     bytes_max: u64,
     files_max: u32,
     file: File,
-}
-
-/// Fails unless the file can be written, or made.
-pub(super) fn check(path: &Path) -> io::Result<()> {
-    if path.exists() {
-        return OpenOptions::new().append(true).open(path).map(drop);
-    }
-    // Without a folder it is one of the current folder.
-    let folder = path.with_file_name(".");
-    Ok(rustix::fs::access(&folder, rustix::fs::Access::WRITE_OK)?)
 }
 
 fn open(path: &Path) -> io::Result<File> {
@@ -54,7 +44,7 @@ impl Files {
         Ok(())
     }
 
-    /// Writes whole lines, in a new file where they do not fit into this one.
+    /// Appends whole lines, and rotates the file first if they do not fit.
     pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         let mut length = self.file.metadata()?.len();
         let is_full = length > 0 && length + lines.len() as u64 > self.bytes_max;
@@ -67,13 +57,13 @@ impl Files {
             }
         }
         self.file.write_all(lines).inspect_err(|_| {
-            // If that fails too, a reader finds one broken line.
+            // If the truncation also fails, the file ends with a partial line.
             let _ = self.file.set_len(length);
         })
     }
 
-    /// The file that is so many before the current one.
-    fn older(&self, age: u32) -> PathBuf {
+    /// The path of the file that was rotated `age` times.
+    fn rotated_path(&self, age: u32) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(format!(".{age}"));
         name.into()
@@ -85,13 +75,13 @@ impl Files {
         let new = PathBuf::from(new);
         let file = open(&new)?;
         for age in (1..self.files_max.saturating_sub(1)).rev() {
-            match std::fs::rename(self.older(age), self.older(age + 1)) {
+            match std::fs::rename(self.rotated_path(age), self.rotated_path(age + 1)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 Ok(()) | Err(_) => {}
             }
         }
         if self.files_max > 1 {
-            std::fs::rename(&self.path, self.older(1))?;
+            std::fs::rename(&self.path, self.rotated_path(1))?;
         }
         std::fs::rename(&new, &self.path)?;
         self.file = file;

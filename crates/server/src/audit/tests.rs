@@ -20,8 +20,8 @@ impl Log {
         Log { folder, log }
     }
 
-    async fn note(&self, id: &str) {
-        self.log.note(&entry(id));
+    async fn record(&self, id: &str) {
+        self.log.record(&entry(id));
         let begin = Instant::now();
         self.log.settle(TIME).await;
         assert!(begin.elapsed() < TIME, "the writer was not told");
@@ -42,7 +42,7 @@ impl Log {
 fn entry(request_id: &str) -> Entry {
     let mut entry = Entry::new(Source::Api, request_id, IpAddr::from([192, 0, 2, 1]), true);
     entry.operation = Some("ListTables".to_owned());
-    entry.answered(200, "ok");
+    entry.set_result(200, "ok");
     entry
 }
 
@@ -63,7 +63,7 @@ fn a_line_is_one_object() {
 async fn who_hangs_up_is_noted() {
     let log = Log::new(0, 1);
     let mut call = Call::begin(&log.log, entry("1"));
-    call.is_noted = true;
+    call.is_logged = true;
     drop(call);
     drop(Call::begin(&log.log, entry("an item of another table")));
     log.log.settle(TIME).await;
@@ -74,7 +74,7 @@ async fn who_hangs_up_is_noted() {
 async fn only_so_many_files_are_kept() {
     let log = Log::new(2 * line(entry("1")).len() as u64, 3);
     for id in 1..=7 {
-        log.note(&id.to_string()).await;
+        log.record(&id.to_string()).await;
     }
     assert_eq!(log.content("audit.log"), ["7"]);
     assert_eq!(log.content("audit.log.1"), ["5", "6"]);
@@ -85,12 +85,12 @@ async fn only_so_many_files_are_kept() {
 #[tokio::test]
 async fn a_renamed_file_is_followed_by_a_new_one() {
     let log = Log::new(0, 1);
-    log.note("1").await;
+    log.record("1").await;
     let name = |name: &str| log.folder.path().join(name);
     std::fs::rename(name("audit.log"), name("moved")).unwrap();
-    log.note("2").await;
+    log.record("2").await;
     log.log.reopen();
-    log.note("3").await;
+    log.record("3").await;
     assert_eq!(log.content("moved"), ["1", "2"]);
     assert_eq!(log.content("audit.log"), ["3"]);
 }
@@ -102,20 +102,20 @@ async fn what_a_full_disk_does_not_take_is_counted() {
     std::fs::remove_file(&file).unwrap();
     std::os::unix::fs::symlink("/dev/full", &file).unwrap();
     log.log.reopen();
-    log.note("1").await;
-    log.note("2").await;
+    log.record("1").await;
+    log.record("2").await;
     std::fs::remove_file(&file).unwrap();
     log.log.reopen();
-    log.note("3").await;
+    log.record("3").await;
     assert_eq!(log.content("audit.log").concat(), "dropped 23");
 }
 
 #[tokio::test]
 async fn what_finds_no_space_is_counted() {
     let log = Log::new(0, 1);
-    log.note("1").await;
-    log.note(&"x".repeat(WAITING_BYTES_MAX)).await;
-    log.note("2").await;
+    log.record("1").await;
+    log.record(&"x".repeat(QUEUED_BYTES_MAX)).await;
+    log.record("2").await;
     assert_eq!(log.content("audit.log"), ["1", "dropped 1", "2"]);
 }
 
@@ -123,14 +123,14 @@ async fn what_finds_no_space_is_counted() {
 async fn refused_unauthenticated_requests_do_not_displace_others() {
     let log = Log::new(0, 1);
     let mut refused = entry("refused");
-    refused.answered(400, "InvalidSignatureException");
-    for _ in 0..=UNPROVEN_LINES_MAX {
-        log.log.note(&refused);
+    refused.set_result(400, "InvalidSignatureException");
+    for _ in 0..=UNAUTHENTICATED_LINES_MAX {
+        log.log.record(&refused);
         log.log.settle(TIME).await;
     }
     refused.user = Some("somebody".to_owned());
     refused.request_id = "known".to_owned();
-    log.log.note(&refused);
+    log.log.record(&refused);
     log.log.settle(TIME).await;
     let content = log.content("audit.log");
     assert_eq!(content.iter().filter(|line| *line == "refused").count(), 600);

@@ -2,131 +2,88 @@
 //!
 //! # Invariants
 //!
-//! - A request is checked before its body is parsed, and before it is read as far as that is possible.
+//! - A request is authenticated before its body is parsed. Every check that needs no body precedes reading the body.
 //! - A secret is never printed.
 //!
 //! Tested below, by `http/tests.rs` over sockets, and by `meridian-wire` with AWS's published
 //! examples.
 
-mod file;
+pub use meridian_config::Credentials;
 
 use http::request::Parts;
 use meridian_api::identities::KnownKey;
 use meridian_wire::ApiError;
-use meridian_wire::sigv4::{Expected, Presented, SignedRequest, check_claims, parse, verify};
-use std::collections::BTreeMap;
-use std::fmt;
-use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use meridian_wire::sigv4::{
+    Expected, Header, RequestSignature, SignedRequest, check_claims, parse, verify,
+};
+use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
-
-/// Access keys by their id.
-type Keys = BTreeMap<String, Arc<KnownKey>>;
-
-/// The access keys of a file; clones share them.
-#[derive(Clone)]
-pub struct Credentials(Arc<RwLock<Keys>>);
-
-impl Credentials {
-    /// Reads a TOML file of `[[credential]]` tables, and the policies that they name.
-    ///
-    /// Fails with what is wrong; a secret is never part of the text.
-    pub fn read(path: &Path) -> Result<Self, String> {
-        let text = meridian_client::operator_file::read(path)
-            .map_err(|e| format!("cannot be read: {e}"))?;
-        let folder = path.parent().unwrap_or(Path::new(""));
-        file::parse(&text, folder).map(|keys| Credentials(Arc::new(RwLock::new(keys))))
-    }
-
-    pub fn get(&self, key: &str) -> Option<Arc<KnownKey>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
-    }
-
-    fn all(&self) -> Keys {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Takes the access keys of `other` instead of the own ones, in all clones.
-    pub fn replace(&self, other: &Credentials) {
-        let new = other.all();
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = new;
-    }
-}
-
-impl PartialEq for Credentials {
-    fn eq(&self, other: &Self) -> bool {
-        self.all() == other.all()
-    }
-}
-
-impl Eq for Credentials {}
-
-impl fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.all().keys()).finish()
-    }
-}
 
 /// Tells whether a name is one of the cluster's regions.
 pub type IsRegion = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// Finds an access key that the cluster keeps, by its id. An error says why the node cannot tell whether it exists.
+/// Looks up an access key of the cluster by its id. An error explains why the node cannot tell whether the key exists.
 pub type FindKey = Arc<dyn Fn(&str) -> Result<Option<Arc<KnownKey>>, String> + Send + Sync>;
 
 /// Checks the signatures of one endpoint.
 pub struct Signatures {
-    /// Those of the file; none where there is no file.
+    /// The keys of the credentials file, if there is one.
     credentials: Option<Credentials>,
-    /// Those of the cluster.
-    kept: FindKey,
+    find_cluster_key: FindKey,
     region: String,
     is_region: IsRegion,
 }
 
 impl Signatures {
-    /// Checks requests of clients against the access keys of a file, if there is one, and against those of the
-    /// cluster. A scope must name the endpoint's own region, or another one of the cluster: a router passes on what
-    /// was signed for the region that it left.
+    /// Checks client requests against the access keys of a file, if there is one, and against those of the cluster. A
+    /// signature's scope may name any region of the cluster, because after a failover a router forwards requests that
+    /// were signed for the previous region.
     pub fn new(
         credentials: Option<Credentials>,
-        kept: FindKey,
+        find_cluster_key: FindKey,
         region: &str,
         is_region: IsRegion,
     ) -> Self {
-        Signatures { credentials, kept, region: region.to_owned(), is_region }
+        Signatures { credentials, find_cluster_key, region: region.to_owned(), is_region }
     }
 
     /// Checks requests of operators, which are signed for any region, against the access keys of the cluster.
-    pub fn of_operators(kept: FindKey) -> Self {
+    pub fn for_operators(find_cluster_key: FindKey) -> Self {
         let is_region: IsRegion = Arc::new(|_| true);
-        Signatures { credentials: None, kept, region: String::new(), is_region }
+        Signatures { credentials: None, find_cluster_key, region: String::new(), is_region }
     }
 
-    /// A key of the file needs nothing of the cluster, unless the request names a region that the node does not know.
+    /// A key of the file is found without consulting the cluster, unless the request names a region that the node does
+    /// not know.
     fn find(&self, id: &str, is_region_known: bool) -> Result<Option<Arc<KnownKey>>, String> {
         match self.credentials.as_ref().and_then(|credentials| credentials.get(id)) {
             Some(key) if is_region_known => Ok(Some(key)),
-            of_file => (self.kept)(id).map(|kept| of_file.or(kept)),
+            file_key => (self.find_cluster_key)(id).map(|cluster_key| file_key.or(cluster_key)),
         }
     }
 
-    /// Refuses a request that cannot be rightly signed, whatever its body is. The scope must name `service`.
+    /// Performs all checks of a signature that do not need the body. The scope must name `service`.
     pub fn claim(&self, head: &Parts, service: &'static str) -> Result<Claim, Refused> {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.claim_at(head, service, u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.claim_at(head, service, u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
     }
 
     fn claim_at(&self, head: &Parts, service: &'static str, now_ms: u64) -> Result<Claim, Refused> {
-        let headers = headers_of(head);
-        let presented = parse(&signed_request(head, &headers, &[]))
-            .map_err(|error| Refused { error, access_key: None })?;
-        let named = &presented.scope.region;
-        let region = if (self.is_region)(named) { named.clone() } else { self.region.clone() };
-        // Looked up once: the keys may be exchanged meanwhile.
-        let known = self.find(&presented.access_key, region == *named).map_err(|why| {
-            let access_key = Some(shown(&presented.access_key, false));
-            Refused { error: ApiError::ServiceUnavailable(why), access_key }
-        })?;
+        let presented =
+            parse_signature(head).map_err(|error| Refused { error, access_key: None })?;
+        let signed_region = &presented.scope.region;
+        let region = if (self.is_region)(signed_region) {
+            signed_region.clone()
+        } else {
+            self.region.clone()
+        };
+        // Look the key up only once, because the keys may be replaced concurrently.
+        let known =
+            self.find(&presented.access_key, region == *signed_region).map_err(|reason| {
+                let access_key = Some(loggable_id(&presented.access_key, false));
+                Refused { error: ApiError::ServiceUnavailable(reason), access_key }
+            })?;
         let lookup = |_: &str| known.as_ref().map(|known| known.credential.clone());
         let expected = Expected { region: &region, service, now_ms };
         let checked = check_claims(&presented, &expected, &lookup);
@@ -139,9 +96,9 @@ impl Signatures {
             None => Err(ApiError::InternalServerError),
         });
         match checked {
-            Ok(key) => Ok(Claim { headers, presented, key, region, service, now_ms }),
+            Ok(key) => Ok(Claim { presented, key, region, service, now_ms }),
             Err(error) => {
-                let access_key = Some(shown(&presented.access_key, known.is_some()));
+                let access_key = Some(loggable_id(&presented.access_key, known.is_some()));
                 Err(Refused { error, access_key })
             }
         }
@@ -149,33 +106,32 @@ impl Signatures {
 }
 
 /// The signature that a request presents, unverified.
-pub(crate) fn presented(head: &Parts) -> Result<Presented, ApiError> {
+pub fn parse_signature(head: &Parts) -> Result<RequestSignature, ApiError> {
     parse(&signed_request(head, &headers_of(head), &[]))
 }
 
-fn headers_of(head: &Parts) -> Vec<(String, String)> {
+fn headers_of(head: &Parts) -> Vec<Header<'_>> {
     let headers = head.headers.iter();
-    headers.map(|(name, value)| (name.as_str().to_owned(), text_of(value.as_bytes()))).collect()
+    headers.map(|(name, value)| (name.as_str(), text_of(value.as_bytes()))).collect()
 }
 
 /// As `from_utf8_lossy`, which is slower for valid text.
-fn text_of(bytes: &[u8]) -> String {
-    str::from_utf8(bytes)
-        .map_or_else(|_| String::from_utf8_lossy(bytes).into_owned(), str::to_owned)
+fn text_of(bytes: &[u8]) -> Cow<'_, str> {
+    str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
 
-/// The access key id as it may be logged. One that is not known may be a secret that was put in its place.
-fn shown(access_key: &str, is_known: bool) -> String {
-    const SHOWN: usize = 8;
+/// The access key id as it may be logged. An unknown id is truncated, because it may be a secret entered by mistake.
+fn loggable_id(access_key: &str, is_known: bool) -> String {
+    const LOGGED_CHARACTERS_MAX: usize = 8;
     if is_known {
         return access_key.to_owned();
     }
-    access_key.chars().take(SHOWN).chain(['…']).collect()
+    access_key.chars().take(LOGGED_CHARACTERS_MAX).chain(['…']).collect()
 }
 
 fn signed_request<'a>(
     head: &'a Parts,
-    headers: &'a [(String, String)],
+    headers: &'a [Header<'a>],
     body: &'a [u8],
 ) -> SignedRequest<'a> {
     SignedRequest {
@@ -191,21 +147,20 @@ fn signed_request<'a>(
 #[derive(Debug)]
 pub struct Refused {
     pub error: ApiError,
-    /// The access key id that it named, as it may be logged.
+    /// The access key id that the request named, as it may be logged.
     pub access_key: Option<String>,
 }
 
 /// The sender that a request claims. Everything except the signature has been validated.
 pub struct Claim {
-    headers: Vec<(String, String)>,
-    presented: Presented,
+    presented: RequestSignature,
     key: Arc<KnownKey>,
     region: String,
     service: &'static str,
     now_ms: u64,
 }
 
-/// Who has signed a request.
+/// The verified signer of a request.
 #[derive(Clone)]
 pub struct Signed {
     pub key: Arc<KnownKey>,
@@ -213,10 +168,13 @@ pub struct Signed {
 }
 
 impl Claim {
-    /// Refuses a request that is not rightly signed; tells who signed it.
-    pub fn prove(self, head: &Parts, body: &[u8]) -> Result<Signed, Refused> {
-        let request = signed_request(head, &self.headers, body);
-        let (region, service, now_ms) = (self.region.as_str(), self.service, self.now_ms);
+    /// Verifies the signature, and returns the signer. `head` must be the one that made the claim.
+    pub fn verify_signature(self, head: &Parts, body: &[u8]) -> Result<Signed, Refused> {
+        let headers = headers_of(head);
+        let request = signed_request(head, &headers, body);
+        let region = self.region.as_str();
+        let service = self.service;
+        let now_ms = self.now_ms;
         let expected = Expected { region, service, now_ms };
         let lookup = |_: &str| Some(self.key.credential.clone());
         match verify(&request, &self.presented, &expected, &lookup) {
@@ -231,6 +189,7 @@ pub(crate) mod tests {
     use super::*;
     use http::request::Builder;
     use meridian_wire::sigv4::{Scope, canonical_request, format_time, sign};
+    use std::path::Path;
 
     const FILE: &str = "[[credential]]\naccess_key_id = \"AKID\"\nsecret_access_key = \"hush\"\n";
     const SERVICE: &str = "dynamodb";
@@ -238,13 +197,13 @@ pub(crate) mod tests {
 
     /// Knows one access key.
     pub(crate) fn signatures() -> Signatures {
-        let keys = file::parse(FILE, Path::new("")).unwrap();
-        with(Some(Credentials(Arc::new(RwLock::new(keys)))), Arc::new(|_| Ok(None)))
+        let keys = Credentials::parse(FILE, Path::new("")).unwrap();
+        with(Some(keys), Arc::new(|_| Ok(None)))
     }
 
-    fn with(credentials: Option<Credentials>, kept: FindKey) -> Signatures {
+    fn with(credentials: Option<Credentials>, find_cluster_key: FindKey) -> Signatures {
         let is_region: IsRegion = Arc::new(|name| name == "eu-west-1");
-        Signatures::new(credentials, kept, "us-east-1", is_region)
+        Signatures::new(credentials, find_cluster_key, "us-east-1", is_region)
     }
 
     fn of_operation(operation: &str) -> Builder {
@@ -259,19 +218,21 @@ pub(crate) mod tests {
     /// Signs a request with the headers that it has so far.
     pub(crate) fn signed_now(request: Builder, secret: &str, service: &str, body: &str) -> Builder {
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-        sign_request(request, (secret, "us-east-1", service), body, now_s)
+        sign_request(request, secret, "us-east-1", service, body, now_s)
     }
 
     /// A signed request for ListTables.
     fn signed(secret: &str, region: &str, body: &str, at_s: u64) -> http::Request<()> {
-        sign_request(of_operation("ListTables"), (secret, region, SERVICE), body, at_s)
+        sign_request(of_operation("ListTables"), secret, region, SERVICE, body, at_s)
             .body(())
             .unwrap()
     }
 
     fn sign_request(
         request: Builder,
-        (secret, region, service): (&str, &str, &str),
+        secret: &str,
+        region: &str,
+        service: &str,
         body: &str,
         at_s: u64,
     ) -> Builder {
@@ -285,7 +246,7 @@ pub(crate) mod tests {
         let request = request.header("host", "db.test").header("x-amz-date", &time);
         let (head, ()) = request.body(()).unwrap().into_parts();
         let headers = headers_of(&head);
-        let mut names: Vec<String> = headers.iter().map(|(name, _)| name.clone()).collect();
+        let mut names: Vec<String> = headers.iter().map(|(name, _)| (*name).to_owned()).collect();
         names.sort();
         let canonical =
             canonical_request(&signed_request(&head, &headers, body.as_bytes()), &names);
@@ -294,8 +255,8 @@ pub(crate) mod tests {
             "AWS4-HMAC-SHA256 Credential=AKID/{scope}, SignedHeaders={}, Signature={signature}",
             names.join(";")
         );
-        let request = Builder::new().method(head.method).uri(head.uri);
-        let request = headers.iter().fold(request, |it, (name, value)| it.header(name, value));
+        let request = Builder::new().method(head.method.clone()).uri(head.uri.clone());
+        let request = headers.iter().fold(request, |it, (name, value)| it.header(*name, &**value));
         request.header("authorization", authorization)
     }
 
@@ -311,23 +272,23 @@ pub(crate) mod tests {
         now_ms: u64,
     ) -> Result<(), ApiError> {
         let claim = signatures.claim_at(head, SERVICE, now_ms);
-        let signed = claim.and_then(|claim| claim.prove(head, body.as_bytes()));
+        let signed = claim.and_then(|claim| claim.verify_signature(head, body.as_bytes()));
         signed.map(drop).map_err(|refused| refused.error)
     }
 
     #[test]
     fn access_keys_of_the_cluster_count_beside_the_file_until_their_end() {
-        let of_file = file::parse(FILE, Path::new("")).unwrap().remove("AKID").unwrap();
-        let key = KnownKey { until_ms: Some(NOW_S * 1000 + 1), ..(*of_file).clone() };
-        let kept: FindKey = {
+        let file_key = Credentials::parse(FILE, Path::new("")).unwrap().get("AKID").unwrap();
+        let key = KnownKey { until_ms: Some(NOW_S * 1000 + 1), ..(*file_key).clone() };
+        let find_cluster_key: FindKey = {
             let key = Arc::new(key);
             Arc::new(move |id| Ok((id == "AKID").then(|| Arc::clone(&key))))
         };
         let (head, ()) = signed("hush", "us-east-1", "{}", NOW_S).into_parts();
         let other = FILE.replace("AKID", "OTHER");
-        let other = Credentials(Arc::new(RwLock::new(file::parse(&other, Path::new("")).unwrap())));
+        let other = Credentials::parse(&other, Path::new("")).unwrap();
         for credentials in [None, Some(other)] {
-            let signatures = with(credentials, Arc::clone(&kept));
+            let signatures = with(credentials, Arc::clone(&find_cluster_key));
             assert!(prove_at(&signatures, &head, "{}", NOW_S * 1000).is_ok());
             let ended = prove_at(&signatures, &head, "{}", NOW_S * 1000 + 1);
             assert!(matches!(ended, Err(ApiError::ExpiredToken(_))), "{ended:?}");
@@ -357,9 +318,9 @@ pub(crate) mod tests {
             (signed("hush", "mars", "{}", NOW_S), "{}", "not 'mars'"),
             (signed("hush", "us-east-1", "{}", NOW_S - 1000), "{}", "Signature expired"),
         ];
-        for (request, body, why) in refused {
+        for (request, body, reason) in refused {
             let error = check(request, body).unwrap_err();
-            assert!(matches!(&error, ApiError::InvalidSignature(text) if text.contains(why)));
+            assert!(matches!(&error, ApiError::InvalidSignature(text) if text.contains(reason)));
         }
         let bare = http::Request::post("/").body(()).unwrap();
         assert_eq!(check(bare, "{}"), Err(ApiError::MissingAuthenticationToken));
@@ -378,9 +339,9 @@ pub(crate) mod tests {
         let late = signed("hush", "us-east-1", "{}", NOW_S - 1000);
         assert_eq!(refused(late), Some(Some("AKID".to_owned())));
         let mut other = signed("hush", "us-east-1", "{}", NOW_S);
-        let named =
+        let signed_region =
             other.headers()["authorization"].to_str().unwrap().replace("AKID", "a-secret-it-is");
-        other.headers_mut().insert("authorization", named.parse().unwrap());
+        other.headers_mut().insert("authorization", signed_region.parse().unwrap());
         assert_eq!(refused(other), Some(Some("a-secret…".to_owned())));
         assert_eq!(refused(http::Request::post("/").body(()).unwrap()), Some(None));
     }

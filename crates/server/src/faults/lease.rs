@@ -19,7 +19,8 @@ impl Faults {
             let text = "`drill` must be `drill-` and 16 hexadecimal digits";
             return Err(AdminError::Invalid(text.to_owned()));
         }
-        let (faults, drill) = (Arc::clone(self), lease.drill.clone());
+        let faults = Arc::clone(self);
+        let drill = lease.drill.clone();
         let duration = Duration::from_millis(lease.duration_ms.min(DURATION_MS_MAX));
         let timer = tokio::spawn(async move {
             tokio::time::sleep(duration).await;

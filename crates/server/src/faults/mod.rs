@@ -25,6 +25,7 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::fault::{
     ActiveFault, Fault, FaultKind, Location, Member, NodeFaults, StartFault, Target,
 };
+use meridian_control::drills::lease::is_drill_id;
 use meridian_transport::Switch;
 use serde_json::json;
 use state::State;
@@ -32,11 +33,11 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use store::Timed;
+use store::TimedFault;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The running node, as the registry needs it.
+/// The registry's interface to the running node.
 #[async_trait]
 pub trait FaultHost: Send + Sync {
     /// Makes exactly these faults effective. Idempotent; must not block or call the registry.
@@ -56,12 +57,22 @@ pub type ConfigCheck = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 #[derive(Clone)]
 pub struct FaultOptions {
     pub location: Location,
-    pub allow_faults: bool,
+    /// None if the configuration does not state it.
+    pub allow_faults: Option<bool>,
     pub is_playground: bool,
     /// None for a node that keeps its data in memory.
     pub data_dir: Option<PathBuf>,
     /// None for a node without a configuration file.
     pub check_config: Option<ConfigCheck>,
+}
+
+impl FaultOptions {
+    /// Without the setting, a drill may start a blackhole. The same caller could start one without a deadline through
+    /// `/admin/blackhole`.
+    fn allows(&self, fault: &Fault) -> bool {
+        let is_of_drill = fault.id.rsplit_once('-').is_some_and(|(drill, _)| is_drill_id(drill));
+        self.allow_faults.unwrap_or(is_of_drill && fault.kind == FaultKind::Blackhole)
+    }
 }
 
 /// The fault registry of a node.
@@ -79,7 +90,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// Restores the faults that are still due. Nothing expires unless [`Faults::expire`] runs.
+    /// Restores the stored faults that have not expired. No further fault expires unless [`Faults::expire`] runs.
     pub fn open(options: FaultOptions, switch: Switch, audit: Option<AuditLog>) -> Self {
         let stored = options.data_dir.as_deref().map(store::read).unwrap_or_default();
         let faults = Faults {
@@ -97,11 +108,11 @@ impl Faults {
             let fault = &timed.fault;
             if timed.deadline <= Instant::now() {
                 faults.record_end(fault, "fault expired");
-            } else if !faults.options.allow_faults || !fault.involves(&faults.options.location) {
+            } else if !faults.options.allows(fault) || !fault.involves(&faults.options.location) {
                 faults.record_end(fault, "fault dropped");
             } else {
                 tracing::warn!(id = fault.id, kind = %fault.kind, "fault restored after a restart");
-                // A crash may have lost the line of the request that started it.
+                // A crash may have lost the audit line of the request that started the fault.
                 faults.audit(fault, "fault restored");
                 state.timed.push(timed);
             }
@@ -122,7 +133,8 @@ impl Faults {
         NodeFaults {
             location: self.options.location.clone(),
             pid: std::process::id(),
-            allow_faults: self.options.allow_faults,
+            allow_faults: self.options.allow_faults == Some(true),
+            is_allow_faults_set: Some(self.options.allow_faults.is_some()),
             faults: self.state().active(),
         }
     }
@@ -153,7 +165,7 @@ impl Faults {
     /// Starts a fault, or with `dry_run` only checks it. Nothing is awaited after the fault has taken effect, so that
     /// the response to a crash is written before the process re-executes itself.
     pub async fn start(&self, request: &StartFault) -> Result<(), AdminError> {
-        validate::request(request, &self.options)?;
+        validate::check_request(request, &self.options)?;
         let fault = &request.fault;
         let is_guarded =
             matches!(fault.kind, FaultKind::Clock { .. }) && !self.options.is_playground;
@@ -216,8 +228,9 @@ impl Faults {
             tokio::select! {
                 _ = changed.changed() => {}
                 () = tokio::time::sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {
-                    let (mut state, now) = (self.state(), Instant::now());
-                    let ended = state.remove(|_, deadline| deadline.is_some_and(|at| at <= now));
+                    let mut state = self.state();
+                    let now = Instant::now();
+                    let ended = state.remove(|_, deadline| deadline.is_some_and(|time| time <= now));
                     ended.iter().for_each(|fault| self.record_end(fault, "fault expired"));
                     self.apply_and_store(&mut state);
                 }
@@ -235,7 +248,7 @@ impl Faults {
         if active.contains(fault) {
             return Ok(false);
         }
-        validate::combination(fault, &active, &self.options).map(|()| true)
+        validate::check_combination(fault, &active, &self.options).map(|()| true)
     }
 
     fn insert(&self, fault: &Fault, duration: Duration) -> Result<(), AdminError> {
@@ -243,7 +256,7 @@ impl Faults {
         if !self.is_new(&state, fault)? {
             return Ok(());
         }
-        state.timed.push(Timed { fault: fault.clone(), deadline: Instant::now() + duration });
+        state.timed.push(TimedFault { fault: fault.clone(), deadline: Instant::now() + duration });
         if let Err(error) = self.store(&state) {
             state.timed.pop();
             let text = format!("the fault cannot be stored in the data directory: {error}");
@@ -267,7 +280,8 @@ impl Faults {
         self.changed.send_replace(());
     }
 
-    /// For faults that have ended: if the file cannot be replaced it is deleted, so that none of them returns.
+    /// Applies and stores the state after faults have ended. If the file cannot be replaced, it is deleted, so that a
+    /// restart does not restore the ended faults.
     fn apply_and_store(&self, state: &mut State) {
         self.apply(state);
         if let (Err(error), Some(dir)) = (self.store(state), &self.options.data_dir) {
@@ -296,7 +310,7 @@ impl Faults {
         entry.operation = Some(event.to_owned());
         entry.parameters = Some(json!(fault));
         entry.result = "ok";
-        Call::begin(log, entry).is_noted = true;
+        Call::begin(log, entry).is_logged = true;
     }
 }
 

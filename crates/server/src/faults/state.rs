@@ -1,7 +1,7 @@
 //! The active faults of a node.
 
 use super::FaultHost;
-use super::store::Timed;
+use super::store::TimedFault;
 use meridian_admin::fault::{ActiveFault, Fault, FaultKind, Member};
 use meridian_storage::fault::Slowdown;
 use std::sync::Arc;
@@ -24,14 +24,14 @@ const KINDS: [&str; 10] = [
 
 #[derive(Default)]
 pub(super) struct State {
-    pub timed: Vec<Timed>,
+    pub timed: Vec<TimedFault>,
     /// The faults of `/admin/blackhole` and `/admin/fault`.
     pub untimed: Vec<Fault>,
-    /// Stands in for a clock fault while it is being checked.
+    /// A minimal clock fault that makes a requested one visible to other nodes while the request is being checked.
     pub clock_claim: Option<Fault>,
     /// None until the node has started.
     pub host: Option<Arc<dyn FaultHost>>,
-    /// As stored with the faults.
+    /// The members that were stored with the faults.
     pub members: Vec<Member>,
     full_disk_ended: Option<Instant>,
 }
@@ -48,7 +48,7 @@ impl State {
         self.active().into_iter().map(|active| active.fault).collect()
     }
 
-    /// What must be in effect: the active faults, and a claim whose fault has not started yet.
+    /// The faults that must be in effect: the active faults, and `clock_claim` until the requested fault has started.
     pub fn effects(&self) -> Vec<Fault> {
         let mut faults = self.faults();
         let is_pending = |claim: &Fault| faults.iter().all(|fault| fault.id != claim.id);
@@ -59,7 +59,7 @@ impl State {
 
     /// The slow-disk faults. They carry their deadlines, because blocked syncs can keep the registry from running.
     pub fn slowdowns(&self) -> Vec<Slowdown> {
-        let slowdown = |timed: &Timed| {
+        let slowdown = |timed: &TimedFault| {
             let FaultKind::SlowDisk { delay_ms, hang } = timed.fault.kind else { return None };
             let delay = (!hang).then_some(Duration::from_millis(delay_ms));
             Some(Slowdown { delay, deadline: timed.deadline.into_std() })

@@ -17,33 +17,33 @@ use tokio::time::Instant;
 
 const FILE: &str = "faults.json";
 const FORMAT: u32 = 1;
-/// Resolution of `/proc/uptime`, ms.
+/// The resolution of `/proc/uptime`.
 const UPTIME_RESOLUTION_MS: u64 = 10;
 
 /// A fault with a deadline.
-pub(super) struct Timed {
+pub(super) struct TimedFault {
     pub fault: Fault,
     pub deadline: Instant,
 }
 
-impl Timed {
+impl TimedFault {
     pub fn remaining_ms(&self) -> u64 {
         let remaining = self.deadline.saturating_duration_since(Instant::now());
         u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX)
     }
 }
 
-/// What the file held. Expired faults are included, with a deadline that has passed.
+/// The contents of the file. Expired faults are included, with a deadline that has passed.
 #[derive(Default)]
-pub(super) struct Restored {
-    pub faults: Vec<Timed>,
+pub(super) struct RestoredFaults {
+    pub faults: Vec<TimedFault>,
     pub members: Vec<Member>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
     format: u32,
-    written: Moment,
+    written: BootTimestamp,
     faults: Vec<StoredFault>,
     members: Vec<Member>,
 }
@@ -52,20 +52,20 @@ struct Stored {
 struct StoredFault {
     #[serde(flatten)]
     fault: Fault,
-    /// When the file was written.
+    /// The remaining duration at the time when the file was written.
     remaining_ms: u64,
 }
 
 /// A point in time that another process can compare with its own.
 #[derive(Serialize, Deserialize)]
-struct Moment {
+struct BootTimestamp {
     boot_id: String,
     uptime_ms: u64,
     wall_ms: u64,
 }
 
-impl Moment {
-    fn now() -> io::Result<Moment> {
+impl BootTimestamp {
+    fn now() -> io::Result<BootTimestamp> {
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
         let uptime = std::fs::read_to_string("/proc/uptime")?;
         let seconds = uptime.split(' ').next().and_then(|seconds| seconds.parse().ok());
@@ -73,12 +73,16 @@ impl Moment {
         let uptime = uptime.ok_or_else(|| io::Error::other("/proc/uptime is not a duration"))?;
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        Ok(Moment { boot_id: boot_id.trim().to_owned(), uptime_ms: ms(uptime), wall_ms: ms(wall) })
+        Ok(BootTimestamp {
+            boot_id: boot_id.trim().to_owned(),
+            uptime_ms: ms(uptime),
+            wall_ms: ms(wall),
+        })
     }
 
-    /// An upper bound of the time since `earlier`, ms; none after a reboot. The wall clock can only raise the bound:
-    /// it covers containers whose uptime restarts with them.
-    fn ms_since(&self, earlier: &Moment) -> Option<u64> {
+    /// An upper bound of the time since `earlier`; `None` after a reboot. The wall clock can only raise the bound,
+    /// which is needed in containers whose uptime is reset when they restart.
+    fn ms_since(&self, earlier: &BootTimestamp) -> Option<u64> {
         let is_same_boot = self.boot_id == earlier.boot_id;
         let uptime_ms = self.uptime_ms.checked_sub(earlier.uptime_ms).filter(|_| is_same_boot)?;
         let wall_ms = self.wall_ms.saturating_sub(earlier.wall_ms);
@@ -86,9 +90,9 @@ impl Moment {
     }
 }
 
-pub(super) fn write(dir: &Path, faults: &[Timed], members: Vec<Member>) -> io::Result<()> {
-    let written = Moment::now()?;
-    let stored = |timed: &Timed| StoredFault {
+pub(super) fn write(dir: &Path, faults: &[TimedFault], members: Vec<Member>) -> io::Result<()> {
+    let written = BootTimestamp::now()?;
+    let stored = |timed: &TimedFault| StoredFault {
         fault: timed.fault.clone(),
         remaining_ms: timed.remaining_ms(),
     };
@@ -106,19 +110,20 @@ pub(super) fn delete(dir: &Path) -> io::Result<()> {
     }
 }
 
-pub(super) fn read(dir: &Path) -> Restored {
+pub(super) fn read(dir: &Path) -> RestoredFaults {
     let file = dir.join(FILE);
     let now = Instant::now();
-    let restored = std::fs::read(&file).and_then(|bytes| decode(&bytes, &Moment::now()?, now));
+    let restored =
+        std::fs::read(&file).and_then(|bytes| decode(&bytes, &BootTimestamp::now()?, now));
     restored.unwrap_or_else(|error| {
         if error.kind() != io::ErrorKind::NotFound {
             tracing::warn!(file = %file.display(), %error, "stored faults are unreadable and ignored");
         }
-        Restored::default()
+        RestoredFaults::default()
     })
 }
 
-fn decode(bytes: &[u8], moment: &Moment, now: Instant) -> io::Result<Restored> {
+fn decode(bytes: &[u8], moment: &BootTimestamp, now: Instant) -> io::Result<RestoredFaults> {
     let stored: Stored = serde_json::from_slice(bytes)?;
     if stored.format != FORMAT {
         return Err(io::Error::other(format!("format {} is not known", stored.format)));
@@ -126,9 +131,12 @@ fn decode(bytes: &[u8], moment: &Moment, now: Instant) -> io::Result<Restored> {
     let elapsed_ms = moment.ms_since(&stored.written).unwrap_or(u64::MAX);
     let timed = |StoredFault { fault, remaining_ms }| {
         let remaining_ms = DURATION_MS_MAX.min(remaining_ms).saturating_sub(elapsed_ms);
-        Timed { fault, deadline: now + Duration::from_millis(remaining_ms) }
+        TimedFault { fault, deadline: now + Duration::from_millis(remaining_ms) }
     };
-    Ok(Restored { faults: stored.faults.into_iter().map(timed).collect(), members: stored.members })
+    Ok(RestoredFaults {
+        faults: stored.faults.into_iter().map(timed).collect(),
+        members: stored.members,
+    })
 }
 
 #[cfg(test)]
@@ -142,8 +150,8 @@ mod tests {
     #[test]
     fn no_change_of_a_clock_extends_a_fault() {
         let remaining_ms = |boot_id: &str, uptime_ms, wall_ms| {
-            let (moment, now) =
-                (Moment { boot_id: boot_id.into(), uptime_ms, wall_ms }, Instant::now());
+            let moment = BootTimestamp { boot_id: boot_id.into(), uptime_ms, wall_ms };
+            let now = Instant::now();
             let restored = decode(FORMAT_1.as_bytes(), &moment, now).unwrap();
             (restored.faults[0].deadline - now).as_millis()
         };

@@ -30,7 +30,7 @@ impl FaultHost for Recorder {
 fn options(dir: Option<&Path>) -> FaultOptions {
     FaultOptions {
         location: Location { node: 1, region: "r".into(), zone: "a".into() },
-        allow_faults: true,
+        allow_faults: Some(true),
         is_playground: true,
         data_dir: dir.map(Path::to_owned),
         check_config: None,
@@ -80,7 +80,7 @@ async fn overlapping_faults_end_one_by_one() {
 
 #[tokio::test]
 async fn untimed_faults_need_no_setting_and_are_stopped_like_others() {
-    let faults = open(FaultOptions { allow_faults: false, ..options(None) });
+    let faults = open(FaultOptions { allow_faults: Some(false), ..options(None) });
     assert!(refusal(&faults, clock("c", 1)).await.contains("allow_faults = true"));
     faults.set_untimed(FaultKind::Blackhole, true);
     assert!(faults.switch.is_on());
@@ -88,6 +88,25 @@ async fn untimed_faults_need_no_setting_and_are_stopped_like_others() {
     faults.stop(Some("another"));
     assert!(faults.switch.is_on());
     faults.stop(None);
+    assert!(!faults.switch.is_on());
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_the_setting_only_the_blackhole_of_a_drill_starts() {
+    let id = "drill-00000000000000aa-1";
+    let blackhole = request(id, FaultKind::Blackhole, 1000);
+    let forbidden = open(FaultOptions { allow_faults: Some(false), ..options(None) });
+    assert_eq!(forbidden.list().is_allow_faults_set, Some(true));
+    assert!(refusal(&forbidden, blackhole.clone()).await.contains("allow_faults = true"));
+
+    let faults = open(FaultOptions { allow_faults: None, ..options(None) });
+    assert_eq!(faults.list().is_allow_faults_set, Some(false));
+    for other in [clock(id, 1), request("manual-1", FaultKind::Blackhole, 1000)] {
+        assert!(refusal(&faults, other).await.contains("allow_faults = true"));
+    }
+    faults.start(&blackhole).await.unwrap();
+    assert!(faults.switch.is_on());
+    tokio::time::sleep(Duration::from_millis(1010)).await;
     assert!(!faults.switch.is_on());
 }
 
@@ -104,7 +123,7 @@ async fn a_restart_restores_only_faults_that_are_due_and_allowed() {
     let second = open(options.clone());
     assert_eq!((ids(&second), second.switch.is_on()), (vec!["due".to_owned()], true));
     assert_eq!(second.members(), first.members());
-    assert!(ids(&open(FaultOptions { allow_faults: false, ..options.clone() })).is_empty());
+    assert!(ids(&open(FaultOptions { allow_faults: Some(false), ..options.clone() })).is_empty());
     assert!(ids(&open(options.clone())).is_empty(), "they do not return with the setting");
     std::fs::write(dir.path().join("faults.json"), "{\"format\":1,").unwrap();
     assert!(ids(&open(options)).is_empty());
@@ -203,7 +222,8 @@ async fn outside_a_playground_a_clock_fault_is_checked_again_once_it_is_visible(
 
 #[tokio::test(start_paused = true)]
 async fn the_faults_of_a_drill_end_when_it_stops_renewing_them() {
-    let (faults, drill) = (open(options(None)), "drill-00000000000000aa");
+    let faults = open(options(None));
+    let drill = "drill-00000000000000aa";
     let lease = meridian_admin::types::FaultLease { drill: drill.into(), duration_ms: 1000 };
     for id in [format!("{drill}-1"), "other".to_owned()] {
         faults.start(&request(&id, FaultKind::Blackhole, 60_000)).await.unwrap();

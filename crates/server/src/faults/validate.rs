@@ -9,46 +9,50 @@ use meridian_admin::fault::{
     DURATION_MS_MAX, Fault, FaultKind, StartFault, Target,
 };
 
-/// Begins the ids of the faults of `/admin/blackhole` and `/admin/fault`.
+/// The prefix of the ids of the faults of `/admin/blackhole` and `/admin/fault`.
 pub(super) const UNTIMED_PREFIX: &str = "untimed-";
-/// Smallest clock offset outside a playground, ms: other nodes must be able to detect it.
+/// The smallest clock offset outside a playground. Other nodes must be able to detect the offset.
 pub(super) const CLOCK_OFFSET_MS_MIN: i64 = 1000;
-/// Most active faults on one node.
+/// The maximum number of active faults on one node.
 pub(super) const FAULTS_MAX: usize = 32;
 const ID_BYTES_MAX: usize = 64;
-/// Most tables that one fault names.
+/// The maximum number of tables that one fault names.
 const TABLES_MAX: usize = 100;
 const TABLE_NAME_BYTES_MAX: usize = 255;
 
-fn require(condition: bool, text: impl Into<String>) -> Result<(), AdminError> {
+fn require_valid(condition: bool, text: impl Into<String>) -> Result<(), AdminError> {
     if condition { Ok(()) } else { Err(AdminError::Invalid(text.into())) }
 }
 
-fn allow(condition: bool, text: impl Into<String>) -> Result<(), AdminError> {
+fn require_allowed(condition: bool, text: impl Into<String>) -> Result<(), AdminError> {
     if condition { Ok(()) } else { Err(AdminError::Refused(text.into())) }
 }
 
-/// Checks a request by itself.
-pub(super) fn request(request: &StartFault, options: &FaultOptions) -> Result<(), AdminError> {
-    let (fault, at) = (&request.fault, &options.location);
-    allow(
-        options.allow_faults,
+/// Checks a request without regard to the active faults.
+pub(super) fn check_request(
+    request: &StartFault,
+    options: &FaultOptions,
+) -> Result<(), AdminError> {
+    let fault = &request.fault;
+    let location = &options.location;
+    require_allowed(
+        options.allows(fault),
         "faults are not allowed: set `allow_faults = true` in the node's configuration and restart it",
     )?;
     let is_plain = fault.id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    require(
+    require_valid(
         is_plain && (1..=ID_BYTES_MAX).contains(&fault.id.len()),
         format!("a fault's id must be 1 to {ID_BYTES_MAX} letters, digits and dashes"),
     )?;
-    require(
+    require_valid(
         !fault.id.starts_with(UNTIMED_PREFIX),
         format!("ids that begin with `{UNTIMED_PREFIX}` are reserved"),
     )?;
-    require(
+    require_valid(
         (1..=DURATION_MS_MAX).contains(&request.duration_ms),
         format!("a fault must last between 1 ms and {} hours", DURATION_MS_MAX / 3_600_000),
     )?;
-    require(
+    require_valid(
         !matches!(fault.kind, FaultKind::FullDisk | FaultKind::SlowDisk { .. })
             || request.duration_ms <= DISK_FAULT_MS_MAX,
         format!(
@@ -57,49 +61,49 @@ pub(super) fn request(request: &StartFault, options: &FaultOptions) -> Result<()
             DISK_FAULT_MS_MAX / 60_000
         ),
     )?;
-    require(
-        fault.involves(at),
+    require_valid(
+        fault.involves(location),
         format!(
             "the fault's target is {}, but this is node {} in zone {} of {}",
-            fault.target, at.node, at.zone, at.region
+            fault.target, location.node, location.zone, location.region
         ),
     )?;
-    kind(fault, options)
+    check_kind(fault, options)
 }
 
-fn kind(fault: &Fault, options: &FaultOptions) -> Result<(), AdminError> {
+fn check_kind(fault: &Fault, options: &FaultOptions) -> Result<(), AdminError> {
     match &fault.kind {
         FaultKind::Blackhole | FaultKind::Isolate { .. } => Ok(()),
-        FaultKind::Crash | FaultKind::FullDisk => restart(&fault.kind, options),
-        FaultKind::Delay { delay_ms } => require(
+        FaultKind::Crash | FaultKind::FullDisk => check_restart(&fault.kind, options),
+        FaultKind::Delay { delay_ms } => require_valid(
             (1..=DELAY_MS_MAX).contains(delay_ms),
             format!("the delay must be between 1 and {DELAY_MS_MAX} ms"),
         ),
-        FaultKind::Cut { peer_region } => link(fault, peer_region),
+        FaultKind::Cut { peer_region } => check_link(fault, peer_region),
         FaultKind::Bandwidth { peer_region, bytes_per_s } => {
-            require(
+            require_valid(
                 *bytes_per_s >= BANDWIDTH_BYTES_PER_S_MIN,
                 format!(
                     "the limit must be at least {BANDWIDTH_BYTES_PER_S_MIN} bytes per second; to stop all traffic, \
                      use the fault `cut`"
                 ),
             )?;
-            link(fault, peer_region)
+            check_link(fault, peer_region)
         }
         FaultKind::SlowDisk { delay_ms, hang } => {
-            require(
+            require_valid(
                 if *hang { *delay_ms == 0 } else { (1..=DELAY_MS_MAX).contains(delay_ms) },
                 format!("slow-disk needs either `hang` or a delay between 1 and {DELAY_MS_MAX} ms"),
             )?;
-            data_dir(&fault.kind, options)
+            check_data_dir(&fault.kind, options)
         }
         FaultKind::PauseReplication { tables } => {
-            require(
+            require_valid(
                 matches!(fault.target, Target::Region { .. }),
                 "the target of pause-replication must be a whole region",
             )?;
             let is_name = |name: &String| (1..=TABLE_NAME_BYTES_MAX).contains(&name.len());
-            require(
+            require_valid(
                 tables.len() <= TABLES_MAX && tables.iter().all(is_name),
                 format!(
                     "name at most {TABLES_MAX} tables, each in 1 to {TABLE_NAME_BYTES_MAX} bytes"
@@ -108,7 +112,7 @@ fn kind(fault: &Fault, options: &FaultOptions) -> Result<(), AdminError> {
         }
         FaultKind::Clock { offset_ms } => {
             let min = if options.is_playground { 1 } else { CLOCK_OFFSET_MS_MIN };
-            require(
+            require_valid(
                 (min..=CLOCK_OFFSET_MS_MAX).contains(&offset_ms.saturating_abs()),
                 format!(
                     "the clock offset must be between {min} ms and {} minutes, ahead or behind",
@@ -119,8 +123,8 @@ fn kind(fault: &Fault, options: &FaultOptions) -> Result<(), AdminError> {
     }
 }
 
-fn link(fault: &Fault, peer_region: &str) -> Result<(), AdminError> {
-    require(
+fn check_link(fault: &Fault, peer_region: &str) -> Result<(), AdminError> {
+    require_valid(
         matches!(&fault.target, Target::Region { region } if region != peer_region),
         format!(
             "the target of {} must be a whole region, and its peer region a different one",
@@ -129,16 +133,16 @@ fn link(fault: &Fault, peer_region: &str) -> Result<(), AdminError> {
     )
 }
 
-fn data_dir(kind: &FaultKind, options: &FaultOptions) -> Result<(), AdminError> {
-    allow(
+fn check_data_dir(kind: &FaultKind, options: &FaultOptions) -> Result<(), AdminError> {
+    require_allowed(
         options.data_dir.is_some(),
         format!("{kind} needs a data directory, and the node keeps its data in memory"),
     )
 }
 
 /// Checks that the node would start again after a fault that may re-execute its process.
-fn restart(kind: &FaultKind, options: &FaultOptions) -> Result<(), AdminError> {
-    data_dir(kind, options)?;
+fn check_restart(kind: &FaultKind, options: &FaultOptions) -> Result<(), AdminError> {
+    check_data_dir(kind, options)?;
     options.check_config.as_ref().map_or(Ok(()), |check| check()).map_err(|error| {
         AdminError::Refused(format!(
             "the node could not restart after {kind}; correct its configuration first: {error}"
@@ -147,16 +151,16 @@ fn restart(kind: &FaultKind, options: &FaultOptions) -> Result<(), AdminError> {
 }
 
 /// Checks a fault against those that are active on this node.
-pub(super) fn combination(
+pub(super) fn check_combination(
     fault: &Fault,
     active: &[Fault],
     options: &FaultOptions,
 ) -> Result<(), AdminError> {
-    allow(
+    require_allowed(
         active.iter().all(|other| other.id != fault.id),
         format!("a different fault with the id {} is active: choose another id", fault.id),
     )?;
-    allow(
+    require_allowed(
         active.len() < FAULTS_MAX,
         format!(
             "{FAULTS_MAX} faults are active already: end some with `meridian admin fault stop`"
@@ -166,7 +170,7 @@ pub(super) fn combination(
     let mut sum_ms = offset_ms;
     for other in active {
         let FaultKind::Clock { offset_ms: other_ms } = other.kind else { continue };
-        allow(
+        require_allowed(
             options.is_playground,
             format!(
                 "clock fault {0} is active, and two could move the cluster's agreed time: end it first with \
@@ -179,7 +183,7 @@ pub(super) fn combination(
             sum_ms = sum_ms.saturating_add(other_ms);
         }
     }
-    allow(
+    require_allowed(
         sum_ms.saturating_abs() <= CLOCK_OFFSET_MS_MAX,
         format!(
             "together with the active clock faults the offset would exceed {} minutes",

@@ -42,7 +42,7 @@ impl Meter {
     }
 }
 
-/// A meter an operation. The recorder must be installed before this is made.
+/// The meters of all operations. The recorder must be installed before they are created.
 pub(super) struct Meters {
     known: BTreeMap<&'static str, Meter>,
     other: Meter,
@@ -56,13 +56,13 @@ impl Meters {
         Meters { known, other: Meter::new("other"), unencrypted }
     }
 
-    /// Notes a request that others could read on its way.
-    pub(super) fn note_unencrypted(&self) {
+    /// Counts an unencrypted request.
+    pub(super) fn record_unencrypted(&self) {
         self.unencrypted.increment(1);
     }
 
-    /// Notes an answered request. Probes are not traffic.
-    pub(super) fn note(&self, target: &str, status: StatusCode, took: Duration) {
+    /// Records a completed request. Table probes are not counted.
+    pub(super) fn record(&self, target: &str, status: StatusCode, took: Duration) {
         let operation = target.rsplit_once('.').map_or("", |(_, operation)| operation);
         if operation == Operation::ProbeTable.name() {
             return;

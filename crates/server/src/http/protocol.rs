@@ -1,8 +1,10 @@
 //! The two protocols of a client port, and the form that errors take in each.
 
-use super::{HOLD, HttpAnswer, JSON_1_0, NO_MEMORY, RESEND_TO, dynamo, refused, sts};
-use crate::answers::BodyError;
-use crate::listener::{HttpResponse, closing};
+use super::{
+    HOLD, JSON_1_0, NO_MEMORY_JSON, OperationResponse, RESEND_TO, body_error_response, dynamo, sts,
+};
+use crate::listener::{HttpResponse, with_connection_close};
+use crate::responses::BodyError;
 use http::request::Parts;
 use http::{HeaderValue, StatusCode, header};
 use meridian_wire::ApiError;
@@ -11,22 +13,22 @@ const JSON_1_1: &str = "application/x-amz-json-1.1";
 const JSON_PLAIN: &str = "application/json";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Protocol {
-    /// With the content type of the response.
+pub enum Protocol {
+    /// The payload is the content type of the response.
     DynamoDb(&'static str),
     Sts,
 }
 
 impl Protocol {
     /// None for the content type of AWS's other JSON services, which DynamoDB does not accept.
-    pub(crate) fn of(head: &Parts) -> Option<Self> {
+    pub fn of(head: &Parts) -> Option<Self> {
         if sts::is_request(head) {
             return Some(Protocol::Sts);
         }
-        let asked = head.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
-        let asked = asked.unwrap_or_default().trim_start();
-        let kind = if asked.starts_with(JSON_PLAIN) { JSON_PLAIN } else { JSON_1_0 };
-        (!asked.starts_with(JSON_1_1)).then_some(Protocol::DynamoDb(kind))
+        let requested = head.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+        let requested = requested.unwrap_or_default().trim_start();
+        let kind = if requested.starts_with(JSON_PLAIN) { JSON_PLAIN } else { JSON_1_0 };
+        (!requested.starts_with(JSON_1_1)).then_some(Protocol::DynamoDb(kind))
     }
 
     /// The service that the scope of a signature must name.
@@ -37,15 +39,15 @@ impl Protocol {
         }
     }
 
-    /// An error of the request `id`.
-    pub(crate) fn failure(self, error: &ApiError, id: &HeaderValue) -> HttpAnswer {
+    /// The response for an error of the request `id`.
+    pub fn failure(self, error: &ApiError, id: &HeaderValue) -> OperationResponse {
         match self {
-            Protocol::DynamoDb(_) => HttpAnswer::of(error),
+            Protocol::DynamoDb(_) => OperationResponse::of(error),
             Protocol::Sts => sts::failure(error, id),
         }
     }
 
-    pub(crate) fn response(self, answer: HttpAnswer) -> HttpResponse {
+    pub fn response(self, answer: OperationResponse) -> HttpResponse {
         let status = StatusCode::from_u16(answer.status);
         let kind = match self {
             Protocol::DynamoDb(kind) => kind,
@@ -63,16 +65,16 @@ impl Protocol {
     }
 
     /// The response to a request whose body was not read. It closes the connection.
-    pub(crate) fn refused(self, error: BodyError, id: &HeaderValue) -> HttpResponse {
+    pub fn body_error_response(self, error: BodyError, id: &HeaderValue) -> HttpResponse {
         if let Protocol::DynamoDb(kind) = self {
-            return refused(error, kind);
+            return body_error_response(error, kind);
         }
         let (status, code, message) = match error {
             BodyError::TooLarge => (413, "RequestEntityTooLarge", "The request body is too large."),
             BodyError::Broken => (400, "MalformedQueryString", "The request body is incomplete."),
-            BodyError::NoMemory => (400, "Throttling", NO_MEMORY),
+            BodyError::NoMemory => (400, "Throttling", NO_MEMORY_JSON),
             BodyError::Slow => (408, "RequestTimeout", "The request body did not arrive in time."),
         };
-        closing(self.response(sts::error(status, code, message, id)))
+        with_connection_close(self.response(sts::error(status, code, message, id)))
     }
 }

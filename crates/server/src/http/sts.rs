@@ -9,13 +9,12 @@
 //!
 //! Source: AWS STS API Reference, "GetCallerIdentity" and "Common Errors". Tested by `http/tests/sts.rs`.
 
-use super::{HttpAnswer, TARGET};
+use super::{OperationResponse, TARGET};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderValue, Method, header};
 use meridian_access::User;
 use meridian_wire::arn::ACCOUNT_ID;
-use meridian_wire::sigv4::query_parameters;
 use meridian_wire::{ApiError, Fault};
 
 /// The service that the scope of a signature must name.
@@ -49,8 +48,8 @@ fn has_form(head: &Parts) -> bool {
 }
 
 fn parameter(encoded: &str, name: &str) -> Option<String> {
-    let (_, value) = query_parameters(encoded).into_iter().find(|(n, _)| n == name.as_bytes())?;
-    Some(String::from_utf8_lossy(&value).chars().take(ECHO_CHARACTERS_MAX).collect())
+    let (_, value) = form_urlencoded::parse(encoded.as_bytes()).find(|(key, _)| key == name)?;
+    Some(value.chars().take(ECHO_CHARACTERS_MAX).collect())
 }
 
 /// Responds to an authenticated request. There is no `caller` where access keys are not required.
@@ -59,7 +58,7 @@ pub(super) fn respond(
     body: &[u8],
     caller: Option<&User>,
     id: &HeaderValue,
-) -> HttpAnswer {
+) -> OperationResponse {
     if body.len() > FORM_BYTES_MAX {
         let message = format!("The request body is longer than {FORM_BYTES_MAX} bytes.");
         return failure(&ApiError::Validation(message), id);
@@ -90,7 +89,7 @@ pub(super) fn respond(
         element("Account", ACCOUNT_ID),
         request_id(id),
     );
-    HttpAnswer {
+    OperationResponse {
         status: 200,
         body: document("GetCallerIdentityResponse", &content),
         error: None,
@@ -100,7 +99,7 @@ pub(super) fn respond(
 }
 
 /// An error that is common to both services, under the status and the code that STS has for it.
-pub(super) fn failure(failed: &ApiError, id: &HeaderValue) -> HttpAnswer {
+pub(super) fn failure(failed: &ApiError, id: &HeaderValue) -> OperationResponse {
     let (status, code) = match (failed, failed.row().fault) {
         (ApiError::MissingAuthenticationToken, _) => (403, "MissingAuthenticationToken"),
         (ApiError::IncompleteSignature(_), _) => (400, "IncompleteSignature"),
@@ -120,7 +119,7 @@ pub(super) fn error(
     code: &'static str,
     message: &str,
     id: &HeaderValue,
-) -> HttpAnswer {
+) -> OperationResponse {
     let content = format!(
         "<Error>{}{}{}</Error>{}",
         element("Type", if status < 500 { "Sender" } else { "Receiver" }),
@@ -128,7 +127,7 @@ pub(super) fn error(
         element("Message", message),
         request_id(id),
     );
-    HttpAnswer {
+    OperationResponse {
         status,
         body: document("ErrorResponse", &content),
         error: Some(code),

@@ -10,7 +10,7 @@
 //! Tested below, and by `tests/deploy/terraform/test_regional_endpoint.py`.
 
 use super::target;
-use crate::credentials::presented;
+use crate::credentials::parse_signature;
 use http::header::USER_AGENT;
 use http::request::Parts;
 use meridian_wire::{ApiError, Operation};
@@ -20,13 +20,13 @@ const PRODUCTS: [&str; 2] = ["Terraform/", "terraform-provider-aws/"];
 
 /// The region that a control-plane call of the provider is signed for; `None` for any other request.
 pub(super) fn addressed_region(head: &Parts) -> Option<String> {
-    Operation::from_target(target(head)).filter(|it| !it.is_about_items())?;
+    Operation::from_target(target(head)).filter(|it| !it.is_data_plane())?;
     let mut products = head.headers.get(USER_AGENT)?.to_str().ok()?.split(' ');
     products.find(|product| PRODUCTS.iter().any(|it| product.starts_with(it)))?;
-    Some(presented(head).ok()?.scope.region)
+    Some(parse_signature(head).ok()?.scope.region)
 }
 
-pub(super) fn wrong_region(signed_for: &str) -> ApiError {
+pub(super) fn wrong_region_error(signed_for: &str) -> ApiError {
     ApiError::Validation(format!(
         "This Terraform call is signed for region {signed_for}, but reached another region, where it would read or \
          change the wrong replica. Set the provider's endpoints to a router's regional listener (`listen_regional`)."

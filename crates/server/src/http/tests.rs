@@ -21,16 +21,17 @@ impl RequestHandler for Echo {
         body: Bytes,
         _: Option<Sender>,
         resources: Option<&mut BTreeSet<String>>,
-    ) -> HttpAnswer {
+        _: Option<&meridian_routing::fencing::Tokens>,
+    ) -> OperationResponse {
         assert_ne!(target, "DynamoDB_20120810.Panic");
         if let Some(resources) = resources {
             resources.insert("notes".to_owned());
         }
         if target == "DynamoDB_20120810.DeleteItem" {
-            return HttpAnswer::of(&ApiError::AccessDenied("no right".to_owned()));
+            return OperationResponse::of(&ApiError::AccessDenied("no right".to_owned()));
         }
         let status = if target.is_empty() { 400 } else { 200 };
-        HttpAnswer {
+        OperationResponse {
             status,
             body: Bytes::from(format!("{target} {}", body.len())),
             error: None,

@@ -11,57 +11,57 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-/// Counted by the stream and the service, read by the watch.
+/// Counters that the stream and the service update, and that [`Watch`] reads.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     bytes_read: AtomicU64,
     bytes_at_finish: AtomicU64,
     bytes_written: AtomicU64,
-    /// Requests that are being answered; more than one only with HTTP/2.
-    answering: AtomicU64,
-    answered: AtomicU64,
-    /// Whether the other side says more than requests, as with HTTP/2.
-    is_chatty: bool,
+    /// The number of requests in progress; more than one only with HTTP/2.
+    in_progress: AtomicU64,
+    completed: AtomicU64,
+    /// Whether the client also sends control frames between requests, as with HTTP/2.
+    speaks_http2: bool,
 }
 
 impl Activity {
     pub(super) fn new(speaks_http2: bool) -> Self {
-        Activity { is_chatty: speaks_http2, ..Activity::default() }
+        Activity { speaks_http2, ..Activity::default() }
     }
 
-    /// A request is being answered until what this returns is dropped; its body has limits of its own.
-    pub(super) fn begin(&self) -> Answering<'_> {
-        self.answering.fetch_add(1, Relaxed);
-        Answering(self)
+    /// Counts a request as in progress until the result is dropped. Reading its body has separate limits.
+    pub(super) fn begin(&self) -> InProgress<'_> {
+        self.in_progress.fetch_add(1, Relaxed);
+        InProgress(self)
     }
 }
 
-/// A request that is being answered, or was given up by its client.
-pub(super) struct Answering<'a>(&'a Activity);
+/// A guard that is dropped when a request has its response, or when its client abandons it.
+pub(super) struct InProgress<'a>(&'a Activity);
 
-impl Drop for Answering<'_> {
+impl Drop for InProgress<'_> {
     fn drop(&mut self) {
         // Whatever is read from now on is the next request.
         self.0.bytes_at_finish.store(self.0.bytes_read.load(Relaxed), Relaxed);
-        self.0.answered.fetch_add(1, Relaxed);
-        self.0.answering.fetch_sub(1, Relaxed);
+        self.0.completed.fetch_add(1, Relaxed);
+        self.0.in_progress.fetch_sub(1, Relaxed);
     }
 }
 
 /// What to do with a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Fine,
-    /// No request for long: close when nothing is in flight.
+pub(super) enum ConnectionStatus {
+    Active,
+    /// The connection has had no request for a long time, and is closed gracefully.
     Idle,
-    /// It cannot go on: drop.
+    /// The connection makes no progress, and is dropped.
     Stuck(&'static str),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    Answering,
-    HalfHead,
+    InProgress,
+    PartialHead,
     Between { written: u64, read: u64 },
 }
 
@@ -72,13 +72,13 @@ pub(super) struct Watch {
     idle: Duration,
     state: State,
     since: Instant,
-    told: bool,
+    is_closing: bool,
 }
 
 impl Watch {
     pub(super) fn new(activity: Arc<Activity>, head: Duration, idle: Duration) -> Self {
         let state = State::Between { written: 0, read: 0 };
-        Watch { activity, head, idle, state, since: Instant::now(), told: false }
+        Watch { activity, head, idle, state, since: Instant::now(), is_closing: false }
     }
 
     /// The interval between checks.
@@ -86,45 +86,47 @@ impl Watch {
         (self.head.min(self.idle) / 2).max(Duration::from_millis(1))
     }
 
-    pub(super) fn check(&mut self) -> Verdict {
+    pub(super) fn check(&mut self) -> ConnectionStatus {
         let state = self.state_now();
         if state != self.state {
-            (self.state, self.since, self.told) = (state, Instant::now(), false);
+            self.state = state;
+            self.since = Instant::now();
+            self.is_closing = false;
         }
         let lasted = self.since.elapsed();
         match state {
-            State::Answering => Verdict::Fine,
-            State::HalfHead if lasted >= self.head => {
-                Verdict::Stuck("the request head is incomplete")
+            State::InProgress => ConnectionStatus::Active,
+            State::PartialHead if lasted >= self.head => {
+                ConnectionStatus::Stuck("the request head is incomplete")
             }
-            State::Between { .. } if lasted >= self.idle && self.told => {
-                Verdict::Stuck("the client does not read the response")
+            State::Between { .. } if lasted >= self.idle && self.is_closing => {
+                ConnectionStatus::Stuck("the client does not read the response")
             }
             State::Between { .. } if lasted >= self.idle => {
-                self.told = true;
-                Verdict::Idle
+                self.is_closing = true;
+                ConnectionStatus::Idle
             }
-            State::HalfHead | State::Between { .. } => Verdict::Fine,
+            State::PartialHead | State::Between { .. } => ConnectionStatus::Active,
         }
     }
 
     fn state_now(&self) -> State {
         let read = self.activity.bytes_read.load(Relaxed);
-        if self.activity.answering.load(Relaxed) > 0 {
-            State::Answering
-        } else if self.activity.is_chatty {
-            // What is read may be anything; only requests count.
-            let answered = self.activity.answered.load(Relaxed);
-            State::Between { written: self.activity.bytes_written.load(Relaxed), read: answered }
+        if self.activity.in_progress.load(Relaxed) > 0 {
+            State::InProgress
+        } else if self.activity.speaks_http2 {
+            // The bytes that are read may be control frames, so only completed requests count as progress.
+            let completed = self.activity.completed.load(Relaxed);
+            State::Between { written: self.activity.bytes_written.load(Relaxed), read: completed }
         } else if read > self.activity.bytes_at_finish.load(Relaxed) {
-            State::HalfHead
+            State::PartialHead
         } else {
             State::Between { written: self.activity.bytes_written.load(Relaxed), read }
         }
     }
 }
 
-/// A stream that counts.
+/// A stream that counts the bytes that are read and written.
 pub(super) struct WatchedIo<T> {
     inner: T,
     activity: Arc<Activity>,
@@ -135,7 +137,7 @@ impl<T> WatchedIo<T> {
         WatchedIo { inner, activity }
     }
 
-    fn wrote(&self, result: &io::Result<usize>) {
+    fn record_write(&self, result: &io::Result<usize>) {
         if let Ok(bytes) = result {
             self.activity.bytes_written.fetch_add(*bytes as u64, Relaxed);
         }
@@ -163,7 +165,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for WatchedIo<T> {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let result = ready!(Pin::new(&mut self.inner).poll_write(cx, buf));
-        self.wrote(&result);
+        self.record_write(&result);
         Poll::Ready(result)
     }
 
@@ -173,7 +175,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for WatchedIo<T> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let result = ready!(Pin::new(&mut self.inner).poll_write_vectored(cx, bufs));
-        self.wrote(&result);
+        self.record_write(&result);
         Poll::Ready(result)
     }
 

@@ -14,19 +14,19 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::sync::watch;
 
-/// Requests of one HTTP/2 connection that are answered at the same time.
+/// The maximum number of concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 100;
-/// Largest head of a request of HTTP/1.1, bytes. With HTTP/2 it is hyper's 16 KiB.
+/// The maximum size of an HTTP/1.1 request head. With HTTP/2, hyper's limit of 16 KiB applies.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
 type Io = TokioIo<WatchedIo<TlsIo>>;
 
-/// A connection that answers its requests until it ends.
+/// A connection that serves its requests until it is closed.
 pub(super) enum Connection<S: HttpService<Incoming>> {
-    One(Pin<Box<http1::Connection<Io, S>>>),
-    Two {
+    Http1(Pin<Box<http1::Connection<Io, S>>>),
+    Http2 {
         connection: Pin<Box<http2::Connection<Io, S, Streams>>>,
-        /// Dropped with it, which ends its requests.
+        /// Dropping this with the connection cancels the connection's requests.
         _end: watch::Sender<()>,
     },
 }
@@ -41,20 +41,20 @@ where
         if !speaks_http2 {
             let mut builder = http1::Builder::new();
             builder.half_close(true).max_buf_size(HEAD_BYTES_MAX).max_header_size(HEAD_BYTES_MAX);
-            return Connection::One(Box::pin(builder.serve_connection(io, service)));
+            return Connection::Http1(Box::pin(builder.serve_connection(io, service)));
         }
         let (end, ended) = watch::channel(());
         let mut builder = http2::Builder::new(Streams(ended));
         builder.max_concurrent_streams(STREAMS_MAX);
         let connection = Box::pin(builder.serve_connection(io, service));
-        Connection::Two { connection, _end: end }
+        Connection::Http2 { connection, _end: end }
     }
 
-    /// Ends it once what is in flight is answered.
+    /// Closes the connection once the requests in flight have their responses.
     pub(super) fn finish(&mut self) {
         match self {
-            Connection::One(connection) => connection.as_mut().graceful_shutdown(),
-            Connection::Two { connection, .. } => connection.as_mut().graceful_shutdown(),
+            Connection::Http1(connection) => connection.as_mut().graceful_shutdown(),
+            Connection::Http2 { connection, .. } => connection.as_mut().graceful_shutdown(),
         }
     }
 }
@@ -68,13 +68,13 @@ where
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<hyper::Result<()>> {
         match &mut *self {
-            Connection::One(connection) => connection.as_mut().poll(cx),
-            Connection::Two { connection, .. } => connection.as_mut().poll(cx),
+            Connection::Http1(connection) => connection.as_mut().poll(cx),
+            Connection::Http2 { connection, .. } => connection.as_mut().poll(cx),
         }
     }
 }
 
-/// Runs the requests of an HTTP/2 connection, none longer than the connection.
+/// Runs the requests of an HTTP/2 connection, and cancels them when the connection is dropped.
 #[derive(Clone)]
 pub(super) struct Streams(watch::Receiver<()>);
 
@@ -84,15 +84,15 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
         tokio::spawn(async move {
             tokio::select! {
                 () = stream => {}
-                // Nothing is ever sent: it is dropped with the connection.
+                // Nothing is ever sent, so this completes only when the connection drops the sender.
                 _ = connection.changed() => {}
             }
         });
     }
 }
 
-/// Gives a request of HTTP/2 the form that it has in HTTP/1.1, so that nobody else tells them apart: what clients
-/// signed as `Host` is a header, and the URI has neither scheme nor host.
+/// Converts an HTTP/2 request to its HTTP/1.1 form, so that handlers need not distinguish them. The authority, which
+/// clients sign as `Host`, becomes a header, and the URI loses its scheme and host.
 pub(super) fn as_http1(request: &mut Request<Incoming>) {
     if request.version() != Version::HTTP_2 {
         return;
@@ -100,7 +100,7 @@ pub(super) fn as_http1(request: &mut Request<Incoming>) {
     let mut parts = std::mem::take(request.uri_mut()).into_parts();
     let authority = parts.authority.take();
     parts.scheme = None;
-    // Path and query of a valid URI are one by themselves.
+    // The path and query of a valid URI form a valid URI.
     *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
     let host = authority.and_then(|host| HeaderValue::from_str(host.as_str()).ok());
     if let Some(host) = host {

@@ -20,26 +20,26 @@ use std::task::Poll;
 use tokio::task::yield_now;
 
 thread_local! {
-    /// Whether this thread has begun a request since it last had nothing to do.
+    /// Whether this thread has begun a request since it was last idle.
     static IS_BUSY: Cell<bool> = const { Cell::new(false) };
 }
 
-/// To be called by each thread of the runtime when it has nothing to do.
-pub fn note_idle_thread() {
+/// Each thread of the runtime must call this when it becomes idle.
+pub fn record_idle_thread() {
     IS_BUSY.set(false);
 }
 
-/// Carries out a request, in step with the others of this thread.
-pub(super) async fn in_turn<F: Future>(mut request: Pin<&mut F>) -> F::Output {
+/// Executes a request. On a busy thread, it then yields, so that the other requests run before the response is written.
+pub(super) async fn batched<F: Future>(mut request: Pin<&mut F>) -> F::Output {
     if !IS_BUSY.replace(true) {
         return request.await;
     }
     match poll_fn(|cx| Poll::Ready(request.as_mut().poll(cx))).await {
-        Poll::Ready(answer) => {
+        Poll::Ready(output) => {
             yield_now().await;
-            answer
+            output
         }
-        // It is woken together with those that wait for the same.
+        // The request is woken together with the others that wait for the same event, which batches their responses.
         Poll::Pending => request.await,
     }
 }
@@ -56,9 +56,9 @@ mod tests {
     async fn requests_after_the_first_take_each_step_together() {
         let steps = RefCell::new(Vec::new());
         let step = |name: &str, number: u8| steps.borrow_mut().push(format!("{name} {number}"));
-        note_idle_thread();
+        record_idle_thread();
         join_all([1, 2, 3].map(|number| async move {
-            in_turn(pin!(async { step("run", number) })).await;
+            batched(pin!(async { step("run", number) })).await;
             step("write", number);
         }))
         .await;
@@ -69,8 +69,8 @@ mod tests {
     #[test]
     fn a_client_alone_gives_way_to_nobody() {
         for number in 0..3 {
-            note_idle_thread();
-            assert_eq!(in_turn(pin!(async { number })).now_or_never(), Some(number));
+            record_idle_thread();
+            assert_eq!(batched(pin!(async { number })).now_or_never(), Some(number));
         }
     }
 }

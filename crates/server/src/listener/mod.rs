@@ -5,9 +5,9 @@
 //!
 //! - Connections are limited in number, TLS handshake time, time and size of the request head, and
 //!   idle time. Unauthenticated clients cannot lock out other clients.
-//! - Requests arrive at [`Answer`] in the form of HTTP/1.1.
+//! - Requests arrive at [`HttpHandler`] in the form of HTTP/1.1.
 //! - A client that half-closes its connection after a request still gets the response.
-//! - A panic in a handler produces the response [`Answer::panicked`] and is logged as an ERROR.
+//! - A panic in a handler produces the response [`HttpHandler::panic_response`] and is logged as an ERROR.
 //! - After [`HttpServer::stop`] no connection is left.
 //! - After [`HttpServer::wind_down`], only long-idle connections remain.
 //!
@@ -22,7 +22,7 @@ mod tests;
 mod tls_tests;
 mod unauthenticated;
 
-use activity::{Activity, Verdict, Watch, WatchedIo};
+use activity::{Activity, ConnectionStatus, Watch, WatchedIo};
 use bytes::Bytes;
 use connection::{Connection, as_http1};
 use futures_util::StreamExt;
@@ -46,61 +46,62 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use unauthenticated::ConnectionTracker;
 
-pub use deferred_writes::note_idle_thread;
-pub use unauthenticated::Standing;
+pub use deferred_writes::record_idle_thread;
+pub use unauthenticated::ConnectionAuth;
 
 type Body = Full<Bytes>;
 type TlsIo = MaybeTls<SwitchedIo<TcpStream>>;
 
-/// What every answer is made of.
+/// The response type of every listener.
 pub type HttpResponse = Response<Body>;
 
-/// Who is at the other end of a connection.
+/// The client of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Caller {
     pub address: SocketAddr,
     pub is_encrypted: bool,
-    /// What its certificate says that it may do in this cluster.
+    /// The role that the client's certificate grants in this cluster.
     pub role: Option<Role>,
 }
 
 /// The first byte of a TLS handshake; no request begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// The answer to a request that is not encrypted and has to be.
-const NEEDS_TLS: &str =
+/// The error message for an unencrypted request to a listener that requires TLS.
+const TLS_REQUIRED_MESSAGE: &str =
     "this listener accepts only encrypted requests: use https:// in place of http://";
 
-/// How long clients are told to use another connection. Most send something within that time.
-const ENDING: Duration = Duration::from_secs(1);
+/// How long each response closes its connection before the listener stops accepting. Most clients send a request within
+/// that time.
+const WIND_DOWN_TIME: Duration = Duration::from_secs(1);
 /// How long a connection that was accepted last may take to send its request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Answers the requests of a listener.
-pub trait Answer: Send + Sync + 'static {
+/// Handles the requests of a listener.
+pub trait HttpHandler: Send + Sync + 'static {
     fn answer(
         &self,
         request: Request<Incoming>,
         caller: Caller,
-        standing: &Standing,
+        connection_auth: &ConnectionAuth,
     ) -> impl Future<Output = HttpResponse> + Send;
 
-    /// The answer to a request whose handling panicked.
-    fn panicked(&self) -> HttpResponse;
+    /// The response to a request whose handling panicked.
+    fn panic_response(&self) -> HttpResponse;
 
-    /// The answer to a request that is not encrypted where it has to be; `text` says so.
-    fn needs_tls(&self, text: &'static str) -> HttpResponse {
+    /// The response to an unencrypted request where TLS is required. `text` is the error message.
+    fn tls_required_response(&self, text: &'static str) -> HttpResponse {
         let mut response = HttpResponse::new(Full::from(text));
         *response.status_mut() = StatusCode::BAD_REQUEST;
         response
     }
 }
 
-/// Limits on what a client may hold.
+/// Limits on the connections of clients.
 #[derive(Debug, Clone, Copy)]
 pub struct ListenLimits {
-    /// Most connections at once; more wait in the kernel's queue.
+    /// The maximum number of concurrent connections. Further ones wait in the kernel's queue.
     pub connections_max: usize,
-    /// Most of them on which nobody has proven yet who they are.
+    /// The maximum number of unauthenticated connections.
     pub unauthenticated_max: usize,
     pub unauthenticated_per_address_max: usize,
     /// How long an unauthenticated connection is safe from eviction even if others are waiting.
@@ -134,6 +135,7 @@ impl ListenLimits {
     pub fn for_clients(connections_max: usize) -> Self {
         if connections_max < open_files::HTTP_CONNECTIONS_MAX {
             tracing::warn!(
+                target: "meridian_server::listener::open_files",
                 connections_max,
                 limit = Budget::current().limit,
                 recommended = open_files::RECOMMENDED,
@@ -148,64 +150,73 @@ impl ListenLimits {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Serving,
-    /// Serve, and end each connection with its next answer.
+    /// Each connection is closed after its next response.
     Ending,
-    /// The same, and accept nothing.
+    /// Like `Ending`, and no connections are accepted.
     Closed,
-    /// Accept nothing; finish what is in flight.
+    /// No connections are accepted, and the requests in flight are completed.
     Finishing,
     Dropping,
 }
 
-/// A running listener. Dropping it ends it without grace.
+/// A socket, and the handler of its requests.
+pub struct Binding<A> {
+    pub listener: TcpListener,
+    pub handler: Arc<A>,
+}
+
+/// A running listener. Dropping it closes its connections immediately.
 pub struct HttpServer {
     local: SocketAddr,
     stage: watch::Sender<Stage>,
     connections: mpsc::Receiver<()>,
-    /// Dropped with the server, which ends the tasks.
+    /// Dropping the server aborts these tasks.
     _accepting: JoinSet<()>,
 }
 
 impl HttpServer {
-    /// Serves `listener` with `answer`. While `switch` is on, nothing is read, written or accepted.
-    pub fn start<A: Answer>(
+    /// Serves `listener` with `handler`. While `switch` is on, nothing is read, written or accepted.
+    pub fn start<A: HttpHandler>(
         listener: TcpListener,
         switch: Switch,
         limits: ListenLimits,
-        answer: Arc<A>,
+        handler: Arc<A>,
     ) -> std::io::Result<Self> {
-        Self::start_with(listener, None, switch, limits, answer)
+        Self::start_with(listener, None, switch, limits, handler)
     }
 
-    /// The same, with TLS where `encryption` is given.
-    pub fn start_with<A: Answer>(
+    /// Like [`HttpServer::start`], with TLS if `encryption` is given.
+    pub fn start_with<A: HttpHandler>(
         listener: TcpListener,
         encryption: Option<Encryption>,
         switch: Switch,
         limits: ListenLimits,
-        answer: Arc<A>,
+        handler: Arc<A>,
     ) -> std::io::Result<Self> {
-        Self::start_pair((listener, answer), None, encryption, switch, limits)
+        Self::start_pair(Binding { listener, handler }, None, encryption, switch, limits)
     }
 
-    /// The same, with an optional second listener. The limits apply to both together, and both stop together.
-    pub fn start_pair<A: Answer>(
-        first: (TcpListener, Arc<A>),
-        second: Option<(TcpListener, Arc<A>)>,
+    /// Like [`HttpServer::start_with`], with an optional second listener. The limits apply to both together, and both
+    /// stop together.
+    pub fn start_pair<A: HttpHandler>(
+        first: Binding<A>,
+        second: Option<Binding<A>>,
         encryption: Option<Encryption>,
         switch: Switch,
         limits: ListenLimits,
     ) -> std::io::Result<Self> {
-        let local = first.0.local_addr()?;
-        // Prometheus sees an increase only of what it has read before.
+        let local = first.listener.local_addr()?;
+        // Prometheus detects an increase only in a series that it has already scraped.
         metrics::counter!("meridian_http_panics_total").increment(0);
         let (stage, seen) = watch::channel(Stage::Serving);
         let (alive, connections) = mpsc::channel(1);
         let tracker = ConnectionTracker::new(limits);
         let mut accepting = JoinSet::new();
-        for (listener, answer) in std::iter::once(first).chain(second) {
-            let (encryption, stage, alive) = (encryption.clone(), seen.clone(), alive.clone());
-            let serving = Serving { answer, encryption, limits, stage, alive };
+        for Binding { listener, handler } in std::iter::once(first).chain(second) {
+            let encryption = encryption.clone();
+            let stage = seen.clone();
+            let alive = alive.clone();
+            let serving = Serving { handler, encryption, limits, stage, alive };
             let acceptor = Acceptor::new(listener, switch.clone());
             accepting.spawn(accept(acceptor, tracker.clone(), serving));
         }
@@ -217,11 +228,11 @@ impl HttpServer {
         self.local
     }
 
-    /// Has clients use other connections: each ends with its next answer, and at last none is accepted any more. To be
-    /// followed by [`HttpServer::stop`].
+    /// Moves clients to other connections: closes each connection after its next response, and finally stops accepting.
+    /// Call [`HttpServer::stop`] afterwards.
     pub async fn wind_down(&self) {
         self.stage.send_replace(Stage::Ending);
-        tokio::time::sleep(ENDING).await;
+        tokio::time::sleep(WIND_DOWN_TIME).await;
         self.stage.send_replace(Stage::Closed);
         tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
     }
@@ -243,18 +254,18 @@ impl Drop for HttpServer {
 }
 
 struct Serving<A> {
-    answer: Arc<A>,
+    handler: Arc<A>,
     encryption: Option<Encryption>,
     limits: ListenLimits,
     stage: watch::Receiver<Stage>,
-    /// Dropped with the last connection.
+    /// Each connection holds a clone, so the channel closes with the last connection.
     alive: mpsc::Sender<()>,
 }
 
 impl<A> Clone for Serving<A> {
     fn clone(&self) -> Self {
         Serving {
-            answer: self.answer.clone(),
+            handler: self.handler.clone(),
             encryption: self.encryption.clone(),
             limits: self.limits,
             stage: self.stage.clone(),
@@ -263,7 +274,7 @@ impl<A> Clone for Serving<A> {
     }
 }
 
-async fn accept<A: Answer>(
+async fn accept<A: HttpHandler>(
     acceptor: Acceptor,
     tracker: Arc<ConnectionTracker>,
     mut serving: Serving<A>,
@@ -280,25 +291,26 @@ async fn accept<A: Answer>(
             // An error means that the server is gone.
             _ = serving.stage.wait_for(|stage| *stage >= Stage::Closed) => return,
         };
-        let (standing, leave) = tracker.enter(remote.ip().to_canonical());
-        let connection = serve(serving.clone(), stream, remote, standing);
+        let (connection_auth, eviction) = tracker.enter(remote.ip().to_canonical());
+        let connection = serve(serving.clone(), stream, remote, connection_auth);
         tokio::spawn(async move {
             tokio::select! {
                 () = connection => {}
-                () = evicted(leave) => slow(remote, "it is unauthenticated, and other connections are waiting"),
+                () = await_eviction(eviction) => record_slow_client(remote, "it is unauthenticated, and other connections are waiting"),
             }
         });
     }
 }
 
-/// Waits until a connection has to end; for ever if it need not.
-async fn evicted(leave: oneshot::Receiver<()>) {
-    if leave.await.is_err() {
+/// Completes when the connection is evicted, and never if it becomes exempt from eviction.
+async fn await_eviction(eviction: oneshot::Receiver<()>) {
+    if eviction.await.is_err() {
         std::future::pending().await
     }
 }
 
-/// Waits for the first byte of a connection, and for the TLS handshake that it begins. None where nothing comes of it.
+/// Waits for the first byte of a connection, and completes the TLS handshake if that byte begins one. Returns `None`
+/// after a failure or a timeout.
 async fn open(
     stream: SwitchedIo<TcpStream>,
     encryption: &Encryption,
@@ -309,8 +321,8 @@ async fn open(
     if first != TLS_HANDSHAKE {
         return Some(MaybeTls::Plain(stream));
     }
-    let shaking = tls::accept(stream, encryption.tls.https());
-    match tokio::time::timeout(limits.head, shaking).await {
+    let handshake = tls::accept(stream, encryption.tls.https());
+    match tokio::time::timeout(limits.head, handshake).await {
         Ok(Ok(encrypted)) => Some(encrypted),
         Ok(Err(error)) => {
             tracing::debug!(%remote, reason = tls::explain(&error), "a TLS handshake failed");
@@ -318,67 +330,69 @@ async fn open(
             None
         }
         Err(_) => {
-            slow(remote, "the TLS handshake is incomplete");
+            record_slow_client(remote, "the TLS handshake is incomplete");
             None
         }
     }
 }
 
-fn slow(remote: SocketAddr, reason: &str) {
+fn record_slow_client(remote: SocketAddr, reason: &str) {
     tracing::debug!(%remote, reason, "a client was too slow");
     metrics::counter!("meridian_http_slow_clients_total").increment(1);
 }
 
-async fn serve<A: Answer>(
+async fn serve<A: HttpHandler>(
     serving: Serving<A>,
     stream: SwitchedIo<TcpStream>,
     remote: SocketAddr,
-    standing: Standing,
+    connection_auth: ConnectionAuth,
 ) {
-    let Serving { answer, encryption, limits, mut stage, alive } = serving;
+    let Serving { handler, encryption, limits, mut stage, alive } = serving;
     let stream = match &encryption {
         None => MaybeTls::Plain(stream),
         Some(encryption) => {
             let opened = tokio::select! {
                 opened = open(stream, encryption, &limits, remote) => opened,
-                // It has asked nothing yet.
+                // The client has not sent a request yet, so none is lost.
                 _ = stage.wait_for(|stage| *stage >= Stage::Finishing) => None,
             };
             let Some(stream) = opened else { return };
             stream
         }
     };
-    let (is_encrypted, speaks_http2) = (stream.is_encrypted(), stream.speaks_http2());
+    let is_encrypted = stream.is_encrypted();
+    let speaks_http2 = stream.speaks_http2();
     let holder = stream.holder();
-    let role = encryption.as_ref().zip(holder).and_then(|(ours, it)| ours.tls.role_of(&it));
+    let role =
+        encryption.as_ref().zip(holder).and_then(|(encryption, it)| encryption.tls.role_of(&it));
     if role.is_some() {
-        standing.become_known();
+        connection_auth.mark_authenticated();
     }
     let caller = Caller { address: remote, is_encrypted, role };
-    let is_refused = !is_encrypted && encryption.is_some_and(|ours| ours.is_required);
+    let is_refused = !is_encrypted && encryption.is_some_and(|encryption| encryption.is_required);
     let activity = Arc::new(Activity::new(speaks_http2));
     let io = WatchedIo::new(stream, activity.clone());
-    // One count of references for each request, which no other connection touches.
-    let shared = Arc::new((answer, activity.clone(), stage.clone(), standing));
+    // Each request increments a single reference count, which no other connection contends for.
+    let shared = Arc::new((handler, activity.clone(), stage.clone(), connection_auth));
     let service = service_fn(move |mut request: Request<Incoming>| {
         let shared = Arc::clone(&shared);
         async move {
-            let (answer, activity, stage, standing) = &*shared;
-            let _answering = activity.begin();
+            let (handler, activity, stage, connection_auth) = &*shared;
+            let _in_progress = activity.begin();
             as_http1(&mut request);
             let response = if is_refused {
-                closing(answer.needs_tls(NEEDS_TLS))
+                with_connection_close(handler.tls_required_response(TLS_REQUIRED_MESSAGE))
             } else {
-                let answering = pin!(answer.answer(request, caller, standing));
-                let answered =
-                    panics::catch_future(pin!(deferred_writes::in_turn(answering))).await;
-                answered.unwrap_or_else(|panic| panicked(&**answer, &*panic, remote))
+                let in_progress = pin!(handler.answer(request, caller, connection_auth));
+                let completed =
+                    panics::catch_future(pin!(deferred_writes::batched(in_progress))).await;
+                completed.unwrap_or_else(|panic| panic_response(&**handler, &*panic, remote))
             };
             if response.status().is_success() {
-                standing.served();
+                connection_auth.record_success();
             }
             let is_last = !speaks_http2 && *stage.borrow() > Stage::Serving;
-            Ok::<_, Infallible>(if is_last { closing(response) } else { response })
+            Ok::<_, Infallible>(if is_last { with_connection_close(response) } else { response })
         }
     });
     let watch = Watch::new(activity, limits.head, limits.idle);
@@ -387,7 +401,7 @@ async fn serve<A: Answer>(
     drop(alive);
 }
 
-/// Runs a connection until it ends, stands still, or the server stops.
+/// Runs a connection until it closes or stalls, or the server stops.
 async fn serve_connection<S>(
     mut connection: Connection<S>,
     mut watch: Watch,
@@ -397,11 +411,11 @@ async fn serve_connection<S>(
     S: HttpService<Incoming, ResBody = Body, Error = Infallible> + Send,
     S::Future: Send + 'static,
 {
-    let speaks_http2 = matches!(connection, Connection::Two { .. });
+    let speaks_http2 = matches!(connection, Connection::Http2 { .. });
     let mut ticks = tokio::time::interval(watch.period());
     ticks.tick().await;
     loop {
-        let event = seldom(async {
+        let event = when_woken(async {
             tokio::select! {
                 _ = ticks.tick() => None,
                 changed = stage.changed() => {
@@ -421,11 +435,11 @@ async fn serve_connection<S>(
         };
         match next_stage {
             None => match watch.check() {
-                Verdict::Fine => {}
-                Verdict::Idle => connection.finish(),
-                Verdict::Stuck(reason) => break slow(remote, reason),
+                ConnectionStatus::Active => {}
+                ConnectionStatus::Idle => connection.finish(),
+                ConnectionStatus::Stuck(reason) => break record_slow_client(remote, reason),
             },
-            // HTTP/2 has a message for it, after which no request is lost either.
+            // HTTP/2 closes a connection with a GOAWAY frame, which loses no request either.
             Some(Stage::Ending) if speaks_http2 => connection.finish(),
             Some(Stage::Serving | Stage::Ending | Stage::Closed) => {}
             Some(Stage::Finishing) => connection.finish(),
@@ -434,23 +448,23 @@ async fn serve_connection<S>(
     }
 }
 
-/// Waits for what happens seldom: it is polled when it was woken itself, not whenever its task is.
-async fn seldom<F: Future>(event: F) -> F::Output {
-    FuturesUnordered::from_iter([event]).next().await.expect("it has one future")
+/// Awaits a rare event. The future is polled only when it was woken itself, not whenever its task is.
+async fn when_woken<F: Future>(event: F) -> F::Output {
+    FuturesUnordered::from_iter([event]).next().await.expect("the set has one future")
 }
 
-/// Ends the connection after an answer.
-pub(crate) fn closing(mut response: HttpResponse) -> HttpResponse {
+/// Marks a response so that the connection is closed after it.
+pub fn with_connection_close(mut response: HttpResponse) -> HttpResponse {
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
 }
 
-fn panicked(
-    answer: &impl Answer,
+fn panic_response(
+    handler: &impl HttpHandler,
     panic: &(dyn std::any::Any + Send),
     remote: SocketAddr,
 ) -> HttpResponse {
     tracing::error!(%remote, panic = panics::message(panic), "a request panicked");
     metrics::counter!("meridian_http_panics_total").increment(1);
-    answer.panicked()
+    handler.panic_response()
 }

@@ -1,7 +1,7 @@
 //! Tests of `listener`.
 
 use super::*;
-use crate::answers::text;
+use crate::responses::text;
 use http::StatusCode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Notify;
@@ -13,12 +13,12 @@ pub(super) struct Paths {
     pub(super) go_on: Notify,
 }
 
-impl Answer for Paths {
+impl HttpHandler for Paths {
     async fn answer(
         &self,
         request: Request<Incoming>,
         caller: Caller,
-        standing: &Standing,
+        connection_auth: &ConnectionAuth,
     ) -> HttpResponse {
         match request.uri().path() {
             "/panic" => panic!("as the test asks"),
@@ -28,7 +28,7 @@ impl Answer for Paths {
                 text(StatusCode::OK, "waited")
             }
             "/known" => {
-                standing.become_known();
+                connection_auth.mark_authenticated();
                 text(StatusCode::OK, "/known")
             }
             "/caller" => {
@@ -36,14 +36,15 @@ impl Answer for Paths {
                 text(StatusCode::OK, format!("encrypted: {is_encrypted}, role: {role:?}"))
             }
             "/host" => {
-                let (host, uri) = (request.headers().get(header::HOST), request.uri());
+                let host = request.headers().get(header::HOST);
+                let uri = request.uri();
                 text(StatusCode::OK, format!("{host:?} {uri} {:?}", request.version()))
             }
             path => text(StatusCode::OK, path.to_owned()),
         }
     }
 
-    fn panicked(&self) -> HttpResponse {
+    fn panic_response(&self) -> HttpResponse {
         text(StatusCode::INTERNAL_SERVER_ERROR, "panicked")
     }
 }
@@ -169,9 +170,13 @@ async fn a_pair_of_listeners_shares_its_limits_and_stops_together() {
     let limits =
         ListenLimits { unauthenticated_max: 2, unauthenticated_grace, ..ListenLimits::default() };
     let paths = Arc::new(Paths::default());
-    let bind = async || (TcpListener::bind("127.0.0.1:0").await.unwrap(), paths.clone());
-    let (first, second) = (bind().await, bind().await);
-    let addresses = [&first, &second].map(|(listener, _)| listener.local_addr().unwrap());
+    let bind = async || Binding {
+        listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        handler: paths.clone(),
+    };
+    let first = bind().await;
+    let second = bind().await;
+    let addresses = [&first, &second].map(|it| it.listener.local_addr().unwrap());
     let server = HttpServer::start_pair(first, Some(second), None, Switch::new(), limits).unwrap();
     let mut older = TcpStream::connect(addresses[0]).await.unwrap();
     older.write_all(get("/one").as_bytes()).await.unwrap();

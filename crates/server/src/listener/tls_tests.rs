@@ -48,7 +48,7 @@ impl Secure {
     async fn ask(&self, path: &str, role: Option<Role>) -> (u16, String) {
         let endpoint = Endpoint::new(format!("https://{}", self.server.local()));
         let request = Request::get(path).header("host", "db").body(Full::default()).unwrap();
-        let answer = endpoint.trusting(self.trust(role)).call(request, TIME).await.unwrap();
+        let answer = endpoint.with_trust(self.trust(role)).call(request, TIME).await.unwrap();
         (answer.status().as_u16(), String::from_utf8(answer.body().to_vec()).unwrap())
     }
 }
@@ -87,10 +87,10 @@ async fn a_plain_request_is_refused_with_a_reason_where_tls_is_required() {
 async fn http2_is_agreed_on_and_looks_like_http1() {
     let secure = Secure::start(true, ListenLimits::default()).await;
     let stream = TcpStream::connect(secure.server.local()).await.unwrap();
-    let (config, cluster) = secure.tls.dialling_nodes().unwrap();
+    let (config, cluster) = secure.tls.node_client_config().unwrap();
     let mut config = (*config).clone();
     config.alpn_protocols = vec![b"h2".to_vec()];
-    let stream = tls::connect(stream, Arc::new(config), cluster.asked_for()).await.unwrap();
+    let stream = tls::connect(stream, Arc::new(config), cluster.server_name()).await.unwrap();
     assert!(stream.speaks_http2());
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 pub(super) struct ConnectionTracker {
     limits: ListenLimits,
     tracked: Mutex<Connections>,
-    /// Told when there is space for another one.
+    /// Notified when there may be room for another connection.
     space: Notify,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct ConnectionTracker {
 struct Connections {
     connections: usize,
     next: u64,
-    /// By their number, the one that is idle for longest first.
+    /// By connection number, in the order of eviction.
     unauthenticated: BTreeMap<u64, UnauthenticatedConnection>,
     /// The number of unauthenticated connections from each address.
     from: BTreeMap<IpAddr, usize>,
@@ -38,8 +38,8 @@ struct Connections {
 struct UnauthenticatedConnection {
     address: IpAddr,
     since: Instant,
-    /// Ends the connection.
-    leave: oneshot::Sender<()>,
+    /// Sending on this channel closes the connection.
+    evict_sender: oneshot::Sender<()>,
 }
 
 impl Connections {
@@ -49,7 +49,7 @@ impl Connections {
     }
 
     /// Puts an unauthenticated connection last in the eviction order and returns its number.
-    fn remember(&mut self, connection: UnauthenticatedConnection) -> u64 {
+    fn insert(&mut self, connection: UnauthenticatedConnection) -> u64 {
         let number = self.next;
         self.next += 1;
         *self.from.entry(connection.address).or_default() += 1;
@@ -57,67 +57,67 @@ impl Connections {
         number
     }
 
-    fn forget(&mut self, number: u64) -> Option<UnauthenticatedConnection> {
-        let gone = self.unauthenticated.remove(&number)?;
-        if let Some(count) = self.from.get_mut(&gone.address) {
+    fn remove(&mut self, number: u64) -> Option<UnauthenticatedConnection> {
+        let removed = self.unauthenticated.remove(&number)?;
+        if let Some(count) = self.from.get_mut(&removed.address) {
             *count -= 1;
             if *count == 0 {
-                self.from.remove(&gone.address);
+                self.from.remove(&removed.address);
             }
         }
-        Some(gone)
+        Some(removed)
     }
 }
 
-/// Whether it is known who sends the requests of a connection; an extension of each request.
+/// Whether the client of a connection has authenticated. It is passed to the handler with each request.
 #[derive(Clone)]
-pub struct Standing(Arc<Membership>);
+pub struct ConnectionAuth(Arc<TrackedConnection>);
 
-struct Membership {
+struct TrackedConnection {
     tracker: Arc<ConnectionTracker>,
     /// Changed only while `tracked` is locked.
     number: AtomicU64,
-    is_known: AtomicBool,
+    is_authenticated: AtomicBool,
 }
 
-impl Standing {
-    /// That of a standalone unauthenticated connection.
-    pub(crate) fn unauthenticated(address: IpAddr) -> Self {
+impl ConnectionAuth {
+    /// The state of an unauthenticated connection that belongs to no listener.
+    pub fn unauthenticated(address: IpAddr) -> Self {
         ConnectionTracker::new(ListenLimits::default()).enter(address).0
     }
 
-    pub fn is_known(&self) -> bool {
-        self.0.is_known.load(Ordering::Relaxed)
+    pub fn is_authenticated(&self) -> bool {
+        self.0.is_authenticated.load(Ordering::Relaxed)
     }
 
     /// Marks the connection as authenticated, which exempts it from eviction.
-    pub fn become_known(&self) {
-        if !self.0.is_known.swap(true, Ordering::Relaxed) {
-            self.0.tracker.tracked().forget(self.0.number.load(Ordering::Relaxed));
+    pub fn mark_authenticated(&self) {
+        if !self.0.is_authenticated.swap(true, Ordering::Relaxed) {
+            self.0.tracker.tracked().remove(self.0.number.load(Ordering::Relaxed));
             self.0.tracker.space.notify_one();
         }
     }
 
     /// Records a successful response. An unauthenticated connection is then evicted after those
     /// that have had none.
-    pub(super) fn served(&self) {
-        if self.is_known() {
+    pub(super) fn record_success(&self) {
+        if self.is_authenticated() {
             return;
         }
         let mut tracked = self.0.tracker.tracked();
         let number = self.0.number.load(Ordering::Relaxed);
-        // It may have been told to go meanwhile.
-        if let Some(connection) = tracked.forget(number) {
-            self.0.number.store(tracked.remember(connection), Ordering::Relaxed);
+        // The connection may have been evicted in the meantime.
+        if let Some(connection) = tracked.remove(number) {
+            self.0.number.store(tracked.insert(connection), Ordering::Relaxed);
         }
     }
 }
 
-impl Drop for Membership {
+impl Drop for TrackedConnection {
     fn drop(&mut self) {
         let mut tracked = self.tracker.tracked();
         tracked.connections -= 1;
-        tracked.forget(*self.number.get_mut());
+        tracked.remove(*self.number.get_mut());
         drop(tracked);
         self.tracker.space.notify_one();
     }
@@ -151,7 +151,7 @@ impl ConnectionTracker {
                 }
                 left.unwrap_or(self.limits.unauthenticated_grace)
             };
-            // Whoever leaves before that says so.
+            // A connection that closes or authenticates ends the wait early.
             let _ = timeout(wait_max, self.space.notified()).await;
         }
     }
@@ -161,34 +161,49 @@ impl ConnectionTracker {
     fn evict(
         &self,
         tracked: &mut Connections,
-        of: impl Fn(&UnauthenticatedConnection) -> bool,
+        is_selected: impl Fn(&UnauthenticatedConnection) -> bool,
     ) -> Option<Duration> {
         let (number, oldest) =
-            tracked.unauthenticated.iter().find(|(_, connection)| of(connection))?;
-        let (number, stayed) = (*number, oldest.since.elapsed());
-        if stayed < self.limits.unauthenticated_grace {
-            return Some(self.limits.unauthenticated_grace - stayed);
+            tracked.unauthenticated.iter().find(|(_, connection)| is_selected(connection))?;
+        let number = *number;
+        let age = oldest.since.elapsed();
+        if age < self.limits.unauthenticated_grace {
+            return Some(self.limits.unauthenticated_grace - age);
         }
-        // One that has just ended hears nothing.
-        let _ = tracked.forget(number).map(|connection| connection.leave.send(()));
+        // The send fails if the connection has just closed.
+        let _ = tracked.remove(number).map(|connection| connection.evict_sender.send(()));
         metrics::counter!("meridian_http_strangers_dropped_total").increment(1);
         None
     }
 
-    /// Takes a new connection in. The receiver is told when it has to end.
-    pub(super) fn enter(self: &Arc<Self>, address: IpAddr) -> (Standing, oneshot::Receiver<()>) {
-        let (leave, told) = oneshot::channel();
+    /// Registers a new connection. The receiver completes if the connection is evicted.
+    pub(super) fn enter(
+        self: &Arc<Self>,
+        address: IpAddr,
+    ) -> (ConnectionAuth, oneshot::Receiver<()>) {
+        let (evict_sender, evicted) = oneshot::channel();
         let mut tracked = self.tracked();
         let count = tracked.from.get(&address).copied().unwrap_or_default();
         if count >= self.limits.unauthenticated_per_address_max {
             self.evict(&mut tracked, |connection| connection.address == address);
         }
         tracked.connections += 1;
-        let number =
-            tracked.remember(UnauthenticatedConnection { address, since: Instant::now(), leave });
+        let number = tracked.insert(UnauthenticatedConnection {
+            address,
+            since: Instant::now(),
+            evict_sender,
+        });
         drop(tracked);
-        let (number, is_known) = (AtomicU64::new(number), AtomicBool::new(false));
-        (Standing(Arc::new(Membership { tracker: self.clone(), number, is_known })), told)
+        let number = AtomicU64::new(number);
+        let is_authenticated = AtomicBool::new(false);
+        (
+            ConnectionAuth(Arc::new(TrackedConnection {
+                tracker: self.clone(),
+                number,
+                is_authenticated,
+            })),
+            evicted,
+        )
     }
 }
 
@@ -220,7 +235,7 @@ mod tests {
         assert_eq!(first_leaves.try_recv(), Ok(()));
         assert_eq!(second_leaves.try_recv(), Err(TryRecvError::Empty));
         let (_third, mut third_leaves) = tracker.enter(address(3));
-        second.become_known();
+        second.mark_authenticated();
         tracker.space().await;
         assert_eq!(
             third_leaves.try_recv(),
@@ -236,13 +251,13 @@ mod tests {
             tracker(50, ListenLimits { unauthenticated_max: 2, ..ListenLimits::default() });
         let (probe, mut probe_leaves) = tracker.enter(address(1));
         let (silent, mut silent_leaves) = tracker.enter(address(2));
-        probe.served();
+        probe.record_success();
         tracker.space().await;
         assert_eq!(silent_leaves.try_recv(), Ok(()));
         assert_eq!(probe_leaves.try_recv(), Err(TryRecvError::Empty));
-        // An answer keeps nobody here for ever.
+        // A response does not protect a connection from eviction forever.
         let (next, _) = tracker.enter(address(3));
-        probe.served();
+        probe.record_success();
         let (last, _) = tracker.enter(address(4));
         tracker.space().await;
         assert_eq!(probe_leaves.try_recv(), Ok(()));
@@ -254,7 +269,7 @@ mod tests {
     async fn who_is_known_stays_until_it_goes_by_itself() {
         let tracker = tracker(10, ListenLimits { connections_max: 1, ..ListenLimits::default() });
         let (known, mut leaves) = tracker.enter(address(1));
-        known.become_known();
+        known.mark_authenticated();
         assert!(timeout(Duration::from_millis(50), tracker.space()).await.is_err());
         assert_eq!(leaves.try_recv(), Err(TryRecvError::Closed), "nobody told it to end");
         drop(known);
@@ -264,12 +279,12 @@ mod tests {
     #[tokio::test]
     async fn each_address_gives_way_to_itself() {
         let limits = ListenLimits { unauthenticated_per_address_max: 1, ..ListenLimits::default() };
-        for (stay_ms, told) in [(0, Ok(())), (3_600_000, Err(TryRecvError::Empty))] {
+        for (stay_ms, evicted) in [(0, Ok(())), (3_600_000, Err(TryRecvError::Empty))] {
             let tracker = tracker(stay_ms, limits);
             let (_other, mut other_leaves) = tracker.enter(address(1));
             let (_first, mut first_leaves) = tracker.enter(address(2));
             let (_second, _) = tracker.enter(address(2));
-            assert_eq!(first_leaves.try_recv(), told, "{stay_ms}");
+            assert_eq!(first_leaves.try_recv(), evicted, "{stay_ms}");
             assert_eq!(other_leaves.try_recv(), Err(TryRecvError::Empty));
         }
     }

@@ -1,9 +1,12 @@
 //! Operating system support for a process: memory, signals, atomic file replacement, listeners and
 //! the parent process.
 
+mod control_groups;
+mod cpu_limit;
 mod memory_limit;
 mod usage;
 
+pub use cpu_limit::cpu_quota_cores;
 pub use memory_limit::memory_bytes;
 pub use usage::record_usage;
 
@@ -19,20 +22,20 @@ use tokio::signal::unix::{self, SignalKind, signal};
 
 const BLOCKED_ACCEPT_TIMEOUT: Duration = Duration::from_millis(10);
 /// Connections that the kernel queues until they are accepted; `net.core.somaxconn` may lower it. After a failover all
-/// clients connect at once, and a connection that does not fit is delayed by at least a second.
+/// clients connect simultaneously, and a connection that does not fit is delayed by at least a second.
 const LISTEN_BACKLOG: u32 = 4096;
 
-/// Names the parent whose end ends this process; set by whoever starts it as a child.
+/// The environment variable in which a parent passes its process id, so that the child exits with it.
 pub const PARENT_VARIABLE: &str = "MERIDIAN_PARENT_PID";
 
-/// Makes this process end with its parent, however the parent ends, when it was started with
-/// [`PARENT_VARIABLE`]. To be called before anything else.
+/// Makes this process exit with its parent, however the parent ends, if it was started with [`PARENT_VARIABLE`]. Call
+/// this first at startup.
 ///
-/// Fails when the parent is gone already, or when the kernel refuses.
-pub fn end_with_parent() -> io::Result<()> {
+/// Fails if the parent has already exited, or if the kernel refuses.
+pub fn exit_with_parent() -> io::Result<()> {
     let Some(parent) = std::env::var_os(PARENT_VARIABLE) else { return Ok(()) };
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    // It may have ended before the line above.
+    // The parent may have exited before the signal was set.
     let expected = parent.to_str().and_then(|p| p.parse().ok()).and_then(Pid::from_raw);
     if getppid() == expected {
         return Ok(());
@@ -40,21 +43,21 @@ pub fn end_with_parent() -> io::Result<()> {
     Err(io::Error::other("the parent process has exited"))
 }
 
-/// Keeps the kernel from backing memory by huge pages: a process of a few MB would hold tens.
+/// Disables transparent huge pages, with which a process that needs a few MB would hold tens of MB.
 ///
-/// Only a matter of size, so that a kernel that refuses is no failure.
-pub fn use_small_pages() {
+/// This only saves memory, so an error from the kernel is ignored.
+pub fn disable_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
 /// Makes a write beyond the limit on file sizes (`ulimit -f`) fail instead of ending the process: stderr may be a file.
-pub fn survive_file_size_limit() -> io::Result<()> {
+pub fn ignore_file_size_signal() -> io::Result<()> {
     // The handler stays installed.
     signal(SignalKind::from_raw(Signal::XFSZ.as_raw())).map(drop)
 }
 
 /// Waits for SIGINT or SIGTERM.
-pub async fn asked_to_stop() -> io::Result<&'static str> {
+pub async fn termination_signal() -> io::Result<&'static str> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
@@ -63,12 +66,12 @@ pub async fn asked_to_stop() -> io::Result<&'static str> {
     }
 }
 
-/// The SIGHUPs from now on, which then do not end the process.
+/// Returns a stream of SIGHUPs. From now on, that signal does not terminate the process.
 pub fn hangups() -> io::Result<unix::Signal> {
     signal(SignalKind::hangup())
 }
 
-/// Listens on `address`; an error names it.
+/// Listens on `address`. An error names the address.
 pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let listen = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
@@ -79,9 +82,9 @@ pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     listen().map_err(|e| io::Error::new(e.kind(), format!("cannot listen on {address}: {e}")))
 }
 
-/// The socket on which the process that started this one listens for it: its standard input, as systemd hands it over
-/// with `StandardInput=socket`. Connections wait in it while no process takes them.
-pub fn handed_over() -> io::Result<Option<TcpListener>> {
+/// The listening socket that the process inherited as its standard input, as systemd passes it with
+/// `StandardInput=socket`. Connections queue in the socket while no process accepts them.
+pub fn inherited_listener() -> io::Result<Option<TcpListener>> {
     let input = io::stdin();
     if !socket_acceptconn(&input).unwrap_or(false) {
         return Ok(None);
@@ -113,10 +116,10 @@ pub fn replace_file(file: &Path, content: &[u8]) -> io::Result<()> {
         f.sync_all()
     });
     written.and_then(|()| std::fs::rename(&new, file)).inspect_err(|_| {
-        // Only tidiness: the failure itself is reported.
+        // This is only cleanup; the original error is returned.
         let _ = std::fs::remove_file(&new);
     })?;
-    // A name without a folder is one of the current folder.
+    // A bare file name refers to the current directory.
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
     std::fs::File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -9,13 +9,13 @@
 
 mod otlp;
 
-use crate::config::TraceConfig;
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName};
 use http::{Request, Uri};
 use http_body_util::Full;
 use meridian_api::trace::{self, Attribute, Span, TraceContext};
 use meridian_client::http::Endpoint;
+use meridian_config::TraceConfig;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -38,21 +38,16 @@ pub struct RequestSpan {
 }
 
 impl RequestSpan {
-    /// Makes it the parent of the node's span. An unsampled span keeps the node from sampling the request itself.
-    pub(crate) fn pass_on(&self, headers: &mut HeaderMap) {
+    /// Makes this span the parent of the node's span. An unsampled span keeps the node from sampling the request
+    /// itself.
+    pub fn propagate(&self, headers: &mut HeaderMap) {
         let value =
             self.context.to_string().try_into().expect("hexadecimal digits are valid in a header");
         headers.insert(ROUTER_PARENT.clone(), value);
     }
 
-    /// The span as it ends now, with the attributes that OpenTelemetry defines for the AWS APIs.
-    pub(crate) fn end(
-        &self,
-        target: &str,
-        request_id: Option<&str>,
-        status: u16,
-        took: Duration,
-    ) -> Span {
+    /// Ends the span, and adds the attributes that OpenTelemetry defines for the AWS APIs.
+    pub fn end(&self, target: &str, request_id: Option<&str>, status: u16, took: Duration) -> Span {
         let operation =
             meridian_wire::Operation::from_target(target).map_or("unknown", |it| it.name());
         let span =
@@ -78,7 +73,7 @@ impl Sampler {
         Sampler { one_in: config.sample_one_in }
     }
 
-    pub(crate) fn span_of(self, headers: &HeaderMap) -> RequestSpan {
+    pub fn span_of(self, headers: &HeaderMap) -> RequestSpan {
         let parse = |name| headers.get(name)?.to_str().ok()?.parse::<TraceContext>().ok();
         let parent = parse(&ROUTER_PARENT).or_else(|| parse(&TRACEPARENT));
         let root = || TraceContext {
@@ -101,7 +96,8 @@ async fn export(
     let address = format!("{}:{}", to.host().unwrap_or_default(), to.port_u16().unwrap_or(80));
     let path =
         to.path_and_query().map(|it| it.as_str()).filter(|it| *it != "/").unwrap_or(DEFAULT_PATH);
-    let (endpoint, mut is_failing) = (Endpoint::new(address.clone()), false);
+    let endpoint = Endpoint::new(address.clone());
+    let mut is_failing = false;
     loop {
         let mut spans = Vec::new();
         if queue.recv_many(&mut spans, BATCH_SPANS_MAX).await == 0 {
@@ -139,16 +135,17 @@ mod tests {
 
     #[test]
     fn the_caller_decides_and_the_router_decides_for_the_node() {
-        let (all, none) = (Sampler { one_in: 1 }, Sampler { one_in: 0 });
+        let all = Sampler { one_in: 1 };
+        let none = Sampler { one_in: 0 };
         let mut headers = HeaderMap::new();
         assert!(all.span_of(&headers).context.is_sampled);
-        none.span_of(&headers).pass_on(&mut headers);
+        none.span_of(&headers).propagate(&mut headers);
         assert!(!all.span_of(&headers).context.is_sampled);
 
         let given = "00-0123456789abcdef0123456789abcdef-00000000000000ff-01";
         let mut headers = HeaderMap::from_iter([(TRACEPARENT.clone(), given.parse().unwrap())]);
         let router = none.span_of(&headers);
-        router.pass_on(&mut headers);
+        router.propagate(&mut headers);
         let node = none.span_of(&headers);
         assert_eq!(
             (router.parent_id, node.parent_id),

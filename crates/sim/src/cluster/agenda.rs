@@ -24,10 +24,10 @@ impl Agenda {
         self.load_began.get_or_init(rt::now);
     }
 
-    /// Takes the first step of the present stage whose event is wanted, and waits for its time.
+    /// Removes the first step of the current stage whose event matches the predicate, and waits for its start time.
     pub async fn next(&self, is_wanted: impl Fn(Event) -> bool) -> Option<Step> {
         let (step, due) = {
-            let mut steps = self.steps.lock().expect("no holder panics");
+            let mut steps = self.steps.lock().expect("the lock is not poisoned");
             let mut wanted = steps.iter().enumerate().filter(|(_, step)| is_wanted(step.event));
             let (position, due) = wanted.find_map(|(at, step)| Some((at, self.due(step)?)))?;
             (steps.remove(position), due)

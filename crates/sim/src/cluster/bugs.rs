@@ -4,12 +4,14 @@ use crate::cluster::outcome::Outcome;
 use crate::cluster::plan::{Plan, Step};
 use crate::cluster::record::event::{Event, Kind};
 use crate::cluster::run::Settings;
-use crate::cluster::workload::tables::{ACCOUNTS, COLD, ITEMS, MOVED, REGISTERS, ROAMING, STRONG};
+use crate::cluster::workload::tables::{
+    ACCOUNTS, COLD, ITEMS, MOVED, REGISTERS, RETURNING, ROAMING, STRONG,
+};
 use meridian_runtime::Planted;
 
 /// How many seeds a search may take.
 const SEARCH_SEEDS_MAX: usize = 160;
-/// Ends the search for a bug whose needs no plan meets.
+/// The maximum number of seeds that are examined, so that a search ends even if no plan meets the bug's requirements.
 const CANDIDATE_SEEDS_MAX: u64 = 10_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,49 +19,57 @@ pub struct Bug {
     /// Its name on the command line.
     pub name: &'static str,
     pub(super) planted: Planted,
-    /// The property whose violation reveals it. A bug that damages replicas has none, since any may come first.
+    /// The property whose violation reveals the bug. `None` if the bug damages replicas, because any property may then
+    /// fail first.
     property: Option<&'static str>,
-    /// What a seed must enable to have a fair chance of revealing it.
+    /// The events that a seed must enable to have a fair chance of revealing the bug.
     needs: &'static [Event],
-    /// The table that it must have, unless any will do.
+    /// The table that the seed must have, or `None` if any table suffices.
     table: Option<&'static str>,
-    /// What it must not enable, because that hides the bug or displaces what it needs.
+    /// The events that the seed must not enable, because they hide the bug or displace the events in `needs`.
     avoids: &'static [Event],
-    /// Whether what it needs seldom reveals it. The script must then repeat that, and other actions are omitted.
+    /// Whether the events in `needs` seldom reveal the bug. The script must then repeat them, and other actions are
+    /// omitted.
     is_rare: bool,
     /// The table that the seed must split.
     split_table: Option<&'static str>,
     /// Whether the seed must set an RPO limit. Otherwise it must not, because a limit reduces the writes under faults.
     is_bounded: bool,
-    /// What the seed's strong table must be like; without this, the seed must have none.
+    /// The kind of strong table that the seed must have. With `None`, the seed must have no strong table.
     strong: Option<Strong>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Strong {
-    /// It keeps its mode.
+    /// The table stays strong throughout the run.
     Steady,
-    /// The operator converts it back and forth.
+    /// The operator converts the table between strong and regional.
     Changing,
 }
 
-/// The actions that leave the routers elsewhere, so that no evacuation concerns them.
+/// The actions that move the routers to another region, after which an evacuation no longer affects routed traffic.
 const FAILOVERS: [Event; 3] = [Event::RegionOutage, Event::RegionDestroyed, Event::RouterCutOff];
 
 pub const BUGS: &[Bug] = &[
     bug("stale-region-serves", Planted::StaleRegionServes, &[Event::RegionReturns])
+        .on(RETURNING)
+        .rare()
         .violating("stale-regions"),
     bug(
         "router-follows-automatic-loss",
         Planted::RouterFollowsAutomaticLoss,
         &[Event::RegionReturns],
     )
+    .on(RETURNING)
+    .rare()
     .violating("stale-regions"),
     bug(
         "stale-background-writes",
         Planted::StaleBackgroundWrites,
         &[Event::RegionReturns, Event::Rewinds],
     )
+    .on(RETURNING)
+    .rare()
     .violating("rewinds"),
     bug("early-cursor", Planted::EarlyCursor, &[Event::RegionOutage]).violating("cursors"),
     // A drop raises the resend limits, so older writes are discarded instead of resurrecting their items.
@@ -143,7 +153,7 @@ pub const BUGS: &[Bug] = &[
     bug("forgotten-parent", Planted::ForgottenParent, &[Event::Restore])
         .splitting(ITEMS)
         .violating("restore"),
-    // Days never pass in a plan with the table `items`.
+    // A plan with the table `items` never advances the clocks by days.
     bug("premature-deletion", Planted::PrematureDeletion, &[Event::DaysPass]).on_any_table(),
     bug("parked-change-acknowledged", Planted::ParkedChangeAcknowledged, &[Event::AllClocksStep])
         .violating("clock-steps"),
@@ -185,6 +195,32 @@ pub const BUGS: &[Bug] = &[
     )
     .strong(Strong::Steady)
     .violating("loss-reported"),
+    bug(
+        "expiry-under-old-definition",
+        Planted::ExpiryUnderOldDefinition,
+        &[Event::TimeToLive, Event::StrongSessions, Event::ExpiryDisabled],
+    )
+    .strong(Strong::Steady)
+    .on(ITEMS)
+    .violating("time-to-live"),
+    bug(
+        "reversal-without-drain",
+        Planted::ReversalWithoutDrain,
+        &[
+            Event::StrongAccounts,
+            Event::SeparateConversions,
+            Event::KeeperDrawn,
+            Event::ModeChanged,
+        ],
+    )
+    .strong(Strong::Changing)
+    .on(ACCOUNTS)
+    .rare()
+    .violating("transactions"),
+    bug("seal-after-two-confirmations", Planted::SealAfterTwoConfirmations, &[])
+        .strong(Strong::Steady)
+        .splitting(STRONG)
+        .violating("partition-map"),
 ];
 
 const fn bug(name: &'static str, planted: Planted, needs: &'static [Event]) -> Bug {
@@ -239,8 +275,12 @@ impl Bug {
         BUGS.iter().copied().find(|bug| bug.name == name)
     }
 
+    /// An assertion can fail before the property is violated, and that ends the run.
     pub fn is_revealed_by(self, outcome: &Outcome) -> bool {
-        self.property.map_or(!outcome.violations.is_empty(), |property| outcome.violates(property))
+        match self.property {
+            Some(property) => outcome.violates(property) || outcome.violates("no-panic"),
+            None => !outcome.violations.is_empty(),
+        }
     }
 
     /// The runs that a search tries.
@@ -258,7 +298,8 @@ impl Bug {
         })
     }
 
-    /// The seeds that a search tries: small clusters with one table, which enable what it needs and no other features.
+    /// The seeds that a search tries: small clusters with one table, which enable the events in `needs` and no other
+    /// features.
     fn seeds(self) -> impl Iterator<Item = u64> {
         let is_promising = move |seed: &u64| {
             let plan = Plan::of(*seed);
@@ -269,13 +310,15 @@ impl Bug {
             let strong = plan
                 .strong
                 .map(|it| if it.changes_mode { Strong::Changing } else { Strong::Steady });
-            // The home region is never evacuated, and the routers prefer the first.
+            // The home region is never evacuated, and the routers prefer the first region.
             let moves_routers = self.property != Some("counters") || plan.home != 0;
             let needs_policy = self.planted == Planted::RouterFollowsAutomaticLoss;
             sleeps
                 && (plan.auto_fail_ms.is_some() || !needs_policy)
                 && moves_routers
-                && plan.setting().all(|it| it.kind() == Kind::Table || self.needs.contains(&it))
+                && plan
+                    .enabled_events()
+                    .all(|it| it.kind() == Kind::Table || self.needs.contains(&it))
                 && plan.workloads().count() == 1
                 && self.table.is_none_or(|table| plan.has_table(table))
                 && (plan.index_batch_interval.is_some() || !needs_lag)

@@ -8,19 +8,19 @@ use crate::cluster::plan::Step;
 use crate::cluster::run::Settings;
 use std::collections::BTreeSet;
 
-/// The runs that one failure may take.
+/// The maximum number of runs that are spent on shrinking one failure.
 const RUNS_MAX: u64 = 120;
 /// The schedules with which a script is tried in the first pass. Each further pass adds one.
 const SCHEDULES_MIN: u64 = 1;
 const SCHEDULES_MAX: u64 = 3;
 
 /// A run that fails, with the settings that reproduce it.
-pub struct Failing {
+pub struct FailingRun {
     pub settings: Settings,
     pub outcome: Outcome,
 }
 
-impl Failing {
+impl FailingRun {
     /// The steps that had begun before the violation.
     pub fn steps(&self) -> Vec<Step> {
         let mut steps = self.settings.plan(self.outcome.seed).steps;
@@ -30,14 +30,14 @@ impl Failing {
 }
 
 struct Shrinker<R> {
-    best: Failing,
+    best: FailingRun,
     property: &'static str,
     runs: u64,
     run: R,
 }
 
 /// Returns the run with the fewest steps that was found to violate the same property first.
-pub fn shrink(failing: Failing, run: impl Fn(&Settings) -> Outcome) -> Failing {
+pub fn shrink(failing: FailingRun, run: impl Fn(&Settings) -> Outcome) -> FailingRun {
     let Some(first) = failing.outcome.violations.first() else { return failing };
     let mut shrinker = Shrinker { property: first.property, best: failing, runs: 0, run };
     for schedules in SCHEDULES_MIN..=SCHEDULES_MAX {
@@ -56,10 +56,10 @@ impl<R: Fn(&Settings) -> Outcome> Shrinker<R> {
         let mut steps = self.best.steps();
         steps.sort_by_key(|step| step.event);
         for group in steps.chunks(size) {
-            let left = self.best.steps();
-            let kept = left.iter().filter(|step| !group.contains(step));
+            let remaining_steps = self.best.steps();
+            let kept = remaining_steps.iter().filter(|step| !group.contains(step));
             let kept = BTreeSet::from_iter(kept.map(|step| step.number));
-            if kept.len() < left.len() {
+            if kept.len() < remaining_steps.len() {
                 self.attempt(&kept, schedules);
             }
         }
@@ -68,11 +68,12 @@ impl<R: Fn(&Settings) -> Outcome> Shrinker<R> {
     fn attempt(&mut self, steps: &BTreeSet<usize>, schedules: u64) {
         for _ in 0..schedules.min(RUNS_MAX - self.runs) {
             self.runs += 1;
-            let (steps, schedule) = (Some(steps.clone()), self.runs);
+            let steps = Some(steps.clone());
+            let schedule = self.runs;
             let settings = Settings { steps, schedule, ..self.best.settings.clone() };
             let outcome = (self.run)(&settings);
             if outcome.violations.first().is_some_and(|first| first.property == self.property) {
-                self.best = Failing { settings, outcome };
+                self.best = FailingRun { settings, outcome };
                 return;
             }
         }
@@ -108,7 +109,8 @@ mod tests {
 
     #[test]
     fn keeps_the_steps_of_the_same_violation_and_reproduces_it() {
-        let failing = Failing { settings: Settings::default(), outcome: run(&Settings::default()) };
+        let failing =
+            FailingRun { settings: Settings::default(), outcome: run(&Settings::default()) };
         assert!(failing.steps().len() > 10);
         let shrunk = shrink(failing, run);
         assert_eq!(Vec::from_iter(shrunk.steps().iter().map(|step| step.number)), [2, 9]);

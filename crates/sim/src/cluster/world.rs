@@ -2,11 +2,11 @@
 
 use crate::cluster::agenda::Agenda;
 use crate::cluster::hosts::host::Host;
-use crate::cluster::hosts::surroundings::Surroundings;
+use crate::cluster::hosts::shared_environment::SharedEnvironment;
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::record::waivers::Waivers;
 use crate::cluster::router::Routers;
-use crate::random::Dice;
+use crate::random::Random;
 use meridian_base::{NodeId, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{GlobalState, RegionStatus};
@@ -14,34 +14,45 @@ use meridian_control::region::{RegionState, TableRecord};
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// Interval at which hosts restart processes that have ended.
 const RESTART_INTERVAL: Duration = Duration::from_millis(300);
+/// The beginning of the id of a conversion or a reversal in the list of operations.
+pub const CONVERSION_PREFIX: &str = "convert/";
+
+/// What the operator knows about the plan's placed tables.
+pub struct Placement {
+    /// True from the end of their conversion until a reversal is requested.
+    pub is_strong: AtomicBool,
+    /// The region that may have their only copy, and is therefore not destroyed. While they are strong, the home region.
+    pub keeper: AtomicUsize,
+    /// The true time at which the time to live of `sessions` was first described as disabled, if it was strong then.
+    pub expiry_disabled_ms: OnceLock<u64>,
+}
 
 pub struct World {
-    surroundings: Arc<Surroundings>,
+    shared_environment: Arc<SharedEnvironment>,
     /// The hosts in service.
     hosts: Mutex<Vec<Arc<Host>>>,
     /// The region of every host that there has been, in the order of their ids.
     regions: Mutex<Vec<usize>>,
     last_number: AtomicU64,
-    /// How many dice each kind of component has been given.
-    dice_given: Mutex<BTreeMap<&'static str, u64>>,
+    /// The number of random streams that each kind of component has received.
+    stream_counts: Mutex<BTreeMap<&'static str, u64>>,
     pub agenda: Agenda,
     pub routers: Routers,
     /// Held from a loss of data until the cluster has its full redundancy again. This keeps a run
     /// within the documented fault tolerance.
     pub redundancy: tokio::sync::Mutex<()>,
-    /// Every fault holds it for reading. What must happen without other faults locks it for writing.
-    pub calm: tokio::sync::RwLock<()>,
+    /// Every fault holds this lock for reading. An action that must run without faults locks it for writing.
+    pub fault_lock: tokio::sync::RwLock<()>,
     /// True from the end of the setup for as long as new operator actions are started.
-    pub is_turbulent: AtomicBool,
-    /// True from the end of a conversion of the strong table until its reversal is requested.
-    pub is_strong: AtomicBool,
+    pub is_fault_phase: AtomicBool,
+    pub placement: Placement,
     /// Becomes true when the clients are to stop.
     pub end_load: watch::Sender<bool>,
     /// Notified when the leader of a bulk put has confirmed its leadership, and is about to write.
@@ -58,28 +69,32 @@ pub struct World {
 }
 
 impl Deref for World {
-    type Target = Surroundings;
+    type Target = SharedEnvironment;
 
-    fn deref(&self) -> &Surroundings {
-        &self.surroundings
+    fn deref(&self) -> &SharedEnvironment {
+        &self.shared_environment
     }
 }
 
 impl World {
     /// Starts the hosts of the plan, each with all of them as seeds.
-    pub fn start(surroundings: Surroundings) -> Arc<World> {
+    pub fn start(shared_environment: SharedEnvironment) -> Arc<World> {
         let world = Arc::new(World {
-            dice_given: Mutex::default(),
-            agenda: Agenda::new(&surroundings.plan),
-            routers: Routers::new(&surroundings.plan),
-            surroundings: Arc::new(surroundings),
+            stream_counts: Mutex::default(),
+            agenda: Agenda::new(&shared_environment.plan),
+            routers: Routers::new(&shared_environment.plan),
+            placement: Placement {
+                is_strong: false.into(),
+                keeper: shared_environment.plan.home.into(),
+                expiry_disabled_ms: OnceLock::new(),
+            },
+            shared_environment: Arc::new(shared_environment),
             hosts: Mutex::default(),
             regions: Mutex::default(),
             last_number: 0.into(),
             redundancy: Default::default(),
-            calm: Default::default(),
-            is_turbulent: false.into(),
-            is_strong: false.into(),
+            fault_lock: Default::default(),
+            is_fault_phase: false.into(),
             end_load: watch::Sender::new(false),
             bulk_put_confirmed: tokio::sync::Notify::new(),
             ever_lost: Mutex::default(),
@@ -108,23 +123,23 @@ impl World {
     }
 
     fn in_service(&self) -> MutexGuard<'_, Vec<Arc<Host>>> {
-        self.hosts.lock().expect("no holder panics")
+        self.hosts.lock().expect("the lock is not poisoned")
     }
 
     /// Starts a host with a new node id and empty disks.
     pub fn add_host(&self, site: Site, seeds: Vec<NodeId>) -> Arc<Host> {
         let id = {
-            let mut regions = self.regions.lock().expect("no holder panics");
+            let mut regions = self.regions.lock().expect("the lock is not poisoned");
             regions.push(site.region);
             NodeId(regions.len() as u64)
         };
-        let host = Arc::new(Host::new(id, site, seeds, Arc::clone(&self.surroundings)));
+        let host = Arc::new(Host::new(id, site, seeds, Arc::clone(&self.shared_environment)));
         host.supervise();
         self.in_service().push(Arc::clone(&host));
         host
     }
 
-    /// Switches a host off for good.
+    /// Powers a host off permanently.
     pub fn retire(&self, host: &Host) {
         host.crash(true);
         self.in_service().retain(|other| other.id != host.id);
@@ -147,10 +162,10 @@ impl World {
         self.hosts_where(|host| host.site.region == region)
     }
 
-    /// Also of a host that is no longer in service.
+    /// The region of a host, even if the host is no longer in service.
     pub fn region_of(&self, node: NodeId) -> usize {
         let position = usize::try_from(node.0 - 1).expect("node ids are small");
-        self.regions.lock().expect("no holder panics")[position]
+        self.regions.lock().expect("the lock is not poisoned")[position]
     }
 
     /// The next of a sequence of numbers from 1, which serve as unique values and as logical time.
@@ -159,26 +174,31 @@ impl World {
     }
 
     /// The random stream of the next component of this name.
-    pub fn dice(&self, name: &'static str) -> Dice {
-        let mut given = self.dice_given.lock().expect("no holder panics");
-        let instance = given.entry(name).and_modify(|count| *count += 1).or_default();
-        Dice::of(self.plan.seed, name).fork(*instance)
+    pub fn random(&self, name: &'static str) -> Random {
+        let mut stream_counts = self.stream_counts.lock().expect("the lock is not poisoned");
+        let instance = stream_counts.entry(name).and_modify(|count| *count += 1).or_default();
+        Random::of(self.plan.seed, name).fork(*instance)
     }
 
-    /// Whether the operator has tried to cancel an operation whose id begins with this.
+    /// Whether the operator has tried to cancel an operation whose id begins with the given prefix.
     pub fn was_cancellation_requested(&self, prefix: &str) -> bool {
-        self.cancellations.lock().expect("no holder panics").iter().any(|id| id.starts_with(prefix))
+        self.cancellations
+            .lock()
+            .expect("the lock is not poisoned")
+            .iter()
+            .any(|id| id.starts_with(prefix))
     }
 
     /// The newest global state that a running node has.
     pub fn global(&self) -> Option<Arc<GlobalState>> {
         let nodes = self.hosts().into_iter().filter_map(|host| host.node());
-        nodes.map(|node| node.control.global_state()).max_by_key(|state| state.revision())
+        nodes.map(|node| node.context.control.global_state()).max_by_key(|state| state.revision())
     }
 
     /// The level that every node is known to have reached.
     pub fn feature_level(&self) -> FeatureLevel {
-        let level = |host: &Arc<Host>| Some(host.node()?.control.global_state().feature_level());
+        let level =
+            |host: &Arc<Host>| Some(host.node()?.context.control.global_state().feature_level());
         let lowest = self.hosts().iter().map(level).min().flatten();
         lowest.unwrap_or_default().max(self.plan.feature_level)
     }
@@ -190,7 +210,7 @@ impl World {
     /// The newest state that a running node of a region has.
     pub fn region_state(&self, region: usize) -> Option<Arc<RegionState>> {
         let nodes = self.hosts_of(region).into_iter().filter_map(|host| host.node());
-        nodes.map(|node| node.control.region_state()).max_by_key(|state| state.applied())
+        nodes.map(|node| node.context.control.region_state()).max_by_key(|state| state.applied())
     }
 
     pub fn table(&self, region: usize, name: &str) -> Option<Arc<TableRecord>> {

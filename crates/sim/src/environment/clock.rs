@@ -14,18 +14,18 @@ pub struct SimClock {
 }
 
 impl SimClock {
-    /// A clock that is off by so much.
+    /// Creates a clock with this offset from the true time.
     pub fn new(offset_ms: i64) -> SimClock {
         SimClock::since(rt::now(), offset_ms)
     }
 
-    /// The same for a simulation that began at `started`.
+    /// As [`SimClock::new`], for a simulation that began at `started`.
     pub fn since(started: rt::Instant, offset_ms: i64) -> SimClock {
         SimClock { started, offset_ms: AtomicI64::new(offset_ms) }
     }
 
-    /// Makes it jump to another offset.
-    pub fn jump(&self, offset_ms: i64) {
+    /// Steps the clock to another offset.
+    pub fn set_offset_ms(&self, offset_ms: i64) {
         self.offset_ms.store(offset_ms, Ordering::Relaxed);
     }
 }

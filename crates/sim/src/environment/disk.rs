@@ -1,6 +1,6 @@
 //! Disks: sync latency, crashes, and a disk that acknowledges syncs without persisting.
 
-use crate::random::Dice;
+use crate::random::Random;
 use meridian_runtime as rt;
 use meridian_storage::sim_disk::SimDisk;
 use meridian_storage::{Disk, DiskFile, StorageError};
@@ -16,7 +16,7 @@ thread_local! {
     static STALLS: Cell<bool> = const { Cell::new(true) };
 }
 
-/// One sync in so many stalls.
+/// On average, one in this many syncs stalls.
 const STALL_ONE_IN: u64 = 200;
 /// How long a stalled sync takes at most, ms: longer than an election timeout.
 const STALL_MS_MAX: u64 = 700;
@@ -40,11 +40,11 @@ pub fn sync_duration() -> Duration {
 
 /// What remains of a disk after a power loss: of the unsynced data either a prefix with a torn last
 /// write, or any set of sectors.
-pub fn lose_power(disk: &SimDisk, by_sector: bool, dice: &mut Dice) -> SimDisk {
-    let keep = |unsynced: usize| match dice.below(3) {
+pub fn lose_power(disk: &SimDisk, by_sector: bool, random: &mut Random) -> SimDisk {
+    let keep = |unsynced: usize| match random.below(3) {
         0 => 0,
         1 => unsynced,
-        _ => dice.place(unsynced + 1),
+        _ => random.index(unsynced + 1),
     };
     if by_sector { disk.crash_by_sector(keep) } else { disk.crash(keep) }
 }
@@ -55,7 +55,7 @@ pub fn erase(disk: &SimDisk) -> Result<(), StorageError> {
     erased.and_then(|()| disk.sync_dir()).map_err(|e| StorageError::io("erase", disk.path(), e))
 }
 
-/// A disk whose files, after their first sync, only say that they synced: a planted bug.
+/// A planted bug: after the first sync of a file, this disk acknowledges syncs without performing them.
 pub struct LyingDisk(pub Arc<dyn Disk>);
 
 struct LyingFile {

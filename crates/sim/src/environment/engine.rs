@@ -1,17 +1,17 @@
 //! The engine of a simulated node: the production LSM tree on a disk that loses unsynced data.
 //!
-//! The tree has no thread: after each write the seed decides how much of its work is done.
+//! The tree has no background thread. After each write, the seed decides how much background work runs.
 //!
 //! # Invariants
 //!
 //! - A process that crashed in the middle of its work writes nothing more.
 //! - Damage that was not injected is a violation.
 
+use crate::environment::crashable_disk::CrashableDisk;
 use crate::environment::disk::erase;
 use crate::environment::lifeline::Lifeline;
-use crate::environment::living_disk::LivingDisk;
-use crate::random::Dice;
-use meridian_storage::engine::lsm_tree::{Planted, Sizes, Tree, TreeView};
+use crate::random::Random;
+use meridian_storage::engine::lsm::{Planted, Sizes, Tree, TreeView};
 use meridian_storage::sim_disk::SimDisk;
 use meridian_storage::{Batch, Cipher, Control, Disk, Engine, Load, Range, StorageError, View};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,11 +21,11 @@ use xxhash_rust::xxh64::Xxh64;
 /// The sorted runs beyond which a write waits for compaction, as it does in a write stall. Every read searches all runs.
 const RUNS_MAX: usize = 32;
 
-/// What survives an engine's processes.
+/// The engine's files, which outlive a process.
 #[derive(Clone)]
 pub struct EngineDisk {
     pub disk: SimDisk,
-    /// True while something in them may be damaged on purpose.
+    /// True while the files may contain injected damage.
     pub is_damaged: Arc<AtomicBool>,
 }
 
@@ -35,12 +35,12 @@ impl EngineDisk {
     }
 
     /// Flips a bit in about half of the files.
-    pub fn damage(&self, dice: &mut Dice) {
+    pub fn damage(&self, random: &mut Random) {
         self.is_damaged.store(true, Ordering::Relaxed);
         for name in self.disk.list().unwrap_or_default() {
             let len = self.disk.contents(&name).map_or(0, |bytes| bytes.len());
-            if dice.chance(500) {
-                self.disk.flip_bit(&name, dice.place(len), 0);
+            if random.chance(500) {
+                self.disk.flip_bit(&name, random.index(len), 0);
             }
         }
     }
@@ -53,16 +53,16 @@ impl EngineDisk {
     }
 }
 
-/// Receives what an engine does.
+/// Observes an engine's writes and violations.
 pub trait EngineObserver: Send + Sync {
-    /// The engine broke one of its guarantees.
-    fn violated(&self, detail: String);
+    /// Reports that the engine has violated one of its guarantees.
+    fn report_violation(&self, detail: String);
 
-    /// A batch is about to be written.
-    fn writes(&self, _batch: &Batch) {}
+    /// Called before a batch is written.
+    fn before_write(&self, _batch: &Batch) {}
 }
 
-/// How an engine runs.
+/// The settings of a simulated engine.
 #[derive(Clone)]
 pub struct EngineSettings {
     pub sizes: Sizes,
@@ -70,7 +70,7 @@ pub struct EngineSettings {
     pub work_permille: u64,
     pub cipher: Option<Cipher>,
     pub planted: Option<Planted>,
-    /// A planted bug: the manifest only claims to be synced.
+    /// A planted bug: syncs of the manifest are acknowledged but not performed.
     pub skips_manifest_sync: bool,
 }
 
@@ -78,14 +78,14 @@ pub struct EngineSettings {
 pub struct SimEngine {
     tree: Arc<Tree>,
     files: EngineDisk,
-    life: Arc<Lifeline>,
-    dice: Mutex<Dice>,
+    lifeline: Arc<Lifeline>,
+    random: Mutex<Random>,
     work_permille: u64,
     observer: Arc<dyn EngineObserver>,
-    /// True once a sync failed: the tree may take nothing more.
+    /// True once a sync has failed, after which the tree may reject all writes.
     has_failed: AtomicBool,
-    /// A view that is open for long, and what it held at first.
-    kept: Mutex<Option<(TreeView, u64)>>,
+    /// A long-lived view, and the hash of its contents when it was opened.
+    open_view: Mutex<Option<(TreeView, u64)>>,
 }
 
 /// A hash of everything that a view holds.
@@ -102,57 +102,71 @@ fn hash(view: &TreeView) -> Result<u64, StorageError> {
 }
 
 impl SimEngine {
-    /// Opens what earlier processes left.
+    /// Opens the engine from the files of earlier processes.
     ///
     /// # Errors
     ///
-    /// Why the process does not start.
+    /// Fails if the tree cannot be opened. The process then does not start.
     pub fn open(
         files: EngineDisk,
         settings: EngineSettings,
-        life: Arc<Lifeline>,
-        dice: Dice,
+        lifeline: Arc<Lifeline>,
+        random: Random,
         observer: Arc<dyn EngineObserver>,
     ) -> Result<SimEngine, StorageError> {
         let EngineSettings { sizes, work_permille, cipher, planted, skips_manifest_sync } =
             settings;
-        let disk =
-            LivingDisk { disk: files.disk.clone(), life: Arc::clone(&life), skips_manifest_sync };
+        let disk = CrashableDisk {
+            disk: files.disk.clone(),
+            lifeline: Arc::clone(&lifeline),
+            skips_manifest_sync,
+        };
         let mut tree = Tree::open(Arc::new(disk), sizes, cipher)?;
         tree.plant(planted);
-        let (dice, kept, has_failed) = (Mutex::new(dice), Mutex::default(), AtomicBool::new(false));
+        let random = Mutex::new(random);
+        let open_view = Mutex::default();
+        let has_failed = AtomicBool::new(false);
         let tree = Arc::new(tree);
-        Ok(SimEngine { tree, files, life, dice, work_permille, observer, has_failed, kept })
+        Ok(SimEngine {
+            tree,
+            files,
+            lifeline,
+            random,
+            work_permille,
+            observer,
+            has_failed,
+            open_view,
+        })
     }
 
     /// Ends the process if its engine cannot continue, as in production.
-    fn checked<T>(&self, done: Result<T, StorageError>) -> Result<T, StorageError> {
+    fn exit_on_fatal_error<T>(&self, done: Result<T, StorageError>) -> Result<T, StorageError> {
         if let Err(e) = &done
-            && !self.life.is_dead()
+            && !self.lifeline.is_dead()
         {
             let is_expected = match e {
                 StorageError::Corrupt { .. } => self.files.is_damaged.load(Ordering::Relaxed),
                 _ => self.files.disk.fails_syncs() || self.has_failed.load(Ordering::Relaxed),
             };
             if !is_expected {
-                self.observer.violated(e.to_string());
+                self.observer.report_violation(e.to_string());
             }
-            self.life.die();
+            self.lifeline.die();
         }
         done
     }
 
     fn work(&self) -> Result<(), StorageError> {
-        let mut dice = self.dice.lock().expect("no holder panics");
+        let mut random = self.random.lock().expect("the lock is not poisoned");
         let mut can_compact = true;
         while can_compact && self.tree.backlog().1 > RUNS_MAX {
             let step = self.tree.compact();
             can_compact = matches!(step, Ok(true));
-            self.checked_in_background(step.map(drop))?;
+            self.exit_on_fatal_background_error(step.map(drop))?;
             self.remove_obsolete_files()?;
         }
-        while dice.chance(self.work_permille) {
-            let done = match dice.below(20) {
+        while random.chance(self.work_permille) {
+            let result = match random.below(20) {
                 0..6 => self.tree.flush().map(drop),
                 6..13 => self.tree.compact().map(drop),
                 13..16 => self.tree.remove_obsolete_file().map(drop),
@@ -164,7 +178,7 @@ impl SimEngine {
                 }
                 _ => self.check_view(),
             };
-            self.checked_in_background(done)?;
+            self.exit_on_fatal_background_error(result)?;
         }
         Ok(())
     }
@@ -173,13 +187,16 @@ impl SimEngine {
         loop {
             match self.tree.remove_obsolete_file() {
                 Ok(true) => {}
-                last => return self.checked_in_background(last.map(drop)),
+                last => return self.exit_on_fatal_background_error(last.map(drop)),
             }
         }
     }
 
-    /// As [`SimEngine::checked`], for work that is retried later.
-    fn checked_in_background(&self, done: Result<(), StorageError>) -> Result<(), StorageError> {
+    /// As [`SimEngine::exit_on_fatal_error`], for work that is retried later.
+    fn exit_on_fatal_background_error(
+        &self,
+        done: Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
         match done {
             // Space is freed when a write needs it.
             Err(StorageError::Full { .. }) => Ok(()),
@@ -187,24 +204,24 @@ impl SimEngine {
                 self.has_failed.store(true, Ordering::Relaxed);
                 Ok(())
             }
-            done => self.checked(done),
+            done => self.exit_on_fatal_error(done),
         }
     }
 }
 
 impl SimEngine {
-    /// Opens a view, or sees whether the one that is open has changed.
+    /// Opens a view, or checks that the contents of the open view have not changed.
     fn check_view(&self) -> Result<(), StorageError> {
-        let mut kept = self.kept.lock().expect("no holder panics");
-        match kept.take() {
-            Some((view, held)) if hash(&view)? != held => {
-                self.observer.violated("an open view has changed".to_owned());
+        let mut open_view = self.open_view.lock().expect("the lock is not poisoned");
+        match open_view.take() {
+            Some((view, initial_hash)) if hash(&view)? != initial_hash => {
+                self.observer.report_violation("an open view has changed".to_owned());
             }
             Some(_) => {}
             None => {
                 let view = self.tree.view();
-                let held = hash(&view)?;
-                *kept = Some((view, held));
+                let initial_hash = hash(&view)?;
+                *open_view = Some((view, initial_hash));
             }
         }
         Ok(())
@@ -213,15 +230,15 @@ impl SimEngine {
 
 impl Engine for SimEngine {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        self.checked(self.tree.get(key))
+        self.exit_on_fatal_error(self.tree.get(key))
     }
 
     fn write(&self, batch: Batch) -> Result<(), StorageError> {
-        if !self.life.operation() {
+        if !self.lifeline.count_operation() {
             return Err(StorageError::Poisoned(None));
         }
-        self.observer.writes(&batch);
-        self.checked(self.tree.write(batch))?;
+        self.observer.before_write(&batch);
+        self.exit_on_fatal_error(self.tree.write(batch))?;
         self.work()
     }
 
@@ -230,15 +247,15 @@ impl Engine for SimEngine {
     }
 
     fn persist(&self) -> Result<(), StorageError> {
-        let done = match self.tree.persist() {
+        let result = match self.tree.persist() {
             Err(StorageError::Full { .. }) => {
                 // A real node waits until there is free space.
                 self.files.disk.set_capacity(None);
                 self.tree.persist()
             }
-            done => done,
+            result => result,
         };
-        self.checked(done).map(drop)
+        self.exit_on_fatal_error(result).map(drop)
     }
 
     fn scan(
@@ -246,7 +263,7 @@ impl Engine for SimEngine {
         range: Range,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> Control,
     ) -> Result<(), StorageError> {
-        self.checked(self.tree.scan(&range, visit))
+        self.exit_on_fatal_error(self.tree.scan(&range, visit))
     }
 
     fn load(&self, ranges: &[Range]) -> Option<Load> {

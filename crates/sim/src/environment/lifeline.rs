@@ -15,18 +15,18 @@ pub fn node_of(process: Process) -> u64 {
     process.0 / STARTS_MAX
 }
 
-/// A simulated process that ends at once when it dies: its tasks are dropped where they stand.
+/// The liveness of a simulated process. When the process dies, its tasks are dropped immediately.
 pub struct Lifeline {
     process: Process,
     dead: AtomicBool,
-    /// Engine operations until it dies; negative for never.
-    fuse: AtomicI64,
+    /// The number of disk or engine operations until the process crashes; negative if no crash is scheduled.
+    crash_countdown: AtomicI64,
 }
 
 impl Lifeline {
-    /// A process that lives.
+    /// Creates the state of a running process.
     pub fn new(process: Process) -> Lifeline {
-        Lifeline { process, dead: AtomicBool::new(false), fuse: AtomicI64::new(-1) }
+        Lifeline { process, dead: AtomicBool::new(false), crash_countdown: AtomicI64::new(-1) }
     }
 
     pub fn process(&self) -> Process {
@@ -38,35 +38,34 @@ impl Lifeline {
         rt::kill(self.process);
     }
 
-    /// True once it ended.
     pub fn is_dead(&self) -> bool {
         self.dead.load(Ordering::Relaxed)
     }
 
-    /// Lets it die at its n-th engine operation from now.
-    pub fn light_fuse(&self, operations: u32) {
-        self.fuse.store(i64::from(operations), Ordering::Relaxed);
+    /// Schedules a crash after this many further disk or engine operations.
+    pub fn crash_after(&self, operations: u32) {
+        self.crash_countdown.store(i64::from(operations), Ordering::Relaxed);
     }
 
-    /// Lets it live on.
-    pub fn put_out(&self) {
-        self.fuse.store(-1, Ordering::Relaxed);
+    /// Cancels the scheduled crash.
+    pub fn cancel_crash(&self) {
+        self.crash_countdown.store(-1, Ordering::Relaxed);
     }
 
-    /// Counts an engine operation; false when the process is dead.
-    pub fn operation(&self) -> bool {
+    /// Counts a disk or engine operation. Returns false if the process is dead, or crashes at this operation.
+    pub fn count_operation(&self) -> bool {
         if self.is_dead() {
             return false;
         }
-        let left = self.fuse.load(Ordering::Relaxed);
-        match left {
+        let remaining = self.crash_countdown.load(Ordering::Relaxed);
+        match remaining {
             ..0 => true,
             0 => {
                 self.die();
                 false
             }
             1.. => {
-                self.fuse.store(left - 1, Ordering::Relaxed);
+                self.crash_countdown.store(remaining - 1, Ordering::Relaxed);
                 true
             }
         }

@@ -10,15 +10,15 @@ const YIELD_POLLS_MAX: u32 = 16;
 /// Runs `main` on virtual time, with the scheduler of a seed. It must do its work in tasks that it
 /// spawns through [`rt`]. Their panics are returned as violations.
 pub fn simulate<T>(seed: u64, main: impl Future<Output = T>) -> (T, Vec<Violation>) {
-    rt::simulate(seed);
+    rt::start_simulation(seed);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .event_interval(YIELD_POLLS_MAX)
         .enable_time()
         .start_paused(true)
         .build()
-        .expect("a runtime without threads and sockets can be made");
+        .expect("creating a runtime without threads or sockets cannot fail");
     let result = runtime.block_on(async {
-        tokio::spawn(rt::conduct());
+        tokio::spawn(rt::run_scheduler());
         main.await
     });
     drop(runtime);

@@ -1,27 +1,27 @@
 //! Bugs planted in the product to show that the simulation finds them.
 
 use meridian_runtime as rt;
-use meridian_storage::engine::lsm_tree::Planted;
+use meridian_storage::engine::lsm::Planted;
 
 /// A planted bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bug {
-    /// A leader takes entries for replicated before a follower has them.
+    /// A leader treats entries as replicated before a follower has them.
     AckBeforeQuorum,
-    /// A disk says that it synced and did not.
+    /// A disk acknowledges a sync without performing it.
     AckBeforeFsync,
     /// A replica accepts any sequence of the current incarnation.
     FenceByTerm,
-    /// A pipeline answers a refused condition without confirming leadership or awaiting what the
-    /// refusal depends on.
+    /// A pipeline reports a failed condition without confirming its leadership or awaiting the writes on which the
+    /// failure depends.
     AnswersAtOnce,
     /// A tree does not sync its manifest.
     ListNotSynced,
     /// A compaction keeps the oldest value of a key.
     OldestWins,
-    /// A tree removes a file while somebody reads it.
+    /// A tree removes a file that is still being read.
     RemovedWhileRead,
-    /// A tree shows what is loaded before it is durable.
+    /// A tree exposes bulk-loaded data before the data is durable.
     ShownTooEarly,
     /// See [`rt::Planted`] for the bugs of read leases.
     LeaseWithoutQuorum,
@@ -30,7 +30,6 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// All of them.
     pub const ALL: [Bug; 11] = [
         Bug::AckBeforeQuorum,
         Bug::AckBeforeFsync,
@@ -45,8 +44,10 @@ impl Bug {
         Bug::LeaseIgnoresPause,
     ];
 
-    pub fn of_read_lease(self) -> Option<rt::Planted> {
+    /// The bug that is planted through the runtime.
+    pub fn of_runtime(self) -> Option<rt::Planted> {
         match self {
+            Bug::AnswersAtOnce => Some(rt::Planted::AnswersAtOnce),
             Bug::LeaseWithoutQuorum => Some(rt::Planted::LeaseWithoutQuorum),
             Bug::LeaseSurvivesTransfer => Some(rt::Planted::LeaseSurvivesTransfer),
             Bug::LeaseIgnoresPause => Some(rt::Planted::LeaseIgnoresPause),
@@ -64,7 +65,7 @@ impl Bug {
         }
     }
 
-    /// Its name on the command line.
+    /// The bug's name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Bug::AckBeforeQuorum => "ack-before-quorum",

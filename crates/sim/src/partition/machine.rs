@@ -1,4 +1,4 @@
-//! The partition's state machine with a recorder around it, and the fence by term only.
+//! The partition's state machine, wrapped with a recorder and the planted bug [`Bug::FenceByTerm`].
 //!
 //! # Invariants
 //!
@@ -7,7 +7,7 @@
 
 use crate::partition::bug::Bug;
 use crate::partition::recorder::Recorder;
-use crate::random::Dice;
+use crate::random::Random;
 use bytes::Bytes;
 use meridian_base::{LogIndex, NodeId, Sequence};
 use meridian_partition::{ApplyOutcome, Command};
@@ -16,41 +16,42 @@ use meridian_raft::snapshot::Chunks;
 use meridian_replica::partitions::partition_machine::{PartitionMachine, SharedReplica};
 use std::sync::Arc;
 
-/// A partition's state machine that tells what it applies.
+/// A partition's state machine that reports the applied entries to the recorder.
 pub struct RecordedMachine {
     inner: PartitionMachine,
     replica: SharedReplica,
     node: NodeId,
     recorder: Arc<Recorder>,
-    dice: Dice,
+    random: Random,
     bug: Option<Bug>,
 }
 
 impl RecordedMachine {
-    /// Records what a replica applies.
     pub fn new(
         replica: SharedReplica,
         node: NodeId,
         recorder: Arc<Recorder>,
-        dice: Dice,
+        random: Random,
         bug: Option<Bug>,
     ) -> Self {
         let inner = PartitionMachine::new(replica.clone());
-        RecordedMachine { inner, replica, node, recorder, dice, bug }
+        RecordedMachine { inner, replica, node, recorder, random, bug }
     }
 
     /// Applies entries in one engine batch and records them.
     fn apply_some(&mut self, entries: &[Committed]) -> Result<Vec<Vec<u8>>, MachineError> {
-        let answers = match self.bug {
+        let responses = match self.bug {
             Some(Bug::FenceByTerm) => self.inner.apply(&self.without_sequence(entries))?,
             Some(_) | None => self.inner.apply(entries)?,
         };
-        let outcome = |answer: &Vec<u8>| answer.first().copied().and_then(ApplyOutcome::from_u8);
-        let outcomes: Option<Vec<ApplyOutcome>> = answers.iter().map(outcome).collect();
-        let outcomes = outcomes.ok_or_else(|| MachineError("an answer that is none".into()))?;
-        self.recorder.applied(self.node, entries, &outcomes);
+        let outcome =
+            |response: &Vec<u8>| response.first().copied().and_then(ApplyOutcome::from_u8);
+        let outcomes: Option<Vec<ApplyOutcome>> = responses.iter().map(outcome).collect();
+        let outcomes = outcomes
+            .ok_or_else(|| MachineError("the state machine returned an invalid outcome".into()))?;
+        self.recorder.record_applied(self.node, entries, &outcomes);
         self.record_state()?;
-        Ok(answers)
+        Ok(responses)
     }
 
     fn record_state(&self) -> Result<(), MachineError> {
@@ -62,10 +63,11 @@ impl RecordedMachine {
         Ok(())
     }
 
-    /// Gives every batch of the current incarnation the sequence that the fence asks for.
+    /// Rewrites each batch of the current incarnation to have the sequence number that the fence expects.
     fn without_sequence(&self, entries: &[Committed]) -> Vec<Committed> {
         let header = *self.replica.lock().header();
-        let (incarnation, mut next) = (header.incarnation, header.sequence.0 + 1);
+        let incarnation = header.incarnation;
+        let mut next = header.sequence.0 + 1;
         let mut patched = entries.to_vec();
         for entry in &mut patched {
             if let Content::Command(bytes) = &entry.content
@@ -87,17 +89,17 @@ impl StateMachine for RecordedMachine {
     }
 
     fn apply(&mut self, entries: &[Committed]) -> Result<Vec<Vec<u8>>, MachineError> {
-        let mut answers = Vec::with_capacity(entries.len());
+        let mut responses = Vec::with_capacity(entries.len());
         let mut rest = entries;
         while !rest.is_empty() {
-            // Sometimes one by one, so that the replicas' states are compared at many positions.
-            let one = self.bug == Some(Bug::FenceByTerm) || self.dice.chance(500);
-            let count = if one { 1 } else { 1 + self.dice.place(rest.len()) };
+            // Entries are sometimes applied singly, so that the replicas' states are compared at many positions.
+            let is_single = self.bug == Some(Bug::FenceByTerm) || self.random.chance(500);
+            let count = if is_single { 1 } else { 1 + self.random.index(rest.len()) };
             let (now, later) = rest.split_at(count);
-            answers.append(&mut self.apply_some(now)?);
+            responses.append(&mut self.apply_some(now)?);
             rest = later;
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     fn persist(&self) -> Box<dyn FnOnce() -> Result<(), MachineError> + Send> {
@@ -112,8 +114,9 @@ impl StateMachine for RecordedMachine {
         self.inner.install(chunks, applied)?;
         let at = self.inner.applied().at.map(|(_, index)| index);
         if at != applied.at.map(|(_, index)| index) {
-            let (told, found) = (applied.at, at.map(|LogIndex(index)| index));
-            let detail = format!("a snapshot of {told:?} left node {} at {found:?}", self.node);
+            let expected = applied.at;
+            let found = at.map(|LogIndex(index)| index);
+            let detail = format!("a snapshot of {expected:?} left node {} at {found:?}", self.node);
             self.recorder.violation("replicas-agree", detail);
         }
         self.recorder.lock().counts.installs += 1;

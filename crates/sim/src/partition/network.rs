@@ -11,9 +11,9 @@
 
 use crate::environment::lifeline::Lifeline;
 use crate::partition::bug::Bug;
-use crate::partition::node::Site;
+use crate::partition::node::ReplicaHost;
 use crate::partition::plan::NetworkPlan;
-use crate::random::Dice;
+use crate::random::Random;
 use bytes::Bytes;
 use meridian_base::{GroupId, NodeId};
 use meridian_raft::codec::{AppendResponse, Request, Response, decode_request, encode_response};
@@ -29,27 +29,27 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long a snapshot's sender waits for an answer: the transport notices a silent peer.
+/// How long the sender of a snapshot waits for a response. The real transport also detects a silent peer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A replica that can be reached.
 #[derive(Clone)]
 pub struct Endpoint {
-    pub life: Arc<Lifeline>,
+    pub lifeline: Arc<Lifeline>,
     pub hosted: Arc<HostedPartition>,
-    /// What it was opened from.
-    pub site: Arc<Site>,
+    /// The process that hosts the replica.
+    pub site: Arc<ReplicaHost>,
 }
 
-/// What becomes of a message.
-enum Fate {
+/// The outcome of sending a message.
+enum Transit {
     Arrives(Duration),
     Lost,
     Refused(Duration),
 }
 
 struct State {
-    dice: Dice,
+    random: Random,
     plan: NetworkPlan,
     cut: BTreeSet<(NodeId, NodeId)>,
     endpoints: BTreeMap<NodeId, Endpoint>,
@@ -62,10 +62,10 @@ pub struct Net {
 }
 
 impl Net {
-    /// A network that is calm until [`Net::behave`].
+    /// Creates a network that has no faults until [`Net::set_plan`] is called.
     pub fn new(seed: u64, bug: Option<Bug>) -> Arc<Net> {
         let state = State {
-            dice: Dice::new(seed, 2),
+            random: Random::new(seed, 2),
             plan: NetworkPlan::FAULTLESS,
             cut: BTreeSet::new(),
             endpoints: BTreeMap::new(),
@@ -74,11 +74,11 @@ impl Net {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
-    /// Makes messages travel so from now on.
-    pub fn behave(&self, plan: NetworkPlan) {
+    /// Sets the delays and faults of all later messages.
+    pub fn set_plan(&self, plan: NetworkPlan) {
         self.state().plan = plan;
     }
 
@@ -92,45 +92,46 @@ impl Net {
     }
 
     /// Makes a replica reachable.
-    pub fn plug(&self, node: NodeId, endpoint: Endpoint) {
+    pub fn register(&self, node: NodeId, endpoint: Endpoint) {
         self.state().endpoints.insert(node, endpoint);
     }
 
-    /// The replica of a node whose process lives.
+    /// The replica of a node whose process is running.
     pub fn endpoint(&self, node: NodeId) -> Option<Endpoint> {
         let endpoint = self.state().endpoints.get(&node).cloned();
-        endpoint.filter(|endpoint| !endpoint.life.is_dead())
+        endpoint.filter(|endpoint| !endpoint.lifeline.is_dead())
     }
 
     /// How long a message takes between a client and a node.
     pub fn client_delay(&self) -> Duration {
         let mut state = self.state();
         let NetworkPlan { delay_ms_min, delay_ms_max, .. } = state.plan;
-        Duration::from_millis(state.dice.between(delay_ms_min, delay_ms_max.min(20)))
+        Duration::from_millis(state.random.between(delay_ms_min, delay_ms_max.min(20)))
     }
 
-    fn fate(&self, from: NodeId, to: NodeId) -> Fate {
+    fn transit(&self, from: NodeId, to: NodeId) -> Transit {
         let mut state = self.state();
         let State { plan, .. } = *state;
-        let dice = &mut state.dice;
-        let mut delay = dice.between(plan.delay_ms_min, plan.delay_ms_max);
-        if dice.chance(plan.late) {
-            delay += dice.below(NetworkPlan::LATE_MS_MAX);
+        let random = &mut state.random;
+        let mut delay = random.between(plan.delay_ms_min, plan.delay_ms_max);
+        if random.chance(plan.late) {
+            delay += random.below(NetworkPlan::LATE_MS_MAX);
         }
-        let (lost, delay) = (dice.chance(plan.lost), Duration::from_millis(delay));
+        let lost = random.chance(plan.lost);
+        let delay = Duration::from_millis(delay);
         if lost || state.cut.contains(&(from, to)) {
-            return Fate::Lost;
+            return Transit::Lost;
         }
         match state.endpoints.get(&to) {
-            Some(endpoint) if !endpoint.life.is_dead() => Fate::Arrives(delay),
-            Some(_) | None => Fate::Refused(delay),
+            Some(endpoint) if !endpoint.lifeline.is_dead() => Transit::Arrives(delay),
+            Some(_) | None => Transit::Refused(delay),
         }
     }
 
-    fn twice(&self) -> bool {
+    fn is_duplicated(&self) -> bool {
         let mut state = self.state();
         let doubled = state.plan.doubled;
-        state.dice.chance(doubled)
+        state.random.chance(doubled)
     }
 }
 
@@ -140,7 +141,7 @@ pub struct NodeNetwork {
     pub node: NodeId,
 }
 
-/// What a node receives.
+/// A message in transit to a node.
 enum Delivery {
     Message(Bytes),
     Heartbeats(Bytes),
@@ -150,44 +151,55 @@ enum Delivery {
 type ResponseSender = oneshot::Sender<Result<Bytes, SendError>>;
 
 impl NodeNetwork {
-    /// Sends a parcel; the answer comes later, or never.
+    /// Sends a message. The response may never arrive.
     fn send(&self, to: NodeId, delivery: Delivery) -> oneshot::Receiver<Result<Bytes, SendError>> {
-        let (tell, told) = oneshot::channel();
-        let (net, from) = (Arc::clone(&self.net), self.node);
-        match net.fate(from, to) {
-            Fate::Lost => {}
-            Fate::Refused(delay) => {
+        let (responder, receiver) = oneshot::channel();
+        let net = Arc::clone(&self.net);
+        let from = self.node;
+        match net.transit(from, to) {
+            Transit::Lost => {}
+            Transit::Refused(delay) => {
                 rt::spawn_in(Process::default(), async move {
                     rt::sleep(delay).await;
-                    let _ = tell.send(Err(SendError::Unreachable(format!("node {to} is down"))));
+                    let _ =
+                        responder.send(Err(SendError::Unreachable(format!("node {to} is down"))));
                 });
             }
-            Fate::Arrives(delay) => {
-                rt::spawn_in(Process::default(), carry(net, from, to, delay, delivery, tell));
+            Transit::Arrives(delay) => {
+                rt::spawn_in(
+                    Process::default(),
+                    deliver(net, from, to, delay, delivery, responder),
+                );
             }
         }
-        told
+        receiver
     }
 }
 
-async fn carry(
+async fn deliver(
     net: Arc<Net>,
     from: NodeId,
     to: NodeId,
     delay: Duration,
     delivery: Delivery,
-    tell: ResponseSender,
+    responder: ResponseSender,
 ) {
     rt::sleep(delay).await;
     let Some(endpoint) = net.endpoint(to) else { return };
-    let (group, process) = (endpoint.hosted.group.clone(), endpoint.life.process());
-    let answer = match delivery {
+    let group = endpoint.hosted.group.clone();
+    let process = endpoint.lifeline.process();
+    let result = match delivery {
         Delivery::Message(message) => {
-            if net.twice() {
-                let (group, message) = (group.clone(), message.clone());
+            if net.is_duplicated() {
+                let group = group.clone();
+                let message = message.clone();
                 rt::spawn_in(process, async move { group.handle(&message).await.map(drop) });
             }
-            rt::spawn_in(process, async move { group.handle(&message).await }).await
+            rt::spawn_in(
+                process,
+                async move { group.handle(&message).await.map_err(|e| e.to_string()) },
+            )
+            .await
         }
         Delivery::Heartbeats(batch) => {
             let handle = move || endpoint.site.heartbeats.handle(from, &batch);
@@ -195,23 +207,28 @@ async fn carry(
         }
         Delivery::Snapshot { head, chunks } => {
             let chunks: Chunks = Box::new(chunks.into_iter().map(Ok));
-            rt::spawn_in(process, async move { group.handle_snapshot(&head, chunks).await }).await
+            rt::spawn_in(process, async move {
+                group.handle_snapshot(&head, chunks).await.map_err(|e| e.to_string())
+            })
+            .await
         }
     };
-    // A handler that panicked is found by its panic.
-    let Ok(answer) = answer else { return };
-    match net.fate(to, from) {
-        Fate::Lost => {}
-        Fate::Refused(delay) | Fate::Arrives(delay) => {
+    // The runtime reports the panic of a handler.
+    let Ok(result) = result else { return };
+    match net.transit(to, from) {
+        Transit::Lost => {}
+        Transit::Refused(delay) | Transit::Arrives(delay) => {
             rt::sleep(delay).await;
-            let _ = tell.send(answer.map_err(SendError::NoAnswer));
+            let _ = responder.send(result.map_err(SendError::NoResponse));
         }
     }
 }
 
-async fn answer_of(told: oneshot::Receiver<Result<Bytes, SendError>>) -> Result<Bytes, SendError> {
-    match told.await {
-        Ok(answer) => answer,
+async fn await_response(
+    receiver: oneshot::Receiver<Result<Bytes, SendError>>,
+) -> Result<Bytes, SendError> {
+    match receiver.await {
+        Ok(result) => result,
         Err(_) => pending().await,
     }
 }
@@ -227,8 +244,8 @@ fn carries_entries(message: &[u8]) -> bool {
 
 impl HeartbeatNetwork for NodeNetwork {
     fn send(&self, to: NodeId, batch: Bytes, _: Duration) -> NetworkFuture<'_, Option<Bytes>> {
-        let told = NodeNetwork::send(self, to, Delivery::Heartbeats(batch));
-        Box::pin(async move { answer_of(told).await.map(Some) })
+        let receiver = NodeNetwork::send(self, to, Delivery::Heartbeats(batch));
+        Box::pin(async move { await_response(receiver).await.map(Some) })
     }
 }
 
@@ -240,16 +257,16 @@ impl Network for NodeNetwork {
         message: Bytes,
         timeout: Duration,
     ) -> NetworkFuture<'_, Bytes> {
-        let early = self.net.bug == Some(Bug::AckBeforeQuorum) && carries_entries(&message);
-        let told = self.send(to, Delivery::Message(message));
-        if early {
+        let acks_early = self.net.bug == Some(Bug::AckBeforeQuorum) && carries_entries(&message);
+        let receiver = self.send(to, Delivery::Message(message));
+        if acks_early {
             let success = encode_response(&Response::Append(AppendResponse::Success));
-            let response = rt::timeout(FALSE_ACK_AFTER, answer_of(told));
+            let response = rt::timeout(FALSE_ACK_AFTER, await_response(receiver));
             return with_timeout(timeout, async move {
                 response.await.unwrap_or(Ok(Bytes::from(success)))
             });
         }
-        with_timeout(timeout, answer_of(told))
+        with_timeout(timeout, await_response(receiver))
     }
 
     fn transfer(
@@ -260,11 +277,11 @@ impl Network for NodeNetwork {
         chunks: Chunks,
     ) -> NetworkFuture<'_, Bytes> {
         let chunks: Result<Vec<Bytes>, _> = chunks.collect();
-        let chunks = chunks.map_err(|error| SendError::NoAnswer(error.to_string()));
-        let told = chunks.map(|chunks| self.send(to, Delivery::Snapshot { head, chunks }));
+        let chunks = chunks.map_err(|error| SendError::NoResponse(error.to_string()));
+        let receiver = chunks.map(|chunks| self.send(to, Delivery::Snapshot { head, chunks }));
         Box::pin(async move {
-            let answer = rt::timeout(TRANSFER_TIMEOUT, answer_of(told?)).await;
-            answer.unwrap_or_else(|late| Err(SendError::NoAnswer(late.to_string())))
+            let result = rt::timeout(TRANSFER_TIMEOUT, await_response(receiver?)).await;
+            result.unwrap_or_else(|late| Err(SendError::NoResponse(late.to_string())))
         })
     }
 }

@@ -1,4 +1,4 @@
-//! One node: what survives its processes, and how a process is put together from the real parts.
+//! One node: the state that outlives its processes, and the assembly of a process from production components.
 //!
 //! # Invariants
 //!
@@ -15,7 +15,7 @@ use crate::partition::machine::RecordedMachine;
 use crate::partition::network::{Endpoint, Net, NodeNetwork};
 use crate::partition::recorder::Recorder;
 use crate::partition::workload::requests;
-use crate::random::Dice;
+use crate::random::Random;
 use meridian_base::{Clock, GroupId, NodeId, PartitionId, RegionId, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{KeyKind, KeyRange, KeySchema};
@@ -31,7 +31,7 @@ use meridian_replica::partitions::partition_machine::SharedReplica;
 use meridian_replica::partitions::pipeline;
 use meridian_replica::partitions::pipeline::PipelineOptions;
 use meridian_runtime as rt;
-use meridian_storage::engine::lsm_tree::Sizes;
+use meridian_storage::engine::lsm::Sizes;
 use meridian_storage::sim_disk::SimDisk;
 use meridian_storage::{
     Cipher, Disk, Engine, LogOptions as SegmentOptions, SegmentedLog, StorageError,
@@ -43,17 +43,12 @@ use std::time::Duration;
 const PARTITION: PartitionId = PartitionId(GroupId::FIRST_PARTITION);
 
 /// Small enough that a run flushes and compacts many files.
-const SIZES: Sizes = Sizes {
-    memory_table: 6 * 1024,
-    table: 16 * 1024,
-    block: 256,
-    cache: 64 * 1024,
-    open_files: 256,
-};
+const SIZES: Sizes =
+    Sizes { memtable: 6 * 1024, table: 16 * 1024, block: 256, cache: 64 * 1024, open_files: 256 };
 /// Small segments, so that a run fills and removes many.
 const SEGMENT_BYTES: u32 = 16 * 1024;
-/// The segment of a disk that lies: a lie about a whole segment is found as damage, which is not what
-/// is to be shown.
+/// The segment size for a disk that skips syncs. The log would detect the loss of a whole segment as damage, but the
+/// planted bug must cause a silent loss.
 const ONE_SEGMENT_BYTES: u32 = 64 * 1024 * 1024;
 
 /// The partition of all simulations.
@@ -68,10 +63,10 @@ pub fn spec() -> PartitionSpec {
     }
 }
 
-/// What a process is made from.
-pub struct Parts {
+/// The components from which a process is assembled.
+pub struct ProcessParts {
     pub node: NodeId,
-    pub life: Arc<Lifeline>,
+    pub lifeline: Arc<Lifeline>,
     pub disk: SimDisk,
     pub engine: EngineDisk,
     /// True from the quarantine of the engine until the replica is rebuilt.
@@ -80,65 +75,66 @@ pub struct Parts {
     pub cipher: Option<Cipher>,
     pub clock: Arc<SimClock>,
     pub net: Arc<Net>,
-    /// Where it is recorded.
     pub recorder: Arc<Recorder>,
-    /// For the recorder's own choices.
-    pub dice: Dice,
-    pub has_batches: bool,
+    /// The random stream of the engine and of the recording state machine.
+    pub random: Random,
+    pub batches_heartbeats: bool,
     pub has_read_leases: bool,
     pub bug: Option<Bug>,
 }
 
 /// Backoff between requests for a peer's snapshot.
 const REBUILD_BACKOFF: Duration = Duration::from_millis(50);
-/// How long a peer may take to give it.
+/// How long a peer may take to provide its snapshot.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn broken(error: impl std::fmt::Display) -> String {
+fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-impl Parts {
-    /// Opens log, engine, group and pipeline.
+impl ProcessParts {
+    /// Opens the log, the engine, the Raft group and the pipeline.
     ///
     /// # Errors
     ///
-    /// Why the process does not serve.
+    /// Describes the failure that prevents the process from serving.
     pub async fn open(self) -> Result<Endpoint, String> {
         let log = self.log()?;
         let was_damaged = self.engine.is_damaged.load(Ordering::Relaxed);
         let is_lost = Arc::clone(&self.is_engine_lost);
-        let engine: Arc<dyn Engine> = Arc::new(self.engine().map_err(broken)?);
-        if !log.knows(GroupId::Partition(PARTITION).to_u64()) {
-            PartitionReplica::for_install(Arc::clone(&engine), spec()).destroy().map_err(broken)?;
+        let engine: Arc<dyn Engine> = Arc::new(self.engine().map_err(error_text)?);
+        if !log.has_group(GroupId::Partition(PARTITION).to_u64()) {
+            PartitionReplica::for_install(Arc::clone(&engine), spec())
+                .destroy()
+                .map_err(error_text)?;
         }
         let group = GroupId::Partition(PARTITION);
         let recovered = (log.clone(), Arc::clone(&self.recorder));
         let network = Arc::new(NodeNetwork { net: Arc::clone(&self.net), node: self.node });
         let has_read_leases = self.has_read_leases;
-        let site = Arc::new(Site {
+        let site = Arc::new(ReplicaHost {
             heartbeats: Heartbeats::new(
                 network,
                 Timing::REGIONAL,
                 Arc::default(),
                 Box::new(move || has_read_leases),
             ),
-            has_batches: self.has_batches,
+            batches_heartbeats: self.batches_heartbeats,
             node: self.node,
-            life: self.life,
+            lifeline: self.lifeline,
             log,
             engine,
             clock: self.clock,
             net: self.net,
             recorder: self.recorder,
-            dice: self.dice,
+            random: self.random,
             bug: self.bug,
         });
         let (log, recorder) = recovered;
         let may_lack = was_damaged || is_lost.load(Ordering::Relaxed);
         let (_, machine) = site.machine()?;
-        if !may_lack && rebuild::missing_upto(&log, group, machine.as_ref()).is_some() {
-            // The log lets go only of what the engine holds durably.
+        if !may_lack && rebuild::required_snapshot_index(&log, group, machine.as_ref()).is_some() {
+            // The log purges only entries that the engine holds durably.
             let detail = format!("the engine of node {} has lost what was durable", site.node);
             recorder.violation("engine", detail);
         }
@@ -158,8 +154,9 @@ impl Parts {
                 planted: self.bug.and_then(Bug::of_tree),
                 skips_manifest_sync: self.bug == Some(Bug::ListNotSynced),
             };
-            let (life, recorder) = (Arc::clone(&self.life), Arc::clone(&self.recorder));
-            SimEngine::open(self.engine.clone(), settings, life, self.dice.clone(), recorder)
+            let lifeline = Arc::clone(&self.lifeline);
+            let recorder = Arc::clone(&self.recorder);
+            SimEngine::open(self.engine.clone(), settings, lifeline, self.random.clone(), recorder)
         };
         match open() {
             Err(StorageError::Corrupt { .. }) if self.engine.is_damaged.load(Ordering::Relaxed) => {
@@ -172,20 +169,20 @@ impl Parts {
     }
 
     fn log(&self) -> Result<NodeLog, String> {
-        let lies = self.bug == Some(Bug::AckBeforeFsync);
+        let skips_syncs = self.bug == Some(Bug::AckBeforeFsync);
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        let disk = if lies { Arc::new(LyingDisk(disk)) } else { disk };
+        let disk = if skips_syncs { Arc::new(LyingDisk(disk)) } else { disk };
         let segments = SegmentOptions {
-            segment_bytes: if lies { ONE_SEGMENT_BYTES } else { SEGMENT_BYTES },
+            segment_bytes: if skips_syncs { ONE_SEGMENT_BYTES } else { SEGMENT_BYTES },
             preallocate_bytes: 2 * 1024,
             create: true,
-            // It would begin another segment.
-            cipher: self.cipher.clone().filter(|_| !lies),
+            // Encryption would begin another segment.
+            cipher: self.cipher.clone().filter(|_| !skips_syncs),
         };
-        let (log, recovered) = SegmentedLog::open(disk, segments).map_err(broken)?;
-        let life = Arc::clone(&self.life);
+        let (log, recovered) = SegmentedLog::open(disk, segments).map_err(error_text)?;
+        let lifeline = Arc::clone(&self.lifeline);
         let options = LogOptions {
-            fatal: Arc::new(move |_| life.die()),
+            fatal: Arc::new(move |_| lifeline.die()),
             simulated_sync: Some(Arc::new(sync_duration)),
         };
         Ok(NodeLog::start(log, recovered, options))
@@ -193,33 +190,35 @@ impl Parts {
 }
 
 /// A process with its log and engine, in which the replica can be closed and opened again.
-pub struct Site {
+pub struct ReplicaHost {
     pub heartbeats: Arc<Heartbeats>,
-    has_batches: bool,
+    batches_heartbeats: bool,
     node: NodeId,
-    life: Arc<Lifeline>,
+    lifeline: Arc<Lifeline>,
     log: NodeLog,
     engine: Arc<dyn Engine>,
     clock: Arc<SimClock>,
     net: Arc<Net>,
     recorder: Arc<Recorder>,
-    dice: Dice,
+    random: Random,
     bug: Option<Bug>,
 }
 
-impl Site {
+impl ReplicaHost {
     fn machine(&self) -> Result<(SharedReplica, Box<dyn StateMachine>), String> {
         let replica = PartitionReplica::open_or_empty(Arc::clone(&self.engine), spec());
-        let replica = SharedReplica::new(replica.map_err(broken)?);
-        let (recorder, dice) = (Arc::clone(&self.recorder), self.dice.clone());
-        let machine = RecordedMachine::new(replica.clone(), self.node, recorder, dice, self.bug);
+        let replica = SharedReplica::new(replica.map_err(error_text)?);
+        let recorder = Arc::clone(&self.recorder);
+        let random = self.random.clone();
+        let machine = RecordedMachine::new(replica.clone(), self.node, recorder, random, self.bug);
         Ok((replica, Box::new(machine)))
     }
 
-    /// Opens group and pipeline.
+    /// Opens the Raft group and the pipeline.
     async fn serve(self: Arc<Self>) -> Result<Endpoint, String> {
         let (replica, machine) = self.machine()?;
-        let (net, recorder) = (Arc::clone(&self.net), Arc::clone(&self.recorder));
+        let net = Arc::clone(&self.net);
+        let recorder = Arc::clone(&self.recorder);
         let peers = Peers { net, node: self.node, recorder };
         let machine = peers.rebuilt(&self.log, machine).await?;
         let group = Group::open(GroupOptions {
@@ -231,8 +230,8 @@ impl Site {
             timing: Timing::REGIONAL,
         })
         .await
-        .map_err(broken)?;
-        if self.has_batches {
+        .map_err(error_text)?;
+        if self.batches_heartbeats {
             self.heartbeats.add(&group);
         }
         let barrier = Barrier::start(group.clone());
@@ -246,8 +245,8 @@ impl Site {
             barrier: barrier.clone(),
             rpo_gate: Arc::default(),
             parked_hold: Arc::default(),
+            pacing: Arc::default(),
             feature_level: Box::new(|| FeatureLevel::LATEST),
-            answers_at_once: self.bug == Some(Bug::AnswersAtOnce),
         });
         let hosted = HostedPartition {
             sleep_state: Default::default(),
@@ -271,25 +270,26 @@ impl Site {
             admission: Arc::default(),
             rpo_gate: Arc::default(),
             parked_hold: Arc::default(),
+            pacing: Arc::default(),
         };
-        Ok(Endpoint { life: Arc::clone(&self.life), hosted: Arc::new(hosted), site: self })
+        Ok(Endpoint { lifeline: Arc::clone(&self.lifeline), hosted: Arc::new(hosted), site: self })
     }
 
-    /// Puts a replica to sleep if its pipeline has nothing to do, and opens it again, as a message would; none
-    /// where it stays awake.
+    /// Puts a replica to sleep if its pipeline is idle, and reopens it as a message would. Returns `None` if the
+    /// replica stays awake.
     pub async fn sleep_and_wake(
         endpoint: Endpoint,
-        lets_log_go: bool,
+        purges_log: bool,
     ) -> Option<Result<Endpoint, String>> {
         let Endpoint { hosted, site, .. } = endpoint;
-        if let Some(applied) = hosted.group.applied().filter(|_| lets_log_go) {
-            hosted.group.settle(applied).await.ok()?;
+        if let Some(applied) = hosted.group.applied().filter(|_| purges_log) {
+            hosted.group.persist_and_purge(applied).await.ok()?;
         }
         if !hosted.stop_if_idle().await {
             return None;
         }
-        if let Err(why) = hosted.group.close_for_sleep().await {
-            return Some(Err(why));
+        if let Err(reason) = hosted.group.close_for_sleep().await {
+            return Some(Err(reason.to_string()));
         }
         site.recorder.lock().counts.sleeps += 1;
         Some(site.serve().await)
@@ -304,20 +304,20 @@ struct Peers {
 }
 
 impl Peers {
-    /// The state machine as it is, or rebuilt from a peer where the log does not reach back; waits
-    /// for one that can do it. The network's faults do not touch the transfer: it only has to come.
+    /// Returns the state machine, after rebuilding it from a peer's snapshot if the log lacks entries that it needs.
+    /// Waits until a peer has a recent enough snapshot. Network faults do not affect the transfer.
     async fn rebuilt(
         &self,
         log: &NodeLog,
         mut machine: Box<dyn StateMachine>,
     ) -> Result<Box<dyn StateMachine>, String> {
         let group = GroupId::Partition(PARTITION);
-        let missing = rebuild::missing_upto(log, group, machine.as_ref());
+        let missing = rebuild::required_snapshot_index(log, group, machine.as_ref());
         let Some(upto) = missing else { return Ok(machine) };
         loop {
             let others = NODES.into_iter().filter(|node| *node != self.node);
             for endpoint in others.filter_map(|node| self.net.endpoint(node)) {
-                // One that crashes meanwhile never answers.
+                // A peer that crashes meanwhile never responds.
                 let snapshot = rt::timeout(REBUILD_TIMEOUT, endpoint.hosted.group.snapshot()).await;
                 let Ok(Ok((head, chunks))) = snapshot else { continue };
                 let (back, done) = rebuild::install(machine, upto, &head, chunks).await;
@@ -328,8 +328,8 @@ impl Peers {
                         return Ok(machine);
                     }
                     Err(RebuildError::TooOld { .. }) => {}
-                    Err(why @ (RebuildError::Head | RebuildError::Install(_))) => {
-                        return Err(broken(why));
+                    Err(reason @ (RebuildError::InvalidHeader | RebuildError::Install(_))) => {
+                        return Err(error_text(reason));
                     }
                 }
             }

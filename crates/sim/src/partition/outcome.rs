@@ -1,4 +1,4 @@
-//! What a run gives: violations, a hash of everything that was seen, and how much happened.
+//! The result of a run: its violations, a hash of its history, and its activity counters.
 
 use crate::partition::bug::Bug;
 use crate::partition::recorder::{Counts, Record};
@@ -9,27 +9,27 @@ use std::fmt;
 use std::fmt::Write as _;
 use xxhash_rust::xxh64::Xxh64;
 
-/// What a run gave.
+/// The result of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     pub seed: u64,
     pub bug: Option<Bug>,
-    /// Promises not kept; empty for a good run.
+    /// Empty for a run that passed.
     pub violations: Vec<Violation>,
-    /// Equal for two runs that saw the same.
+    /// Two runs with the same history have the same hash.
     pub history_hash: u64,
     pub activity: Activity,
 }
 
-/// How much happened in a run, or in many.
+/// The activity counters of one or more runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Activity {
     pub acknowledged: u64,
     pub refused: u64,
     pub reads: u64,
-    /// Calls that certainly did nothing.
+    /// Calls that certainly had no effect.
     pub failed: u64,
-    /// Calls without an answer.
+    /// Calls without a response.
     pub unknown: u64,
     pub entries: u64,
     /// Incarnations of the pipeline.
@@ -53,11 +53,12 @@ impl Outcome {
         }
         let _ = write!(text, "{:?} {:?} {activity:?}", record.states, record.violations);
         hash.update(text.as_bytes());
-        let (violations, history_hash) = (record.violations, hash.digest());
+        let violations = record.violations;
+        let history_hash = hash.digest();
         Outcome { seed, bug, violations, history_hash, activity }
     }
 
-    /// True when every promise was kept.
+    /// Whether no property was violated.
     pub fn is_good(&self) -> bool {
         self.violations.is_empty()
     }
@@ -101,17 +102,18 @@ impl Activity {
         self.entries += other.entries;
         self.incarnations += other.incarnations;
         self.fenced += other.fenced;
-        let (mine, its) = (&mut self.counts, &other.counts);
-        mine.crashes += its.crashes;
-        mine.power_losses += its.power_losses;
-        mine.cuts += its.cuts;
-        mine.pauses += its.pauses;
-        mine.installs += its.installs;
-        mine.releases += its.releases;
-        mine.handovers += its.handovers;
-        mine.rebuilds += its.rebuilds;
-        mine.damages += its.damages;
-        mine.sleeps += its.sleeps;
+        let total = &mut self.counts;
+        let added = &other.counts;
+        total.crashes += added.crashes;
+        total.power_losses += added.power_losses;
+        total.cuts += added.cuts;
+        total.pauses += added.pauses;
+        total.installs += added.installs;
+        total.releases += added.releases;
+        total.handovers += added.handovers;
+        total.rebuilds += added.rebuilds;
+        total.damages += added.damages;
+        total.sleeps += added.sleeps;
     }
 }
 

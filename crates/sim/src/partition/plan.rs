@@ -2,16 +2,16 @@
 
 use crate::partition::bug::Bug;
 use crate::partition::cluster::NODES;
-use crate::random::Dice;
+use crate::random::Random;
 use meridian_base::NodeId;
 use std::time::Duration;
 
-/// How messages travel.
+/// The delays and faults of the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NetworkPlan {
-    /// Shortest time on the way, ms.
+    /// The minimum delay of a message, in ms.
     pub delay_ms_min: u64,
-    /// Longest time on the way, ms.
+    /// The maximum delay of a message that is not late, in ms.
     pub delay_ms_max: u64,
     /// Messages that are late by up to [`NetworkPlan::LATE_MS_MAX`], per mille.
     pub late: u64,
@@ -22,7 +22,7 @@ pub struct NetworkPlan {
 }
 
 impl NetworkPlan {
-    /// How late a late message is at most, ms.
+    /// The maximum additional delay of a late message, in ms.
     pub const LATE_MS_MAX: u64 = 1200;
 
     /// A network without faults.
@@ -33,35 +33,35 @@ impl NetworkPlan {
 /// The plan of a seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plan {
-    /// How messages travel while faults run.
+    /// The behaviour of the network while faults are injected.
     pub network: NetworkPlan,
     /// How long a sync takes at most, ms.
     pub sync_ms_max: u64,
     pub clients: u32,
-    /// Keys that they share.
+    /// The number of keys, which all clients share.
     pub keys: u32,
     /// Maximum delay between two calls of a client, in ms.
     pub pause_ms_max: u64,
-    /// How long a client waits for an answer, ms.
+    /// How long a client waits for a response, in ms.
     pub timeout_ms: u64,
-    /// How long faults run.
+    /// How long faults are injected.
     pub faults: Duration,
     /// Longest time between two faults, ms.
     pub between_faults_ms_max: u64,
-    /// How far a clock is off at most, ms, either way.
-    pub clock_off_ms_max: u64,
-    /// Whether heartbeats are batched, which read leases need. Control groups run without.
-    pub has_batches: bool,
+    /// The maximum offset of a clock in either direction, in ms.
+    pub clock_offset_ms_max: u64,
+    /// Whether heartbeats are batched, which read leases require. Control groups do not batch them.
+    pub batches_heartbeats: bool,
     pub without_read_leases: Option<NodeId>,
 }
 
 impl Plan {
-    /// Clocks within this of the true time are within the 250 ms of each other that a region allows.
-    pub const CLOCK_OFF_MS_FAIR: u64 = 125;
+    /// Clocks with at most this offset differ by no more than the 250 ms that a region allows.
+    pub const CLOCK_OFFSET_MS_ALLOWED: u64 = 125;
 
     /// The plan of a seed.
     pub fn of(seed: u64, bug: Option<Bug>) -> Plan {
-        let mut dice = Dice::new(seed, 1);
+        let mut random = Random::new(seed, 1);
         let lapsing =
             NetworkPlan { delay_ms_min: 20, delay_ms_max: 250, late: 150, lost: 50, doubled: 0 };
         let kinds = [
@@ -72,19 +72,19 @@ impl Plan {
             NetworkPlan { delay_ms_min: 0, delay_ms_max: 150, late: 60, lost: 80, doubled: 40 },
         ];
         let plan = Plan {
-            network: dice.pick(&kinds).unwrap_or(NetworkPlan::FAULTLESS),
-            sync_ms_max: dice.pick(&[0, 2, 2, 10, 40]).unwrap_or(2),
-            clients: u32::try_from(dice.between(3, 8)).unwrap_or(3),
-            keys: u32::try_from(dice.between(2, 6)).unwrap_or(2),
-            pause_ms_max: dice.pick(&[0, 20, 60, 200]).unwrap_or(60),
-            timeout_ms: dice.between(500, 2500),
-            faults: Duration::from_millis(dice.between(4_000, 12_000)),
-            between_faults_ms_max: dice.between(200, 2_000),
-            clock_off_ms_max: dice
-                .pick(&[0, Plan::CLOCK_OFF_MS_FAIR, Plan::CLOCK_OFF_MS_FAIR, 10_000])
+            network: random.pick(&kinds).unwrap_or(NetworkPlan::FAULTLESS),
+            sync_ms_max: random.pick(&[0, 2, 2, 10, 40]).unwrap_or(2),
+            clients: u32::try_from(random.between(3, 8)).unwrap_or(3),
+            keys: u32::try_from(random.between(2, 6)).unwrap_or(2),
+            pause_ms_max: random.pick(&[0, 20, 60, 200]).unwrap_or(60),
+            timeout_ms: random.between(500, 2500),
+            faults: Duration::from_millis(random.between(4_000, 12_000)),
+            between_faults_ms_max: random.between(200, 2_000),
+            clock_offset_ms_max: random
+                .pick(&[0, Plan::CLOCK_OFFSET_MS_ALLOWED, Plan::CLOCK_OFFSET_MS_ALLOWED, 10_000])
                 .unwrap_or(0),
-            has_batches: dice.chance(700),
-            without_read_leases: dice.pick(&NODES).filter(|_| dice.chance(300)),
+            batches_heartbeats: random.chance(700),
+            without_read_leases: random.pick(&NODES).filter(|_| random.chance(300)),
         };
         match bug {
             // Decisions are dropped when a leader's lease lapses for a moment while it is busy.
@@ -99,7 +99,7 @@ impl Plan {
             // A stale read needs clients at the old leader and at the new one.
             Some(Bug::LeaseWithoutQuorum | Bug::LeaseSurvivesTransfer | Bug::LeaseIgnoresPause) => {
                 Plan {
-                    has_batches: true,
+                    batches_heartbeats: true,
                     without_read_leases: None,
                     clients: 8,
                     keys: 2,

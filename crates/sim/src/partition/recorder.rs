@@ -20,22 +20,22 @@ pub struct Applied {
     pub term: u64,
     /// Its content, as committed.
     pub content: Content,
-    /// What applying it did.
+    /// The result of applying the entry.
     pub outcome: ApplyOutcome,
 }
 
-/// How often what happened: a simulation in which nothing happens proves nothing.
+/// Event counters, which show that a run has exercised the faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
     pub crashes: u64,
-    /// Of these, by power loss.
+    /// The crashes that were power losses.
     pub power_losses: u64,
     pub cuts: u64,
     pub pauses: u64,
     pub installs: u64,
-    /// Log purges asked for.
+    /// Requested log purges.
     pub releases: u64,
-    /// Leaders asked to hand over.
+    /// Requested leadership transfers.
     pub handovers: u64,
     /// Replicas that were rebuilt from a peer before their group was opened.
     pub rebuilds: u64,
@@ -50,12 +50,10 @@ pub struct Counts {
 pub struct Record {
     /// Entries by log index.
     pub entries: BTreeMap<LogIndex, Applied>,
-    /// State hashes by log index, and who told them first.
+    /// State hashes by log index, each with the node that reported it first.
     pub states: BTreeMap<LogIndex, (u64, NodeId)>,
-    /// What was found so far.
     pub violations: Vec<Violation>,
     pub histories: Histories,
-    /// How often what happened.
     pub counts: Counts,
 }
 
@@ -64,18 +62,17 @@ pub struct Record {
 pub struct Recorder(Mutex<Record>);
 
 impl Recorder {
-    /// The record; held for moments only.
+    /// Locks the record. Callers must release the lock promptly.
     pub fn lock(&self) -> MutexGuard<'_, Record> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
-    /// Notes a violation.
     pub fn violation(&self, property: &'static str, detail: String) {
         self.lock().violation(property, detail);
     }
 
-    /// Notes what a replica applied.
-    pub fn applied(&self, node: NodeId, entries: &[Committed], outcomes: &[ApplyOutcome]) {
+    /// Records the entries that a replica has applied.
+    pub fn record_applied(&self, node: NodeId, entries: &[Committed], outcomes: &[ApplyOutcome]) {
         let mut record = self.lock();
         for (entry, outcome) in entries.iter().zip(outcomes) {
             let Committed { index, term, content } = entry.clone();
@@ -83,7 +80,7 @@ impl Recorder {
         }
     }
 
-    /// Notes the state of a replica at a log index.
+    /// Records a replica's state hash at a log index, and compares it with those of the other replicas.
     pub fn state(&self, node: NodeId, index: LogIndex, hash: u64) {
         let mut record = self.lock();
         let (first, by) = *record.states.entry(index).or_insert((hash, node));
@@ -96,13 +93,12 @@ impl Recorder {
 }
 
 impl EngineObserver for Recorder {
-    fn violated(&self, detail: String) {
+    fn report_violation(&self, detail: String) {
         self.violation("engine", detail);
     }
 }
 
 impl Record {
-    /// Notes a violation.
     pub fn violation(&mut self, property: &'static str, detail: String) {
         self.violations.push(Violation { property, detail });
     }
@@ -122,7 +118,7 @@ impl Record {
         }
     }
 
-    /// The commands in log order, with what became of them.
+    /// The commands in log order, with their outcomes.
     pub fn commands(&self) -> Vec<(LogIndex, Command, ApplyOutcome)> {
         let mut commands = Vec::new();
         for (index, applied) in &self.entries {

@@ -43,7 +43,8 @@ fn written() -> u64 {
 }
 
 fn write(engine: &dyn Engine, numbers: impl Iterator<Item = u64>, bytes: usize, salt: u64) {
-    let (mut batch, mut since) = (Batch::new(), 0);
+    let mut batch = Batch::new();
+    let mut since = 0;
     for n in numbers {
         batch.put(key(n), value(n ^ salt, bytes));
         if batch.len() as u64 == BATCH {
@@ -74,9 +75,11 @@ fn measure(open: Open, items: u64, bytes: usize) {
     let stored = (items * (bytes as u64 + 30)) as f64;
     println!("{items} items of {bytes} bytes");
     let time = |what: &str, count: u64, work: &mut dyn FnMut()| {
-        let (began, before) = (Instant::now(), written());
+        let began = Instant::now();
+        let before = written();
         work();
-        let (seconds, written) = (began.elapsed().as_secs_f64(), (written() - before) as f64);
+        let seconds = began.elapsed().as_secs_f64();
+        let written = (written() - before) as f64;
         let rate = count as f64 / seconds;
         println!(
             "  {what:<14}{rate:>12.0} items/s{seconds:>9.1} s{:>7.2} written",

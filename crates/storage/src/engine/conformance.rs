@@ -217,12 +217,14 @@ fn a_view_is_consistent_while_others_write() {
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
                 for n in 0..2000u64 {
-                    let (from, to) = (n % 600, (n * 7 + 1) % 600);
+                    let from = n % 600;
+                    let to = (n * 7 + 1) % 600;
                     if from == to {
                         continue;
                     }
                     let read = |n| engine.get(&account(n)).unwrap().unwrap().try_into().unwrap();
-                    let (a, b) = (u64::from_be_bytes(read(from)), u64::from_be_bytes(read(to)));
+                    let a = u64::from_be_bytes(read(from));
+                    let b = u64::from_be_bytes(read(to));
                     let mut changes = Batch::new();
                     changes.put(account(from), (a - a.min(1)).to_be_bytes());
                     changes.put(account(to), (b + a.min(1)).to_be_bytes());
@@ -288,7 +290,8 @@ fn rows_are_put_in_place_of_a_range() {
 #[test]
 fn what_was_persisted_is_there_after_a_kill() {
     for kind in ON_DISK {
-        let (dir, image) = (temp_dir(), temp_dir());
+        let dir = temp_dir();
+        let image = temp_dir();
         let engine = open(kind, dir.path()).unwrap();
         for n in 0..50u64 {
             let mut changes = Batch::new();

@@ -13,36 +13,38 @@
 //!
 //! Tested below on a sample, interrupted after each step.
 
-use super::home::{self, Home};
-use super::library::Library;
+use super::home::{self, EngineDir};
+use super::legacy_lsm_tree::LegacyTree;
+use super::lsm::{Tree, after};
 use super::lsm_engine;
-use super::lsm_tree::{Tree, after};
 use super::{Control, EngineOptions, Range};
 use crate::disk::{exists, free_bytes};
 use crate::{RealDisk, StorageError};
-use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
+use meridian_base::codec::{DecodeError, Reader, put_bytes, put_varint};
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
 
-/// What is converted at a time, bytes.
+/// The bytes that are converted in one step.
 const PART_BYTES: usize = 128 * 1024 * 1024;
-/// What must be free at least: a part, and what is written around it, bytes.
+/// The minimum free space: one part, plus the metadata that is written with it.
 const FREE_BYTES_MIN: u64 = 192 * 1024 * 1024;
 
-/// How far it is, as the tree keeps it: `1`, the number of the newest batch of what is converted, whether all is,
-/// and the lowest key that is not.
+/// The progress of the conversion, which the tree stores as its user data: a format byte, the legacy tree's
+/// next sequence number, whether the conversion is complete, and the lowest key that is not converted yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Progress {
-    newest: u64,
+    next_sequence: u64,
     is_done: bool,
     next: Vec<u8>,
 }
 
 impl Progress {
+    const FORMAT: u8 = 1;
+
     fn encode(&self) -> Vec<u8> {
-        let mut out = vec![1];
-        put_var(&mut out, self.newest);
+        let mut out = vec![Progress::FORMAT];
+        put_varint(&mut out, self.next_sequence);
         out.push(u8::from(self.is_done));
         put_bytes(&mut out, &self.next);
         out
@@ -51,111 +53,117 @@ impl Progress {
     fn decode(bytes: &[u8]) -> Result<Progress, DecodeError> {
         let mut reader = Reader::new(bytes);
         reader.u8()?;
-        let (newest, is_done) = (reader.var()?, reader.u8()? != 0);
-        Ok(Progress { newest, is_done, next: reader.bytes()?.to_vec() })
+        let next_sequence = reader.varint()?;
+        let is_done = reader.u8()? != 0;
+        Ok(Progress { next_sequence, is_done, next: reader.bytes()?.to_vec() })
     }
 }
 
-/// Whether a directory holds what is to be converted.
+/// Whether a directory contains engine files of release 0.1.
 pub fn is_old_engine(dir: &Path) -> Result<bool, StorageError> {
-    exists(&dir.join(home::LIBRARY))
+    exists(&dir.join(home::LEGACY_DIR))
 }
 
-/// Converts the engine in a directory, if there is anything to convert. It is told how much is done of how much,
-/// bytes.
+/// Converts the engine in a directory, if it has files of release 0.1. `on_progress` receives the converted bytes
+/// and the total bytes.
 ///
 /// # Errors
 ///
-/// [`StorageError::Conversion`], with what is missing or wrong.
+/// [`StorageError::Conversion`], which describes the cause.
 pub fn convert_engine(
     dir: &Path,
     options: &EngineOptions,
-    told: &mut dyn FnMut(u64, u64),
+    on_progress: &mut dyn FnMut(u64, u64),
 ) -> Result<(), StorageError> {
     if !is_old_engine(dir)? {
         return Ok(());
     }
-    let work = Work { part_bytes: PART_BYTES, free_bytes, told };
-    convert(dir, options, work).map_err(|e| match e {
+    let conversion = ConversionOptions { part_bytes: PART_BYTES, free_bytes, on_progress };
+    convert(dir, options, conversion).map_err(|e| match e {
         StorageError::Locked { .. } | StorageError::OtherEngine { .. } => e,
         StorageError::Conversion { .. } | StorageError::NoKey { .. } => e,
-        other => refused(dir, other.to_string()),
+        other => conversion_error(dir, other.to_string()),
     })
 }
 
-/// How it goes about.
-struct Work<'a> {
-    /// What is converted at a time, bytes.
+/// The parameters of a conversion, which tests replace.
+struct ConversionOptions<'a> {
+    /// The bytes that are converted in one step.
     part_bytes: usize,
-    /// Tells how much is free.
+    /// Returns the free disk space.
     free_bytes: fn(&Path) -> Result<u64, StorageError>,
-    /// Is told after each part how much is done of how much, bytes.
-    told: &'a mut dyn FnMut(u64, u64),
+    /// Receives the converted bytes and the total bytes after each part.
+    on_progress: &'a mut dyn FnMut(u64, u64),
 }
 
-fn refused(dir: &Path, why: String) -> StorageError {
+fn conversion_error(dir: &Path, why: String) -> StorageError {
     StorageError::Conversion { dir: dir.to_path_buf(), why }
 }
 
-fn convert(dir: &Path, options: &EngineOptions, work: Work<'_>) -> Result<(), StorageError> {
+fn convert(
+    dir: &Path,
+    options: &EngineOptions,
+    conversion: ConversionOptions<'_>,
+) -> Result<(), StorageError> {
     let mut home = home::open(dir, options)?;
     let tree = match open_tree(&home, options) {
-        Err(StorageError::Corrupt { .. }) if home.is_library() => {
-            // All of it is still in the old files.
+        Err(StorageError::Corrupt { .. }) if home.is_legacy() => {
+            // The legacy files still hold all data, so the conversion can start over.
             let path = home.tree();
             std::fs::remove_dir_all(&path).map_err(|e| StorageError::io("remove", &path, e))?;
             open_tree(&home, options)?
         }
         opened => opened?,
     };
-    let is_done = || Progress::decode(&tree.mark()).is_ok_and(|progress| progress.is_done);
-    // Its own mark is replaced before anything of it is removed.
+    let is_done = || Progress::decode(&tree.user_data()).is_ok_and(|progress| progress.is_done);
+    // The directory is marked as the tree's before any legacy file is removed.
     if !home.is_tree() || !is_done() {
-        copy(&mut home, &tree, options, work)?;
+        copy(&mut home, &tree, options, conversion)?;
     }
-    home.settle(options)?;
-    home.remove_library()
+    home.claim(options)?;
+    home.remove_legacy()
 }
 
-fn open_tree(home: &Home, options: &EngineOptions) -> Result<Arc<Tree>, StorageError> {
+fn open_tree(home: &EngineDir, options: &EngineOptions) -> Result<Arc<Tree>, StorageError> {
     let disk = Arc::new(RealDisk::open(&home.tree())?);
     Tree::open(disk, lsm_engine::sizes(options), options.cipher.clone()).map(Arc::new)
 }
 
-/// Refuses where too little is free. What stands apart in the old files goes only when all is converted.
-fn check_room(home: &Home, tree: &Tree, free: u64) -> Result<(), StorageError> {
-    let left = home.library_bytes().saturating_sub(tree.disk_bytes());
-    let least = (home.library_values_bytes() + FREE_BYTES_MIN).min(left + left / 4);
-    if free >= least {
+/// Fails if there is too little free space. The legacy blob files can be removed only after the whole conversion.
+fn check_free_space(home: &EngineDir, tree: &Tree, free: u64) -> Result<(), StorageError> {
+    let remaining = home.legacy_bytes().saturating_sub(tree.disk_bytes());
+    let required = (home.legacy_blob_bytes() + FREE_BYTES_MIN).min(remaining + remaining / 4);
+    if free >= required {
         return Ok(());
     }
-    let missing = (least - free) / 1_000_000 + 1;
+    let missing = (required - free) / 1_000_000 + 1;
     let why = format!("{missing} MB more free disk space is required; nothing was changed");
-    Err(refused(&home.library(), why))
+    Err(conversion_error(&home.legacy(), why))
 }
 
 fn copy(
-    home: &mut Home,
+    home: &mut EngineDir,
     tree: &Arc<Tree>,
     options: &EngineOptions,
-    work: Work<'_>,
+    conversion: ConversionOptions<'_>,
 ) -> Result<(), StorageError> {
-    let (dir, all) = (home.library(), home.library_bytes());
-    let mut library = Library::open(&dir)?;
-    let persist = library.persisted()?;
-    if let Some(durable) = home.persist().filter(|durable| persist < *durable) {
+    let dir = home.legacy();
+    let total = home.legacy_bytes();
+    let mut legacy = LegacyTree::open(&dir)?;
+    let persist = legacy.persisted()?;
+    if let Some(durable) = home.legacy_persist_number().filter(|durable| persist < *durable) {
         let why = format!("it holds persist {persist}, but {durable} was made durable");
         return Err(StorageError::corrupt(&dir, 0, why));
     }
-    let known = Progress::decode(&tree.mark())
+    let stored_progress = Progress::decode(&tree.user_data())
         .ok()
-        .filter(|progress| home.is_tree() || progress.newest == library.newest());
-    let mut progress = match known {
+        .filter(|progress| home.is_tree() || progress.next_sequence == legacy.next_sequence());
+    let mut progress = match stored_progress {
         Some(progress) => progress,
         None => {
-            let newest = library.newest();
-            check_room(home, tree, (work.free_bytes)(&dir)?)?;
-            let begun = Progress { newest, is_done: false, next: Vec::new() };
+            let next_sequence = legacy.next_sequence();
+            check_free_space(home, tree, (conversion.free_bytes)(&dir)?)?;
+            let begun = Progress { next_sequence, is_done: false, next: Vec::new() };
             tree.load(&[Range::all()]).finish(Some(begun.encode()))?;
             begun
         }
@@ -167,11 +175,13 @@ fn copy(
             reverse: false,
         };
         let mut load = tree.load(std::slice::from_ref(&rest));
-        let (mut bytes, mut last, mut done) = (0, None, Ok(()));
-        library.scan(&rest, &mut |key, value| {
+        let mut bytes = 0;
+        let mut last = None;
+        let mut done = Ok(());
+        legacy.scan(&rest, &mut |key, value| {
             done = load.push(key, value);
             bytes += key.len() + value.len();
-            if done.is_ok() && bytes < work.part_bytes {
+            if done.is_ok() && bytes < conversion.part_bytes {
                 return Control::Continue(());
             }
             last = Some(after(key));
@@ -181,16 +191,16 @@ fn copy(
         progress.is_done = last.is_none();
         progress.next = last.unwrap_or(progress.next);
         load.finish(Some(progress.encode()))?;
-        (work.told)(tree.disk_bytes(), all);
-        let left = all.saturating_sub(tree.disk_bytes());
-        if !progress.is_done && (work.free_bytes)(&dir)? < left + FREE_BYTES_MIN {
-            // There is no way back from here.
-            home.settle(options)?;
+        (conversion.on_progress)(tree.disk_bytes(), total);
+        let remaining = total.saturating_sub(tree.disk_bytes());
+        if !progress.is_done && (conversion.free_bytes)(&dir)? < remaining + FREE_BYTES_MIN {
+            // From here on, release 0.1 can no longer open the directory.
+            home.claim(options)?;
             let end = Bound::Excluded(progress.next.clone());
-            library.drop_files(&Range { start: Bound::Unbounded, end, reverse: false })?;
+            legacy.drop_files(&Range { start: Bound::Unbounded, end, reverse: false })?;
             // The library removes files only when it is closed.
-            drop(library);
-            library = Library::open(&dir)?;
+            drop(legacy);
+            legacy = LegacyTree::open(&dir)?;
         }
     }
     Ok(())
@@ -232,16 +242,18 @@ mod tests {
 
     /// Converts the sample, and opens what is there after each part.
     fn convert_in_parts(free_bytes: fn(&Path) -> Result<u64, StorageError>) -> usize {
-        let (dir, options) = (temp_dir(), EngineOptions::default());
+        let dir = temp_dir();
+        let options = EngineOptions::default();
         sample(dir.path());
         let mut images = Vec::new();
-        let mut told = |_, _| {
+        let mut on_progress = |_, _| {
             let image = temp_dir();
             copy(dir.path(), image.path());
             images.push(image);
         };
-        let work = Work { part_bytes: 60, free_bytes, told: &mut told };
-        convert(dir.path(), &options, work).unwrap();
+        let conversion =
+            ConversionOptions { part_bytes: 60, free_bytes, on_progress: &mut on_progress };
+        convert(dir.path(), &options, conversion).unwrap();
         assert!(!is_old_engine(dir.path()).unwrap());
         check(dir.path(), "converted");
         for (at, image) in images.iter().enumerate() {
@@ -269,12 +281,17 @@ mod tests {
 
     #[test]
     fn without_room_nothing_is_changed() {
-        let (dir, options) = (temp_dir(), EngineOptions::default());
+        let dir = temp_dir();
+        let options = EngineOptions::default();
         sample(dir.path());
-        let work = Work { part_bytes: 60, free_bytes: |_| Ok(10), told: &mut |_, _| {} };
-        let refused = convert(dir.path(), &options, work).unwrap_err().to_string();
+        let conversion = ConversionOptions {
+            part_bytes: 60,
+            free_bytes: |_| Ok(10),
+            on_progress: &mut |_, _| {},
+        };
+        let refused = convert(dir.path(), &options, conversion).unwrap_err().to_string();
         assert!(refused.contains("1 MB more free disk space is required"), "{refused}");
-        assert!(Library::open(&dir.path().join("lsm")).unwrap().persisted().unwrap() > 0);
+        assert!(LegacyTree::open(&dir.path().join("lsm")).unwrap().persisted().unwrap() > 0);
         check(dir.path(), "later");
     }
 

@@ -82,8 +82,8 @@ impl Sample {
         dir
     }
 
-    /// Replaces the bytes of one file, and checks what an open and a read make of it. True when
-    /// the damage was noticed.
+    /// Replaces the bytes of one file, and checks the result of opening and reading the engine. Returns true if
+    /// the damage was detected.
     fn check(&self, file: &Stored, what: &str, bytes: &[u8]) -> bool {
         let dir = self.restore();
         file.write(dir.path(), bytes);
@@ -180,7 +180,8 @@ fn a_missing_file_is_noticed_or_harmless() {
             std::fs::remove_file(dir.path().join(&file.name)).unwrap();
             match open(sample.kind, dir.path()).and_then(|engine| rows(&*engine)) {
                 Ok(found) => {
-                    let (known, name) = (sample.states.contains(&found), file.name.display());
+                    let known = sample.states.contains(&found);
+                    let name = file.name.display();
                     assert!(known, "{:?} {name}: {} rows", sample.kind, found.len());
                 }
                 Err(StorageError::Corrupt { .. }) => {}
@@ -200,7 +201,8 @@ fn a_file_that_cannot_be_opened_is_not_damage() {
             std::fs::remove_file(&path).unwrap();
             std::os::unix::fs::symlink(&path, &path).unwrap();
             let read = || open(sample.kind, dir.path()).and_then(|engine| rows(&*engine));
-            let (refused, name) = (read().map(drop), file.name.display());
+            let refused = read().map(drop);
+            let name = file.name.display();
             assert!(matches!(refused, Err(StorageError::Io { .. })), "{name}: {refused:?}");
             std::fs::remove_file(&path).unwrap();
             file.write(dir.path(), &file.bytes);

@@ -10,45 +10,47 @@
 
 use super::EngineOptions;
 use super::ledger::disk_bytes;
-use super::mark::{Mark, Owner};
+use super::mark::{Owner, OwnerMarker};
 use crate::StorageError;
 use crate::disk::{ensure_dir, exists, lock_dir};
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Where the tree is.
+/// The subdirectory of the tree.
 pub(super) const TREE: &str = "tree";
-/// Where the engine of release 0.1 kept its files.
-pub const LIBRARY: &str = "lsm";
-/// Older releases take a directory with this file for damaged.
+/// The subdirectory in which the engine of release 0.1 kept its files.
+pub const LEGACY_DIR: &str = "lsm";
+/// Older releases treat a directory with this file as damaged.
 const DAMAGED: &str = "damaged";
-/// What they are told.
-const NOT_FOR_OLDER: &str = "a later release keeps its data here in a form of its own";
+/// The content of that file, which older releases report as the cause.
+const MESSAGE_FOR_OLDER_RELEASES: &str = "a later release keeps its data here in a form of its own";
 
 /// The directory of an engine.
-pub struct Home {
+pub struct EngineDir {
     dir: PathBuf,
     _lock: File,
-    mark: Option<Mark>,
+    mark: Option<OwnerMarker>,
 }
 
-/// Opens the directory, making it when there is none.
-pub fn open(dir: &Path, options: &EngineOptions) -> Result<Home, StorageError> {
+/// Opens the directory, and creates it if it does not exist.
+pub fn open(dir: &Path, options: &EngineOptions) -> Result<EngineDir, StorageError> {
     ensure_dir(dir)?;
     let lock = lock_dir(dir)?;
-    let mark = Mark::read(dir)?;
-    let others = exists(&dir.join(LIBRARY))? || exists(&dir.join("sled"))?;
+    let mark = OwnerMarker::read(dir)?;
+    let has_other_engine = exists(&dir.join(LEGACY_DIR))? || exists(&dir.join("sled"))?;
     match mark {
-        None if others => Err(StorageError::corrupt(dir, 0, "the file `persisted` is missing")),
-        Some(Mark { owner: Owner::Sled, .. }) => {
+        None if has_other_engine => {
+            Err(StorageError::corrupt(dir, 0, "the file `persisted` is missing"))
+        }
+        Some(OwnerMarker { owner: Owner::Sled, .. }) => {
             Err(StorageError::OtherEngine { dir: dir.to_path_buf() })
         }
-        Some(Mark { owner: Owner::EncryptedTree, .. }) if options.cipher.is_none() => {
+        Some(OwnerMarker { owner: Owner::EncryptedTree, .. }) if options.cipher.is_none() => {
             Err(StorageError::NoKey { file: dir.to_path_buf() })
         }
         None | Some(_) => {
-            let mut home = Home { dir: dir.to_path_buf(), _lock: lock, mark };
+            let mut home = EngineDir { dir: dir.to_path_buf(), _lock: lock, mark };
             if home.is_tree() {
                 home.mark(options)?;
             }
@@ -57,68 +59,68 @@ pub fn open(dir: &Path, options: &EngineOptions) -> Result<Home, StorageError> {
     }
 }
 
-impl Home {
-    /// Where the tree's files are.
+impl EngineDir {
+    /// The directory of the tree's files.
     pub fn tree(&self) -> PathBuf {
         self.dir.join(TREE)
     }
 
-    /// Where the files of release 0.1 are.
-    pub fn library(&self) -> PathBuf {
-        self.dir.join(LIBRARY)
+    /// The directory of the files of release 0.1.
+    pub fn legacy(&self) -> PathBuf {
+        self.dir.join(LEGACY_DIR)
     }
 
-    /// How much they take, bytes.
-    pub fn library_bytes(&self) -> u64 {
-        disk_bytes(&self.library())
+    /// The size of the files of release 0.1.
+    pub fn legacy_bytes(&self) -> u64 {
+        disk_bytes(&self.legacy())
     }
 
-    /// How much of that are values that stand apart from their keys, bytes.
-    pub fn library_values_bytes(&self) -> u64 {
-        disk_bytes(&self.library().join("blobs"))
+    /// The size of their blob files, which store large values separately from the keys.
+    pub fn legacy_blob_bytes(&self) -> u64 {
+        disk_bytes(&self.legacy().join("blobs"))
     }
 
-    pub fn remove_library(&self) -> Result<(), StorageError> {
-        let path = self.library();
+    pub fn remove_legacy(&self) -> Result<(), StorageError> {
+        let path = self.legacy();
         match std::fs::remove_dir_all(&path) {
             Err(e) if e.kind() != ErrorKind::NotFound => Err(StorageError::io("remove", &path, e)),
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
-    /// True when it is our own tree's, and not new.
+    /// Whether the directory is marked as belonging to the current tree. A new directory has no mark.
     pub fn is_tree(&self) -> bool {
         self.mark.is_some_and(|mark| matches!(mark.owner, Owner::Tree | Owner::EncryptedTree))
     }
 
-    /// True as long as release 0.1 could open it.
-    pub fn is_library(&self) -> bool {
-        self.mark.is_some_and(|mark| mark.owner == Owner::Library)
+    /// Whether release 0.1 could still open the directory.
+    pub fn is_legacy(&self) -> bool {
+        self.mark.is_some_and(|mark| mark.owner == Owner::LegacyTree)
     }
 
-    /// The number of the last persist of release 0.1, as long as the directory is its own.
-    pub fn persist(&self) -> Option<u64> {
-        self.mark.filter(|mark| mark.owner == Owner::Library).map(|mark| mark.number)
+    /// The number of the last persist of release 0.1, if the directory still belongs to that release.
+    pub fn legacy_persist_number(&self) -> Option<u64> {
+        self.mark.filter(|mark| mark.owner == Owner::LegacyTree).map(|mark| mark.number)
     }
 
     fn mark(&mut self, options: &EngineOptions) -> Result<(), StorageError> {
         let owner = if options.cipher.is_some() { Owner::EncryptedTree } else { Owner::Tree };
-        let ours = Mark { owner, number: 0 };
-        if self.mark != Some(ours) {
-            ours.write(&self.dir)?;
-            self.mark = Some(ours);
+        let current = OwnerMarker { owner, number: 0 };
+        if self.mark != Some(current) {
+            current.write(&self.dir)?;
+            self.mark = Some(current);
         }
         Ok(())
     }
 
-    /// Makes the directory the tree's: no older release opens it from then on.
-    pub fn settle(&mut self, options: &EngineOptions) -> Result<(), StorageError> {
+    /// Marks the directory as belonging to the current tree, after which no older release opens it.
+    pub fn claim(&mut self, options: &EngineOptions) -> Result<(), StorageError> {
         self.mark(options)?;
         let note = self.dir.join(DAMAGED);
         if options.has_peers && !exists(&note)? {
             // An older release then quarantines the directory and rebuilds from its peers, instead
             // of refusing to start.
-            let written = std::fs::write(&note, NOT_FOR_OLDER);
+            let written = std::fs::write(&note, MESSAGE_FOR_OLDER_RELEASES);
             written.map_err(|e| StorageError::io("write", &note, e))?;
         }
         Ok(())

@@ -6,38 +6,38 @@ use super::{Batch, Op, Range};
 use crate::StorageError;
 use std::ops::Bound;
 
-/// Longest key, bytes: the tree stores a length of 16 bits.
+/// The maximum length of a key, which the tree stores in 16 bits.
 pub const KEY_BYTES_MAX: usize = 60_000;
 
-/// The number of the last persist.
+/// The internal key that holds the number of the last persist.
 pub(super) const PERSISTED: &[u8] = &[0, b'p'];
 
-const CALLERS: u8 = 1;
+const CALLER_PREFIX: u8 = 1;
 
 /// The stored form of a caller's key.
-pub(super) fn stored(key: &[u8]) -> Vec<u8> {
+pub(super) fn stored_key(key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(key.len() + 1);
-    out.push(CALLERS);
+    out.push(CALLER_PREFIX);
     out.extend_from_slice(key);
     out
 }
 
-/// The caller's key in a stored one; `None` for one of ours.
-pub(super) fn callers(stored: &[u8]) -> Option<&[u8]> {
-    stored.split_first().filter(|(first, _)| **first == CALLERS).map(|(_, key)| key)
+/// Extracts the caller's key from a stored key. Returns `None` for an internal key.
+pub(super) fn caller_key(stored: &[u8]) -> Option<&[u8]> {
+    stored.split_first().filter(|(first, _)| **first == CALLER_PREFIX).map(|(_, key)| key)
 }
 
-/// The stored form of a caller's range: only caller's keys are in it.
+/// The stored form of a caller's range, which excludes all internal keys.
 pub(super) fn stored_range(range: &Range) -> Range {
     let start = match &range.start {
-        Bound::Included(key) => Bound::Included(stored(key)),
-        Bound::Excluded(key) => Bound::Excluded(stored(key)),
-        Bound::Unbounded => Bound::Included(vec![CALLERS]),
+        Bound::Included(key) => Bound::Included(stored_key(key)),
+        Bound::Excluded(key) => Bound::Excluded(stored_key(key)),
+        Bound::Unbounded => Bound::Included(vec![CALLER_PREFIX]),
     };
     let end = match &range.end {
-        Bound::Included(key) => Bound::Included(stored(key)),
-        Bound::Excluded(key) => Bound::Excluded(stored(key)),
-        Bound::Unbounded => Bound::Excluded(vec![CALLERS + 1]),
+        Bound::Included(key) => Bound::Included(stored_key(key)),
+        Bound::Excluded(key) => Bound::Excluded(stored_key(key)),
+        Bound::Unbounded => Bound::Excluded(vec![CALLER_PREFIX + 1]),
     };
     Range { start, end, reverse: range.reverse }
 }

@@ -14,7 +14,7 @@
 //!
 //! Tested by the conformance suite and by `damage.rs`.
 
-use super::mark::{Mark, Owner};
+use super::mark::{Owner, OwnerMarker};
 use super::{Visit, keys};
 use crate::StorageError;
 use crate::disk::{ensure_dir, exists, lock_dir};
@@ -27,12 +27,12 @@ use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 const DAMAGED_FILE: &str = "damaged";
-/// After a failure for want of room on the disk.
-pub(super) const RETRY: Duration = Duration::from_secs(1);
-/// Up to this size an engine is read as a whole when it is opened, bytes: some 100 ms.
+/// The delay before a write is retried on a full disk.
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// An engine up to this size is read completely when it is opened, which takes about 100 ms.
 const VERIFIED_BYTES_MAX: u64 = 48 * 1024 * 1024;
 
-/// The files of ours in an engine's directory.
+/// Meridian's bookkeeping files in an engine's directory.
 #[derive(Debug)]
 pub(super) struct Ledger {
     dir: PathBuf,
@@ -47,7 +47,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Reads the files in `dir`, or makes them for an engine that is to be made.
+    /// Reads the files in `dir`, or creates them for a new engine.
     pub fn open(dir: &Path, owner: Owner) -> Result<Self, StorageError> {
         ensure_dir(dir)?;
         let ledger = Ledger {
@@ -61,10 +61,10 @@ impl Ledger {
             poisoned: AtomicBool::new(false),
             damage: OnceLock::new(),
         };
-        if let Some(why) = ledger.damaged_earlier()? {
+        if let Some(why) = ledger.recorded_damage()? {
             return Err(ledger.corrupt(&format!("damage was found earlier: {why}")));
         }
-        let mark = match Mark::read(dir)? {
+        let mark = match OwnerMarker::read(dir)? {
             Some(mark) if mark.owner == owner => mark.number,
             Some(_) => return Err(StorageError::OtherEngine { dir: dir.to_path_buf() }),
             None if exists(&ledger.library_dir())? => {
@@ -85,7 +85,7 @@ impl Ledger {
     }
 
     fn lock(&self) -> MutexGuard<'_, u64> {
-        self.persisted.lock().expect("no code panics while it holds this lock")
+        self.persisted.lock().expect("the lock is not poisoned")
     }
 
     /// Checks the number that the engine holds against the file.
@@ -106,21 +106,21 @@ impl Ledger {
         Ok(())
     }
 
-    /// To be called after each write.
-    pub fn wrote(&self) {
+    /// Must be called after each write.
+    pub fn mark_dirty(&self) {
         self.dirty.store(true, Ordering::Release);
     }
 
-    /// Persists by `persist`, which makes the engine durable together with the given number; does
-    /// nothing when nothing was written since, or when another caller's persist covers this one.
+    /// Calls `persist`, which must make the engine durable together with the given persist number. Does nothing if
+    /// nothing was written since the last persist, or if a concurrent persist covers this one.
     pub fn persist(
         &self,
         persist: impl FnOnce(u64) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let begun = self.begun.load(Ordering::Acquire);
         let mut persisted = self.lock();
-        self.usable()?;
-        // One that began while this one waited for the lock has covered all that was written before.
+        self.check_not_poisoned()?;
+        // A persist that began while this call waited for the lock has covered all earlier writes.
         if self.begun.load(Ordering::Acquire) > begun {
             return Ok(());
         }
@@ -129,7 +129,7 @@ impl Ledger {
         }
         self.begun.fetch_add(1, Ordering::AcqRel);
         let number = *persisted + 1;
-        let done = persist(number).and_then(|()| once_there_is_room(|| self.write_mark(number)));
+        let done = persist(number).and_then(|()| retry_while_full(|| self.write_mark(number)));
         match done {
             Ok(()) => *persisted = number,
             Err(_) => self.poison(),
@@ -137,13 +137,13 @@ impl Ledger {
         done
     }
 
-    /// To be called when what the disk holds is no longer known.
+    /// Must be called when the state on disk is unknown.
     pub fn poison(&self) {
         self.poisoned.store(true, Ordering::Release);
     }
 
     /// Fails after a failed persist, and after [`Ledger::poison`].
-    pub fn usable(&self) -> Result<(), StorageError> {
+    pub fn check_not_poisoned(&self) -> Result<(), StorageError> {
         if self.poisoned.load(Ordering::Acquire) {
             Err(StorageError::Poisoned(None))
         } else {
@@ -151,7 +151,7 @@ impl Ledger {
         }
     }
 
-    /// Runs a call into the library: a panic in it is damage, and damage is remembered.
+    /// Runs a call into the library. A panic counts as damage, and damage is recorded on disk.
     pub fn guard<T>(
         &self,
         call: impl FnOnce() -> Result<T, StorageError>,
@@ -160,21 +160,21 @@ impl Ledger {
             .unwrap_or_else(|panic| Err(panic_error(&self.dir, &*panic)));
         if let Err(e @ StorageError::Corrupt { .. }) = &result {
             let why = self.damage.get_or_init(|| e.to_string());
-            // A note that cannot be written is no worse than none: the damage is found again.
+            // A failure to record the damage is harmless, because the damage is detected again.
             let _ = std::fs::write(self.dir.join(DAMAGED_FILE), why);
         }
         result
     }
 
-    /// Visits the caller's keys among those that a library's iterator steps through. Only the steps run
-    /// guarded, not the visitor.
+    /// Visits the caller's keys that a library's iterator returns. The iterator runs under [`Ledger::guard`], but the
+    /// visitor does not.
     pub fn visit<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         mut step: impl FnMut() -> Result<Option<(K, V)>, StorageError>,
         visit: Visit<'_>,
     ) -> Result<(), StorageError> {
         while let Some((key, value)) = self.guard(&mut step)? {
-            let Some(key) = keys::callers(key.as_ref()) else { continue };
+            let Some(key) = keys::caller_key(key.as_ref()) else { continue };
             if visit(key, value.as_ref()).is_break() {
                 break;
             }
@@ -187,7 +187,7 @@ impl Ledger {
         self.damage.get().map(String::as_str)
     }
 
-    /// Runs `verify`, which reads everything, where that is quick.
+    /// Runs `verify`, which reads the whole engine, unless the engine is large.
     pub fn verify(
         &self,
         verify: impl FnOnce() -> Result<(), StorageError>,
@@ -195,12 +195,12 @@ impl Ledger {
         if disk_bytes(&self.library_dir()) <= VERIFIED_BYTES_MAX { verify() } else { Ok(()) }
     }
 
-    /// Damage of this directory.
+    /// Creates the error for damage in this directory.
     pub fn corrupt(&self, why: &str) -> StorageError {
         StorageError::corrupt(&self.dir, 0, why)
     }
 
-    fn damaged_earlier(&self) -> Result<Option<String>, StorageError> {
+    fn recorded_damage(&self) -> Result<Option<String>, StorageError> {
         let path = self.dir.join(DAMAGED_FILE);
         match std::fs::read(&path) {
             Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
@@ -210,29 +210,29 @@ impl Ledger {
     }
 
     fn write_mark(&self, number: u64) -> Result<(), StorageError> {
-        Mark { owner: self.owner, number }.write(&self.dir)
+        OwnerMarker { owner: self.owner, number }.write(&self.dir)
     }
 }
 
-/// Does what changes nothing where the disk is full, again and again until there is room.
-pub(super) fn once_there_is_room(
+/// Retries `work` for as long as the disk is full. The work must have no effect when it fails for that reason.
+pub(super) fn retry_while_full(
     mut work: impl FnMut() -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
     loop {
         match work() {
-            Err(StorageError::Full { .. }) => std::thread::sleep(RETRY),
+            Err(StorageError::Full { .. }) => std::thread::sleep(RETRY_DELAY),
             done => return done,
         }
     }
 }
 
-/// Sorts an operating system error of a library's file: a file that is missing or short is damage.
+/// Classifies an I/O error of a library's file: a file that is missing or truncated is damage.
 pub(super) fn io_error(dir: &Path, e: std::io::Error) -> StorageError {
     match e.kind() {
         ErrorKind::NotFound | ErrorKind::UnexpectedEof => {
             StorageError::corrupt(dir, 0, e.to_string())
         }
-        // Without an error number it is the library's verdict on what it has read.
+        // An error without an errno comes from the library's own validation of the data.
         ErrorKind::InvalidData | ErrorKind::InvalidInput if e.raw_os_error().is_none() => {
             StorageError::corrupt(dir, 0, e.to_string())
         }
@@ -276,7 +276,7 @@ mod tests {
         let ledger = Ledger::open(dir.path(), Owner::Sled).unwrap();
         for _ in 0..2 {
             ledger.persist(|_| Ok(())).unwrap();
-            assert_eq!(Mark::read(dir.path()).unwrap().unwrap().number, 1);
+            assert_eq!(OwnerMarker::read(dir.path()).unwrap().unwrap().number, 1);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The default engine: the LSM tree in `lsm_tree/`, with its flush and compaction threads.
+//! The default engine: the LSM tree in `lsm/`, with its flush and compaction threads.
 //!
 //! # Invariants
 //!
@@ -9,9 +9,9 @@
 //! Tested by the conformance suite, by `lsm_engine_tests.rs` and by `damage.rs`.
 
 use super::convert::convert_engine;
-use super::home::{self, Home};
-use super::ledger::{RETRY, once_there_is_room};
-use super::lsm_tree::{Load, Sizes, Tree};
+use super::home::{self, EngineDir};
+use super::ledger::{RETRY_DELAY, retry_while_full};
+use super::lsm::{Load, Sizes, Tree};
 use super::{Batch, Engine, EngineOptions, Range, View, Visit};
 use crate::{RealDisk, StorageError};
 use std::path::Path;
@@ -25,15 +25,14 @@ const TABLE_BYTES: u64 = 32 * 1024 * 1024;
 /// Size of a block of rows, bytes.
 const BLOCK_BYTES: usize = 4096;
 /// The number of memtables: one is active and the others wait to be flushed.
-const MEMORY_TABLES: usize = 4;
+const MEMTABLES: usize = 4;
 /// The maximum write stall for one batch.
 const WRITE_STALL_MAX: Duration = Duration::from_millis(40);
-/// What writers may write a second when half of the room for what waits is used, bytes: the more is used, the
-/// less they may.
-const HALF_BYTES_PER_S: f64 = 64.0 * 1024.0 * 1024.0;
+/// The permitted write rate when the backlog is at half of its limit. The rate falls as the backlog grows.
+const HALF_BACKLOG_BYTES_PER_S: f64 = 64.0 * 1024.0 * 1024.0;
 /// The number of sorted runs at which a write stall begins, because each read has to search all of
 /// them.
-const RUNS_MANY: usize = 32;
+const STALL_RUNS_MIN: usize = 32;
 /// The maximum time that compaction is throttled after a unit of work, as a multiple of that work's
 /// duration.
 const THROTTLE_FACTOR_MAX: u32 = 4;
@@ -46,24 +45,23 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a survey is at least this multiple of the time that it took.
 const SURVEY_PAUSE_FACTOR: u32 = 100;
 
-/// Ordered bytes on a disk.
 pub(super) struct LsmEngine {
     tree: Arc<Tree>,
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
     /// Held by a stalled writer.
-    turn: Mutex<()>,
+    stall_lock: Mutex<()>,
     /// Held during a persist, so that the callers that wait for it share the next flush.
     persisting: Mutex<()>,
     /// The longest write stall since the value was last read, in µs.
     longest_us: AtomicU64,
-    _home: Home,
+    _home: EngineDir,
 }
 
 struct Shared {
     tree: Arc<Tree>,
     /// Size of a full memtable, in bytes.
-    table_bytes: usize,
+    memtable_bytes: usize,
     now: fn() -> Duration,
     state: Mutex<State>,
     changed: Condvar,
@@ -71,8 +69,8 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// Grows whenever there may be work.
-    calls: u64,
+    /// Increases whenever the background threads may have new work.
+    notifications: u64,
     stopped: bool,
 }
 
@@ -84,10 +82,10 @@ struct DeletionSchedule {
     survey_took: Duration,
 }
 
-/// The sizes of a tree that may use so much memory.
+/// Derives the sizes of a tree from the engine's memory limits.
 pub(super) fn sizes(options: &EngineOptions) -> Sizes {
     Sizes {
-        memory_table: options.memory_bytes / MEMORY_TABLES,
+        memtable: options.memory_bytes / MEMTABLES,
         table: TABLE_BYTES,
         block: BLOCK_BYTES,
         cache: options.cache_bytes,
@@ -96,17 +94,17 @@ pub(super) fn sizes(options: &EngineOptions) -> Sizes {
 }
 
 impl LsmEngine {
-    /// Opens the engine in `dir`, making it when there is none.
+    /// Opens the engine in `dir`, and creates it if it does not exist.
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<LsmEngine, StorageError> {
         convert_engine(dir, options, &mut |_, _| {})?;
         let mut home = home::open(dir, options)?;
         let disk = Arc::new(RealDisk::open(&home.tree())?);
         let sizes = sizes(options);
         let tree = Arc::new(Tree::open(disk, sizes, options.cipher.clone())?);
-        home.settle(options)?;
+        home.claim(options)?;
         let shared = Arc::new(Shared {
             tree: Arc::clone(&tree),
-            table_bytes: sizes.memory_table,
+            memtable_bytes: sizes.memtable,
             now: options.now,
             state: Mutex::default(),
             changed: Condvar::new(),
@@ -121,22 +119,25 @@ impl LsmEngine {
         let threads =
             vec![spawn("engine-flush", Shared::flush), spawn("engine-merge", Shared::compact)];
         let longest_us = AtomicU64::new(0);
-        let (turn, persisting) = Default::default();
-        Ok(LsmEngine { tree, shared, threads, turn, persisting, longest_us, _home: home })
+        let stall_lock = Mutex::default();
+        let persisting = Mutex::default();
+        Ok(LsmEngine { tree, shared, threads, stall_lock, persisting, longest_us, _home: home })
     }
 
     /// The write stall for the next batch of this many bytes.
     fn write_stall(&self, bytes: usize) -> Duration {
         let (waiting, runs) = self.tree.backlog();
-        // One table waits whenever one is full.
-        let free = self.shared.table_bytes;
-        let part = |over: usize, most: usize| over as f64 / most.max(1) as f64;
-        let memory = part(waiting.saturating_sub(free), free * (MEMORY_TABLES - 2));
-        let used = memory.max(part(runs.saturating_sub(RUNS_MANY), RUNS_MANY)).min(1.0);
+        // One memtable waiting for its flush is normal, and causes no stall.
+        let memtable_bytes = self.shared.memtable_bytes;
+        let fraction = |excess: usize, limit: usize| excess as f64 / limit.max(1) as f64;
+        let memory =
+            fraction(waiting.saturating_sub(memtable_bytes), memtable_bytes * (MEMTABLES - 2));
+        let used =
+            memory.max(fraction(runs.saturating_sub(STALL_RUNS_MIN), STALL_RUNS_MIN)).min(1.0);
         if used == 0.0 {
             return Duration::ZERO;
         }
-        let bytes_per_s = HALF_BYTES_PER_S * (1.0 - used) / used;
+        let bytes_per_s = HALF_BACKLOG_BYTES_PER_S * (1.0 - used) / used;
         WRITE_STALL_MAX
             .min(Duration::try_from_secs_f64(bytes as f64 / bytes_per_s).unwrap_or(WRITE_STALL_MAX))
     }
@@ -147,7 +148,7 @@ impl Drop for LsmEngine {
         self.shared.state().stopped = true;
         self.shared.changed.notify_all();
         for thread in self.threads.drain(..) {
-            // One that panicked has said so, and there is nothing left for it to do.
+            // A thread that panicked has already reported the panic.
             let _ = thread.join();
         }
     }
@@ -158,18 +159,20 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Says that there may be work.
-    fn call(&self) {
-        self.state().calls += 1;
+    /// Wakes the background threads, because there may be new work.
+    fn notify(&self) {
+        self.state().notifications += 1;
         self.changed.notify_all();
     }
 
-    /// Waits until there may be work that was not known of, or for so long; false when the engine is closed.
-    fn wait(&self, known: &mut u64, timeout: Duration) -> bool {
-        let is_idle = |state: &mut State| !state.stopped && state.calls == *known;
+    /// Waits for a notification later than `seen_notifications`, or for the timeout. Returns false if the engine is
+    /// closed.
+    fn wait(&self, seen_notifications: &mut u64, timeout: Duration) -> bool {
+        let is_idle =
+            |state: &mut State| !state.stopped && state.notifications == *seen_notifications;
         let waited = self.changed.wait_timeout_while(self.state(), timeout, is_idle);
         let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        *known = state.calls;
+        *seen_notifications = state.notifications;
         !state.stopped
     }
 
@@ -179,28 +182,31 @@ impl Shared {
         drop(self.changed.wait_timeout_while(self.state(), duration, is_open));
     }
 
-    /// Makes files of full tables until the engine is closed.
+    /// Flushes full memtables until the engine is closed.
     fn flush(&self) {
-        let mut known = 0;
+        let mut seen_notifications = 0;
         loop {
             let began = (self.now)();
             match self.tree.flush() {
                 Ok(true) => match self.tree.backlog().0 {
-                    0 => self.call(),
+                    0 => self.notify(),
                     // Throttle to half speed only while writers are far from filling the next
                     // memtable, because throttling would otherwise stall a restore.
-                    waiting if waiting + self.tree.filling() <= self.table_bytes * 5 / 4 => {
+                    waiting
+                        if waiting + self.tree.active_memtable_bytes()
+                            <= self.memtable_bytes * 5 / 4 =>
+                    {
                         self.throttle((self.now)() - began)
                     }
                     _ => {}
                 },
                 Ok(false) => {
-                    if !self.wait(&mut known, Duration::MAX) {
+                    if !self.wait(&mut seen_notifications, Duration::MAX) {
                         return;
                     }
                 }
                 Err(StorageError::Poisoned(_)) => return,
-                Err(_) => self.throttle(RETRY),
+                Err(_) => self.throttle(RETRY_DELAY),
             }
             if self.state().stopped {
                 return;
@@ -219,7 +225,7 @@ impl Shared {
         let began = (self.now)();
         if began >= schedule.purge_at && self.tree.purge_skipped() {
             schedule.purge_at = began + PURGE_INTERVAL;
-            self.call();
+            self.notify();
         }
         if self.tree.compact()? {
             return Ok(true);
@@ -233,14 +239,15 @@ impl Shared {
             let pause = std::mem::take(&mut schedule.survey_took) * SURVEY_PAUSE_FACTOR;
             schedule.survey_at = began + pause.max(SURVEY_INTERVAL);
         } else if self.tree.is_purging() {
-            self.call();
+            self.notify();
         }
         Ok(continues)
     }
 
     /// Compacts files, deletes obsolete ones, and scrubs the others for damage.
     fn compact(&self) {
-        let (mut known, mut scrubbed) = (0, (self.now)());
+        let mut seen_notifications = 0;
+        let mut scrubbed = (self.now)();
         let mut schedule = DeletionSchedule {
             survey_at: scrubbed + SURVEY_INTERVAL,
             ..DeletionSchedule::default()
@@ -251,18 +258,19 @@ impl Shared {
             match done {
                 Ok(true) => {
                     let (_, runs) = self.tree.backlog();
-                    let behind = u32::try_from(runs * 4 / RUNS_MANY).unwrap_or(THROTTLE_FACTOR_MAX);
+                    let behind =
+                        u32::try_from(runs * 4 / STALL_RUNS_MIN).unwrap_or(THROTTLE_FACTOR_MAX);
                     self.throttle(
                         ((self.now)() - began) * THROTTLE_FACTOR_MAX.saturating_sub(behind),
                     );
                 }
                 Ok(false) => {
-                    if !self.wait(&mut known, PURGE_INTERVAL / 2) {
+                    if !self.wait(&mut seen_notifications, PURGE_INTERVAL / 2) {
                         return;
                     }
                 }
                 Err(StorageError::Poisoned(_)) => return,
-                Err(_) => self.throttle(RETRY),
+                Err(_) => self.throttle(RETRY_DELAY),
             }
             if self.state().stopped {
                 return;
@@ -285,13 +293,13 @@ impl Engine for LsmEngine {
         let began = (self.shared.now)();
         let stall = self.write_stall(batch.bytes());
         if !stall.is_zero() {
-            // One after the other, so that many writers together write no more than one may.
-            let turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+            // Writers stall one after another, so that the permitted rate applies to all of them together.
+            let stall_lock = self.stall_lock.lock().unwrap_or_else(PoisonError::into_inner);
             std::thread::sleep(stall);
-            drop(turn);
+            drop(stall_lock);
         }
         if self.tree.write(batch)? {
-            self.shared.call();
+            self.shared.notify();
         }
         let us = u64::try_from(((self.shared.now)() - began).as_micros()).unwrap_or(u64::MAX);
         self.longest_us.fetch_max(us, Ordering::Relaxed);
@@ -311,8 +319,8 @@ impl Engine for LsmEngine {
         let _persisting = self.persisting.lock().unwrap_or_else(PoisonError::into_inner);
         let is_active = self.tree.active_memtable() == wanted;
         let last = if is_active { self.tree.begin_persist() } else { wanted };
-        let done = once_there_is_room(|| self.tree.persist_upto(last));
-        self.shared.call();
+        let done = retry_while_full(|| self.tree.persist_upto(last));
+        self.shared.notify();
         done
     }
 

@@ -18,17 +18,16 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 const MAGIC: &[u8; 8] = b"MERIDENG";
-/// Its name.
 pub const NAME: &str = "persisted";
 /// The newest format that this release reads.
 const FORMAT: u32 = 3;
 
-/// Whose directory it is.
+/// The engine that owns a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Owner {
     Sled,
     /// The library `lsm-tree`.
-    Library,
+    LegacyTree,
     Tree,
     /// The tree, some or all of which is encrypted.
     EncryptedTree,
@@ -38,23 +37,22 @@ impl Owner {
     fn format_and_code(self) -> (u32, u32) {
         match self {
             Owner::Sled => (1, 2),
-            Owner::Library => (1, 3),
+            Owner::LegacyTree => (1, 3),
             Owner::Tree => (2, 4),
             Owner::EncryptedTree => (3, 4),
         }
     }
 }
 
-/// What the file says.
+/// The content of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mark {
-    /// Whose directory it is.
+pub struct OwnerMarker {
     pub owner: Owner,
     /// The number of the last persist.
     pub number: u64,
 }
 
-impl Mark {
+impl OwnerMarker {
     fn encode(self) -> Vec<u8> {
         let (format, code) = self.owner.format_and_code();
         let mut out = MAGIC.to_vec();
@@ -66,35 +64,36 @@ impl Mark {
         out
     }
 
-    /// Reads the file in a directory; none when there is none.
+    /// Reads the file in a directory. Returns `None` if it does not exist.
     ///
     /// # Errors
     ///
-    /// [`StorageError::Corrupt`] when it is damaged, [`StorageError::OtherEngine`] when nobody here made it.
-    pub fn read(dir: &Path) -> Result<Option<Mark>, StorageError> {
+    /// [`StorageError::Corrupt`] if the file is damaged, and [`StorageError::OtherEngine`] if it names an unknown engine.
+    pub fn read(dir: &Path) -> Result<Option<OwnerMarker>, StorageError> {
         let path = dir.join(NAME);
         let bytes = match std::fs::read(&path) {
             Ok(bytes) => bytes,
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(StorageError::io("read", &path, e)),
         };
-        let bad = || StorageError::corrupt(&path, 0, "its checksum or header is invalid");
-        let (body, crc) = bytes.split_at_checked(24).ok_or_else(bad)?;
+        let corrupt_error = || StorageError::corrupt(&path, 0, "its checksum or header is invalid");
+        let (body, crc) = bytes.split_at_checked(24).ok_or_else(corrupt_error)?;
         if crc != crc32fast::hash(body).to_be_bytes() || !body.starts_with(MAGIC) {
-            return Err(bad());
+            return Err(corrupt_error());
         }
         let mut reader = Reader::new(&body[MAGIC.len()..]);
-        let (format, code) = (reader.u32(), reader.u32());
+        let format = reader.u32();
+        let code = reader.u32();
         let (Ok(format), Ok(code), Ok(number)) = (format, code, reader.u64()) else {
-            return Err(bad());
+            return Err(corrupt_error());
         };
         if format > FORMAT {
             return Err(StorageError::NewerFormat { file: path, found: format, known: FORMAT });
         }
-        let all = [Owner::Sled, Owner::Library, Owner::Tree, Owner::EncryptedTree];
+        let all = [Owner::Sled, Owner::LegacyTree, Owner::Tree, Owner::EncryptedTree];
         let owner = all.into_iter().find(|owner| owner.format_and_code() == (format, code));
         let owner = owner.ok_or_else(|| StorageError::OtherEngine { dir: dir.to_path_buf() })?;
-        Ok(Some(Mark { owner, number }))
+        Ok(Some(OwnerMarker { owner, number }))
     }
 
     /// Replaces the file, durably.

@@ -6,7 +6,7 @@
 //!
 //! Tested by the conformance suite and by `conformance::a_crash_leaves_what_was_persisted`.
 
-use super::views::{self, Ordered, Versioned};
+use super::views::{self, OrderedStore, Versioned};
 use super::{Batch, Engine, Op, Range, View, Visit};
 use crate::StorageError;
 use std::collections::BTreeMap;
@@ -14,10 +14,10 @@ use std::sync::{Arc, Mutex, RwLock};
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Ordered bytes in memory.
+/// An ordered key-value store in memory.
 pub struct MemoryEngine {
     data: Arc<Versioned<MemoryMap>>,
-    /// The moment of the last persist; `None` when crashes are not asked for.
+    /// The snapshot taken by the last persist, or `None` if the engine does not simulate crashes.
     persisted: Option<Mutex<u64>>,
 }
 
@@ -28,29 +28,29 @@ impl Default for MemoryEngine {
 }
 
 impl MemoryEngine {
-    /// An empty engine that can crash. It keeps what changed since the last persist twice.
+    /// An empty engine that can simulate a crash. It keeps the old value of each key that changed since the last persist.
     pub fn new() -> Self {
         MemoryEngine::with(Map::new())
     }
 
-    /// An empty engine that cannot crash: [`MemoryEngine::crash`] gives an empty one.
+    /// An empty engine that ignores persists, so that [`MemoryEngine::crash`] returns an empty engine.
     pub fn volatile() -> Self {
         MemoryEngine { data: Versioned::new(MemoryMap::default()), persisted: None }
     }
 
     fn with(map: Map) -> Self {
         let data = Versioned::new(MemoryMap { map: RwLock::new(map) });
-        let persisted = Some(Mutex::new(data.open_moment()));
+        let persisted = Some(Mutex::new(data.open_snapshot()));
         MemoryEngine { data, persisted }
     }
 
-    /// The engine that a crash leaves: what was persisted and nothing else.
+    /// Returns the engine as a crash would leave it, with only the persisted data.
     pub fn crash(&self) -> MemoryEngine {
         let Some(persisted) = &self.persisted else { return MemoryEngine::volatile() };
-        let moment = *persisted.lock().expect("no code panics while it holds this lock");
-        self.data.with_moment(moment, |data, earlier| {
+        let snapshot = *persisted.lock().expect("the lock is not poisoned");
+        self.data.with_snapshot(snapshot, |data, saved| {
             let mut map = data.read().clone();
-            for (key, value) in earlier {
+            for (key, value) in saved {
                 match value {
                     Some(value) => map.insert(key.clone(), value.to_vec()),
                     None => map.remove(key),
@@ -80,15 +80,15 @@ impl Engine for MemoryEngine {
 
     fn persist(&self) -> Result<(), StorageError> {
         if let Some(persisted) = &self.persisted {
-            let mut moment = persisted.lock().expect("no code panics while it holds this lock");
-            let now = self.data.open_moment();
-            self.data.close_moment(std::mem::replace(&mut moment, now));
+            let mut snapshot = persisted.lock().expect("the lock is not poisoned");
+            let now = self.data.open_snapshot();
+            self.data.close_snapshot(std::mem::replace(&mut snapshot, now));
         }
         Ok(())
     }
 
     fn scan(&self, range: Range, visit: Visit<'_>) -> Result<(), StorageError> {
-        // Through a view, so that the visitor holds no lock.
+        // The scan uses a view, so that the visitor runs without a lock.
         self.view()?.scan(range, visit)
     }
 
@@ -104,17 +104,17 @@ struct MemoryMap {
 
 impl MemoryMap {
     fn read(&self) -> std::sync::RwLockReadGuard<'_, Map> {
-        self.map.read().expect("no code panics while it holds this lock")
+        self.map.read().expect("the lock is not poisoned")
     }
 }
 
-impl Ordered for MemoryMap {
+impl OrderedStore for MemoryMap {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
         Ok(self.read().get(key).cloned())
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StorageError> {
-        let mut map = self.map.write().expect("no code panics while it holds this lock");
+        let mut map = self.map.write().expect("the lock is not poisoned");
         for op in batch.ops {
             match op {
                 Op::Put(key, value) => map.insert(key, value),

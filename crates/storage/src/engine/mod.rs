@@ -15,9 +15,9 @@ mod convert;
 mod home;
 mod keys;
 mod ledger;
-mod library;
+mod legacy_lsm_tree;
+pub mod lsm;
 mod lsm_engine;
-pub mod lsm_tree;
 mod mark;
 mod memory;
 mod replace;
@@ -33,7 +33,7 @@ mod lsm_engine_tests;
 
 pub use convert::{convert_engine, is_old_engine};
 pub use keys::KEY_BYTES_MAX;
-pub use lsm_tree::Load;
+pub use lsm::Load;
 pub use memory::MemoryEngine;
 pub use replace::Replacement;
 
@@ -44,11 +44,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The entries of an engine's directory. The data comes first: what remains without it opens as empty or as damaged.
+/// The entries of an engine's directory, in the order of a quarantine. The data comes first, because a directory
+/// without it opens as empty or as damaged.
 pub(crate) const ENTRIES: [&str; 7] =
     ["tree", "lsm", "sled", "persisted", "persisted.next", "damaged", crate::disk::LOCK_NAME];
 
-/// Whether a scan goes on.
+/// Whether a scan continues.
 pub type Control = std::ops::ControlFlow<()>;
 
 /// One change of a batch.
@@ -56,11 +57,11 @@ pub type Control = std::ops::ControlFlow<()>;
 pub enum Op {
     /// Sets the value of a key.
     Put(Vec<u8>, Vec<u8>),
-    /// Removes a key; a missing key is no error.
+    /// Removes a key, if it exists.
     Delete(Vec<u8>),
 }
 
-/// Changes that land together. A later change of the same key wins.
+/// Changes that are applied atomically. A later change of the same key wins.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Batch {
     /// The changes in order.
@@ -72,27 +73,24 @@ impl Batch {
         Batch::default()
     }
 
-    /// Adds setting `key` to `value`.
     pub fn put(&mut self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
         self.ops.push(Op::Put(key.into(), value.into()));
     }
 
-    /// Adds removing `key`.
     pub fn delete(&mut self, key: impl Into<Vec<u8>>) {
         self.ops.push(Op::Delete(key.into()));
     }
 
-    /// How many changes it holds.
+    /// The number of changes.
     pub fn len(&self) -> usize {
         self.ops.len()
     }
 
-    /// True when it changes nothing.
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
 
-    /// Bytes of its keys and values.
+    /// The total size of the keys and values.
     pub(crate) fn bytes(&self) -> usize {
         let bytes = |op: &Op| match op {
             Op::Put(key, value) => key.len() + value.len(),
@@ -135,7 +133,7 @@ impl Range {
         self
     }
 
-    /// True when no key can be in it; the ordered maps below panic on such bounds.
+    /// Whether the range can contain no key. `BTreeMap::range` panics on some such bounds.
     pub(crate) fn is_empty(&self) -> bool {
         match (&self.start, &self.end) {
             (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
@@ -152,13 +150,13 @@ impl Range {
     }
 }
 
-/// Receives one key and its value, and says whether the scan goes on.
+/// Receives one key and its value, and returns whether the scan continues.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Control;
 
-/// Receives one key, and says whether the scan goes on.
+/// Receives one key, and returns whether the scan continues.
 pub type VisitKey<'a> = &'a mut dyn FnMut(&[u8]) -> Control;
 
-/// Ordered bytes in one keyspace.
+/// An ordered key-value store with one keyspace.
 pub trait Engine: Send + Sync + 'static {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
 
@@ -170,23 +168,23 @@ pub trait Engine: Send + Sync + 'static {
         true
     }
 
-    /// Opens a read view of this moment.
+    /// Opens a read view of the current state.
     fn view(&self) -> Result<Box<dyn View>, StorageError>;
 
-    /// Returns when every write so far is on disk. After an error nothing more is promised.
+    /// Makes all writes so far durable. After an error, the engine gives no further guarantees.
     fn persist(&self) -> Result<(), StorageError>;
 
-    /// Visits the newest keys and values of `range`. Batches that land meanwhile may be seen:
-    /// who needs one moment takes a view.
+    /// Visits the newest keys and values of `range`. The scan may see concurrent batches; use a view for a
+    /// consistent snapshot.
     fn scan(&self, range: Range, visit: Visit<'_>) -> Result<(), StorageError>;
 
-    /// As [`Engine::scan`], but reads no value that stands apart from its key.
+    /// As [`Engine::scan`], but does not read values that are stored separately from their keys.
     fn scan_keys(&self, range: Range, visit: VisitKey<'_>) -> Result<(), StorageError> {
         self.scan(range, &mut |key, _| visit(key))
     }
 
-    /// Begins to put sorted rows in place of ranges, by one change of the files; none where the engine
-    /// cannot. See [`Replacement`].
+    /// Starts a bulk load, which atomically replaces ranges with sorted rows. Returns `None` if the engine does not
+    /// support that. See [`Replacement`].
     fn load(&self, _ranges: &[Range]) -> Option<Load> {
         None
     }
@@ -194,13 +192,13 @@ pub trait Engine: Send + Sync + 'static {
     /// Bytes of disk in use.
     fn disk_bytes(&self) -> u64;
 
-    /// How many of them are not yet encrypted as they are to be.
+    /// The bytes on disk that must still be encrypted, or encrypted with another key.
     fn plain_bytes(&self) -> u64 {
         0
     }
 
-    /// The first damage that was found since the engine was opened: it has to be opened again, and
-    /// is then reported as damaged.
+    /// The first damage that was found since the engine was opened. The caller must reopen the engine, which then
+    /// reports the damage as an error.
     fn damage(&self) -> Option<&str> {
         None
     }
@@ -214,13 +212,13 @@ pub trait Engine: Send + Sync + 'static {
     /// its volume accepts writes becomes [`Engine::damage`].
     fn recheck_read_failure(&self, _can_rebuild: bool) {}
 
-    /// The longest that a batch waited for the engine since this was asked last.
+    /// The longest time that a write waited for the engine since the previous call of this method.
     fn longest_wait(&self) -> Duration {
         Duration::ZERO
     }
 }
 
-/// The keys and values of one moment.
+/// An immutable snapshot of an engine.
 pub trait View: Send {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
 
@@ -228,26 +226,25 @@ pub trait View: Send {
     fn scan(&self, range: Range, visit: Visit<'_>) -> Result<(), StorageError>;
 }
 
-/// Which engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EngineKind {
     /// A log-structured merge tree, the default.
     Lsm,
     Sled,
-    /// Nothing on disk.
+    /// A volatile engine without files.
     Memory,
 }
 
-/// How an engine on disk is run.
+/// The settings of an on-disk engine.
 #[derive(Debug, Clone)]
 pub struct EngineOptions {
-    /// What is written and not in files yet may take so much memory, bytes.
+    /// The memory limit for writes that are not flushed yet.
     pub memory_bytes: usize,
-    /// What was read may take so much, bytes.
+    /// The memory limit of the read cache.
     pub cache_bytes: u64,
     /// The number of table files that may be open.
     pub open_files: usize,
-    /// Other nodes hold the same data: an older release that finds the directory may ask them for it.
+    /// Whether other nodes hold the same data. An older release that opens the directory can then rebuild from them.
     pub has_peers: bool,
     /// Returns the time elapsed since some fixed moment. If it never advances, background work is
     /// not throttled.
@@ -257,7 +254,7 @@ pub struct EngineOptions {
 }
 
 impl Default for EngineOptions {
-    /// Those of a small node.
+    /// The settings for a small node.
     fn default() -> Self {
         let mb = 1024 * 1024;
         EngineOptions {
@@ -271,14 +268,14 @@ impl Default for EngineOptions {
     }
 }
 
-/// Opens the engine in `dir`, making it when there is none; `Memory` ignores `dir`.
+/// Opens the engine in `dir`, and creates it if it does not exist. `Memory` ignores `dir`.
 ///
 /// # Errors
 ///
-/// [`StorageError::Corrupt`] when the directory is damaged: then the caller quarantines it and rebuilds
-/// the replica. [`StorageError::Locked`] when another process has it, and
-/// [`StorageError::OtherEngine`] when it is another engine's. [`StorageError::NoKey`], with nothing changed, when it
-/// is encrypted and the cipher does not know the key.
+/// - [`StorageError::Corrupt`] if the directory is damaged. The caller then quarantines it and rebuilds the replicas.
+/// - [`StorageError::Locked`] if another process has locked the directory.
+/// - [`StorageError::OtherEngine`] if the directory belongs to another engine.
+/// - [`StorageError::NoKey`], with nothing changed, if the cipher lacks the key of the encrypted data.
 pub fn open_engine(
     kind: EngineKind,
     dir: &Path,
@@ -294,11 +291,11 @@ pub fn open_engine(
     })
 }
 
-/// See [`lsm_tree::Tree::data_keys`]; none where `dir` has no tree.
-pub fn engine_data_keys(dir: &Path, own: Cipher) -> Result<BTreeSet<u32>, StorageError> {
+/// See [`lsm::Tree::data_keys`]. The set is empty if `dir` has no tree.
+pub fn engine_data_keys(dir: &Path, default_cipher: Cipher) -> Result<BTreeSet<u32>, StorageError> {
     let dir = dir.join(home::TREE);
     if !crate::exists(&dir)? {
         return Ok(BTreeSet::new());
     }
-    lsm_tree::Tree::data_keys(Arc::new(RealDisk::open(&dir)?), own)
+    lsm::Tree::data_keys(Arc::new(RealDisk::open(&dir)?), default_cipher)
 }

@@ -9,57 +9,65 @@
 //!
 //! Tested by the conformance suite, and by `meridian-partition`, interrupted after every row.
 
-use super::ledger::once_there_is_room;
-use super::lsm_tree::Load;
+use super::ledger::retry_while_full;
+use super::lsm::Load;
 use super::{Batch, Control, Engine, Range};
 use crate::StorageError;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Keys that are removed in one batch, for which other writers wait.
+/// The number of keys that one batch removes. Other writers wait for the batch.
 pub(super) const REMOVED_KEYS: usize = 128;
 /// Size of a batch of new rows, bytes.
 const BATCH_BYTES: usize = 256 * 1024;
 
-/// What is put in place of ranges. Nobody else may write to them until it is done.
+/// A replacement in progress. No other writer may modify its ranges until it is finished.
 pub struct Replacement {
     engine: Arc<dyn Engine>,
-    way: Way,
+    strategy: Strategy,
 }
 
-enum Way {
+enum Strategy {
     Files(Box<Load>),
-    Batches { batch: Batch, bytes: usize, sign: Vec<u8> },
+    Batches { batch: Batch, bytes: usize, marker: Vec<u8> },
 }
 
 impl Replacement {
-    /// Begins to replace what the engine holds of the ranges, and of the sign.
+    /// Starts to replace the ranges. The `marker` key is removed when the replacement is finished.
     pub fn begin(
         engine: &Arc<dyn Engine>,
         ranges: &[Range],
-        sign: &[u8],
+        marker: &[u8],
     ) -> Result<Replacement, StorageError> {
-        let key = Bound::Included(sign.to_vec());
-        let sign_alone = Range { start: key.clone(), end: key, reverse: false };
-        let way = match engine.load(&[ranges, &[sign_alone]].concat()) {
-            Some(load) => Way::Files(Box::new(load)),
+        let key = Bound::Included(marker.to_vec());
+        let marker_range = Range { start: key.clone(), end: key, reverse: false };
+        let strategy = match engine.load(&[ranges, &[marker_range]].concat()) {
+            Some(load) => Strategy::Files(Box::new(load)),
             None => {
                 let mut batch = Batch::new();
-                batch.put(sign, [1]);
+                batch.put(marker, [1]);
                 engine.write(batch)?;
                 engine.persist()?;
                 ranges.iter().try_for_each(|range| remove_keys(engine.as_ref(), range))?;
-                Way::Batches { batch: Batch::new(), bytes: 0, sign: sign.to_vec() }
+                Strategy::Batches { batch: Batch::new(), bytes: 0, marker: marker.to_vec() }
             }
         };
-        Ok(Replacement { engine: Arc::clone(engine), way })
+        Ok(Replacement { engine: Arc::clone(engine), strategy })
     }
 
-    /// Adds a row of the ranges, behind all others.
+    /// Delays other writers less, and may take twice as long. Must be called before the first row.
+    pub fn yielding(mut self) -> Self {
+        if let Strategy::Files(load) = &mut self.strategy {
+            load.sync_each_write();
+        }
+        self
+    }
+
+    /// Appends a row. The caller must push rows in key order, and only within the ranges.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        match &mut self.way {
-            Way::Files(load) => load.push(key, value),
-            Way::Batches { batch, bytes, .. } => {
+        match &mut self.strategy {
+            Strategy::Files(load) => load.push(key, value),
+            Strategy::Batches { batch, bytes, .. } => {
                 batch.put(key, value);
                 *bytes += key.len() + value.len();
                 if *bytes < BATCH_BYTES {
@@ -71,15 +79,15 @@ impl Replacement {
         }
     }
 
-    /// Ends it: the ranges hold the rows and nothing else, durably.
+    /// Completes the replacement durably. The ranges then contain exactly the pushed rows.
     pub fn finish(self) -> Result<(), StorageError> {
-        match self.way {
-            Way::Files(mut load) => once_there_is_room(|| load.finish(None)),
-            Way::Batches { batch, sign, .. } => {
+        match self.strategy {
+            Strategy::Files(mut load) => retry_while_full(|| load.finish(None)),
+            Strategy::Batches { batch, marker, .. } => {
                 self.engine.write(batch)?;
                 self.engine.persist()?;
                 let mut last = Batch::new();
-                last.delete(sign);
+                last.delete(marker);
                 self.engine.write(last)?;
                 self.engine.persist()
             }
@@ -95,9 +103,10 @@ fn remove_keys(engine: &dyn Engine, range: &Range) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Removes some keys of a range; gives the rest of it, if there may be one.
+/// Removes one batch of keys from a range. Returns the remainder of the range if it may contain more keys.
 fn remove_some(engine: &dyn Engine, range: &Range) -> Result<Option<Range>, StorageError> {
-    let (mut batch, mut last) = (Batch::new(), None);
+    let mut batch = Batch::new();
+    let mut last = None;
     engine.scan_keys(range.clone(), &mut |key| {
         batch.delete(key);
         if batch.len() < REMOVED_KEYS {
@@ -109,6 +118,6 @@ fn remove_some(engine: &dyn Engine, range: &Range) -> Result<Option<Range>, Stor
     if !batch.is_empty() {
         engine.write(batch)?;
     }
-    // What was removed is passed over once, not each time.
+    // The next scan starts after the removed keys, so that it need not skip their tombstones.
     Ok(last.map(|last| Range { start: Bound::Excluded(last), ..range.clone() }))
 }

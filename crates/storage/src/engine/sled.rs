@@ -13,7 +13,7 @@
 use super::keys::{self, PERSISTED};
 use super::ledger::{self, Ledger};
 use super::mark::Owner;
-use super::views::{self, Ordered, Versioned};
+use super::views::{self, OrderedStore, Versioned};
 use super::{Batch, Control, Engine, Op, Range, View, Visit};
 use crate::StorageError;
 use std::fs::File;
@@ -21,15 +21,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pages kept in memory, bytes.
+/// The size of sled's page cache.
 const CACHE_BYTES: u64 = 16 * 1024 * 1024;
 /// How often sled writes its buffers by itself, ms.
 const FLUSH_EVERY_MS: u64 = 1000;
-/// How long sled's own lock is waited for: 5 s together.
+/// The attempts to acquire sled's own lock, which take 5 s in total.
 const LOCK_TRIES_MAX: u32 = 1000;
 const LOCK_BACKOFF: Duration = Duration::from_millis(5);
 
-/// Ordered bytes in sled.
 pub(super) struct SledEngine {
     data: Arc<Versioned<SledTree>>,
 }
@@ -41,11 +40,11 @@ struct SledTree {
 }
 
 impl SledEngine {
-    /// Opens the engine in `dir`, making it when there is none.
+    /// Opens the engine in `dir`, and creates it if it does not exist.
     pub fn open(dir: &Path) -> Result<Self, StorageError> {
         let ledger = Ledger::open(dir, Owner::Sled)?;
         let library = ledger.library_dir();
-        // sled's recovery takes a file that it cannot open for the end of its log, and discards the rest.
+        // sled's recovery mistakes a file that it cannot open for the end of its log, and discards the rest.
         crate::check_access(&library)?;
         remove_partial_snapshots(&library)?;
         let db = ledger.guard(|| open_library(&library).map_err(|e| error(&library, e)))?;
@@ -66,9 +65,9 @@ fn remove_partial_snapshots(dir: &Path) -> Result<(), StorageError> {
     if !crate::exists(dir)? {
         return Ok(());
     }
-    let unlisted = |e| StorageError::io("list", dir, e);
-    for entry in std::fs::read_dir(dir).map_err(unlisted)? {
-        let file = entry.map_err(unlisted)?.path();
+    let list_error = |e| StorageError::io("list", dir, e);
+    for entry in std::fs::read_dir(dir).map_err(list_error)? {
+        let file = entry.map_err(list_error)?.path();
         if file.extension().is_some_and(|extension| extension == "generating") {
             std::fs::remove_file(&file).map_err(|e| StorageError::io("remove", &file, e))?;
         }
@@ -77,7 +76,7 @@ fn remove_partial_snapshots(dir: &Path) -> Result<(), StorageError> {
 }
 
 /// Opens the library. Threads of a handle that this process dropped may hold sled's lock for a
-/// moment longer; other processes are kept out by the ledger's.
+/// moment longer. The ledger's lock excludes other processes.
 fn open_library(dir: &Path) -> sled::Result<sled::Db> {
     let config = sled::Config::new()
         .path(dir)
@@ -142,17 +141,17 @@ fn sync_entry(entry: &std::fs::DirEntry) -> std::io::Result<()> {
     }
 }
 
-impl Ordered for SledTree {
+impl OrderedStore for SledTree {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        self.ledger.guard(|| self.read(&keys::stored(key)))
+        self.ledger.guard(|| self.read(&keys::stored_key(key)))
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StorageError> {
         let mut stored = sled::Batch::default();
         for op in batch.ops {
             match op {
-                Op::Put(key, value) => stored.insert(keys::stored(&key), value),
-                Op::Delete(key) => stored.remove(keys::stored(&key)),
+                Op::Put(key, value) => stored.insert(keys::stored_key(&key), value),
+                Op::Delete(key) => stored.remove(keys::stored_key(&key)),
             }
         }
         self.ledger.guard(|| self.db.apply_batch(stored).map_err(|e| self.error(e)))
@@ -177,9 +176,9 @@ impl Engine for SledEngine {
     fn write(&self, batch: Batch) -> Result<(), StorageError> {
         keys::check(&batch)?;
         let ledger = &self.data.ordered.ledger;
-        ledger.usable()?;
+        ledger.check_not_poisoned()?;
         self.data.write(batch)?;
-        ledger.wrote();
+        ledger.mark_dirty();
         Ok(())
     }
 
@@ -193,7 +192,7 @@ impl Engine for SledEngine {
     }
 
     fn scan(&self, range: Range, visit: Visit<'_>) -> Result<(), StorageError> {
-        // Through a view, so that the visitor holds no lock of sled's.
+        // The scan uses a view, so that the visitor runs without any of sled's locks.
         self.view()?.scan(range, visit)
     }
 

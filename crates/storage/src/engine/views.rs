@@ -22,100 +22,101 @@ const CHUNK_KEYS: usize = 256;
 /// Bytes after which such a chunk ends early.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Ordered bytes without views.
-pub(super) trait Ordered: Send + Sync + 'static {
+/// An ordered key-value store that has no views.
+pub(super) trait OrderedStore: Send + Sync + 'static {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
-    /// Applies a batch as one.
+    /// Applies a batch atomically.
     fn apply(&self, batch: Batch) -> Result<(), StorageError>;
     /// Visits the newest keys and values.
     fn scan(&self, range: &Range, visit: Visit<'_>) -> Result<(), StorageError>;
 }
 
-/// What keys held at some moment; `None` for a key that was not there.
-pub(super) type Earlier = BTreeMap<Vec<u8>, Option<Arc<[u8]>>>;
+/// The values that changed keys had when a snapshot was opened. `None` means that the key did not exist.
+pub(super) type SavedValues = BTreeMap<Vec<u8>, Option<Arc<[u8]>>>;
 
 #[derive(Default)]
 struct OpenViews {
     next: u64,
-    open: BTreeMap<u64, Earlier>,
+    open: BTreeMap<u64, SavedValues>,
 }
 
-/// Ordered bytes with views.
-pub(super) struct Versioned<O: Ordered> {
+/// Adds views to an [`OrderedStore`] store.
+pub(super) struct Versioned<O: OrderedStore> {
     pub(super) ordered: O,
-    moments: RwLock<OpenViews>,
+    snapshots: RwLock<OpenViews>,
 }
 
-impl<O: Ordered> Versioned<O> {
+impl<O: OrderedStore> Versioned<O> {
     pub fn new(ordered: O) -> Arc<Self> {
-        Arc::new(Versioned { ordered, moments: RwLock::default() })
+        Arc::new(Versioned { ordered, snapshots: RwLock::default() })
     }
 
     fn read(&self) -> RwLockReadGuard<'_, OpenViews> {
-        self.moments.read().expect("no code panics while it holds this lock")
+        self.snapshots.read().expect("the lock is not poisoned")
     }
 
     fn write_lock(&self) -> RwLockWriteGuard<'_, OpenViews> {
-        self.moments.write().expect("no code panics while it holds this lock")
+        self.snapshots.write().expect("the lock is not poisoned")
     }
 
     /// Applies a batch after saving the old values that open views need.
     pub fn write(&self, batch: Batch) -> Result<(), StorageError> {
-        let mut moments = self.write_lock();
-        if !moments.open.is_empty() {
+        let mut snapshots = self.write_lock();
+        if !snapshots.open.is_empty() {
             for op in &batch.ops {
                 let (Op::Put(key, _) | Op::Delete(key)) = op;
-                if moments.open.values().all(|earlier| earlier.contains_key(key)) {
+                if snapshots.open.values().all(|saved| saved.contains_key(key)) {
                     continue;
                 }
                 let value: Option<Arc<[u8]>> = self.ordered.get(key)?.map(Arc::from);
-                for earlier in moments.open.values_mut() {
-                    earlier.entry(key.clone()).or_insert_with(|| value.clone());
+                for saved in snapshots.open.values_mut() {
+                    saved.entry(key.clone()).or_insert_with(|| value.clone());
                 }
             }
         }
         self.ordered.apply(batch)
     }
 
-    /// Opens a moment by itself, for who undoes to it.
-    pub fn open_moment(&self) -> u64 {
-        let mut moments = self.write_lock();
-        let id = moments.next;
-        moments.next += 1;
-        moments.open.insert(id, Earlier::new());
+    /// Opens a snapshot of the current state, and returns its id. The caller must close it.
+    pub fn open_snapshot(&self) -> u64 {
+        let mut snapshots = self.write_lock();
+        let id = snapshots.next;
+        snapshots.next += 1;
+        snapshots.open.insert(id, SavedValues::new());
         id
     }
 
-    pub fn close_moment(&self, id: u64) {
-        self.write_lock().open.remove(&id);
+    pub fn close_snapshot(&self, id: u64) {
+        let closed = self.write_lock().open.remove(&id);
+        debug_assert!(closed.is_some(), "snapshot {id} is not open");
     }
 
-    /// Runs `f` with what changed since a moment, while no batch lands.
-    pub fn with_moment<T>(&self, id: u64, f: impl FnOnce(&O, &Earlier) -> T) -> T {
-        let moments = self.read();
-        f(&self.ordered, moments.open.get(&id).unwrap_or(&Earlier::new()))
+    /// Runs `f` with the store and a snapshot's saved values. Writes are blocked meanwhile.
+    pub fn with_snapshot<T>(&self, id: u64, f: impl FnOnce(&O, &SavedValues) -> T) -> T {
+        let snapshots = self.read();
+        f(&self.ordered, snapshots.open.get(&id).unwrap_or(&SavedValues::new()))
     }
 }
 
-/// Opens a view of this moment.
-pub(super) fn view<O: Ordered>(versioned: &Arc<Versioned<O>>) -> Box<dyn View> {
-    Box::new(MomentView { id: versioned.open_moment(), versioned: Arc::clone(versioned) })
+/// Opens a view of the current state.
+pub(super) fn view<O: OrderedStore>(versioned: &Arc<Versioned<O>>) -> Box<dyn View> {
+    Box::new(SnapshotView { id: versioned.open_snapshot(), versioned: Arc::clone(versioned) })
 }
 
-struct MomentView<O: Ordered> {
+struct SnapshotView<O: OrderedStore> {
     versioned: Arc<Versioned<O>>,
     id: u64,
 }
 
-impl<O: Ordered> Drop for MomentView<O> {
+impl<O: OrderedStore> Drop for SnapshotView<O> {
     fn drop(&mut self) {
-        self.versioned.close_moment(self.id);
+        self.versioned.close_snapshot(self.id);
     }
 }
 
-impl<O: Ordered> View for MomentView<O> {
+impl<O: OrderedStore> View for SnapshotView<O> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        self.versioned.with_moment(self.id, |ordered, earlier| match earlier.get(key) {
+        self.versioned.with_snapshot(self.id, |ordered, saved| match saved.get(key) {
             Some(value) => Ok(value.as_ref().map(|v| v.to_vec())),
             None => ordered.get(key),
         })
@@ -128,7 +129,7 @@ impl<O: Ordered> View for MomentView<O> {
             }
             let chunk = self
                 .versioned
-                .with_moment(self.id, |ordered, earlier| read_chunk(ordered, earlier, &range))?;
+                .with_snapshot(self.id, |ordered, saved| read_chunk(ordered, saved, &range))?;
             for (key, value) in &chunk.found {
                 if visit(key, value).is_break() {
                     return Ok(());
@@ -159,27 +160,28 @@ impl Chunk {
     }
 }
 
-/// Merges the newest keys with those that changed since: of two equal ones the earlier counts.
-fn read_chunk<O: Ordered>(
+/// Merges the current rows with a snapshot's saved values, which take precedence.
+fn read_chunk<O: OrderedStore>(
     ordered: &O,
-    earlier: &Earlier,
+    saved: &SavedValues,
     range: &Range,
 ) -> Result<Chunk, StorageError> {
     let mut chunk = Chunk::default();
-    let changed = earlier.range::<[u8], _>(range.bounds());
+    let changed = saved.range::<[u8], _>(range.bounds());
     let mut changed: Box<dyn Iterator<Item = _>> =
         if range.reverse { Box::new(changed.rev()) } else { Box::new(changed) };
     let mut next = changed.next();
     let mut visited = 0;
     ordered.scan(range, &mut |key, value| {
         visited += 1;
-        while let Some((changed_key, was)) = next.filter(|(k, _)| comes_first(k, key, range)) {
-            was.iter().for_each(|was| chunk.push(changed_key, was));
+        while let Some((changed_key, old_value)) = next.filter(|(k, _)| comes_first(k, key, range))
+        {
+            old_value.iter().for_each(|old_value| chunk.push(changed_key, old_value));
             next = changed.next();
         }
         match next.filter(|(k, _)| k.as_slice() == key) {
-            Some((_, was)) => {
-                was.iter().for_each(|was| chunk.push(key, was));
+            Some((_, old_value)) => {
+                old_value.iter().for_each(|old_value| chunk.push(key, old_value));
                 next = changed.next();
             }
             None => chunk.push(key, value),
@@ -192,8 +194,8 @@ fn read_chunk<O: Ordered>(
     })?;
     if chunk.resume.is_none() {
         std::iter::from_fn(|| next.take().or_else(|| changed.next()))
-            .filter_map(|(key, was)| was.as_ref().map(|was| (key, was)))
-            .for_each(|(key, was)| chunk.push(key, was));
+            .filter_map(|(key, old_value)| old_value.as_ref().map(|old_value| (key, old_value)))
+            .for_each(|(key, old_value)| chunk.push(key, old_value));
     }
     Ok(chunk)
 }

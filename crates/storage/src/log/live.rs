@@ -10,7 +10,7 @@
 //!
 //! Tested by the property tests of the log.
 
-use super::record::{Kind, Raw};
+use super::record::{Kind, RecordRef};
 use super::{Pin, Purged};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,9 +22,9 @@ struct Run {
     segment: u64,
 }
 
-/// A small record that is kept by writing it again.
+/// A small record that is rewritten before its segment is removed.
 #[derive(Debug, Clone)]
-struct Kept<T> {
+struct RetainedRecord<T> {
     segment: u64,
     value: T,
 }
@@ -32,24 +32,24 @@ struct Kept<T> {
 #[derive(Debug, Default)]
 struct Group {
     runs: VecDeque<Run>,
-    vote: Option<Kept<Vec<u8>>>,
-    committed: Option<Kept<Vec<u8>>>,
-    purged: Option<Kept<Purged>>,
+    vote: Option<RetainedRecord<Vec<u8>>>,
+    committed: Option<RetainedRecord<Vec<u8>>>,
+    purged: Option<RetainedRecord<Purged>>,
 }
 
 /// The live records of all groups.
 #[derive(Debug, Default)]
-pub(crate) struct Live {
+pub(crate) struct LiveRecords {
     groups: BTreeMap<u64, Group>,
     /// The segment in which the entries of each group begin, and the group.
     begins: BTreeSet<(u64, u64)>,
 }
 
-impl Live {
-    /// Takes in a record that stands in `segment`.
-    pub fn apply(&mut self, segment: u64, record: &Raw<'_>) {
+impl LiveRecords {
+    /// Applies a record that is stored in `segment`.
+    pub fn apply(&mut self, segment: u64, record: &RecordRef<'_>) {
         let id = record.group;
-        let kept = || Some(Kept { segment, value: record.payload.to_vec() });
+        let kept = || Some(RetainedRecord { segment, value: record.payload.to_vec() });
         match record.kind {
             Kind::Entry => self.change(id, |group| group.entry(record.index, segment)),
             Kind::Vote => self.change(id, |group| group.vote = kept()),
@@ -64,7 +64,7 @@ impl Live {
         }
     }
 
-    /// Changes a group, and notes where its entries begin then.
+    /// Modifies a group, and updates its entry in `begins`.
     fn change(&mut self, id: u64, change: impl FnOnce(&mut Group)) {
         let group = self.groups.entry(id).or_default();
         let before = group.begins();
@@ -81,9 +81,9 @@ impl Live {
         }
     }
 
-    /// The last log index that an entry of `group` must follow, when there is one.
-    pub fn last(&self, group: u64) -> Last {
-        self.groups.get(&group).map_or(Last::default(), Group::last)
+    /// The bounds of a group's log, which determine where its next entry may be written.
+    pub fn bounds(&self, group: u64) -> Bounds {
+        self.groups.get(&group).map_or(Bounds::default(), Group::bounds)
     }
 
     /// The oldest segment with a live entry.
@@ -91,7 +91,7 @@ impl Live {
         self.begins.first().map(|(segment, _)| *segment)
     }
 
-    /// The groups with live entries in `segment`, when it is the oldest of the log.
+    /// The groups with live entries in `segment`, which must be the oldest segment.
     pub fn pins(&self, segment: u64) -> Vec<Pin> {
         let upto =
             |g: &Group| g.runs.iter().take_while(|r| r.segment == segment).last().map(|r| r.last);
@@ -100,11 +100,11 @@ impl Live {
         groups.filter_map(|(_, group)| pin(*group)).collect()
     }
 
-    /// The votes, committed positions and purges that stand in segments before `segment`.
-    pub fn kept_before(&self, segment: u64) -> Vec<(u64, Kind, u64, Vec<u8>)> {
+    /// The votes, committed positions and purges in segments before `segment`, as group, kind, log index and payload.
+    pub fn retained_before(&self, segment: u64) -> Vec<(u64, Kind, u64, Vec<u8>)> {
         let mut found = Vec::new();
         for (id, group) in &self.groups {
-            let old = |kept: &&Kept<Vec<u8>>| kept.segment < segment;
+            let old = |kept: &&RetainedRecord<Vec<u8>>| kept.segment < segment;
             if let Some(kept) = group.vote.as_ref().filter(old) {
                 found.push((*id, Kind::Vote, 0, kept.value.clone()));
             }
@@ -119,24 +119,25 @@ impl Live {
     }
 }
 
-/// Between which log indexes the entries of a group lie.
+/// The range of a group's live and purged log indexes.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Last {
+pub(crate) struct Bounds {
     /// The first and the last live entry.
     entries: Option<(u64, u64)>,
     /// The last purged entry.
     purged: Option<u64>,
 }
 
-impl Last {
-    /// As [`Last::misfit`], in replay: the entries between a purge and the next entry may have
-    /// stood in a segment that was removed after a later purge.
-    pub fn misfit_in_replay(&self, record: &Raw<'_>) -> Option<u64> {
-        self.misfit(record).filter(|_| self.entries.is_some() || self.purged >= Some(record.index))
+impl Bounds {
+    /// As [`Bounds::missing_predecessor`], but allows a gap after a purge during replay. The missing entries may have
+    /// been in a segment that was removed after a later purge.
+    pub fn missing_predecessor_in_replay(&self, record: &RecordRef<'_>) -> Option<u64> {
+        self.missing_predecessor(record)
+            .filter(|_| self.entries.is_some() || self.purged >= Some(record.index))
     }
 
-    /// The log index that `record` leaves a hole after, or goes below, if it does.
-    pub fn misfit(&self, record: &Raw<'_>) -> Option<u64> {
+    /// If `record` is an entry that would leave a gap or is already purged, returns the log index that it should follow.
+    pub fn missing_predecessor(&self, record: &RecordRef<'_>) -> Option<u64> {
         if record.kind != Kind::Entry {
             return None;
         }
@@ -145,8 +146,8 @@ impl Last {
         below.or(last.filter(|last| record.index > last.saturating_add(1)))
     }
 
-    /// The same after `record`.
-    pub fn after(self, record: &Raw<'_>) -> Last {
+    /// The bounds after `record` is applied.
+    pub fn after(self, record: &RecordRef<'_>) -> Bounds {
         let cut = |from: u64| match self.entries {
             Some((first, last)) if first < from => Some((first, last.min(from - 1))),
             Some(_) | None => None,
@@ -154,28 +155,28 @@ impl Last {
         match record.kind {
             Kind::Entry => {
                 let first = cut(record.index).map_or(record.index, |(first, _)| first);
-                Last { entries: Some((first, record.index)), ..self }
+                Bounds { entries: Some((first, record.index)), ..self }
             }
-            Kind::Truncate => Last { entries: cut(record.index), ..self },
+            Kind::Truncate => Bounds { entries: cut(record.index), ..self },
             Kind::Purge => {
                 let live = self.entries.filter(|(_, last)| *last > record.index);
                 let entries = live.map(|(first, last)| (first.max(record.index + 1), last));
-                Last { entries, purged: self.purged.max(Some(record.index)) }
+                Bounds { entries, purged: self.purged.max(Some(record.index)) }
             }
-            Kind::Forget => Last::default(),
+            Kind::Forget => Bounds::default(),
             Kind::Vote | Kind::Committed | Kind::Trim | Kind::Seal => self,
         }
     }
 }
 
 impl Group {
-    /// The segment in which its entries begin.
+    /// The segment of the group's first live entry.
     fn begins(&self) -> Option<u64> {
         self.runs.front().map(|run| run.segment)
     }
 
-    fn last(&self) -> Last {
-        Last {
+    fn bounds(&self) -> Bounds {
+        Bounds {
             entries: self.runs.front().zip(self.runs.back()).map(|(f, l)| (f.first, l.last)),
             purged: self.purged.as_ref().map(|kept| kept.value.upto),
         }
@@ -183,6 +184,10 @@ impl Group {
 
     fn entry(&mut self, index: u64, segment: u64) {
         self.truncate(index);
+        debug_assert!(
+            self.runs.back().is_none_or(|run| run.last + 1 == index && run.segment <= segment),
+            "a group's entries must be contiguous and in segment order"
+        );
         match self.runs.back_mut() {
             Some(run) if run.segment == segment => run.last = index,
             Some(_) | None => self.runs.push_back(Run { first: index, last: index, segment }),
@@ -198,13 +203,13 @@ impl Group {
         }
     }
 
-    fn purge(&mut self, segment: u64, record: &Raw<'_>) {
+    fn purge(&mut self, segment: u64, record: &RecordRef<'_>) {
         let upto = record.index;
         if self.purged.as_ref().is_some_and(|kept| kept.value.upto > upto) {
             return;
         }
         let value = Purged { upto, bytes: record.payload.to_vec() };
-        self.purged = Some(Kept { segment, value });
+        self.purged = Some(RetainedRecord { segment, value });
         while self.runs.front().is_some_and(|run| run.last <= upto) {
             self.runs.pop_front();
         }

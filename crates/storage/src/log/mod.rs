@@ -35,19 +35,19 @@ pub(crate) use segment::parse_file_name;
 
 use crate::{Cipher, Disk, DiskFile, StorageError};
 use entry_keys::EntryKeys;
-use live::Live;
+use live::LiveRecords;
 use reader::Files;
-use record::{Kind, Raw, put_record};
+use record::{Kind, RecordRef, put_record};
 use segment::{SEGMENT_HEADER_BYTES, SegmentHeader, file_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Largest payload of one record, bytes: four times the largest request body.
+/// The maximum payload of one record: four times the largest request body.
 pub const RECORD_BYTES_MAX: usize = 96 * 1024 * 1024;
-/// Most bytes of one append: offsets in a segment have 32 bits.
+/// The maximum size of one append, because offsets in a segment have 32 bits.
 pub const APPEND_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// Largest size at which a segment is closed; a larger setting counts as this.
+/// The upper limit of [`LogOptions::segment_bytes`]. A larger setting is clamped.
 pub const SEGMENT_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// How the log lays out its files.
@@ -56,11 +56,11 @@ pub struct LogOptions {
     /// A segment is closed when the next append would pass this size.
     pub segment_bytes: u32,
     /// The file is extended with zeros in steps of this size, so that a sync does not have to
-    /// write the file's length too; 0 turns it off.
+    /// write the file's length too. The value 0 disables preallocation.
     pub preallocate_bytes: u32,
     /// Whether a directory without segments is a new log; otherwise it is damage.
     pub create: bool,
-    /// Encrypts the payloads of what is written from now on.
+    /// Encrypts the payloads of new records.
     pub cipher: Option<Cipher>,
 }
 
@@ -79,19 +79,19 @@ pub struct RecoveredEntry {
     pub location: Location,
 }
 
-/// Up to where a group was purged.
+/// The purge point of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Purged {
     /// The last purged log index.
     pub upto: u64,
-    /// What the caller stored with it.
+    /// The opaque bytes of the purge record.
     pub bytes: Vec<u8>,
 }
 
-/// What the log holds of one group.
+/// The log state of one group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecoveredGroup {
-    /// The entries by log index, without a hole; purged and truncated ones are not here.
+    /// The live entries by log index, without gaps.
     pub entries: BTreeMap<u64, RecoveredEntry>,
     pub vote: Option<Vec<u8>>,
     /// The last committed position.
@@ -103,7 +103,7 @@ pub struct RecoveredGroup {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pin {
     pub group: u64,
-    /// Its last entry in the oldest segment: a purge up to here lets go of the segment.
+    /// The group's last entry in the oldest segment. A purge up to this log index releases the segment.
     pub upto: u64,
 }
 
@@ -112,17 +112,17 @@ pub struct SegmentedLog {
     disk: Arc<dyn Disk>,
     files: Arc<Files>,
     options: LogOptions,
-    live: Live,
+    live: LiveRecords,
     /// Lengths of the segments before the active one.
     sealed: BTreeMap<u64, u64>,
     active: Active,
     /// The last segment that is not encrypted, or not with the keys that are chosen; 0 when there is none.
-    last_plain: u64,
+    last_unencrypted_segment: u64,
     keys: EntryKeys,
     poisoned: bool,
 }
 
-/// The segment that is written.
+/// The segment that receives appends.
 struct Active {
     segment: u64,
     file: Arc<dyn DiskFile>,
@@ -130,16 +130,16 @@ struct Active {
     end: usize,
     /// Bytes before this are on disk.
     synced: usize,
-    /// Length of the file; zeros from `end` on.
+    /// The length of the file. All bytes from `end` on are zero.
     allocated: usize,
-    /// Records of the log since it was made, this segment's included.
+    /// The number of records since the log was created, including those of this segment.
     sequence: u64,
 }
 
 impl SegmentedLog {
-    /// Opens the log, making it when the directory is empty, and returns what it holds by group.
+    /// Opens the log, or creates it if the directory is empty, and returns the state of each group.
     ///
-    /// A torn tail is cut. Everything returned is durable.
+    /// A torn tail is truncated. Everything returned is durable.
     ///
     /// # Errors
     ///
@@ -150,7 +150,7 @@ impl SegmentedLog {
         options: LogOptions,
     ) -> Result<(Self, BTreeMap<u64, RecoveredGroup>), StorageError> {
         let (mut log, groups) = recover::open(disk, options)?;
-        // Else it would stay for as long as nothing is written.
+        // Otherwise an unencrypted active segment would remain until the next append.
         if log.must_rotate() {
             match log.rotate() {
                 Ok(()) | Err(StorageError::Full { .. }) => {}
@@ -160,29 +160,28 @@ impl SegmentedLog {
         Ok((log, groups))
     }
 
-    /// The numbers of the data keys that a log needs, which is not open. Nothing is changed.
+    /// The numbers of the data keys that a closed log needs. The directory is not modified.
     pub fn data_keys(disk: &dyn Disk) -> Result<BTreeSet<u32>, StorageError> {
         recover::data_keys(disk)
     }
 
     /// Writes records without making them durable; returns where the payload of each is.
     ///
-    /// An entry must follow the last one of its group, or replace one that the log holds: then it
-    /// and all later ones are gone, as with [`LogRecord::Truncate`]. A purge below an earlier one
-    /// changes nothing.
+    /// An entry must follow the last one of its group, or replace an existing entry. A replaced entry and all later
+    /// ones are removed, as with [`LogRecord::Truncate`]. A purge below an earlier purge has no effect.
     ///
     /// # Errors
     ///
-    /// [`StorageError::Full`], [`StorageError::Gap`] and [`StorageError::TooLarge`]: nothing was
-    /// written and the log goes on. Every other error poisons the log.
+    /// After [`StorageError::Full`], [`StorageError::Gap`] and [`StorageError::TooLarge`], nothing was
+    /// written and the log remains usable. Every other error poisons the log.
     pub fn append(&mut self, records: &[LogRecord]) -> Result<Vec<Location>, StorageError> {
-        let raw: Vec<Raw<'_>> = records.iter().map(Raw::from).collect();
+        let raw: Vec<RecordRef<'_>> = records.iter().map(RecordRef::from).collect();
         self.append_raw(&raw)
     }
 
-    /// Makes all appended records durable. A failure poisons the log for ever.
+    /// Makes all appended records durable. A failure poisons the log permanently.
     pub fn sync(&mut self) -> Result<(), StorageError> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         if self.active.synced == self.active.end {
             return Ok(());
         }
@@ -197,22 +196,22 @@ impl SegmentedLog {
         LogReader::new(Arc::clone(&self.files))
     }
 
-    /// Removes the oldest segments in which nothing is alive; returns how many.
+    /// Removes the oldest segments that have no live entry, and returns their number.
     ///
     /// Votes, committed positions and purges in them are written again first. Syncs when there is
     /// something to remove, so that everything appended so far is durable then. Call it after
-    /// purges and forgets.
+    /// appending `Purge` or `Forget` records.
     pub fn trim(&mut self) -> Result<u64, StorageError> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         let active = self.active.segment;
         let first = self.live.oldest_entry_segment().map_or(active, |s| s.min(active));
         if first <= self.oldest() {
             return Ok(0);
         }
-        let kept = self.live.kept_before(first);
-        let mut records: Vec<Raw<'_>> = kept
+        let kept = self.live.retained_before(first);
+        let mut records: Vec<RecordRef<'_>> = kept
             .iter()
-            .map(|(group, kind, index, payload)| Raw {
+            .map(|(group, kind, index, payload)| RecordRef {
                 kind: *kind,
                 group: *group,
                 index: *index,
@@ -220,14 +219,14 @@ impl SegmentedLog {
                 payload,
             })
             .collect();
-        records.push(Raw::own(Kind::Trim, first));
+        records.push(RecordRef::internal(Kind::Trim, first));
         self.append_raw(&records)?;
         self.sync()?;
         self.remove_before(first)
     }
 
-    /// The groups whose entries keep the oldest segment, when it is not the newest too.
-    pub fn pinned(&self) -> Vec<Pin> {
+    /// The groups whose entries prevent the removal of the oldest segment. Empty if that is the only segment.
+    pub fn pinning_groups(&self) -> Vec<Pin> {
         if self.sealed.is_empty() { Vec::new() } else { self.live.pins(self.oldest()) }
     }
 
@@ -241,25 +240,27 @@ impl SegmentedLog {
         self.sealed.values().sum::<u64>() + bytes_u64(self.active.allocated)
     }
 
-    /// Bytes of the segment files that are not encrypted as they should be. They go as others do.
+    /// The size of the segments that are unencrypted or use a key other than the chosen one. Trimming eventually
+    /// removes them like any other segment.
     pub fn plain_bytes(&self) -> u64 {
         if self.options.cipher.is_none() {
             return 0;
         }
         let active = if self.must_rotate() { bytes_u64(self.active.allocated) } else { 0 };
-        self.sealed.range(..=self.last_plain).map(|(_, bytes)| bytes).sum::<u64>() + active
+        self.sealed.range(..=self.last_unencrypted_segment).map(|(_, bytes)| bytes).sum::<u64>()
+            + active
     }
 
-    /// Whether the active segment is of a format that no longer is to be written.
+    /// Whether the active segment is unencrypted or uses a key other than the chosen one, and must therefore be sealed.
     fn must_rotate(&self) -> bool {
-        self.options.cipher.is_some() && self.active.segment <= self.last_plain
+        self.options.cipher.is_some() && self.active.segment <= self.last_unencrypted_segment
     }
 
     fn oldest(&self) -> u64 {
         self.sealed.first_key_value().map_or(self.active.segment, |(segment, _)| *segment)
     }
 
-    fn usable(&self) -> Result<(), StorageError> {
+    fn check_not_poisoned(&self) -> Result<(), StorageError> {
         if self.poisoned { Err(StorageError::Poisoned(None)) } else { Ok(()) }
     }
 
@@ -278,11 +279,12 @@ impl SegmentedLog {
         })
     }
 
-    fn append_raw(&mut self, records: &[Raw<'_>]) -> Result<Vec<Location>, StorageError> {
-        self.usable()?;
+    fn append_raw(&mut self, records: &[RecordRef<'_>]) -> Result<Vec<Location>, StorageError> {
+        self.check_not_poisoned()?;
         let bytes = self.check(records)?;
-        if let Some(last) = self.options.cipher.as_ref().and_then(|c| self.keys.follow(c)) {
-            self.last_plain = self.last_plain.max(last);
+        if let Some(last) = self.options.cipher.as_ref().and_then(|c| self.keys.adopt_key_choice(c))
+        {
+            self.last_unencrypted_segment = self.last_unencrypted_segment.max(last);
         }
         let limit = usize::try_from(self.options.segment_bytes).unwrap_or(SEGMENT_BYTES_MAX);
         let used = self.active.end;
@@ -290,16 +292,16 @@ impl SegmentedLog {
         if is_full || self.must_rotate() {
             self.rotate()?;
         }
-        let places = self.write(records, bytes)?;
-        for (record, place) in records.iter().zip(&places) {
-            self.live.apply(place.segment, record);
+        let locations = self.write(records, bytes)?;
+        for (record, location) in records.iter().zip(&locations) {
+            self.live.apply(location.segment, record);
         }
-        Ok(places)
+        Ok(locations)
     }
 
-    /// Refuses what cannot be written, before anything is; returns the bytes of all records.
-    fn check(&self, records: &[Raw<'_>]) -> Result<usize, StorageError> {
-        let mut lasts = BTreeMap::new();
+    /// Validates all records before any is written, and returns their total size.
+    fn check(&self, records: &[RecordRef<'_>]) -> Result<usize, StorageError> {
+        let mut bounds = BTreeMap::new();
         let mut total = 0;
         for record in records {
             let bytes = record.payload.len();
@@ -307,9 +309,10 @@ impl SegmentedLog {
                 return Err(StorageError::TooLarge { bytes, limit: RECORD_BYTES_MAX });
             }
             total += record.size(self.options.cipher.is_some());
-            let last = lasts.entry(record.group).or_insert_with(|| self.live.last(record.group));
-            if let Some(last) = last.misfit(record) {
-                let (group, index) = (record.group, record.index);
+            let last = bounds.entry(record.group).or_insert_with(|| self.live.bounds(record.group));
+            if let Some(last) = last.missing_predecessor(record) {
+                let group = record.group;
+                let index = record.index;
                 return Err(StorageError::Gap { group, index, last });
             }
             *last = last.after(record);
@@ -320,19 +323,33 @@ impl SegmentedLog {
         Ok(total)
     }
 
-    /// Writes records at the end of the active segment, and zeros behind them up to the next step
-    /// of the preallocation.
-    fn write(&mut self, records: &[Raw<'_>], bytes: usize) -> Result<Vec<Location>, StorageError> {
+    /// Writes records at the end of the active segment, followed by zeros up to the next preallocation boundary.
+    fn write(
+        &mut self,
+        records: &[RecordRef<'_>],
+        bytes: usize,
+    ) -> Result<Vec<Location>, StorageError> {
         let Active { segment, end, synced, allocated, .. } = self.active;
+        debug_assert!(
+            synced <= end && end <= allocated,
+            "the offsets of the active segment are inconsistent"
+        );
         let mut buffer = Vec::with_capacity(bytes);
-        let mut places = Vec::with_capacity(records.len());
+        let mut locations = Vec::with_capacity(records.len());
         let cipher = self.options.cipher.as_ref();
         for record in records {
-            let place = (segment, offset_u32(end + buffer.len()));
+            let offset = offset_u32(end + buffer.len());
             let of_entry = cipher.filter(|_| record.kind == Kind::Entry);
             let chosen = of_entry.and_then(|c| self.keys.of_entry(c, record.group, segment));
             let cipher = chosen.as_ref().or(cipher);
-            places.push(put_record(&mut buffer, place, offset_u32(synced), record, cipher));
+            locations.push(put_record(
+                &mut buffer,
+                segment,
+                offset,
+                offset_u32(synced),
+                record,
+                cipher,
+            ));
         }
         let new_end = end + buffer.len();
         let step = usize::try_from(self.options.preallocate_bytes).unwrap_or(0);
@@ -345,7 +362,7 @@ impl SegmentedLog {
         self.active.allocated = allocated.max(end + buffer.len());
         self.active.end = new_end;
         self.active.sequence += bytes_u64(records.len());
-        Ok(places)
+        Ok(locations)
     }
 
     /// Removes the traces of a failed write, or poisons the log.
@@ -365,7 +382,7 @@ impl SegmentedLog {
         full
     }
 
-    /// Closes the active segment and goes on in a new one.
+    /// Seals the active segment and starts a new one.
     fn rotate(&mut self) -> Result<(), StorageError> {
         let header = SegmentHeader {
             segment: self.active.segment + 1,
@@ -376,28 +393,28 @@ impl SegmentedLog {
         let next = match create(&*self.disk, &header) {
             Ok(next) => next,
             Err(e) => {
-                // A half-made segment without records is dropped by the next open as well.
+                // The next open also removes a partly created segment without records.
                 let removed = self.disk.remove(&file_name(header.segment));
-                let gone = removed.or_else(|e| match e.kind() {
+                let removal = removed.or_else(|e| match e.kind() {
                     std::io::ErrorKind::NotFound => Ok(()),
                     _ => Err(e),
                 });
-                self.poisoned |= !matches!(e, StorageError::Full { .. }) || gone.is_err();
+                self.poisoned |= !matches!(e, StorageError::Full { .. }) || removal.is_err();
                 return Err(e);
             }
         };
         if let Err(e) = self.seal() {
-            // Once poisoned, the seal may be on disk: then the next segment must stay.
+            // If the log is poisoned, the seal may be on disk, so the next segment must stay.
             if !self.poisoned {
-                let gone = self.disk.remove(&file_name(header.segment));
-                self.poisoned = gone.is_err();
+                let removal = self.disk.remove(&file_name(header.segment));
+                self.poisoned = removal.is_err();
             }
             return Err(e);
         }
         self.sealed.insert(self.active.segment, bytes_u64(self.active.end));
         self.files.insert(header.segment, Arc::clone(&next));
         if !header.is_encrypted {
-            self.last_plain = header.segment;
+            self.last_unencrypted_segment = header.segment;
         }
         self.active = Active {
             segment: header.segment,
@@ -411,7 +428,7 @@ impl SegmentedLog {
     }
 
     fn seal(&mut self) -> Result<(), StorageError> {
-        let seal = Raw::own(Kind::Seal, 0);
+        let seal = RecordRef::internal(Kind::Seal, 0);
         self.write(&[seal], seal.size(false))?;
         let cut = self.active.file.set_len(bytes_u64(self.active.end));
         self.poison_on("cut", cut)?;
@@ -419,6 +436,16 @@ impl SegmentedLog {
     }
 
     fn remove_before(&mut self, first: u64) -> Result<u64, StorageError> {
+        // Continuing would delete the only copy of a vote or an entry.
+        assert_eq!(self.active.synced, self.active.end, "the trim record must be durable");
+        assert!(
+            self.live.oldest_entry_segment().is_none_or(|oldest| oldest >= first),
+            "a trimmed segment has live entries"
+        );
+        debug_assert!(
+            self.live.retained_before(first).is_empty(),
+            "a trimmed segment has a vote or a position that was not rewritten"
+        );
         let mut count = 0;
         while let Some((&segment, _)) = self.sealed.first_key_value().filter(|(s, _)| **s < first) {
             let path = self.path(segment);
@@ -434,20 +461,20 @@ impl SegmentedLog {
     }
 }
 
-/// Makes a segment file that holds only its header, durable with its name.
+/// Creates a segment file that holds only its header, and syncs the file and the directory.
 fn create(disk: &dyn Disk, header: &SegmentHeader) -> Result<Arc<dyn DiskFile>, StorageError> {
     let name = file_name(header.segment);
     let path = disk.path().join(&name);
-    let failed = |e| StorageError::io("create", &path, e);
-    let file = disk.create(&name).map_err(failed)?;
-    file.write_at(0, &header.encode()).map_err(failed)?;
-    file.sync().map_err(failed)?;
-    disk.sync_dir().map_err(failed)?;
+    let create_error = |e| StorageError::io("create", &path, e);
+    let file = disk.create(&name).map_err(create_error)?;
+    file.write_at(0, &header.encode()).map_err(create_error)?;
+    file.sync().map_err(create_error)?;
+    disk.sync_dir().map_err(create_error)?;
     Ok(file)
 }
 
-/// An offset or a length within a segment; [`APPEND_BYTES_MAX`] and the segment size, which have
-/// fewer bits together, bound it.
+/// Converts an offset or a length within a segment. It cannot overflow, because [`APPEND_BYTES_MAX`] and
+/// [`SEGMENT_BYTES_MAX`] together are below 4 GiB.
 fn offset_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("a segment is shorter than 4 GiB")
 }

@@ -129,7 +129,8 @@ impl Run {
     fn new(options: LogOptions) -> Self {
         let disk = SimDisk::default();
         let (log, _) = SegmentedLog::open(Arc::new(disk.clone()), options.clone()).unwrap();
-        let (base, since) = (State::new(), Vec::new());
+        let base = State::new();
+        let since = Vec::new();
         Run { disk, log, options, base, since, synced: 0, stamp: 0 }
     }
 
@@ -204,12 +205,14 @@ impl Run {
             .filter(|(_, group)| *group != Group::default())
             .collect();
         let fits = (self.synced..=self.since.len()).any(|n| self.state_after(n) == found);
-        let (synced, total) = (self.synced, self.since.len());
+        let synced = self.synced;
+        let total = self.since.len();
         assert!(fits, "no state after {synced} to {total} records was found");
         self.base = found;
         self.since.clear();
         self.synced = 0;
-        (self.disk, self.log) = (disk, log);
+        self.disk = disk;
+        self.log = log;
     }
 
     fn step(&mut self, step: &Step) {

@@ -24,10 +24,10 @@ impl Files {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<dyn DiskFile>>> {
-        self.open.lock().expect("no code panics while it holds this lock")
+        self.open.lock().expect("the lock is not poisoned")
     }
 
-    /// Keeps the handle of a segment; the oldest ones make room.
+    /// Caches the handle of a segment, and evicts the oldest segments beyond the limit.
     pub fn insert(&self, segment: u64, file: Arc<dyn DiskFile>) {
         let mut open = self.lock();
         open.insert(segment, file);
@@ -71,29 +71,32 @@ impl LogReader {
     ///
     /// # Errors
     ///
-    /// [`StorageError::Corrupt`] when the bytes are not those written, [`StorageError::Removed`]
-    /// when the segment is gone, [`StorageError::NoKey`].
+    /// [`StorageError::Corrupt`] if the record is damaged, [`StorageError::Removed`] if its segment was removed, and
+    /// [`StorageError::NoKey`] if its data key is not available.
     pub fn read(&self, location: Location) -> Result<Vec<u8>, StorageError> {
         let Location { segment, offset, length } = location;
         let file = self.files.get(segment)?;
         let path = self.files.disk.path().join(file_name(segment));
-        let bad = |why| StorageError::corrupt(&path, u64::from(offset), why);
-        let payload = usize::try_from(length).map_err(|_| bad("a record's length is invalid"))?;
+        let corrupt_error = |why| StorageError::corrupt(&path, u64::from(offset), why);
+        let payload =
+            usize::try_from(length).map_err(|_| corrupt_error("a record's length is invalid"))?;
         let mut bytes = vec![0; payload + FRAME_BYTES];
         file.read_at(u64::from(offset), &mut bytes).map_err(|e| match e.kind() {
-            io::ErrorKind::UnexpectedEof => bad("the file ends within a record"),
+            io::ErrorKind::UnexpectedEof => corrupt_error("the file ends within a record"),
             io::ErrorKind::NotFound => StorageError::Removed { segment },
             _ => StorageError::io("read", &path, e),
         })?;
         let header = Header::read(segment, offset, &bytes)
             .ok()
             .filter(|header| header.length == length)
-            .ok_or_else(|| bad("a record's header is invalid"))?;
-        header.payload(&bytes).map_err(|_| bad("a record's payload fails its checksum"))?;
+            .ok_or_else(|| corrupt_error("a record's header is invalid"))?;
+        header
+            .payload(&bytes)
+            .map_err(|_| corrupt_error("a record's payload fails its checksum"))?;
         bytes.truncate(bytes.len() - 1);
         let mut payload = bytes.split_off(super::record::HEADER_BYTES);
-        let decrypted = header.decrypt((segment, offset), &mut payload, self.files.cipher.as_ref());
-        decrypted.map_err(|e| StorageError::undecrypted(&path, u64::from(offset), e))?;
+        let decrypted = header.decrypt(segment, offset, &mut payload, self.files.cipher.as_ref());
+        decrypted.map_err(|e| StorageError::decrypt_error(&path, u64::from(offset), e))?;
         Ok(payload)
     }
 }

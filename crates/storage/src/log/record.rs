@@ -10,7 +10,7 @@
 //!
 //! Tested by round trips here and by the property tests of the log.
 
-use crate::cipher::{self, Cipher, Undecrypted};
+use crate::cipher::{self, Cipher, DecryptError};
 use meridian_base::codec::{DecodeError, Reader};
 
 /// Bytes before the payload of a record.
@@ -19,7 +19,7 @@ pub(crate) const HEADER_BYTES: usize = 44;
 pub(crate) const TRAILER: u8 = 0xed;
 /// Bytes of a record besides its payload.
 pub(crate) const FRAME_BYTES: usize = HEADER_BYTES + 1;
-/// Where the byte of a header is that is 1 when the payload is encrypted.
+/// The offset of the header byte that is 1 if the payload is encrypted.
 const ENCRYPTED_AT: usize = HEADER_BYTES - 2;
 
 /// One record of the log. `group` is the stored form of the group's id.
@@ -29,36 +29,36 @@ pub enum LogRecord {
         group: u64,
         index: u64,
         term: u64,
-        /// Its content, opaque here.
+        /// The entry's content, which is opaque to the log.
         payload: Vec<u8>,
     },
-    /// The group's vote; replaces the one before.
+    /// Replaces the group's vote.
     Vote {
         group: u64,
         /// The vote, opaque here.
         bytes: Vec<u8>,
     },
-    /// The group's committed position; replaces the one before.
+    /// Replaces the group's committed position.
     Committed {
         group: u64,
         /// The position, opaque here.
         bytes: Vec<u8>,
     },
-    /// Entries of the group at `from` and later are gone.
+    /// Removes the group's entries from `from` on.
     Truncate {
         group: u64,
-        /// The first log index that is gone.
+        /// The first log index that is removed.
         from: u64,
     },
     /// Entries of the group up to `upto`, inclusive, are no longer needed.
     Purge {
         group: u64,
-        /// The last log index that is gone.
+        /// The last log index that is removed.
         upto: u64,
         /// The purged position, opaque here.
         bytes: Vec<u8>,
     },
-    /// The group is gone: its entries, vote and positions.
+    /// Removes the group's entries, vote and positions.
     Forget { group: u64 },
 }
 
@@ -79,14 +79,26 @@ impl LogRecord {
 pub struct Location {
     /// Number of the segment file.
     pub segment: u64,
-    /// Where the record begins in it.
+    /// The offset of the record in the segment.
     pub offset: u32,
-    /// Bytes of its payload, as it is in the file.
+    /// The length of the stored payload, including any encryption overhead.
     pub length: u32,
 }
 
-/// What a record says. The last two are the log's own. Stored with the high bit set, so that no
-/// flipped bit makes it zero.
+/// The stored values of [`Kind`].
+mod tag {
+    pub const ENTRY: u8 = 0x81;
+    pub const VOTE: u8 = 0x82;
+    pub const COMMITTED: u8 = 0x83;
+    pub const TRUNCATE: u8 = 0x84;
+    pub const PURGE: u8 = 0x85;
+    pub const FORGET: u8 = 0x86;
+    pub const TRIM: u8 = 0x87;
+    pub const SEAL: u8 = 0x88;
+}
+
+/// The type of a record. `Trim` and `Seal` are internal to the log. The stored tag has the high bit set, so that no
+/// single flipped bit makes it zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Entry,
@@ -104,36 +116,36 @@ pub(crate) enum Kind {
 impl Kind {
     fn to_u8(self) -> u8 {
         match self {
-            Kind::Entry => 0x81,
-            Kind::Vote => 0x82,
-            Kind::Committed => 0x83,
-            Kind::Truncate => 0x84,
-            Kind::Purge => 0x85,
-            Kind::Forget => 0x86,
-            Kind::Trim => 0x87,
-            Kind::Seal => 0x88,
+            Kind::Entry => tag::ENTRY,
+            Kind::Vote => tag::VOTE,
+            Kind::Committed => tag::COMMITTED,
+            Kind::Truncate => tag::TRUNCATE,
+            Kind::Purge => tag::PURGE,
+            Kind::Forget => tag::FORGET,
+            Kind::Trim => tag::TRIM,
+            Kind::Seal => tag::SEAL,
         }
     }
 
     fn from_u8(raw: u8) -> Option<Self> {
         Some(match raw {
-            0x81 => Kind::Entry,
-            0x82 => Kind::Vote,
-            0x83 => Kind::Committed,
-            0x84 => Kind::Truncate,
-            0x85 => Kind::Purge,
-            0x86 => Kind::Forget,
-            0x87 => Kind::Trim,
-            0x88 => Kind::Seal,
+            tag::ENTRY => Kind::Entry,
+            tag::VOTE => Kind::Vote,
+            tag::COMMITTED => Kind::Committed,
+            tag::TRUNCATE => Kind::Truncate,
+            tag::PURGE => Kind::Purge,
+            tag::FORGET => Kind::Forget,
+            tag::TRIM => Kind::Trim,
+            tag::SEAL => Kind::Seal,
             _ => return None,
         })
     }
 }
 
-/// A record without copies of its payload: what both the caller's records and the log's own
-/// become before they are written, and what replay reads.
+/// A record that borrows its payload. The caller's records and the log's internal ones are converted to this
+/// form before they are written, and replay produces it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Raw<'a> {
+pub(crate) struct RecordRef<'a> {
     pub kind: Kind,
     pub group: u64,
     pub index: u64,
@@ -141,23 +153,23 @@ pub(crate) struct Raw<'a> {
     pub payload: &'a [u8],
 }
 
-impl<'a> Raw<'a> {
-    /// A record of the log's own.
-    pub fn own(kind: Kind, index: u64) -> Raw<'static> {
-        Raw { kind, group: 0, index, term: 0, payload: &[] }
+impl<'a> RecordRef<'a> {
+    /// Creates one of the log's internal records.
+    pub fn internal(kind: Kind, index: u64) -> RecordRef<'static> {
+        RecordRef { kind, group: 0, index, term: 0, payload: &[] }
     }
 
-    /// Its bytes in a segment.
+    /// The size of the record in a segment.
     pub fn size(&self, is_encrypted: bool) -> usize {
-        let around =
-            if is_encrypted && !self.payload.is_empty() { cipher::AROUND_BYTES } else { 0 };
-        FRAME_BYTES + self.payload.len() + around
+        let overhead =
+            if is_encrypted && !self.payload.is_empty() { cipher::OVERHEAD_BYTES } else { 0 };
+        FRAME_BYTES + self.payload.len() + overhead
     }
 }
 
-impl<'a> From<&'a LogRecord> for Raw<'a> {
+impl<'a> From<&'a LogRecord> for RecordRef<'a> {
     fn from(record: &'a LogRecord) -> Self {
-        let raw = |kind, group: &u64, index: &u64, payload| Raw {
+        let raw = |kind, group: &u64, index: &u64, payload| RecordRef {
             kind,
             group: *group,
             index: *index,
@@ -166,7 +178,7 @@ impl<'a> From<&'a LogRecord> for Raw<'a> {
         };
         match record {
             LogRecord::Entry { group, index, term, payload } => {
-                Raw { term: *term, ..raw(Kind::Entry, group, index, payload) }
+                RecordRef { term: *term, ..raw(Kind::Entry, group, index, payload) }
             }
             LogRecord::Vote { group, bytes } => raw(Kind::Vote, group, &0, bytes),
             LogRecord::Committed { group, bytes } => raw(Kind::Committed, group, &0, bytes),
@@ -177,7 +189,7 @@ impl<'a> From<&'a LogRecord> for Raw<'a> {
     }
 }
 
-/// The fixed part of a record whose checksum holds.
+/// The header of a record, with a valid checksum.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Header {
     pub kind: Kind,
@@ -199,8 +211,8 @@ fn header_crc(segment: u64, offset: u32, rest: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// What an encrypted payload is bound to: where the record is, and what it is.
-fn bound((segment, offset): (u64, u32), kind: Kind, numbers: [u64; 3]) -> Vec<u8> {
+/// The associated data of an encrypted payload: the record's position, kind, group, log index and term.
+fn associated_data(segment: u64, offset: u32, kind: Kind, numbers: [u64; 3]) -> Vec<u8> {
     let mut out = b"log".to_vec();
     out.push(kind.to_u8());
     out.extend_from_slice(&segment.to_be_bytes());
@@ -209,16 +221,18 @@ fn bound((segment, offset): (u64, u32), kind: Kind, numbers: [u64; 3]) -> Vec<u8
     out
 }
 
-/// Appends the bytes of a record that stands at `offset` of `segment`, and tells where it is.
+/// Appends the encoding of a record that will be stored at `offset` of `segment`, and returns its location.
 pub(crate) fn put_record(
     out: &mut Vec<u8>,
-    (segment, offset): (u64, u32),
+    segment: u64,
+    offset: u32,
     synced: u32,
-    record: &Raw<'_>,
+    record: &RecordRef<'_>,
     cipher: Option<&Cipher>,
 ) -> Location {
     let cipher = cipher.filter(|_| !record.payload.is_empty());
-    let (start, payload) = (out.len(), out.len() + HEADER_BYTES);
+    let start = out.len();
+    let payload = out.len() + HEADER_BYTES;
     out.extend_from_slice(&[0; 16]);
     out.extend_from_slice(&record.group.to_be_bytes());
     out.extend_from_slice(&record.index.to_be_bytes());
@@ -227,7 +241,7 @@ pub(crate) fn put_record(
     out.extend_from_slice(record.payload);
     if let Some(cipher) = cipher {
         let numbers = [record.group, record.index, record.term];
-        cipher.encrypt(out, payload, &bound((segment, offset), record.kind, numbers));
+        cipher.encrypt(out, payload, &associated_data(segment, offset, record.kind, numbers));
     }
     let length = u32::try_from(out.len() - payload).expect("a payload is far below 4 GiB");
     let mut put = |at: usize, field: u32| {
@@ -244,7 +258,7 @@ pub(crate) fn put_record(
 }
 
 impl Header {
-    /// Reads the header that stands at `offset` of `segment`, from the front of `bytes`.
+    /// Decodes the header at the front of `bytes`, which were read from `offset` of `segment`.
     pub fn read(segment: u64, offset: u32, bytes: &[u8]) -> Result<Header, DecodeError> {
         let bytes = bytes.get(..HEADER_BYTES).ok_or(DecodeError::Short)?;
         let kind = Kind::from_u8(bytes[HEADER_BYTES - 1]).ok_or(DecodeError::Unknown("kind"))?;
@@ -255,24 +269,29 @@ impl Header {
         let payload_crc = reader.u32()?;
         let length = reader.u32()?;
         let synced = reader.u32()?;
-        let (group, index, term) = (reader.u64()?, reader.u64()?, reader.u64()?);
+        let group = reader.u64()?;
+        let index = reader.u64()?;
+        let term = reader.u64()?;
         let is_encrypted = bytes[ENCRYPTED_AT] != 0;
         Ok(Header { kind, group, index, term, length, synced, is_encrypted, payload_crc })
     }
 
-    /// Puts the content in place of the payload of a record that stands at this offset of a segment, where it is
-    /// encrypted.
+    /// Decrypts, in place, the payload of the record at `offset` of `segment`. Does nothing if it is not encrypted.
     pub fn decrypt(
         &self,
-        place: (u64, u32),
+        segment: u64,
+        offset: u32,
         payload: &mut Vec<u8>,
         cipher: Option<&Cipher>,
-    ) -> Result<(), Undecrypted> {
+    ) -> Result<(), DecryptError> {
         if !self.is_encrypted {
             return Ok(());
         }
-        let cipher = cipher.ok_or(Undecrypted::UnknownKey)?;
-        cipher.decrypt(payload, &bound(place, self.kind, [self.group, self.index, self.term]))
+        let cipher = cipher.ok_or(DecryptError::UnknownKey)?;
+        cipher.decrypt(
+            payload,
+            &associated_data(segment, offset, self.kind, [self.group, self.index, self.term]),
+        )
     }
 
     /// Bytes of the whole record; saturates on a platform that could not hold it.
@@ -280,7 +299,7 @@ impl Header {
         usize::try_from(self.length).map_or(usize::MAX, |n| n.saturating_add(FRAME_BYTES))
     }
 
-    /// The payload within the bytes of the record, checked.
+    /// Returns the payload within the bytes of the record, after verifying its checksum.
     pub fn payload<'a>(&self, record: &'a [u8]) -> Result<&'a [u8], DecodeError> {
         let record = record.get(..self.record_bytes()).ok_or(DecodeError::Short)?;
         let (payload, trailer) = record[HEADER_BYTES..].split_at(record.len() - FRAME_BYTES);
@@ -306,8 +325,8 @@ mod tests {
             let cipher = Some(cipher(1)).filter(|_| is_encrypted);
             let record = LogRecord::Entry { group, index, term, payload: payload.clone() };
             let mut bytes = Vec::new();
-            let raw = Raw::from(&record);
-            let place = put_record(&mut bytes, (7, offset), 3, &raw, cipher.as_ref());
+            let raw = RecordRef::from(&record);
+            let place = put_record(&mut bytes, 7, offset, 3, &raw, cipher.as_ref());
             prop_assert_eq!(bytes.len(), raw.size(is_encrypted));
             let header = Header::read(7, offset, &bytes).unwrap();
             prop_assert_eq!((header.group, header.index, header.term), (group, index, term));
@@ -315,12 +334,12 @@ mod tests {
             prop_assert!(Header::read(8, offset, &bytes).is_err());
             let stored = header.payload(&bytes).unwrap().to_vec();
             prop_assert_eq!(stored.len(), usize::try_from(place.length).unwrap());
-            let open = |place| {
+            let open = |segment| {
                 let mut content = stored.clone();
-                header.decrypt(place, &mut content, cipher.as_ref()).map(|()| content)
+                header.decrypt(segment, offset, &mut content, cipher.as_ref()).map(|()| content)
             };
-            prop_assert_eq!(open((7, offset)), Ok(payload.clone()));
-            prop_assert_eq!(open((8, offset)).is_err(), header.is_encrypted);
+            prop_assert_eq!(open(7), Ok(payload.clone()));
+            prop_assert_eq!(open(8).is_err(), header.is_encrypted);
             prop_assert_eq!(header.is_encrypted, is_encrypted && !payload.is_empty());
 
             let at = at % bytes.len();

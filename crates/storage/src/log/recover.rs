@@ -12,15 +12,15 @@
 //! Tested by `model_tests.rs` and `damage_tests.rs`.
 
 use super::entry_keys::EntryKeys;
-use super::live::Live;
+use super::live::LiveRecords;
 use super::reader::Files;
-use super::record::{Header, Kind, Location, Raw};
+use super::record::{Header, Kind, Location, RecordRef};
 use super::segment::{self, End, SEGMENT_HEADER_BYTES, Scanned, SegmentHeader, file_name};
 use super::{
     Active, LogOptions, Purged, RecoveredEntry, RecoveredGroup, SegmentedLog, bytes_u64, create,
     offset_u32,
 };
-use crate::cipher::number_of;
+use crate::cipher::data_key_number;
 use crate::{Cipher, Disk, StorageError};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +37,7 @@ pub(super) fn open(
     let store = Store { disk: &*disk, cipher: options.cipher.as_ref() };
     let mut segments = store.segments()?;
     store.check_keys(&segments)?;
-    if drop_unborn(&store, &mut segments, options.create)? {
+    if drop_unfinished_segment(&store, &mut segments, options.create)? {
         let is_encrypted = options.cipher.is_some();
         let header = SegmentHeader { segment: 1, first_sequence: 0, oldest: 1, is_encrypted };
         create(&*disk, &header)?;
@@ -49,7 +49,7 @@ pub(super) fn open(
 
     let mut replay = Replay::default();
     for segment in first..tail {
-        replay.sealed(&store, segment, segment + 1 == tail)?;
+        replay.replay_sealed_segment(&store, segment, segment + 1 == tail)?;
     }
     let active = replay.tail(&store, tail)?;
     // The previous process may have ended before it synced the tail's name, or the record that trims these segments.
@@ -57,46 +57,57 @@ pub(super) fn open(
     segments.range(..first).try_for_each(|trimmed| store.remove(*trimmed))?;
     let files = Files::new(Arc::clone(&disk), options.cipher.clone());
     files.insert(tail, Arc::clone(&active.file));
-    let Replay { live, groups, lengths: sealed, last_plain, keys, .. } = replay;
+    let Replay { live, groups, lengths: sealed, last_unencrypted_segment, keys, .. } = replay;
     if let Some(cipher) = &options.cipher {
         keys.report_keys(cipher);
     }
     let poisoned = false;
-    let log =
-        SegmentedLog { disk, files, options, live, sealed, active, last_plain, keys, poisoned };
+    let log = SegmentedLog {
+        disk,
+        files,
+        options,
+        live,
+        sealed,
+        active,
+        last_unencrypted_segment,
+        keys,
+        poisoned,
+    };
     Ok((log, groups))
 }
 
 /// See [`SegmentedLog::data_keys`].
 pub(super) fn data_keys(disk: &dyn Disk) -> Result<BTreeSet<u32>, StorageError> {
-    let (store, mut found) = (Store { disk, cipher: None }, BTreeSet::new());
+    let store = Store { disk, cipher: None };
+    let mut found = BTreeSet::new();
     for segment in store.segments()? {
         segment::scan(segment, &store.load(segment)?, |_, header, stored| {
-            found.extend(number_of(stored).filter(|_| header.is_encrypted));
+            found.extend(data_key_number(stored).filter(|_| header.is_encrypted));
             Ok(())
         })?;
     }
     Ok(found)
 }
 
-/// Drops a last segment that a crash interrupted before a record could be written to it. True when
-/// nothing is left and a new log is to be made.
-fn drop_unborn(
+/// Removes the last segment if a crash interrupted its creation before it received a record. Returns true if
+/// no segment is left and a new log must be created.
+fn drop_unfinished_segment(
     store: &Store<'_>,
     segments: &mut BTreeSet<u64>,
     create: bool,
 ) -> Result<bool, StorageError> {
     let Some(last) = segments.last().copied() else {
-        let why = "the log has no segment files";
-        return if create { Ok(true) } else { Err(store.corrupt_dir(why)) };
+        let reason = "the log has no segment files";
+        return if create { Ok(true) } else { Err(store.corrupt_dir(reason)) };
     };
     let bytes = store.load(last)?;
-    let born = SegmentHeader::read(&store.path(last), last, &bytes);
-    if !segment::is_unborn(&bytes) || matches!(born, Err(StorageError::NewerFormat { .. })) {
-        return born.map(|_| false);
+    let header = SegmentHeader::read(&store.path(last), last, &bytes);
+    if !segment::has_only_header(&bytes) || matches!(header, Err(StorageError::NewerFormat { .. }))
+    {
+        return header.map(|_| false);
     }
     let before = last.checked_sub(1).filter(|before| segments.contains(before));
-    let drop = match (before, &born) {
+    let drop = match (before, &header) {
         (Some(before), _) => !store.is_sealed(before)?,
         (None, Ok(_)) => false,
         (None, Err(_)) => last == 1 && create,
@@ -105,12 +116,12 @@ fn drop_unborn(
         store.remove(last)?;
         segments.remove(&last);
     } else {
-        born?;
+        header?;
     }
     Ok(segments.is_empty())
 }
 
-/// The oldest segment that belongs to the log, as the tail says.
+/// The oldest segment that belongs to the log, according to the last segment.
 fn first_segment(store: &Store<'_>, tail: u64) -> Result<u64, StorageError> {
     let bytes = store.load(tail)?;
     let mut first = SegmentHeader::read(&store.path(tail), tail, &bytes)?.oldest;
@@ -137,7 +148,7 @@ fn check_complete(
     Ok(())
 }
 
-/// The files, with errors that name them.
+/// Accesses the segment files, and adds their paths to errors.
 struct Store<'a> {
     disk: &'a dyn Disk,
     cipher: Option<&'a Cipher>,
@@ -148,8 +159,8 @@ impl Store<'_> {
         self.disk.path().join(file_name(segment))
     }
 
-    fn corrupt_dir(&self, why: &str) -> StorageError {
-        StorageError::corrupt(self.disk.path(), 0, why)
+    fn corrupt_dir(&self, reason: &str) -> StorageError {
+        StorageError::corrupt(self.disk.path(), 0, reason)
     }
 
     fn segments(&self) -> Result<BTreeSet<u64>, StorageError> {
@@ -163,7 +174,7 @@ impl Store<'_> {
             let mut header = [0; SEGMENT_HEADER_BYTES];
             let file = self.disk.open(&file_name(*segment));
             let path = self.path(*segment);
-            // What cannot be read is judged later.
+            // An unreadable header is reported later, during replay.
             if file.and_then(|file| file.read_at(0, &mut header)).is_ok()
                 && SegmentHeader::read(&path, *segment, &header).is_ok_and(|h| h.is_encrypted)
             {
@@ -173,23 +184,27 @@ impl Store<'_> {
         Ok(())
     }
 
-    /// The content of a payload. That of an entry stays as it is: it is decrypted when it is read.
+    /// Decrypts a payload. An entry's payload is returned unchanged, because it is decrypted when it is read.
     fn content<'p>(
         &self,
-        place: (u64, u32),
+        segment: u64,
+        offset: u32,
         header: &Header,
         payload: &'p [u8],
     ) -> Result<Cow<'p, [u8]>, StorageError> {
         if !header.is_encrypted {
             return Ok(Cow::Borrowed(payload));
         }
-        if header.kind == Kind::Entry && self.cipher.is_some_and(|cipher| cipher.knows(payload)) {
+        if header.kind == Kind::Entry
+            && self.cipher.is_some_and(|cipher| cipher.has_key_for(payload))
+        {
             return Ok(Cow::Borrowed(payload));
         }
         let mut content = payload.to_vec();
-        let decrypted = header.decrypt(place, &mut content, self.cipher);
-        let failed = |e| StorageError::undecrypted(&self.path(place.0), u64::from(place.1), e);
-        decrypted.map_err(failed)?;
+        let decrypted = header.decrypt(segment, offset, &mut content, self.cipher);
+        let decrypt_failure =
+            |e| StorageError::decrypt_error(&self.path(segment), u64::from(offset), e);
+        decrypted.map_err(decrypt_failure)?;
         Ok(Cow::Owned(content))
     }
 
@@ -220,92 +235,94 @@ impl Store<'_> {
         self.disk.remove(&file_name(segment)).map_err(|e| StorageError::io("remove", &path, e))
     }
 
-    /// Makes durable what may not be: `bytes` up to `end`, of which those before `synced` are.
-    fn harden(
+    /// Rewrites and syncs `bytes[synced..end]`, which may not be durable. With `truncates`, the file then ends at `end`.
+    fn make_durable(
         &self,
         segment: u64,
         bytes: &[u8],
         synced: usize,
         end: usize,
-        cut: bool,
+        truncates: bool,
     ) -> Result<Arc<dyn crate::DiskFile>, StorageError> {
         let path = self.path(segment);
-        let harden = || {
+        let make_durable = || {
             let file = self.disk.open(&file_name(segment))?;
-            if cut {
+            if truncates {
                 file.set_len(bytes_u64(end))?;
             }
-            if let Some(unsure) = bytes.get(synced..end).filter(|unsure| !unsure.is_empty()) {
-                file.write_at(bytes_u64(synced), unsure)?;
+            if let Some(unsynced) = bytes.get(synced..end).filter(|unsynced| !unsynced.is_empty()) {
+                file.write_at(bytes_u64(synced), unsynced)?;
             }
             file.sync()?;
             Ok(file)
         };
-        harden().map_err(|e| StorageError::io("sync", &path, e))
+        make_durable().map_err(|e| StorageError::io("sync", &path, e))
     }
 }
 
-/// What the records say, in the order of their writing.
+/// The state that results from replaying the records in order.
 #[derive(Default)]
 struct Replay {
-    live: Live,
+    live: LiveRecords,
     groups: Groups,
     lengths: BTreeMap<u64, u64>,
-    /// How many records stood before the next segment; unknown before the first.
+    /// The number of records before the next segment, or `None` before the first segment is read.
     sequence: Option<u64>,
     /// The last segment that is not encrypted; 0 when there is none.
-    last_plain: u64,
+    last_unencrypted_segment: u64,
     keys: EntryKeys,
 }
 
 impl Replay {
-    fn sealed(
+    fn replay_sealed_segment(
         &mut self,
         store: &Store<'_>,
         segment: u64,
-        harden: bool,
+        make_durable: bool,
     ) -> Result<(), StorageError> {
         let path = store.path(segment);
         let bytes = store.load(segment)?;
-        let scanned = self.records(store, segment, &bytes)?;
-        let (at, why) = match scanned.end {
-            End::Sealed { at } => {
+        let scanned = self.replay_records(store, segment, &bytes)?;
+        let (offset, reason) = match scanned.end {
+            End::Sealed { offset } => {
                 self.lengths.insert(segment, bytes_u64(bytes.len()));
-                if harden {
-                    store.harden(segment, &bytes, scanned.synced, at, false)?;
+                if make_durable {
+                    store.make_durable(segment, &bytes, scanned.synced, offset, false)?;
                 }
                 return Ok(());
             }
-            End::Clean { at } => (at, "the segment ends without a seal"),
-            End::Broken { at, why } => (at, why),
+            End::Clean { offset } => (offset, "the segment ends without a seal"),
+            End::Broken { offset, reason } => (offset, reason),
         };
-        Err(StorageError::corrupt(path, bytes_u64(at), why))
+        Err(StorageError::corrupt(path, bytes_u64(offset), reason))
     }
 
     fn tail(&mut self, store: &Store<'_>, segment: u64) -> Result<Active, StorageError> {
         let path = store.path(segment);
         let bytes = store.load(segment)?;
-        let scanned = self.records(store, segment, &bytes)?;
-        let (end, cut) = match scanned.end {
-            End::Clean { at } => (at, false),
-            End::Broken { at, .. } if segment::is_torn(segment, &bytes, at) => (at, true),
-            End::Broken { at, why } => {
-                return Err(StorageError::corrupt(path, bytes_u64(at), why));
+        let scanned = self.replay_records(store, segment, &bytes)?;
+        let (end, truncates) = match scanned.end {
+            End::Clean { offset } => (offset, false),
+            End::Broken { offset, .. } if segment::is_torn(segment, &bytes, offset) => {
+                (offset, true)
             }
-            End::Sealed { at } => {
-                let why = "the segment after this one is missing";
-                return Err(StorageError::corrupt(path, bytes_u64(at), why));
+            End::Broken { offset, reason } => {
+                return Err(StorageError::corrupt(path, bytes_u64(offset), reason));
+            }
+            End::Sealed { offset } => {
+                let reason = "the segment after this one is missing";
+                return Err(StorageError::corrupt(path, bytes_u64(offset), reason));
             }
         };
         // Only a record proves that the header was synced.
         let synced = if scanned.records == 0 { 0 } else { scanned.synced };
-        let file = store.harden(segment, &bytes, synced, end, cut)?;
-        let allocated = if cut { end } else { bytes.len() };
+        let file = store.make_durable(segment, &bytes, synced, end, truncates)?;
+        let allocated = if truncates { end } else { bytes.len() };
         let sequence = self.sequence.unwrap_or(0);
         Ok(Active { segment, file, end, synced: end, allocated, sequence })
     }
 
-    fn records(
+    fn replay_records(
         &mut self,
         store: &Store<'_>,
         segment: u64,
@@ -317,19 +334,19 @@ impl Replay {
             return Err(StorageError::corrupt(path, 0, "records before this segment are missing"));
         }
         if !header.is_encrypted {
-            self.last_plain = segment;
+            self.last_unencrypted_segment = segment;
         }
         let scanned = segment::scan(segment, bytes, |offset, header, stored| {
             let Header { kind, group, index, term, .. } = *header;
-            let content = store.content((segment, offset), header, stored)?;
-            let record = Raw { kind, group, index, term, payload: &content };
-            if self.live.last(record.group).misfit_in_replay(&record).is_some() {
-                let why = "an entry does not follow the preceding entry";
-                return Err(StorageError::corrupt(&path, u64::from(offset), why));
+            let content = store.content(segment, offset, header, stored)?;
+            let record = RecordRef { kind, group, index, term, payload: &content };
+            if self.live.bounds(record.group).missing_predecessor_in_replay(&record).is_some() {
+                let reason = "an entry does not follow the preceding entry";
+                return Err(StorageError::corrupt(&path, u64::from(offset), reason));
             }
             self.live.apply(segment, &record);
             if kind == Kind::Entry
-                && let Some(number) = number_of(stored).filter(|_| header.is_encrypted)
+                && let Some(number) = data_key_number(stored).filter(|_| header.is_encrypted)
             {
                 self.keys.note(group, number, segment);
             }
@@ -342,7 +359,7 @@ impl Replay {
     }
 }
 
-fn apply(groups: &mut Groups, location: Location, record: &Raw<'_>) {
+fn apply(groups: &mut Groups, location: Location, record: &RecordRef<'_>) {
     if record.kind == Kind::Forget {
         groups.remove(&record.group);
     } else if !matches!(record.kind, Kind::Trim | Kind::Seal) {
@@ -351,7 +368,7 @@ fn apply(groups: &mut Groups, location: Location, record: &Raw<'_>) {
 }
 
 impl RecoveredGroup {
-    fn apply(&mut self, location: Location, record: &Raw<'_>) {
+    fn apply(&mut self, location: Location, record: &RecordRef<'_>) {
         let payload = || record.payload.to_vec();
         match record.kind {
             Kind::Entry => {

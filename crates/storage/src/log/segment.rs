@@ -18,21 +18,21 @@ use std::path::Path;
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 40;
 /// The newest format that this release reads.
 pub(crate) const FORMAT: u32 = ENCRYPTED;
-/// The format of a segment whose payloads are as they were given.
+/// The format of a segment whose payloads are not encrypted.
 const PLAIN: u32 = 1;
-/// The format of one whose payloads are encrypted.
+/// The format of a segment whose payloads are encrypted.
 const ENCRYPTED: u32 = 2;
 const MAGIC: &[u8; 8] = b"MERIDLOG";
-/// The unit that a disk writes whole.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
 /// The start of a segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub segment: u64,
-    /// How many records all segments before it held, since the log was made.
+    /// The number of records in all earlier segments since the log was created.
     pub first_sequence: u64,
-    /// The oldest segment of the log when this one was made.
+    /// The oldest segment of the log when this one was created.
     pub oldest: u64,
     /// Whether payloads are encrypted.
     pub is_encrypted: bool,
@@ -50,7 +50,6 @@ pub(crate) fn parse_file_name(name: &str) -> Option<u64> {
 }
 
 impl SegmentHeader {
-    /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(SEGMENT_HEADER_BYTES);
         out.extend_from_slice(MAGIC);
@@ -66,19 +65,20 @@ impl SegmentHeader {
 
     /// Reads the header of the file at `path`, which must be that of `segment`.
     pub fn read(path: &Path, segment: u64, bytes: &[u8]) -> Result<Self, StorageError> {
-        let bad = |why| StorageError::corrupt(path, 0, why);
-        let bytes =
-            bytes.get(..SEGMENT_HEADER_BYTES).ok_or_else(|| bad("the header is truncated"))?;
+        let corrupt_error = |reason| StorageError::corrupt(path, 0, reason);
+        let bytes = bytes
+            .get(..SEGMENT_HEADER_BYTES)
+            .ok_or_else(|| corrupt_error("the header is truncated"))?;
         let (body, crc) = bytes.split_at(SEGMENT_HEADER_BYTES - 4);
         if crc != crc32fast::hash(body).to_be_bytes() || !body.starts_with(MAGIC) {
-            return Err(bad("the header's checksum does not match"));
+            return Err(corrupt_error("the header's checksum does not match"));
         }
         let mut reader = Reader::new(&body[MAGIC.len()..]);
         let mut fields = || {
             Some((reader.u32().ok()?, reader.u64().ok()?, reader.u64().ok()?, reader.u64().ok()?))
         };
         let (format, found, first_sequence, oldest) =
-            fields().ok_or_else(|| bad("the header is truncated"))?;
+            fields().ok_or_else(|| corrupt_error("the header is truncated"))?;
         let is_encrypted = match format {
             PLAIN => false,
             ENCRYPTED => true,
@@ -88,7 +88,7 @@ impl SegmentHeader {
             }
         };
         if found != segment {
-            return Err(bad("the header belongs to another segment"));
+            return Err(corrupt_error("the header belongs to another segment"));
         }
         Ok(SegmentHeader { segment, first_sequence, oldest, is_encrypted })
     }
@@ -97,15 +97,15 @@ impl SegmentHeader {
 /// How the records of a segment end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
-    /// With a seal, which ends at `at`.
-    Sealed { at: usize },
-    /// Only zeros follow.
-    Clean { at: usize },
-    /// What follows is not a record.
-    Broken { at: usize, why: &'static str },
+    /// The segment has a seal, which ends at `offset`.
+    Sealed { offset: usize },
+    /// Only zeros follow `offset`.
+    Clean { offset: usize },
+    /// The bytes at `offset` are not a valid record.
+    Broken { offset: usize, reason: &'static str },
 }
 
-/// A segment read back.
+/// The result of scanning a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Scanned {
     pub end: End,
@@ -121,41 +121,44 @@ pub(crate) fn scan<'a>(
     bytes: &'a [u8],
     mut visit: impl FnMut(u32, &Header, &'a [u8]) -> Result<(), StorageError>,
 ) -> Result<Scanned, StorageError> {
-    let mut scanned =
-        Scanned { end: End::Clean { at: bytes.len() }, records: 0, synced: SEGMENT_HEADER_BYTES };
-    let mut at = SEGMENT_HEADER_BYTES;
+    let mut scanned = Scanned {
+        end: End::Clean { offset: bytes.len() },
+        records: 0,
+        synced: SEGMENT_HEADER_BYTES,
+    };
+    let mut offset = SEGMENT_HEADER_BYTES;
     loop {
-        let rest = bytes.get(at..).unwrap_or(&[]);
-        let (header, payload) = match read_record(segment, at, rest) {
+        let rest = bytes.get(offset..).unwrap_or(&[]);
+        let (header, payload) = match read_record(segment, offset, rest) {
             Ok(Some(found)) => found,
             Ok(None) => {
-                scanned.end = End::Clean { at };
+                scanned.end = End::Clean { offset };
                 return Ok(scanned);
             }
-            Err(why) => {
-                scanned.end = End::Broken { at, why };
+            Err(reason) => {
+                scanned.end = End::Broken { offset, reason };
                 return Ok(scanned);
             }
         };
-        let offset = u32::try_from(at).unwrap_or(u32::MAX);
-        at += header.record_bytes();
+        let record_offset = u32::try_from(offset).unwrap_or(u32::MAX);
+        offset += header.record_bytes();
         scanned.records += 1;
         scanned.synced = scanned.synced.max(usize::try_from(header.synced).unwrap_or(0));
         if header.kind == Kind::Seal {
-            scanned.end = End::Sealed { at };
+            scanned.end = End::Sealed { offset };
             return Ok(scanned);
         }
-        visit(offset, &header, payload)?;
+        visit(record_offset, &header, payload)?;
     }
 }
 
 /// The record at the front of `rest`, or `None` where only zeros follow.
 fn read_record(
     segment: u64,
-    at: usize,
+    offset: usize,
     rest: &[u8],
 ) -> Result<Option<(Header, &[u8])>, &'static str> {
-    let offset = u32::try_from(at).map_err(|_| "the segment is too long")?;
+    let offset = u32::try_from(offset).map_err(|_| "the segment is too long")?;
     match Header::read(segment, offset, rest) {
         Ok(header) => match header.payload(rest) {
             Ok(payload) => Ok(Some((header, payload))),
@@ -166,36 +169,36 @@ fn read_record(
     }
 }
 
-/// Whether the bytes from `at` can be the rest of a write that a crash interrupted.
+/// Whether the bytes from `offset` on can be the remains of a write that a crash interrupted.
 ///
-/// They cannot when a later record was written after a sync that covered `at`. Nor can they when
-/// nothing of the broken record is missing: what a crash loses of a fresh file reads as zeros or
-/// is past its end, either from some byte to the end of the file, or in whole sectors.
-pub(crate) fn is_torn(segment: u64, bytes: &[u8], at: usize) -> bool {
-    !has_witness(segment, bytes, at) && looks_unwritten(segment, bytes, at)
+/// They cannot if a later record was written after a sync that covered `offset`, or if no part of the broken record
+/// is missing. The bytes that a crash loses in a new file read as zeros or lie past its end. The loss extends either
+/// from some byte to the end of the file, or over whole sectors.
+pub(crate) fn is_torn(segment: u64, bytes: &[u8], offset: usize) -> bool {
+    !has_later_synced_record(segment, bytes, offset) && looks_unwritten(segment, bytes, offset)
 }
 
-fn has_witness(segment: u64, bytes: &[u8], at: usize) -> bool {
-    (at + 1..bytes.len()).any(|later| {
+fn has_later_synced_record(segment: u64, bytes: &[u8], offset: usize) -> bool {
+    (offset + 1..bytes.len()).any(|later| {
         let synced = u32::try_from(later)
             .ok()
-            .and_then(|offset| Header::read(segment, offset, &bytes[later..]).ok())
+            .and_then(|start| Header::read(segment, start, &bytes[later..]).ok())
             .and_then(|header| usize::try_from(header.synced).ok());
-        synced.is_some_and(|synced| synced > at)
+        synced.is_some_and(|synced| synced > offset)
     })
 }
 
-fn looks_unwritten(segment: u64, bytes: &[u8], at: usize) -> bool {
-    let length = u32::try_from(at)
+fn looks_unwritten(segment: u64, bytes: &[u8], offset: usize) -> bool {
+    let length = u32::try_from(offset)
         .ok()
-        .and_then(|offset| Header::read(segment, offset, &bytes[at..]).ok())
+        .and_then(|start| Header::read(segment, start, &bytes[offset..]).ok())
         .map_or(HEADER_BYTES, |header| header.record_bytes());
-    let end = at.saturating_add(length);
+    let end = offset.saturating_add(length);
     if end > bytes.len() || bytes[end - 1..].iter().all(|b| *b == 0) {
         return true;
     }
-    let sector_end = |at: usize| ((at / SECTOR_BYTES + 1) * SECTOR_BYTES).min(bytes.len());
-    let mut from = at;
+    let sector_end = |offset: usize| ((offset / SECTOR_BYTES + 1) * SECTOR_BYTES).min(bytes.len());
+    let mut from = offset;
     while from < end {
         let to = sector_end(from);
         if bytes[from..to].iter().all(|b| *b == 0) {
@@ -206,8 +209,8 @@ fn looks_unwritten(segment: u64, bytes: &[u8], at: usize) -> bool {
     false
 }
 
-/// Whether a file whose header does not check can be one that a crash interrupted before its
-/// header was durable: nothing was written behind the header then.
-pub(crate) fn is_unborn(bytes: &[u8]) -> bool {
+/// Whether nothing was written after the header. Only then can an invalid header be the result of a crash during
+/// the file's creation.
+pub(crate) fn has_only_header(bytes: &[u8]) -> bool {
     bytes.get(SEGMENT_HEADER_BYTES..).unwrap_or(&[]).iter().all(|b| *b == 0)
 }

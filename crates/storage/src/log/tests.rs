@@ -96,7 +96,7 @@ fn segments_leave_when_nothing_in_them_is_alive() {
     }
     log.append(&[entry(2, 1, b"pin")]).unwrap();
     assert!(log.segments() > 4);
-    assert_eq!(log.pinned(), [Pin { group: 1, upto: 6 }]);
+    assert_eq!(log.pinning_groups(), [Pin { group: 1, upto: 6 }]);
     assert_eq!(log.trim().unwrap(), 0);
 
     log.append(&[purge(1, 20)]).unwrap();
@@ -113,7 +113,7 @@ fn segments_leave_when_nothing_in_them_is_alive() {
     log.append(&[purge(1, 40), LogRecord::Forget { group: 2 }]).unwrap();
     log.trim().unwrap();
     assert_eq!(log.segments(), 1);
-    assert!(log.pinned().is_empty());
+    assert!(log.pinning_groups().is_empty());
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn a_log_that_is_not_encrypted_becomes_so_as_its_segments_go() {
     log.sync().unwrap();
     assert!(!holds(&disk, b"behind"));
     assert_eq!(log.reader().read(after).unwrap(), b"behind");
-    assert_eq!(log.pinned(), [Pin { group: 1, upto: 1 }]);
+    assert_eq!(log.pinning_groups(), [Pin { group: 1, upto: 1 }]);
     log.append(&[purge(1, 1)]).unwrap();
     log.trim().unwrap();
     assert!(log.plain_bytes() == 0 && !holds(&disk, b"before") && !holds(&disk, b"vote"));

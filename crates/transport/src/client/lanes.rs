@@ -21,13 +21,14 @@ use crate::config::IN_FLIGHT_MAX;
 use crate::meter::Meter;
 use crate::{CallError, Kind, LinkState, Payload, PeerAddress, PeerConfig};
 
-/// Bytes up to which a Raft message is one that others may wait behind: 1.3 ms of 100 Mbit/s.
+/// The largest Raft message that uses the urgent connection. It delays others by 1.3 ms at 100 Mbit/s.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
-/// Larger or further item requests leave the urgent connection to Raft. At most 1 MiB of them precedes a heartbeat.
+/// Item requests use the urgent connection only within these limits of size and pending calls, so at most 1 MiB of them
+/// precedes a heartbeat.
 const SHARED_BYTES_MAX: usize = 2 * 1024;
 const SHARED_CALLS_MAX: usize = IN_FLIGHT_MAX / 8;
 
-/// What a connection is for.
+/// The class of traffic that a connection carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lane {
     /// Heartbeats, votes, small entries and small writes, and control messages. It also shows whether the peer is alive.
@@ -67,7 +68,8 @@ impl Lanes {
     ) -> Lanes {
         let urgent_lost = Arc::new(Notify::new());
         let link = |lane| {
-            let (address, changes) = (address.clone(), Arc::clone(changes));
+            let address = address.clone();
+            let changes = Arc::clone(changes);
             Link::start(
                 to,
                 lane,
@@ -81,24 +83,23 @@ impl Lanes {
         Lanes { urgent: link(Lane::Urgent), items: link(Lane::Items), bulk: link(Lane::Bulk) }
     }
 
-    /// Follows the peer to an address, if it is a new one.
-    pub(crate) fn follow(&self, address: &PeerAddress) {
+    /// Switches the links to an address, if it has changed.
+    pub(crate) fn set_address(&self, address: &PeerAddress) {
         for link in [&self.urgent, &self.items, &self.bulk] {
-            link.follow(address.clone());
+            link.set_address(address.clone());
         }
     }
 
-    /// Where the peer is.
     pub(crate) fn address(&self) -> PeerAddress {
         self.urgent.address()
     }
 
-    /// How the peer is.
+    /// The state of the urgent link, which represents the peer.
     pub(crate) fn state(&self) -> LinkState {
         self.urgent.state()
     }
 
-    /// The version of the peer protocol that is spoken now.
+    /// The negotiated version of the peer protocol, if the peer is connected.
     pub(crate) fn protocol(&self) -> Option<u32> {
         self.urgent.protocol()
     }
@@ -107,14 +108,14 @@ impl Lanes {
         self.urgent.round_trip()
     }
 
-    /// Calls the peer; waits shortly for a connection.
+    /// Calls the peer, and waits briefly for a connection if there is none.
     pub(crate) async fn call(
         &self,
         kind: Kind,
         payload: impl Payload,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        // A peer that is gone is missed there first.
+        // Every call requires the urgent session, because that session detects a failed peer first.
         let deadline = Instant::now() + timeout;
         let urgent = self.urgent.session(deadline).await?;
         let bytes = payload.known_bytes();

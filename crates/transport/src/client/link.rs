@@ -22,32 +22,33 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::lanes::Lane;
 use crate::client::session::{self, End, Reader, Session};
-use crate::connection::dial::{DialError, Dialled, Purpose, Secrecy, dial};
-use crate::connection::frame_reader::Heard;
+use crate::connection::dial::{DialError, Dialled, Purpose, TlsStatus, dial};
+use crate::connection::frame_reader::Activity;
 use crate::meter::{Meter, PeerMeter};
 use crate::poison::lock;
 use crate::{CallError, PeerConfig};
 
-/// Where a peer is.
+/// The network address and region of a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerAddress {
     pub addr: String,
-    /// Its region, for the delay before the peer itself has said it; empty when not known.
+    /// The peer's region, which determines the delay until the handshake reports it. Empty if unknown.
     pub region: String,
 }
 
-/// How the link to a peer is.
+/// The state of the link to a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LinkState {
-    /// Whether calls go out now.
+    /// Whether the link has a session that accepts calls.
     pub connected: bool,
-    /// How long ago the peer was last heard; `None` if never. A peer that lives is heard every
+    /// The time since data last arrived from the peer; `None` if none ever did. A live peer sends at least once per
     /// keepalive interval (500 ms).
     pub silent: Option<Duration>,
-    /// For how long there has been no session, counted from the link's creation if there never was one. A peer
-    /// that refuses the handshake is heard, but stays disconnected. `None` while connected, or without a link.
+    /// How long the link has had no session, counted from its creation if it never had one. A peer
+    /// that refuses the handshake resets `silent`, but stays disconnected. `None` while connected,
+    /// or without a link.
     pub disconnected: Option<Duration>,
-    /// Why it is not connected, as far as known.
+    /// The reason why the link is disconnected, if it is known.
     pub problem: Option<String>,
 }
 
@@ -63,20 +64,21 @@ struct Shared {
     lane: Lane,
     config: PeerConfig,
     meter: Meter,
-    /// Of the lane that tells how the peer is.
+    /// The peer's metrics. Only the urgent link has them, because its state represents the peer.
     peer_meter: Option<PeerMeter>,
     address: watch::Sender<PeerAddress>,
     session: watch::Sender<Option<Arc<Session>>>,
     /// Wakes the calls that wait for a session. A watch channel would wake them in a random order.
     session_changed: Notify,
-    /// Of the last connection whose handshake the peer completed or refused. A node that is cut off by a fault
-    /// still accepts connections, because it cannot tell who calls before the handshake.
-    heard: Mutex<Arc<Heard>>,
+    /// The activity of the last connection whose handshake the peer completed or refused. Other connections do not
+    /// count: a node that is cut off by a fault still accepts them, because it cannot identify the caller before the
+    /// handshake.
+    activity: Mutex<Arc<Activity>>,
     disconnected_at: Mutex<Option<Instant>>,
     problem: Mutex<Option<String>>,
-    /// Counts what happens to the links of this node.
+    /// Incremented whenever an urgent link of this node connects or disconnects.
     changes: Arc<watch::Sender<u64>>,
-    /// Shared by the links to one peer.
+    /// Notified when the urgent link loses its session. All links to one peer share it.
     urgent_lost: Arc<Notify>,
 }
 
@@ -100,7 +102,7 @@ impl Link {
             address: watch::Sender::new(address),
             session: watch::Sender::new(None),
             session_changed: Notify::new(),
-            heard: Mutex::new(Heard::new()),
+            activity: Mutex::new(Activity::new()),
             disconnected_at: Mutex::new(Some(Instant::now())),
             problem: Mutex::new(None),
             changes,
@@ -111,33 +113,31 @@ impl Link {
         Link { shared, task }
     }
 
-    /// Follows the peer to an address, if it is a new one.
-    pub(crate) fn follow(&self, address: PeerAddress) {
+    /// Switches the link to an address, if it has changed.
+    pub(crate) fn set_address(&self, address: PeerAddress) {
         self.shared.address.send_if_modified(|current| {
-            let moved = *current != address;
-            if moved {
+            let is_changed = *current != address;
+            if is_changed {
                 *current = address;
             }
-            moved
+            is_changed
         });
     }
 
-    /// Where the peer is.
     pub(crate) fn address(&self) -> PeerAddress {
         self.shared.address.borrow().clone()
     }
 
-    /// How the link is.
     pub(crate) fn state(&self) -> LinkState {
         LinkState {
             connected: self.shared.session.borrow().is_some(),
-            silent: lock(&self.shared.heard).ago(),
+            silent: lock(&self.shared.activity).silence(),
             disconnected: lock(&self.shared.disconnected_at).map(|at| at.elapsed()),
             problem: lock(&self.shared.problem).clone(),
         }
     }
 
-    /// The version of the peer protocol that the session speaks, if there is one.
+    /// The protocol version of the current session, if there is one.
     pub(crate) fn protocol(&self) -> Option<u32> {
         self.shared.session.borrow().as_ref().map(|session| session.protocol())
     }
@@ -147,7 +147,7 @@ impl Link {
         self.shared.session.borrow().as_ref()?.round_trip()
     }
 
-    /// The session that takes calls; waits briefly for one.
+    /// Returns the current session, and waits briefly for one if necessary.
     pub(crate) async fn session(&self, deadline: Instant) -> Result<Arc<Session>, CallError> {
         if let Some(session) = &*self.shared.session.borrow() {
             return Ok(session.clone());
@@ -183,70 +183,75 @@ impl Shared {
         loop {
             let address = self.address.borrow().clone();
             let node = self.config.identity.node();
-            let heard = Heard::new();
-            let dialling = dial(&self.config, &address, self.to, Purpose::Session, heard.clone());
+            let activity = Activity::new();
+            let dialling =
+                dial(&self.config, &address, self.to, Purpose::Session, activity.clone());
             let dialled = tokio::select! {
                 biased;
-                () = self.moved(&address, node) => continue,
+                () = self.target_changed(&address, node) => continue,
                 dialled = dialling => dialled,
             };
-            if !matches!(dialled, Err(DialError::Unreachable { .. })) && heard.ago().is_some() {
-                *lock(&self.heard) = heard;
+            if !matches!(dialled, Err(DialError::Unreachable { .. }))
+                && activity.silence().is_some()
+            {
+                *lock(&self.activity) = activity;
             }
             match dialled {
                 Ok(dialled) => {
                     if let Some(meter) = &self.peer_meter {
-                        self.report(&address, &dialled);
-                        meter.encrypted(dialled.secrecy == Secrecy::Encrypted);
+                        self.log_connected(&address, &dialled);
+                        meter.encrypted(dialled.tls_status == TlsStatus::Encrypted);
                     }
                     let (session, reader) =
-                        session::start(dialled, self.lane == Lane::Urgent, &timing, &self.meter);
+                        session::start(dialled, self.lane, &timing, &self.meter);
                     if !std::mem::take(&mut first)
                         && let Some(meter) = &self.peer_meter
                     {
                         meter.reconnected();
                     }
                     let begin = Instant::now();
-                    self.live(session, reader, &address, node).await;
-                    // A session that lived is dialled again at once; one that did not, is not.
+                    self.run_session(session, reader, &address, node).await;
+                    // A long-lived session is redialled immediately, and a short-lived one after
+                    // the backoff.
                     if begin.elapsed() >= timing.backoff_max {
                         backoff = timing.backoff_min;
                         continue;
                     }
                 }
-                Err(error) => self.failed(&error),
+                Err(error) => self.report_failure(&error),
             }
             tokio::select! {
                 biased;
-                () = self.moved(&address, node) => backoff = timing.backoff_min,
+                () = self.target_changed(&address, node) => backoff = timing.backoff_min,
                 () = sleep(backoff) => {}
             }
             backoff = (backoff * 2).min(timing.backoff_max);
         }
     }
 
-    fn report(&self, address: &PeerAddress, Dialled { peer, secrecy, .. }: &Dialled) {
-        let (address, region) = (&address.addr, &peer.region);
+    fn log_connected(&self, address: &PeerAddress, Dialled { peer, tls_status, .. }: &Dialled) {
+        let address = &address.addr;
+        let region = &peer.region;
         tracing::info!(peer = %self.to, address, region, "connected to a peer");
-        if let Secrecy::Missing(reason) = secrecy {
+        if let TlsStatus::Missing(reason) = tls_status {
             tracing::warn!(peer = %self.to, address, reason, "the connection to a peer is not encrypted");
         }
     }
 
-    /// Waits until the peer or this node is no longer who or where it was.
-    async fn moved(&self, address: &PeerAddress, node: NodeId) {
+    /// Waits until the peer's address or this node's id changes.
+    async fn target_changed(&self, address: &PeerAddress, node: NodeId) {
         let mut addresses = self.address.subscribe();
         let mut identity = self.config.identity.watch();
-        // Neither sender can be gone: both are held by `self`.
+        // Neither channel can close, because `self` holds both senders.
         tokio::select! {
             biased;
             _ = addresses.wait_for(|current| current != address) => {}
-            _ = identity.wait_for(|who| who.node != node) => {}
+            _ = identity.wait_for(|info| info.node != node) => {}
         }
     }
 
-    /// Lets a session take calls until it ends.
-    async fn live(
+    /// Makes a session available to callers, and reads its responses until it ends.
+    async fn run_session(
         &self,
         session: Session,
         mut reader: Reader,
@@ -255,19 +260,19 @@ impl Shared {
     ) {
         self.connected(Some(Arc::new(session)));
         *lock(&self.problem) = None;
-        let heard = Arc::clone(reader.heard());
-        let is_doubtful = async {
+        let activity = Arc::clone(reader.activity());
+        let urgent_lost_while_dormant = async {
             loop {
                 self.urgent_lost.notified().await;
-                if heard.is_dormant() {
+                if activity.is_dormant() {
                     return;
                 }
             }
         };
         let end = tokio::select! {
             biased;
-            () = self.moved(address, node) => End::Closing,
-            () = is_doubtful => End::Lost("the urgent connection was lost".to_owned()),
+            () = self.target_changed(address, node) => End::Closing,
+            () = urgent_lost_while_dormant => End::Lost("the urgent connection was lost".to_owned()),
             end = reader.run() => end,
         };
         self.connected(None);
@@ -302,14 +307,14 @@ impl Shared {
         }
     }
 
-    fn failed(&self, error: &DialError) {
+    fn report_failure(&self, error: &DialError) {
         let text = error.to_string();
         let mut problem = lock(&self.problem);
         if problem.as_ref() == Some(&text) {
             return;
         }
         match error {
-            // Once for each peer.
+            // Only the urgent link logs, so that a problem appears once per peer.
             _ if self.lane != Lane::Urgent => {}
             DialError::Refused { .. } => tracing::warn!(peer = %self.to, error = text, "refused"),
             DialError::Unreachable { .. } => tracing::info!(peer = %self.to, error = text),

@@ -1,4 +1,4 @@
-//! The address book of a node and calls to those in it.
+//! A node's address book, through which it calls its peers.
 //!
 //! # Invariants
 //!
@@ -19,14 +19,14 @@ use meridian_base::{NodeId, boxed};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::client::lanes::Lanes;
+use crate::client::lanes::{Lane, Lanes};
 use crate::client::session::{self, Reader};
 use crate::connection::dial::{DialError, Purpose, dial};
-use crate::connection::frame_reader::Heard;
+use crate::connection::frame_reader::Activity;
 use crate::meter::Meter;
 use crate::{CallError, Kind, LinkState, Payload, PeerAddress, PeerConfig, transfer};
 
-/// The peers of a node. Clones are the same; the last one to go closes every connection.
+/// The peers of a node. Clones share their state, and dropping the last one closes every connection.
 #[derive(Clone, ThreadSafe)]
 pub struct Peers(Arc<Inner>);
 
@@ -38,7 +38,7 @@ struct Inner {
 }
 
 impl Peers {
-    /// An empty address book. Needs a tokio runtime from the first address on.
+    /// Creates an empty address book. Adding an address requires a tokio runtime.
     pub fn new(config: PeerConfig) -> Peers {
         Peers(Arc::new(Inner {
             config,
@@ -53,15 +53,14 @@ impl Peers {
         &self.0.config.identity
     }
 
-    /// Enters a peer, or moves it. The same address again changes nothing; this node itself and
-    /// node 0 are left out.
+    /// Adds a peer or updates its address. An unchanged address, this node's own id and the id 0 are ignored.
     pub fn set_address(&self, node: NodeId, address: PeerAddress) {
         if node == NodeId(0) || node == self.0.config.identity.node() {
             return;
         }
         let mut links = self.0.links.write().unwrap_or_else(PoisonError::into_inner);
         match links.get(&node) {
-            Some(lanes) => lanes.follow(&address),
+            Some(lanes) => lanes.set_address(&address),
             None => {
                 let Inner { config, meter, changes, .. } = &*self.0;
                 let lanes = Lanes::start(node, &address, config, meter, changes);
@@ -70,18 +69,17 @@ impl Peers {
         }
     }
 
-    /// Forgets a peer. Calls on their way still get their answers.
+    /// Removes a peer. Calls in flight still receive their responses.
     pub fn remove_address(&self, node: NodeId) {
         self.0.links.write().unwrap_or_else(PoisonError::into_inner).remove(&node);
     }
 
-    /// Where a peer is, as far as known.
     pub fn address(&self, node: NodeId) -> Option<PeerAddress> {
         Some(self.find(node)?.address())
     }
 
-    /// Calls a peer and waits for its answer, at most `timeout`; with [`Kind::Replicate`] that long again
-    /// whenever the answers on its connection have come nearer to it meanwhile.
+    /// Calls a peer and waits at most `timeout` for its response. For [`Kind::Replicate`], the timeout restarts as long
+    /// as earlier calls on the same connection keep receiving responses.
     pub async fn call(
         &self,
         to: NodeId,
@@ -106,7 +104,7 @@ impl Peers {
         let config = &self.0.config;
         let deadline = Instant::now() + timeout;
         let address = PeerAddress { addr: addr.to_owned(), region: String::new() };
-        let dialling = dial(config, &address, NodeId(0), Purpose::Session, Heard::new());
+        let dialling = dial(config, &address, NodeId(0), Purpose::Session, Activity::new());
         let dialled = match timeout_at(deadline, dialling).await {
             Ok(Ok(dialled)) => dialled,
             Ok(Err(refused @ DialError::Refused { .. })) => {
@@ -114,7 +112,8 @@ impl Peers {
             }
             Ok(Err(DialError::Unreachable { .. })) | Err(_) => return Err(CallError::NotSent),
         };
-        let (session, reader) = session::start(dialled, true, &config.timing, &self.0.meter);
+        let (session, reader) =
+            session::start(dialled, Lane::Urgent, &config.timing, &self.0.meter);
         tokio::select! {
             biased;
             result = session.call(kind, payload, deadline) => result,
@@ -122,19 +121,20 @@ impl Peers {
         }
     }
 
-    /// Whether a process with this node's id, and not of another cluster, answers at an address.
+    /// Whether the process at an address uses this node's id, and does not belong to another
+    /// cluster.
     #[boxed]
-    pub async fn has_own_id(&self, addr: &str, timeout: Duration) -> bool {
+    pub async fn has_same_node_id(&self, addr: &str, timeout: Duration) -> bool {
         let config = &self.0.config;
         let address = PeerAddress { addr: addr.to_owned(), region: String::new() };
-        let dialling = dial(config, &address, NodeId(0), Purpose::Session, Heard::new());
+        let dialling = dial(config, &address, NodeId(0), Purpose::Session, Activity::new());
         let dialled = tokio::time::timeout(timeout, dialling).await;
         matches!(dialled, Ok(Err(DialError::Refused { is_same_id: true, .. })))
     }
 
-    /// Sends a stream of chunks to a peer, on a connection of its own and as fast as the peer
-    /// takes them, and waits for its answer. An `Err` chunk gives up, and the peer is told.
-    /// There is no deadline; a peer that is silent for too long ends it as unknown.
+    /// Streams chunks to a peer on a separate connection with flow control, and waits for the response. An `Err` chunk
+    /// aborts the transfer and notifies the peer. There is no deadline, but the outcome is unknown if the peer stays
+    /// silent for too long.
     pub async fn transfer<S>(
         &self,
         to: NodeId,
@@ -147,7 +147,7 @@ impl Peers {
     {
         let address = self.address(to).ok_or(CallError::NotSent)?;
         let dialled =
-            match dial(&self.0.config, &address, to, Purpose::Transfer, Heard::new()).await {
+            match dial(&self.0.config, &address, to, Purpose::Transfer, Activity::new()).await {
                 Ok(dialled) => dialled,
                 Err(_) => return Err(CallError::NotSent),
             };
@@ -160,12 +160,12 @@ impl Peers {
         self.0.config.switch.faults().drops(kind, payload)
     }
 
-    /// How the link to a peer is; not connected and never heard if it is not in the book.
+    /// The state of the link to a peer. A peer that is not in the address book appears as never connected.
     pub fn link(&self, node: NodeId) -> LinkState {
         self.find(node).map(|link| link.state()).unwrap_or_default()
     }
 
-    /// The version of the peer protocol that is spoken with a peer; none while it is not connected.
+    /// The negotiated version of the peer protocol; `None` while the peer is not connected.
     pub fn protocol(&self, node: NodeId) -> Option<u32> {
         self.find(node)?.protocol()
     }
@@ -176,7 +176,7 @@ impl Peers {
         self.find(node)?.round_trip()
     }
 
-    /// How all links are.
+    /// The states of the links to all peers.
     pub fn links(&self) -> BTreeMap<NodeId, LinkState> {
         let links = self.0.links.read().unwrap_or_else(PoisonError::into_inner);
         links.iter().map(|(node, link)| (*node, link.state())).collect()
@@ -192,7 +192,7 @@ impl Peers {
     }
 }
 
-/// Listens until the session ends, then ends its calls and waits for ever.
+/// Reads responses until the session ends, then fails its remaining calls. Never returns.
 async fn listen(mut reader: Reader) -> std::convert::Infallible {
     reader.run().await;
     drop(reader);

@@ -35,7 +35,8 @@ struct Slot {
     stage: Stage,
     caller: Option<Waker>,
     deadline: Instant,
-    /// The timeout that restarts if earlier calls were answered, and the last answered call when it began.
+    /// For a call whose timeout restarts while earlier calls receive responses: the timeout, and
+    /// the highest call id that had a response when the timeout last started.
     restart: Option<(Duration, u64)>,
 }
 
@@ -56,17 +57,18 @@ impl Slot {
     }
 }
 
-struct Table {
+struct CallTable {
     slots: BTreeMap<u64, Slot>,
     last_id: u64,
     last_answered: u64,
     has_ended: bool,
-    /// No later than the earliest deadline. None while the table is empty, so that an idle node does not wake for it.
+    /// Fires no later than the earliest deadline. `None` while no call is pending, so that an idle
+    /// node does not wake up.
     timer: Pin<Box<Option<Sleep>>>,
     reader: Option<Waker>,
 }
 
-impl Table {
+impl CallTable {
     fn remove(&mut self, id: u64) -> Option<Slot> {
         let slot = self.slots.remove(&id);
         if self.slots.is_empty() {
@@ -76,7 +78,10 @@ impl Table {
     }
 
     fn is_timer_due(&mut self) -> bool {
-        let (Some(timer), Some(reader)) = (self.timer.as_mut().as_pin_mut(), &self.reader) else {
+        let Some(timer) = self.timer.as_mut().as_pin_mut() else {
+            return false;
+        };
+        let Some(reader) = &self.reader else {
             return false;
         };
         timer.poll(&mut Context::from_waker(reader)).is_ready()
@@ -85,14 +90,14 @@ impl Table {
 
 /// The calls of one session.
 pub(crate) struct Pending {
-    table: Mutex<Table>,
-    /// Of the reader. A caller's runtime may have a low priority, which would delay the timer.
+    table: Mutex<CallTable>,
+    /// The reader's runtime. A caller's runtime may have a low priority, which would delay the timer.
     runtime: Handle,
 }
 
 impl Pending {
     pub(crate) fn new() -> Pending {
-        let table = Table {
+        let table = CallTable {
             slots: BTreeMap::new(),
             last_id: 0,
             last_answered: 0,
@@ -103,15 +108,16 @@ impl Pending {
         Pending { table: Mutex::new(table), runtime: Handle::current() }
     }
 
-    /// Adds a call, unless the session has ended. With `restart`, its timeout begins again whenever responses to earlier
-    /// calls have arrived, or have just passed it.
+    /// Adds a call, unless the session has ended. With `restart`, an expired timeout starts again if a higher call id
+    /// has been answered meanwhile, and the highest answered id was below this call's when the timeout started.
     pub(crate) fn open(&self, deadline: Instant, restart: Option<Duration>) -> Option<Call<'_>> {
         let mut table = lock(&self.table);
         if table.has_ended {
             return None;
         }
         table.last_id += 1;
-        let (id, restart) = (table.last_id, restart.map(|timeout| (timeout, table.last_answered)));
+        let id = table.last_id;
+        let restart = restart.map(|timeout| (timeout, table.last_answered));
         table.slots.insert(id, Slot { stage: Stage::Queued, caller: None, deadline, restart });
         if Option::as_ref(&table.timer).is_none_or(|timer| deadline < timer.deadline()) {
             let _runtime = self.runtime.enter();
@@ -125,15 +131,18 @@ impl Pending {
 
     /// Ends the calls whose deadlines have passed, and wakes this task at the next deadline.
     pub(crate) fn expire(&self, cx: &Context<'_>) {
-        let (mut guard, mut callers) = (lock(&self.table), Vec::new());
+        let mut guard = lock(&self.table);
+        let mut callers = Vec::new();
         let table = &mut *guard;
         table.reader.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
         while table.is_timer_due() {
-            let (now, answered) = (Instant::now(), table.last_answered);
+            let now = Instant::now();
+            let answered = table.last_answered;
             for (id, slot) in table.slots.iter_mut().filter(|(_, slot)| slot.deadline <= now) {
                 match &mut slot.restart {
                     Some((timeout, before)) if *before < answered.min(*id) => {
-                        (slot.deadline, *before) = (now + *timeout, answered);
+                        slot.deadline = now + *timeout;
+                        *before = answered;
                     }
                     _ => callers.extend(slot.end(None, now)),
                 }
@@ -148,9 +157,12 @@ impl Pending {
     /// Marks requests as sent, and removes those whose calls have ended.
     pub(crate) fn mark_sent<T>(&self, requests: &mut Vec<T>, id_of: impl Fn(&T) -> u64) {
         let mut table = lock(&self.table);
-        requests.retain(|request| {
-            let slot = table.slots.get_mut(&id_of(request)).filter(|slot| slot.is_waiting());
-            slot.map(|slot| slot.stage = Stage::Sent).is_some()
+        requests.retain(|request| match table.slots.get_mut(&id_of(request)) {
+            Some(slot) if slot.is_waiting() => {
+                slot.stage = Stage::Sent;
+                true
+            }
+            _ => false,
         });
     }
 
@@ -173,9 +185,11 @@ impl Pending {
 
     /// Ends all calls, and accepts no more.
     pub(crate) fn end(&self) {
-        let (mut table, now) = (lock(&self.table), Instant::now());
+        let mut table = lock(&self.table);
+        let now = Instant::now();
         table.timer.set(None);
-        (table.has_ended, table.reader) = (true, None);
+        table.has_ended = true;
+        table.reader = None;
         let callers = Vec::from_iter(table.slots.values_mut().filter_map(|it| it.end(None, now)));
         drop(table);
         callers.into_iter().for_each(Waker::wake);
@@ -193,7 +207,8 @@ impl Future for Call<'_> {
     type Output = Outcome;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcome> {
-        let (pending, id) = (self.pending, self.id);
+        let pending = self.pending;
+        let id = self.id;
         let mut table = lock(&pending.table);
         if let Some(slot) = table.slots.get_mut(&id).filter(|slot| slot.is_waiting()) {
             slot.caller.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
@@ -239,7 +254,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_call_ends_at_its_own_deadline_as_not_sent_or_unknown() {
-        let (pending, s) = (with_reader(), Duration::from_secs);
+        let pending = with_reader();
+        let s = Duration::from_secs;
         for _ in 0..2 {
             sleep(s(1)).await;
             let began = Instant::now();
@@ -268,7 +284,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_end_of_a_session_ends_every_call() {
-        let (pending, never) = (Pending::new(), Instant::now() + Duration::from_secs(60));
+        let pending = Pending::new();
+        let never = Instant::now() + Duration::from_secs(60);
         let [queued, sent] = [(); 2].map(|()| pending.open(never, None).unwrap());
         pending.mark_sent(&mut vec![sent.id], |id| *id);
         pending.end();
@@ -280,7 +297,9 @@ mod tests {
     /// Five calls with a timeout of 60 s, of which the given ones are answered, one every 35 s. Returns for each call
     /// whether it got its response, and the second at which it ended.
     async fn ends(restarts: bool, answered: &[u64]) -> Vec<(bool, u64)> {
-        let (pending, began, timeout) = (with_reader(), Instant::now(), Duration::from_secs(60));
+        let pending = with_reader();
+        let began = Instant::now();
+        let timeout = Duration::from_secs(60);
         let open = |_| pending.open(began + timeout, restarts.then_some(timeout)).unwrap();
         let calls = Vec::from_iter((0..5).map(open));
         for id in answered {

@@ -8,17 +8,20 @@ use tokio::time::Instant;
 
 use crate::poison::lock;
 
-/// Calls older than this do not count. It covers three clock comparisons, which an idle node also makes.
+/// Calls older than this are ignored. Even an idle node makes three calls in this time, to compare
+/// clocks.
 const WINDOW: Duration = Duration::from_secs(16);
 const SAMPLES_MAX: usize = 64;
 
-/// The calls that can still become the fastest of the window: both times and durations ascend.
+/// The end times and durations of the calls that can still become the fastest in the window. Both
+/// ascend.
 #[derive(Default)]
 pub(crate) struct RoundTrips(Mutex<VecDeque<(Instant, Duration)>>);
 
 impl RoundTrips {
     pub(crate) fn record(&self, took: Duration) {
-        let (mut samples, now) = (lock(&self.0), Instant::now());
+        let mut samples = lock(&self.0);
+        let now = Instant::now();
         samples.retain(|(at, other)| *other < took && now - *at < WINDOW);
         samples.truncate(SAMPLES_MAX - 1);
         samples.push_back((now, took));
@@ -35,7 +38,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_fastest_call_counts_until_it_leaves_the_window() {
-        let (trips, ms) = (RoundTrips::default(), Duration::from_millis);
+        let trips = RoundTrips::default();
+        let ms = Duration::from_millis;
         [90, 60, 300].into_iter().for_each(|took| trips.record(ms(took)));
         tokio::time::advance(WINDOW / 2).await;
         trips.record(ms(200));

@@ -15,11 +15,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::client::lanes::Lane;
 use crate::client::pending::Pending;
 use crate::client::round_trip::RoundTrips;
 use crate::config::PAYLOAD_BYTES_MAX;
-use crate::connection::dial::{Dialled, Line};
-use crate::connection::frame_reader::{FrameReader, Heard};
+use crate::connection::dial::{ConnectionGuard, Dialled};
+use crate::connection::frame_reader::{Activity, FrameReader};
 use crate::connection::keepalive::Keepalives;
 use crate::connection::outbound;
 use crate::connection::outbox::{Outbox, Outgoing};
@@ -29,7 +30,7 @@ use crate::proto::{Message, Role};
 use crate::protocol::DORMANT_SESSIONS;
 use crate::{CallError, Kind, Payload, Timing};
 
-/// How long a session that takes no new calls may wait for its last answers.
+/// How long a closing session may wait for its last responses.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
 
 /// The calling side of a session.
@@ -43,41 +44,52 @@ pub(crate) struct Session {
     round_trips: RoundTrips,
 }
 
-/// The listening side of a session.
+/// The half of a session that receives responses.
 pub(crate) struct Reader {
-    ear: FrameReader,
+    frame_reader: FrameReader,
     pending: Arc<Pending>,
     meter: Meter,
-    _line: Line,
+    _guard: ConnectionGuard,
 }
 
 /// How a session ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum End {
-    /// The peer stops and will still answer.
+    /// The peer is stopping, but still responds to the calls that it has received.
     Closing,
-    /// The connection is of no more use.
+    /// The connection failed, for this reason.
     Lost(String),
 }
 
 /// Starts a session on a connection. Unless it is urgent, it becomes dormant while it is unused.
 pub(crate) fn start(
     dialled: Dialled,
-    is_urgent: bool,
+    lane: Lane,
     timing: &Timing,
     meter: &Meter,
 ) -> (Session, Reader) {
     let pending = Arc::new(Pending::new());
     let (outbox, packer) = Outbox::new(Some(pending.clone()), meter.clone());
-    let (faults, round_trips) = (dialled.path.faults.clone(), RoundTrips::default());
-    let may_be_dormant = !is_urgent && dialled.peer.protocol >= DORMANT_SESSIONS;
-    // A listener in another region tolerates a longer silence, and nothing waits for it to notice one.
-    let interval =
-        timing.keepalive.max(if dialled.is_far { timing.far / 2 } else { Duration::ZERO });
-    let keepalives = Keepalives::new(interval, dialled.ear.heard())
-        .dormant_without(may_be_dormant.then(|| pending.clone()));
-    let body = outbound::body(packer, keepalives, dialled.delay, dialled.path, &dialled.peer.fence);
-    // If nobody takes it the connection is broken, which the reader finds out.
+    let faults = dialled.path.faults.clone();
+    let round_trips = RoundTrips::default();
+    let may_be_dormant = lane != Lane::Urgent && dialled.peer.protocol >= DORMANT_SESSIONS;
+    // A listener in another region has a longer silence timeout, so keepalives can be less
+    // frequent. No failure detection depends on that listener's timeout.
+    let interval = timing.keepalive.max(if dialled.is_other_region {
+        timing.cross_region_allowance / 2
+    } else {
+        Duration::ZERO
+    });
+    let keepalives = Keepalives::new(interval, dialled.frame_reader.activity())
+        .dormant_when_idle(may_be_dormant.then(|| pending.clone()));
+    let body = outbound::body(
+        packer,
+        keepalives,
+        dialled.delay,
+        dialled.path,
+        &dialled.peer.incarnation_check,
+    );
+    // If the receiver is gone, the connection is broken, which the reader detects.
     let _ = dialled.body.send(body);
     let grace = timing.connect_grace;
     let protocol = dialled.peer.protocol;
@@ -90,12 +102,17 @@ pub(crate) fn start(
         faults,
         round_trips,
     };
-    let reader = Reader { ear: dialled.ear, pending, meter: meter.clone(), _line: dialled.line };
+    let reader = Reader {
+        frame_reader: dialled.frame_reader,
+        pending,
+        meter: meter.clone(),
+        _guard: dialled.guard,
+    };
     (session, reader)
 }
 
 impl Session {
-    /// The version of the peer protocol that both sides speak.
+    /// The negotiated version of the peer protocol.
     pub(crate) fn protocol(&self) -> u32 {
         self.protocol
     }
@@ -105,9 +122,8 @@ impl Session {
         self.round_trips.fastest()
     }
 
-    /// Calls the peer and waits for its response until the deadline. The timeout of a
-    /// [`Kind::Replicate`] call restarts whenever responses to earlier calls have arrived, or have
-    /// just passed it, because it was queued behind those calls.
+    /// Calls the peer and waits for its response until the deadline. The timeout of a [`Kind::Replicate`] call restarts
+    /// as long as earlier calls keep receiving responses, because the call is queued behind them.
     pub(crate) async fn call(
         &self,
         kind: Kind,
@@ -155,8 +171,8 @@ pub(crate) fn check_size(payload: &Bytes) -> Result<(), CallError> {
 }
 
 impl Reader {
-    pub(crate) fn heard(&self) -> &Arc<Heard> {
-        self.ear.heard()
+    pub(crate) fn activity(&self) -> &Arc<Activity> {
+        self.frame_reader.activity()
     }
 
     /// Reads responses and enforces deadlines until the session ends. May be dropped and called again.
@@ -172,7 +188,7 @@ impl Reader {
 
     async fn read(&mut self) -> End {
         loop {
-            match self.ear.next().await {
+            match self.frame_reader.next().await {
                 Ok(frame) => {
                     self.deliver(frame.messages);
                     if frame.closing {
@@ -184,10 +200,10 @@ impl Reader {
         }
     }
 
-    /// Waits for the last answers.
+    /// Waits for the remaining responses.
     pub(crate) async fn drain(mut self) {
         let last = async { while self.run().await == End::Closing {} };
-        // What has no answer by then ends as unknown.
+        // Calls without a response by then end with an unknown outcome.
         let _ = timeout(DRAIN_MAX, last).await;
     }
 

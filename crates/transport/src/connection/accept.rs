@@ -1,4 +1,4 @@
-//! Accepting connections, unless the node is a black hole.
+//! Accepts connections, except while the blackhole fault is active.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,27 +10,25 @@ use crate::{Switch, SwitchedIo};
 /// Backoff after a failed accept, most likely for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// A listener behind a switch; for peers and for HTTP alike.
+/// A listener that obeys a [`Switch`]. It is used for both peers and HTTP.
 pub struct Acceptor {
     listener: TcpListener,
     switch: Switch,
 }
 
 impl Acceptor {
-    /// Puts a listener behind a switch.
     pub fn new(listener: TcpListener, switch: Switch) -> Acceptor {
         Acceptor { listener, switch }
     }
 
-    /// Waits for the next connection; none comes while the switch is on. Dropping the future
-    /// loses no connection.
+    /// Waits for the next connection, and accepts none while the switch is on. Dropping the future loses no connection.
     pub async fn accept(&self) -> (SwitchedIo<TcpStream>, SocketAddr) {
         loop {
-            self.switch.off().await;
+            self.switch.wait_until_off().await;
             match self.listener.accept().await {
                 Ok((stream, remote)) => {
-                    // Without it small answers wait for the peer's delayed acknowledgement. A
-                    // socket that is gone already says so at the first read.
+                    // Without TCP_NODELAY, small responses wait for the peer's delayed acknowledgement. An error is
+                    // ignored, because the first read reports a closed socket.
                     let _ = stream.set_nodelay(true);
                     return (SwitchedIo::new(stream, self.switch.clone()), remote);
                 }

@@ -33,8 +33,8 @@ use tonic::transport::{Channel, Endpoint};
 use crate::config::{
     CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, H2_FRAME_BYTES, STREAM_WINDOW_BYTES,
 };
-use crate::connection::encryption::Shown;
-use crate::connection::frame_reader::{FrameReader, Heard, HeardIo, Inbound};
+use crate::connection::encryption::PeerCertificate;
+use crate::connection::frame_reader::{Activity, ActivityIo, FrameReader, Inbound};
 use crate::connection::outbound::{Body, FrameWriter, Outbound};
 use crate::handshake::{self, HandshakeError, Peer};
 use crate::injection::faults::{Party, Path};
@@ -43,7 +43,7 @@ use crate::proto::peer_client::PeerClient;
 use crate::simulated::{Duplex, send_frames};
 use crate::{PeerAddress, PeerConfig, SwitchedIo};
 
-/// What a connection is for.
+/// The kind of gRPC call that a connection carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Session,
@@ -66,53 +66,53 @@ pub(crate) struct Dialled {
     /// The delay to the peer's region.
     pub(crate) delay: Duration,
     /// Whether the peer is in another region.
-    pub(crate) is_far: bool,
+    pub(crate) is_other_region: bool,
     pub(crate) path: Path,
-    /// What the peer sends.
-    pub(crate) ear: FrameReader,
-    /// Takes what this side sends.
+    /// Reads the peer's frames.
+    pub(crate) frame_reader: FrameReader,
+    /// Accepts the stream of frames that this side sends.
     pub(crate) body: oneshot::Sender<Body>,
-    pub(crate) line: Line,
-    pub(crate) secrecy: Secrecy,
+    pub(crate) guard: ConnectionGuard,
+    pub(crate) tls_status: TlsStatus,
 }
 
-/// Whether others can read a connection.
+/// Whether a connection is encrypted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Secrecy {
-    /// Nobody wanted it encrypted.
+pub(crate) enum TlsStatus {
+    /// TLS is not configured.
     Off,
     Encrypted,
-    /// This side wanted it encrypted, and why it is not.
+    /// TLS was attempted and failed for this reason, so the connection is unencrypted.
     Missing(String),
 }
 
-/// A connection's tasks; they end with it.
-pub(crate) struct Line {
+/// Keeps a connection open. Dropping it aborts the connection's tasks.
+pub(crate) struct ConnectionGuard {
     /// None for a simulated connection.
     client: Option<PeerClient<Channel>>,
     tasks: Tasks,
 }
 
-impl Drop for Line {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         lock(&self.tasks.0).drain(..).for_each(|task| task.abort());
     }
 }
 
-/// Why nobody could be reached.
+/// The reason why a peer could not be dialled.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(crate) enum DialError {
-    /// Nobody answers at the address.
+    /// No node responds at the address.
     #[error("cannot connect to {address}: {reason}")]
     Unreachable { address: String, reason: String },
-    /// Somebody answers, and one side refused the other, or they do not agree on TLS.
+    /// A node responds, but one side refused the other or their TLS settings are incompatible.
     #[error("the handshake with {address} failed: {reason}")]
     Refused { address: String, reason: String, is_same_id: bool },
 }
 
-/// How one attempt connects.
+/// Whether a connection attempt uses TLS.
 #[derive(Clone)]
-enum Way {
+enum Security {
     Plain,
     Tls(Arc<ClientConfig>, ServerName<'static>),
 }
@@ -125,28 +125,27 @@ enum Socket {
 
 /// A connection that carries frames, before the peer handshake.
 struct Opened {
-    line: Line,
+    guard: ConnectionGuard,
     sender: FrameWriter,
     inbound: Inbound,
-    shown: Shown,
+    certificate: PeerCertificate,
 }
 
-/// Dials an address. `to` is 0 when it is not known who answers there; what comes in is noted in
-/// `heard`.
+/// Dials an address. `to` is 0 if the id of the node there is unknown. Received data is recorded in `activity`.
 #[boxed]
 pub(crate) async fn dial(
     config: &PeerConfig,
     address: &PeerAddress,
     to: NodeId,
     purpose: Purpose,
-    heard: Arc<Heard>,
+    activity: Arc<Activity>,
 ) -> Result<Dialled, DialError> {
-    let dialling = config.encryption.as_ref().and_then(|ours| ours.tls.dialling_nodes());
+    let dialling = config.encryption.as_ref().and_then(|ours| ours.tls.node_client_config());
     let Some((tls, cluster)) = dialling else {
-        return attempt(config, address, (to, purpose), heard, Way::Plain).await;
+        return attempt(config, address, to, purpose, activity, Security::Plain).await;
     };
-    let way = Way::Tls(tls, cluster.asked_for());
-    let refused = match attempt(config, address, (to, purpose), heard.clone(), way).await {
+    let security = Security::Tls(tls, cluster.server_name());
+    let refused = match attempt(config, address, to, purpose, activity.clone(), security).await {
         Err(DialError::Refused { reason, .. })
             if config.encryption.as_ref().is_some_and(|ours| !ours.is_required) =>
         {
@@ -154,39 +153,41 @@ pub(crate) async fn dial(
         }
         ended => return ended,
     };
-    let mut dialled = attempt(config, address, (to, purpose), heard, Way::Plain).await?;
-    dialled.secrecy = Secrecy::Missing(refused);
+    let mut dialled = attempt(config, address, to, purpose, activity, Security::Plain).await?;
+    dialled.tls_status = TlsStatus::Missing(refused);
     Ok(dialled)
 }
 
 async fn attempt(
     config: &PeerConfig,
     address: &PeerAddress,
-    (to, purpose): (NodeId, Purpose),
-    heard: Arc<Heard>,
-    way: Way,
+    to: NodeId,
+    purpose: Purpose,
+    activity: Arc<Activity>,
+    security: Security,
 ) -> Result<Dialled, DialError> {
     let unreachable =
         |reason: String| DialError::Unreachable { address: address.addr.clone(), reason };
-    // A black hole dials nobody.
-    config.switch.off().await;
+    // A node opens no connections while the blackhole fault is active.
+    config.switch.wait_until_off().await;
     let known = !address.region.is_empty();
     let delay = if known { config.delay_to(&address.region) } else { Duration::ZERO };
     let extra_timeout = config.extra_timeout_for(&address.region);
     let connecting = async {
         if known {
-            config.switch.faults().reachable(to, &address.region).await;
+            config.switch.faults().wait_until_reachable(to, &address.region).await;
         }
         connect(config, &address.addr).await
     };
     let socket = timeout(config.timing.connect_max + extra_timeout, connecting)
         .await
         .map_err(|_| unreachable("it does not respond".to_owned()))??;
-    // The handshakes of the lower layers are not frames, so their round trip is injected here.
+    // The injected delay applies only to frames, so add one round trip for the lower layers'
+    // handshakes.
     sleep(delay * 2).await;
     match timeout(
         config.timing.handshake_timeout + extra_timeout,
-        handshake(config, socket, (to, purpose), heard, way),
+        handshake(config, socket, to, purpose, activity, security),
     )
     .await
     {
@@ -202,7 +203,7 @@ async fn attempt(
     }
 }
 
-/// Connects to the first address that answers.
+/// Resolves an address, and connects to the first result that accepts.
 async fn connect(config: &PeerConfig, address: &str) -> Result<Socket, DialError> {
     let unreachable =
         |reason: String| DialError::Unreachable { address: address.to_owned(), reason };
@@ -215,7 +216,8 @@ async fn connect(config: &PeerConfig, address: &str) -> Result<Socket, DialError
     if config.secret.is_none() && !found.is_empty() {
         found.retain(|candidate| handshake::is_loopback(candidate.ip()));
         if found.is_empty() {
-            let reason = "without a cluster secret only loopback peers are spoken to".to_owned();
+            let reason =
+                "without a cluster secret this node connects only to loopback peers".to_owned();
             return Err(DialError::Refused {
                 address: address.to_owned(),
                 reason,
@@ -224,7 +226,7 @@ async fn connect(config: &PeerConfig, address: &str) -> Result<Socket, DialError
         }
     }
     let socket = tcp::connect_any(found).await.map_err(|error| unreachable(error.to_string()))?;
-    // A socket that is gone already says so at the first write.
+    // An error is ignored, because the first write reports a closed socket.
     let _ = socket.set_nodelay(true);
     Ok(Socket::Tcp(socket))
 }
@@ -233,30 +235,31 @@ async fn connect(config: &PeerConfig, address: &str) -> Result<Socket, DialError
 async fn handshake(
     config: &PeerConfig,
     socket: Socket,
-    (to, purpose): (NodeId, Purpose),
-    heard: Arc<Heard>,
-    way: Way,
+    to: NodeId,
+    purpose: Purpose,
+    activity: Arc<Activity>,
+    security: Security,
 ) -> Result<Dialled, HandshakeError> {
     let socket = match socket {
         Socket::Tcp(socket) => socket,
         Socket::Simulated(duplex) => {
             let path = Path::new(config.switch.faults().clone(), Party::Unidentified);
-            let opened = open_simulated(duplex, purpose, heard.clone());
-            return introduce(config, opened, to, heard, path).await;
+            let opened = open_simulated(duplex, purpose, activity.clone());
+            return introduce(config, opened, to, activity, path).await;
         }
     };
     let socket = SwitchedIo::new(socket, config.switch.clone());
     let path = socket.peer_path();
-    let socket = HeardIo::new(socket, heard.clone());
-    let socket = match way {
-        Way::Plain => MaybeTls::Plain(socket),
-        Way::Tls(tls, name) => tls::connect(socket, tls, name)
+    let socket = ActivityIo::new(socket, activity.clone());
+    let socket = match security {
+        Security::Plain => MaybeTls::Plain(socket),
+        Security::Tls(tls, name) => tls::connect(socket, tls, name)
             .await
             .map_err(|error| HandshakeError::Refused(tls::explain(&error)))?,
     };
     let failure = socket.failure();
     let established =
-        async { introduce(config, open_grpc(socket, purpose).await?, to, heard, path).await };
+        async { introduce(config, open_grpc(socket, purpose).await?, to, activity, path).await };
     established.await.map_err(|error| match (error, failure.reason()) {
         // The peer refused the certificate of this node.
         (HandshakeError::Broken(_), Some(reason)) => HandshakeError::Refused(reason.to_owned()),
@@ -267,61 +270,87 @@ async fn handshake(
 async fn open_grpc(socket: PeerIo, purpose: Purpose) -> Result<Opened, HandshakeError> {
     let broken = |error: &dyn std::error::Error| HandshakeError::Broken(error.to_string());
     let tasks = Tasks::default();
-    let shown =
-        if socket.is_encrypted() { Shown::Certificate(socket.holder()) } else { Shown::Nothing };
+    let certificate = if socket.is_encrypted() {
+        PeerCertificate::Verified(socket.holder())
+    } else {
+        PeerCertificate::Unencrypted
+    };
     let channel = Endpoint::from_static("http://meridian.peer")
         .executor(tasks.clone())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(H2_FRAME_BYTES)
-        .connect_with_connector(Once(Some(socket)))
+        .connect_with_connector(SingleUseConnector(Some(socket)))
         .await
         .map_err(|error| broken(&error))?;
     let client = PeerClient::new(channel)
         .max_decoding_message_size(FRAME_BYTES_MAX)
         .max_encoding_message_size(FRAME_BYTES_MAX);
-    let mut line = Line { client: None, tasks };
-    let client = line.client.insert(client);
+    let mut guard = ConnectionGuard { client: None, tasks };
+    let client = guard.client.insert(client);
     let (sender, outbound) = Outbound::new();
     let opened = match purpose {
         Purpose::Session => client.session(outbound).await,
         Purpose::Transfer => client.transfer(outbound).await,
     };
     let inbound = Inbound::Grpc(Box::new(opened.map_err(|status| broken(&status))?.into_inner()));
-    Ok(Opened { line, sender, inbound, shown })
+    Ok(Opened { guard, sender, inbound, certificate })
 }
 
 fn open_simulated(
     Duplex { mut sink, stream }: Duplex,
     purpose: Purpose,
-    heard: Arc<Heard>,
+    activity: Arc<Activity>,
 ) -> Opened {
     sink(purpose.name());
     let (sender, outbound) = Outbound::new();
-    let line = Line { client: None, tasks: Tasks::default() };
-    line.tasks.spawn(send_frames(outbound, sink));
-    Opened { line, sender, inbound: Inbound::Simulated(stream, heard), shown: Shown::Nothing }
+    let guard = ConnectionGuard { client: None, tasks: Tasks::default() };
+    guard.tasks.spawn(send_frames(outbound, sink));
+    Opened {
+        guard,
+        sender,
+        inbound: Inbound::Simulated(stream, activity),
+        certificate: PeerCertificate::Unencrypted,
+    }
 }
 
 /// Performs the peer handshake.
 async fn introduce(
     config: &PeerConfig,
-    Opened { line, sender, mut inbound, shown }: Opened,
+    Opened { guard, sender, mut inbound, certificate }: Opened,
     to: NodeId,
-    heard: Arc<Heard>,
+    activity: Arc<Activity>,
     path: Path,
 ) -> Result<Dialled, HandshakeError> {
-    let secrecy = if shown == Shown::Nothing { Secrecy::Off } else { Secrecy::Encrypted };
+    let tls_status = if certificate == PeerCertificate::Unencrypted {
+        TlsStatus::Off
+    } else {
+        TlsStatus::Encrypted
+    };
     let peer =
-        handshake::introduce(config, (to, &shown), &path, &sender.handshake, &mut inbound).await?;
+        handshake::introduce(config, to, &certificate, &path, &sender.handshake, &mut inbound)
+            .await?;
     let delay = config.delay_to(&peer.region);
-    let ear =
-        FrameReader::new(inbound, heard, config.silence_max(&peer.region), peer.fence.clone());
-    let is_far = config.silence_max(&peer.region) > config.timing.silence_max;
-    Ok(Dialled { peer, delay, is_far, path, ear, body: sender.body, line, secrecy })
+    let frame_reader = FrameReader::new(
+        inbound,
+        activity,
+        config.silence_max(&peer.region),
+        peer.incarnation_check.clone(),
+    );
+    let is_other_region = config.silence_max(&peer.region) > config.timing.silence_max;
+    Ok(Dialled {
+        peer,
+        delay,
+        is_other_region,
+        path,
+        frame_reader,
+        body: sender.body,
+        guard,
+        tls_status,
+    })
 }
 
-/// Spawns a connection's tasks and can end them.
+/// Spawns a connection's tasks, and keeps the handles that abort them.
 #[derive(Clone, Default)]
 struct Tasks(Arc<Mutex<Vec<AbortHandle>>>);
 
@@ -337,12 +366,12 @@ impl hyper::rt::Executor<Pin<Box<dyn Future<Output = ()> + Send>>> for Tasks {
     }
 }
 
-type PeerIo = MaybeTls<HeardIo<SwitchedIo<TcpStream>>>;
+type PeerIo = MaybeTls<ActivityIo<SwitchedIo<TcpStream>>>;
 
-/// Hands over a socket that is connected already, once.
-struct Once(Option<PeerIo>);
+/// A connector that returns one already connected socket.
+struct SingleUseConnector(Option<PeerIo>);
 
-impl Service<Uri> for Once {
+impl Service<Uri> for SingleUseConnector {
     type Response = TokioIo<PeerIo>;
     type Error = std::io::Error;
     type Future = std::future::Ready<Result<Self::Response, std::io::Error>>;

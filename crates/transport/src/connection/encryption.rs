@@ -20,24 +20,28 @@ use meridian_client::tls::{Holder, Part};
 use crate::PeerConfig;
 use crate::poison::lock;
 
-/// Addresses whose refusal is remembered, so that it is logged once.
+/// The maximum number of refused addresses that are remembered, so that each is logged only once.
 const REFUSED_ADDRESSES_MAX: usize = 1000;
 
-/// What a connection presents before the peer handshake.
+/// What the peer presented in the TLS handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Shown {
-    /// It is not encrypted.
-    Nothing,
-    /// A valid certificate, for whom it is.
-    Certificate(Option<Holder>),
+pub(crate) enum PeerCertificate {
+    /// The connection is not encrypted.
+    Unencrypted,
+    /// A valid certificate, with the holder that it names, if any.
+    Verified(Option<Holder>),
 }
 
 /// Returns the reason to refuse `peer`, given what its connection presented. Both sides read the
 /// reason, so it refers to each node by name.
-pub(crate) fn check(config: &PeerConfig, shown: &Shown, peer: NodeId) -> Result<(), String> {
+pub(crate) fn check(
+    config: &PeerConfig,
+    certificate: &PeerCertificate,
+    peer: NodeId,
+) -> Result<(), String> {
     let Some(encryption) = &config.encryption else { return Ok(()) };
-    let holder = match shown {
-        Shown::Nothing if encryption.is_required => {
+    let holder = match certificate {
+        PeerCertificate::Unencrypted if encryption.is_required => {
             let node = config.identity.node();
             return Err(format!(
                 "node {node} requires TLS, and this connection is not encrypted: set `peers` \
@@ -45,17 +49,18 @@ pub(crate) fn check(config: &PeerConfig, shown: &Shown, peer: NodeId) -> Result<
                  have that setting"
             ));
         }
-        Shown::Nothing => return Ok(()),
-        Shown::Certificate(holder) => holder,
+        PeerCertificate::Unencrypted => return Ok(()),
+        PeerCertificate::Verified(holder) => holder,
     };
     let Some(holder) = holder else {
         return Err(format!("the certificate of node {peer} names no node"));
     };
     let ours = encryption.tls.holder();
-    let is_ours = ours.is_some_and(|ours| ours.cluster == holder.cluster);
+    let is_same_cluster = ours.is_some_and(|ours| ours.cluster == holder.cluster);
     // A peer that does not know its id yet may be any node.
-    let is_its = matches!(holder.part, Part::Node(node) if peer == NodeId(0) || node == peer.0);
-    if is_ours && is_its {
+    let is_peers_node =
+        matches!(holder.part, Part::Node(node) if peer == NodeId(0) || node == peer.0);
+    if is_same_cluster && is_peers_node {
         return Ok(());
     }
     Err(format!("node {peer} presented a certificate for {holder}"))

@@ -23,18 +23,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::Streaming;
 
-use crate::incarnations::Fence;
+use crate::incarnations::IncarnationCheck;
 use crate::proto::Frame;
 use crate::simulated::MessageStream;
 
-/// When a peer was last heard.
-pub(crate) struct Heard {
+/// When a connection last received data, and whether it is dormant.
+pub(crate) struct Activity {
     base: Instant,
     /// Milliseconds since `base`, plus one; 0 is never.
-    at: AtomicU64,
+    last_ms: AtomicU64,
     is_dormant: AtomicBool,
-    /// By [`Half`].
-    sleepers: [AtomicWaker; 2],
+    /// Indexed by [`Half`].
+    wakers: [AtomicWaker; 2],
 }
 
 /// One of the two tasks that keep a connection's timers.
@@ -44,11 +44,14 @@ pub(crate) enum Half {
     Writer,
 }
 
-impl Heard {
-    /// Nothing was heard yet.
-    pub(crate) fn new() -> Arc<Heard> {
-        let (at, is_dormant, sleepers) = Default::default();
-        Arc::new(Heard { base: Instant::now(), at, is_dormant, sleepers })
+impl Activity {
+    pub(crate) fn new() -> Arc<Activity> {
+        Arc::new(Activity {
+            base: Instant::now(),
+            last_ms: AtomicU64::new(0),
+            is_dormant: AtomicBool::new(false),
+            wakers: Default::default(),
+        })
     }
 
     pub(crate) fn is_dormant(&self) -> bool {
@@ -60,51 +63,50 @@ impl Heard {
         if self.is_dormant() == is_dormant {
             return;
         }
-        self.note();
+        self.record();
         self.is_dormant.store(is_dormant, Ordering::Release);
-        self.sleepers.iter().for_each(AtomicWaker::wake);
+        self.wakers.iter().for_each(AtomicWaker::wake);
     }
 
     pub(crate) fn poll_awake(&self, half: Half, cx: &Context<'_>) -> Poll<()> {
         if !self.is_dormant() {
             return Poll::Ready(());
         }
-        self.sleepers[half as usize].register(cx.waker());
+        self.wakers[half as usize].register(cx.waker());
         if self.is_dormant() { Poll::Pending } else { Poll::Ready(()) }
     }
 
-    /// Something was heard now.
-    pub(super) fn note(&self) {
+    /// Records that data has just arrived.
+    pub(super) fn record(&self) {
         let since = self.base.elapsed().as_millis();
-        self.at.store(u64::try_from(since).unwrap_or(u64::MAX - 1) + 1, Ordering::Relaxed);
+        self.last_ms.store(u64::try_from(since).unwrap_or(u64::MAX - 1) + 1, Ordering::Relaxed);
     }
 
-    /// When something was heard; `None` if never.
+    /// When data last arrived; `None` if none ever did.
     fn last(&self) -> Option<Instant> {
-        let at = self.at.load(Ordering::Relaxed).checked_sub(1)?;
-        Some(self.base + Duration::from_millis(at))
+        let last_ms = self.last_ms.load(Ordering::Relaxed).checked_sub(1)?;
+        Some(self.base + Duration::from_millis(last_ms))
     }
 
-    /// How long ago something was heard; `None` if never.
-    pub(crate) fn ago(&self) -> Option<Duration> {
+    /// The time since data last arrived; `None` if none ever did.
+    pub(crate) fn silence(&self) -> Option<Duration> {
         Some(self.last()?.elapsed())
     }
 }
 
-/// A stream that notes when bytes come in.
-pub(crate) struct HeardIo<T> {
+/// A stream that records when bytes arrive.
+pub(crate) struct ActivityIo<T> {
     io: T,
-    heard: Arc<Heard>,
+    activity: Arc<Activity>,
 }
 
-impl<T> HeardIo<T> {
-    /// Notes what comes in on a stream.
-    pub(crate) fn new(io: T, heard: Arc<Heard>) -> HeardIo<T> {
-        HeardIo { io, heard }
+impl<T> ActivityIo<T> {
+    pub(crate) fn new(io: T, activity: Arc<Activity>) -> ActivityIo<T> {
+        ActivityIo { io, activity }
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for HeardIo<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for ActivityIo<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -113,13 +115,13 @@ impl<T: AsyncRead + Unpin> AsyncRead for HeardIo<T> {
         let before = buf.filled().len();
         let read = Pin::new(&mut self.io).poll_read(cx, buf);
         if buf.filled().len() > before {
-            self.heard.note();
+            self.activity.record();
         }
         read
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for HeardIo<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for ActivityIo<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -152,17 +154,17 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for HeardIo<T> {
 /// The frames that arrive on a connection.
 pub(crate) enum Inbound {
     Grpc(Box<Streaming<Frame>>),
-    /// It has no socket to observe, so each frame is noted as heard when it is read.
-    Simulated(MessageStream, Arc<Heard>),
+    /// There is no socket to observe, so the activity is recorded when a frame is read.
+    Simulated(MessageStream, Arc<Activity>),
 }
 
 impl Inbound {
-    /// The next frame, or why there will be none. May be dropped and called again.
+    /// Returns the next frame, or the reason why the stream has ended. It is cancellation-safe.
     pub(crate) async fn next(&mut self) -> Result<Frame, String> {
         let frame = match self {
             Inbound::Grpc(frames) => frames.message().await.map_err(|e| e.message().to_owned())?,
-            Inbound::Simulated(messages, heard) => {
-                let message = messages.next().await.inspect(|_| heard.note());
+            Inbound::Simulated(messages, activity) => {
+                let message = messages.next().await.inspect(|_| activity.record());
                 message.map(Frame::decode).transpose().map_err(|e| e.to_string())?
             }
         };
@@ -170,52 +172,59 @@ impl Inbound {
     }
 }
 
-/// What a peer says on one stream.
+/// Reads the frames of one stream, and fails if the peer stays silent for too long.
 pub(crate) struct FrameReader {
     inbound: Inbound,
-    heard: Arc<Heard>,
+    activity: Arc<Activity>,
     silence_max: Duration,
-    fence: Fence,
-    /// Moved only when it rings, so that a frame costs no timer.
-    alarm: Pin<Box<Sleep>>,
+    incarnation_check: IncarnationCheck,
+    /// Reset only when it fires, so that a frame costs no timer operation.
+    timer: Pin<Box<Sleep>>,
 }
 
 impl FrameReader {
-    /// Listens to a stream of a connection whose bytes are noted in `heard`.
+    /// `activity` must be the one in which the connection records its received bytes.
     pub(crate) fn new(
         inbound: Inbound,
-        heard: Arc<Heard>,
+        activity: Arc<Activity>,
         silence_max: Duration,
-        fence: Fence,
+        incarnation_check: IncarnationCheck,
     ) -> FrameReader {
-        FrameReader { inbound, heard, silence_max, fence, alarm: Box::pin(sleep(silence_max)) }
+        FrameReader {
+            inbound,
+            activity,
+            silence_max,
+            incarnation_check,
+            timer: Box::pin(sleep(silence_max)),
+        }
     }
 
-    pub(crate) fn heard(&self) -> &Arc<Heard> {
-        &self.heard
+    pub(crate) fn activity(&self) -> &Arc<Activity> {
+        &self.activity
     }
 
-    /// The next frame, or why there will be none. May be dropped and called again.
+    /// Returns the next frame, or the reason why the stream has ended. It is cancellation-safe.
     pub(crate) async fn next(&mut self) -> Result<Frame, String> {
         let begin = Instant::now();
         loop {
-            let alarm = poll_fn(|cx| {
-                ready!(self.heard.poll_awake(Half::Reader, cx));
-                self.alarm.as_mut().poll(cx)
+            let timer = poll_fn(|cx| {
+                ready!(self.activity.poll_awake(Half::Reader, cx));
+                self.timer.as_mut().poll(cx)
             });
             tokio::select! {
-                // A process that stood still reads what came meanwhile before it calls it silence.
+                // Reading comes first, so that a process that was paused does not mistake its own pause for the peer's
+                // silence.
                 biased;
                 frame = self.inbound.next() => {
                     let mut frame = frame?;
-                    return self.fence.check(&mut frame).map(|()| frame);
+                    return self.incarnation_check.check(&mut frame).map(|()| frame);
                 }
-                () = alarm => {
-                    let last = self.heard.last().map_or(begin, |last| last.max(begin));
-                    if last + self.silence_max <= self.alarm.deadline() {
+                () = timer => {
+                    let last = self.activity.last().map_or(begin, |last| last.max(begin));
+                    if last + self.silence_max <= self.timer.deadline() {
                         return Err(format!("nothing received for {:?}", self.silence_max));
                     }
-                    self.alarm.as_mut().reset(last + self.silence_max);
+                    self.timer.as_mut().reset(last + self.silence_max);
                 }
             }
         }

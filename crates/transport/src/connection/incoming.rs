@@ -15,17 +15,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::transport::server::Connected;
 
-use crate::connection::encryption::{Refusals, Shown};
-use crate::connection::frame_reader::{Heard, HeardIo};
+use crate::connection::encryption::{PeerCertificate, Refusals};
+use crate::connection::frame_reader::{Activity, ActivityIo};
 use crate::injection::faults::Path;
 use crate::{Acceptor, PeerConfig, SwitchedIo};
 
-/// Handshakes at the same time; the next connections wait.
+/// The maximum number of concurrent TLS handshakes. Further connections wait.
 const HANDSHAKES_MAX: usize = 64;
-/// The first byte of a TLS handshake; HTTP/2 begins with another.
+/// The first byte of a TLS handshake. HTTP/2 begins with a different byte.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-type Io = MaybeTls<HeardIo<SwitchedIo<TcpStream>>>;
+type Io = MaybeTls<ActivityIo<SwitchedIo<TcpStream>>>;
 
 /// Accepted connections; no more than [`Budget::peers`] at a time.
 pub(crate) fn incoming(
@@ -33,44 +33,49 @@ pub(crate) fn incoming(
     config: PeerConfig,
     refusals: Arc<Refusals>,
 ) -> impl Stream<Item = io::Result<PeerSocket>> {
-    let room = Arc::new(Semaphore::new(Budget::current().peers));
-    let accepted = stream::unfold((acceptor, room), |(acceptor, room)| async move {
+    let slots = Arc::new(Semaphore::new(Budget::current().peers));
+    let accepted = stream::unfold((acceptor, slots), |(acceptor, slots)| async move {
         // The semaphore is never closed; if it were, nothing would be accepted.
-        let permit = room.clone().acquire_owned().await.ok()?;
+        let permit = slots.clone().acquire_owned().await.ok()?;
         let (io, remote) = acceptor.accept().await;
-        Some(((io, remote, permit), (acceptor, room)))
+        Some(((io, remote, permit), (acceptor, slots)))
     });
     let opened = accepted.map(move |(io, remote, permit)| {
-        let (config, refusals) = (config.clone(), refusals.clone());
+        let config = config.clone();
+        let refusals = refusals.clone();
         async move {
-            let (heard, path) = (Heard::new(), io.peer_path());
-            let io = open(io, remote, &config, &heard, &refusals).await?;
-            let shown =
-                if io.is_encrypted() { Shown::Certificate(io.holder()) } else { Shown::Nothing };
-            let remote = Remote { address: remote.ip(), heard, shown, path };
+            let activity = Activity::new();
+            let path = io.peer_path();
+            let io = open(io, remote, &config, &activity, &refusals).await?;
+            let certificate = if io.is_encrypted() {
+                PeerCertificate::Verified(io.holder())
+            } else {
+                PeerCertificate::Unencrypted
+            };
+            let remote = Remote { address: remote.ip(), activity, certificate, path };
             Some(Ok(PeerSocket { io, remote, _permit: permit }))
         }
     });
     opened.buffer_unordered(HANDSHAKES_MAX).filter_map(std::future::ready)
 }
 
-/// Takes the TLS handshake of a connection that begins with one. None where nothing comes of it.
+/// Performs the TLS handshake if the connection begins with one. Returns `None` if the connection fails or times out.
 async fn open(
     io: SwitchedIo<TcpStream>,
     remote: SocketAddr,
     config: &PeerConfig,
-    heard: &Arc<Heard>,
+    activity: &Arc<Activity>,
     refusals: &Refusals,
 ) -> Option<Io> {
     let accepting =
-        config.encryption.as_ref().and_then(|Encryption { tls, .. }| tls.accepting_nodes());
+        config.encryption.as_ref().and_then(|Encryption { tls, .. }| tls.node_server_config());
     let Some(accepting) = accepting else {
-        return Some(MaybeTls::Plain(HeardIo::new(io, heard.clone())));
+        return Some(MaybeTls::Plain(ActivityIo::new(io, activity.clone())));
     };
     // The caller's location is known only after the handshake.
     let max = config.timing.handshake_timeout + config.extra_timeout_for("");
     let first = timeout(max, io.first_byte()).await.ok()?.ok()??;
-    let io = HeardIo::new(io, heard.clone());
+    let io = ActivityIo::new(io, activity.clone());
     if first != TLS_HANDSHAKE {
         return Some(MaybeTls::Plain(io));
     }
@@ -94,12 +99,12 @@ pub(crate) struct PeerSocket {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Where a connection comes from, what it shows, and when its bytes came.
+/// The address, activity and certificate of an accepted connection's peer.
 #[derive(Clone)]
 pub(crate) struct Remote {
     pub(crate) address: IpAddr,
-    pub(crate) heard: Arc<Heard>,
-    pub(crate) shown: Shown,
+    pub(crate) activity: Arc<Activity>,
+    pub(crate) certificate: PeerCertificate,
     pub(crate) path: Path,
 }
 

@@ -16,12 +16,12 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::connection::keepalive::Keepalives;
-use crate::incarnations::Fence;
+use crate::incarnations::IncarnationCheck;
 use crate::injection::delay::Delayed;
 use crate::injection::faults::{ImpairedFrames, Path};
 use crate::proto::Frame;
 
-/// Handshake frames that one side sends: at most two.
+/// The capacity of the queue of handshake frames. One side sends at most two.
 const HANDSHAKE_FRAMES_MAX: usize = 4;
 
 /// The body of one side: a session's or a transfer's frames.
@@ -33,12 +33,13 @@ pub(crate) fn body<S>(
     keepalives: Keepalives,
     delay: Duration,
     path: Path,
-    fence: &Fence,
+    incarnation_check: &IncarnationCheck,
 ) -> Body
 where
     S: Stream<Item = Frame> + Send + Unpin + 'static,
 {
-    let alive = ImpairedFrames::new(keepalives.added_to(frames).map(fence.announcer()), path);
+    let alive =
+        ImpairedFrames::new(keepalives.wrap(frames).map(incarnation_check.announcer()), path);
     if delay.is_zero() {
         Box::pin(alive)
     } else {
@@ -50,7 +51,7 @@ fn frame_bytes(frame: &Frame) -> usize {
     frame.encoded_len()
 }
 
-/// The handles of a side's outgoing frames.
+/// The senders of one side's outgoing frames.
 pub(crate) struct FrameWriter {
     /// Accepts the handshake frames.
     pub(crate) handshake: mpsc::Sender<Frame>,
@@ -61,13 +62,13 @@ pub(crate) struct FrameWriter {
 /// The frames of one side in order.
 pub(crate) enum Outbound {
     Handshake(mpsc::Receiver<Frame>, oneshot::Receiver<Body>),
-    Between(oneshot::Receiver<Body>),
+    AwaitingBody(oneshot::Receiver<Body>),
     Body(Body),
     Ended,
 }
 
 impl Outbound {
-    /// The frames of one side, and the handles that feed them.
+    /// Creates the stream of one side's outgoing frames, and the senders that supply it.
     pub(crate) fn new() -> (FrameWriter, Outbound) {
         let (handshake, handshake_frames) = mpsc::channel(HANDSHAKE_FRAMES_MAX);
         let (body, body_frames) = oneshot::channel();
@@ -84,11 +85,11 @@ impl Stream for Outbound {
                 Outbound::Handshake(handshake, _) => match ready!(handshake.poll_recv(cx)) {
                     Some(frame) => return Poll::Ready(Some(frame)),
                     None => match std::mem::replace(&mut *self, Outbound::Ended) {
-                        Outbound::Handshake(_, body) => Outbound::Between(body),
+                        Outbound::Handshake(_, body) => Outbound::AwaitingBody(body),
                         other => other,
                     },
                 },
-                Outbound::Between(body) => match ready!(Pin::new(body).poll(cx)) {
+                Outbound::AwaitingBody(body) => match ready!(Pin::new(body).poll(cx)) {
                     Ok(body) => Outbound::Body(body),
                     Err(_) => Outbound::Ended,
                 },

@@ -28,36 +28,35 @@ use crate::client::pending::Pending;
 use crate::meter::Meter;
 use crate::proto::{Frame, Message, Role};
 
-/// Messages that wait for the connection.
+/// The maximum number of queued messages.
 const QUEUE_MESSAGES_MAX: usize = 16 * 1024;
-/// Bytes that wait for the connection, with [`ENVELOPE_BYTES`] for each message.
+/// The maximum size of the queue, counting [`ENVELOPE_BYTES`] for each message.
 const QUEUE_BYTES_MAX: u32 = 128 * 1024 * 1024;
-/// What a message costs besides its payload.
+/// The overhead of a message in addition to its payload.
 const ENVELOPE_BYTES: u32 = 64;
-/// Messages of one frame.
+/// The maximum number of messages in a frame.
 const BATCH_MESSAGES_MAX: usize = 512;
 /// Payload bytes after which a frame is full.
 const BATCH_BYTES_MAX: usize = 128 * 1024;
 
-/// Something for the peer.
+/// An element of the queue.
 pub(crate) enum Outgoing {
-    /// A request, an answer or a refusal.
+    /// A request, a response or a refusal.
     Message {
         id: u64,
-        /// What a request's payload is; answers have none.
+        /// The kind of a request. Responses have none.
         kind: Option<Kind>,
-        /// Which way it goes.
         role: Role,
         payload: Bytes,
     },
-    /// Word that this side stops.
+    /// The notice that this side is stopping.
     Closing,
 }
 
 impl Outgoing {
-    fn weight(&self) -> u32 {
+    fn queued_bytes(&self) -> u32 {
         match self {
-            // Payloads are checked against PAYLOAD_BYTES_MAX, half of the queue, on their way in.
+            // Payloads were checked against PAYLOAD_BYTES_MAX, half of the queue's size, before they were queued.
             Outgoing::Message { payload, .. } => {
                 u32::try_from(payload.len()).unwrap_or(u32::MAX).saturating_add(ENVELOPE_BYTES)
             }
@@ -69,38 +68,38 @@ impl Outgoing {
 
 /// The queue had no room in time, or its session has ended.
 #[derive(Debug)]
-pub(crate) struct NoRoom;
+pub(crate) struct EnqueueError;
 
-/// The entrance of the queue.
+/// The sending end of the queue.
 #[derive(Clone)]
 pub(crate) struct Outbox {
     sender: mpsc::Sender<Outgoing>,
-    room: Arc<Semaphore>,
+    byte_permits: Arc<Semaphore>,
 }
 
-/// An entrance that does not keep the queue open.
+/// A sending end that does not keep the queue open.
 #[derive(Clone)]
 pub(crate) struct WeakOutbox {
     sender: mpsc::WeakSender<Outgoing>,
-    room: Arc<Semaphore>,
+    byte_permits: Arc<Semaphore>,
 }
 
 impl WeakOutbox {
-    /// The entrance, unless the session has ended.
+    /// Returns `None` if the session has ended.
     pub(crate) fn upgrade(&self) -> Option<Outbox> {
-        Some(Outbox { sender: self.sender.upgrade()?, room: self.room.clone() })
+        Some(Outbox { sender: self.sender.upgrade()?, byte_permits: self.byte_permits.clone() })
     }
 }
 
 impl Outbox {
-    /// A queue, and the stream that empties it. With `pending`, it carries requests.
+    /// Creates a queue and the stream that empties it. `pending` is given if the queue carries requests.
     pub(crate) fn new(pending: Option<Arc<Pending>>, meter: Meter) -> (Outbox, Packer) {
         let (sender, receiver) = mpsc::channel(QUEUE_MESSAGES_MAX);
         let bytes = usize::try_from(QUEUE_BYTES_MAX).expect("a usize has at least 32 bits");
-        let room = Arc::new(Semaphore::new(bytes));
+        let byte_permits = Arc::new(Semaphore::new(bytes));
         let packer = Packer {
             receiver,
-            room: room.clone(),
+            byte_permits: byte_permits.clone(),
             fetched: Vec::new(),
             waiting: VecDeque::new(),
             pending,
@@ -108,65 +107,70 @@ impl Outbox {
             batch_history: BatchHistory::default(),
             batching: None,
         };
-        (Outbox { sender, room }, packer)
+        (Outbox { sender, byte_permits }, packer)
     }
 
-    /// An entrance that does not keep the queue open.
     pub(crate) fn downgrade(&self) -> WeakOutbox {
-        WeakOutbox { sender: self.sender.downgrade(), room: self.room.clone() }
+        WeakOutbox { sender: self.sender.downgrade(), byte_permits: self.byte_permits.clone() }
     }
 
-    /// Puts something into the queue; waits for room, but not long.
-    pub(crate) async fn push(&self, outgoing: Outgoing, wait: Duration) -> Result<(), NoRoom> {
-        let weight = outgoing.weight();
+    /// Queues a message. If the queue is full, waits up to `wait` for each of its two limits.
+    pub(crate) async fn push(
+        &self,
+        outgoing: Outgoing,
+        wait: Duration,
+    ) -> Result<(), EnqueueError> {
+        let queued_bytes = outgoing.queued_bytes();
         // The waits are boxed, because they are rare and would enlarge the future of every call.
-        // Held until the message is in the queue, or given back: this future may be dropped.
-        let room = match self.room.try_acquire_many(weight) {
-            Ok(room) => room,
-            Err(_) => match Box::pin(timeout(wait, self.room.acquire_many(weight))).await {
-                Ok(Ok(room)) => room,
-                Ok(Err(_)) | Err(_) => return Err(NoRoom),
-            },
+        // The permit is held until the message is queued, so that dropping this future releases it.
+        let byte_permits = match self.byte_permits.try_acquire_many(queued_bytes) {
+            Ok(byte_permits) => byte_permits,
+            Err(_) => {
+                match Box::pin(timeout(wait, self.byte_permits.acquire_many(queued_bytes))).await {
+                    Ok(Ok(byte_permits)) => byte_permits,
+                    Ok(Err(_)) | Err(_) => return Err(EnqueueError),
+                }
+            }
         };
         match self.sender.try_send(outgoing) {
             Ok(()) => {}
-            Err(mpsc::error::TrySendError::Closed(_)) => return Err(NoRoom),
+            Err(mpsc::error::TrySendError::Closed(_)) => return Err(EnqueueError),
             Err(mpsc::error::TrySendError::Full(outgoing)) => {
                 match Box::pin(timeout(wait, self.sender.reserve())).await {
                     Ok(Ok(slot)) => slot.send(outgoing),
-                    Ok(Err(_)) | Err(_) => return Err(NoRoom),
+                    Ok(Err(_)) | Err(_) => return Err(EnqueueError),
                 }
             }
         }
-        // The packer gives it back when it takes the message out.
-        room.forget();
+        // The packer releases the permit when it dequeues the message.
+        byte_permits.forget();
         Ok(())
     }
 }
 
-/// The stream of frames that empties a queue; it ends when every entrance is gone.
+/// The stream of frames that empties a queue. It ends when every [`Outbox`] has been dropped.
 pub(crate) struct Packer {
     receiver: mpsc::Receiver<Outgoing>,
-    room: Arc<Semaphore>,
-    /// Room for what comes out of the channel at once.
+    byte_permits: Arc<Semaphore>,
+    /// A reusable buffer for the messages of one read from the channel.
     fetched: Vec<Outgoing>,
     waiting: VecDeque<Outgoing>,
     pending: Option<Arc<Pending>>,
     meter: Meter,
     batch_history: BatchHistory,
-    /// While the tasks that are ready add to the next frame.
+    /// A yield that lets other runnable tasks add their messages to the next frame.
     batching: Option<BoxFuture<'static, ()>>,
 }
 
 impl Packer {
-    /// Takes what fits into one frame; `None` if nobody waits for any of it.
+    /// Dequeues the messages that fit into one frame. Returns `None` if all their callers have stopped waiting.
     fn pack(&mut self) -> Option<Frame> {
         let mut frame = Frame::default();
         let mut bytes = 0;
         let mut freed = 0;
         while bytes < BATCH_BYTES_MAX && frame.messages.len() < BATCH_MESSAGES_MAX {
             let Some(outgoing) = self.waiting.pop_front() else { break };
-            freed += outgoing.weight() as usize;
+            freed += outgoing.queued_bytes() as usize;
             match outgoing {
                 Outgoing::Message { id, kind, role, payload } => {
                     bytes += payload.len();
@@ -177,7 +181,7 @@ impl Packer {
             }
         }
         self.batch_history.note_batch(frame.messages.len());
-        self.room.add_permits(freed);
+        self.byte_permits.add_permits(freed);
         if let Some(pending) = &self.pending {
             pending.mark_sent(&mut frame.messages, |message| message.id);
         }
@@ -199,7 +203,7 @@ impl Stream for Packer {
                     return Poll::Ready(None);
                 }
                 this.waiting.extend(this.fetched.drain(..));
-                if this.batch_history.is_likely() {
+                if this.batch_history.expects_batch() {
                     this.batching = Some(Box::pin(tokio::task::yield_now()));
                 }
             }
@@ -292,14 +296,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_queue_full_of_messages_refuses_and_keeps_no_room_for_them() {
         let (outbox, mut packer) = Outbox::new(None, Meter::new());
-        let all = outbox.room.available_permits();
+        let all = outbox.byte_permits.available_permits();
         for id in 0..QUEUE_MESSAGES_MAX as u64 {
             outbox.push(message(id, 0), WAIT).await.unwrap();
         }
         assert!(outbox.push(message(0, 1000), WAIT).await.is_err());
         assert!(outbox.push(message(0, 1000), WAIT).now_or_never().is_none(), "it waits");
         assert_eq!(ready(&mut packer).concat().len(), QUEUE_MESSAGES_MAX);
-        assert_eq!(outbox.room.available_permits(), all);
+        assert_eq!(outbox.byte_permits.available_permits(), all);
     }
 
     #[tokio::test(start_paused = true)]

@@ -15,22 +15,22 @@ use std::time::Duration;
 use futures_util::Stream;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// Most bytes that a line of frames holds: 60 ms of 1 GB/s.
+/// The maximum size of the frames in a delay line: 60 ms at 1 GB/s.
 pub(crate) const HELD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// A first-in first-out line that holds each item for the same time.
 pub struct DelayLine<T> {
     delay: Duration,
     held: VecDeque<(Instant, T)>,
-    alarm: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<T> DelayLine<T> {
     pub fn new(delay: Duration) -> DelayLine<T> {
-        DelayLine { delay, held: VecDeque::new(), alarm: None }
+        DelayLine { delay, held: VecDeque::new(), timer: None }
     }
 
-    /// Puts an item in; it is due after the delay.
+    /// Adds an item, which is due after the delay.
     pub fn push(&mut self, item: T) {
         self.held.push_back((Instant::now() + self.delay, item));
     }
@@ -43,7 +43,7 @@ impl<T> DelayLine<T> {
     /// Takes the next item if it is due by now.
     pub fn pop(&mut self) -> Option<T> {
         let due = self.due()?;
-        // A line without delay never asks for the time.
+        // Without a delay, the clock is not read.
         if self.delay.is_zero() || due <= Instant::now() {
             return self.held.pop_front().map(|(_, item)| item);
         }
@@ -57,33 +57,36 @@ impl<T> DelayLine<T> {
             if let Some(item) = self.pop() {
                 return Poll::Ready(Some(item));
             }
-            let alarm = self.alarm.get_or_insert_with(|| Box::pin(sleep_until(due)));
-            if alarm.deadline() != due {
-                alarm.as_mut().reset(due);
+            let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
+            if timer.deadline() != due {
+                timer.as_mut().reset(due);
             }
-            ready!(alarm.as_mut().poll(cx));
+            ready!(timer.as_mut().poll(cx));
         }
     }
 
-    /// Whether nothing is held.
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
 }
 
-/// A stream whose items come out after a delay.
+/// A stream that yields the items of another one after a delay.
 pub(crate) struct Delayed<S: Stream> {
-    /// `None` once it has ended.
+    /// `None` once the source has ended.
     source: Option<S>,
     line: DelayLine<(usize, S::Item)>,
-    weigh: fn(&S::Item) -> usize,
+    size_of_item: fn(&S::Item) -> usize,
     held_bytes: usize,
 }
 
 impl<S: Stream + Unpin> Delayed<S> {
-    /// Delays a stream; `weigh` gives the bytes of an item, for the bound of the line.
-    pub(crate) fn new(source: S, delay: Duration, weigh: fn(&S::Item) -> usize) -> Delayed<S> {
-        Delayed { source: Some(source), line: DelayLine::new(delay), weigh, held_bytes: 0 }
+    /// Delays a stream. `size_of_item` returns an item's size in bytes, which counts towards [`HELD_BYTES_MAX`].
+    pub(crate) fn new(
+        source: S,
+        delay: Duration,
+        size_of_item: fn(&S::Item) -> usize,
+    ) -> Delayed<S> {
+        Delayed { source: Some(source), line: DelayLine::new(delay), size_of_item, held_bytes: 0 }
     }
 
     /// Puts everything that the source has ready into the line.
@@ -92,7 +95,7 @@ impl<S: Stream + Unpin> Delayed<S> {
             let Some(source) = &mut self.source else { return };
             match Pin::new(source).poll_next(cx) {
                 Poll::Ready(Some(item)) => {
-                    let bytes = (self.weigh)(&item);
+                    let bytes = (self.size_of_item)(&item);
                     self.held_bytes += bytes;
                     self.line.push((bytes, item));
                 }
@@ -124,7 +127,7 @@ where
                 Poll::Ready(Some(item))
             }
             None if this.source.is_none() => Poll::Ready(None),
-            // The source was polled last and wakes us.
+            // The source has just been polled, and will wake this task.
             None => Poll::Pending,
         }
     }

@@ -20,17 +20,17 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::DelayLine;
 
-/// Most bytes on the way in one direction: 60 ms of 1 Gbit/s.
+/// The maximum number of bytes in transit in one direction: 60 ms at 1 Gbit/s.
 const HELD_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Bytes read at once, and the buffer between the user of the stream and the line.
+/// The size of one read, and of the buffer between the stream's user and the delay line.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// A byte stream whose bytes arrive late, each way.
+/// A byte stream that delays both directions.
 pub struct DelayedIo {
-    near: DuplexStream,
-    /// Stopped when reading is of no use any more; the other direction ends by itself after it
-    /// has delivered what was written.
-    inward: AbortHandle,
+    user_end: DuplexStream,
+    /// The task of the inbound direction, which is aborted on drop. The outbound task ends by itself after it has
+    /// delivered what was written.
+    inbound_task: AbortHandle,
 }
 
 impl DelayedIo {
@@ -39,28 +39,28 @@ impl DelayedIo {
     where
         T: AsyncRead + AsyncWrite + Send + 'static,
     {
-        let (near, far) = tokio::io::duplex(CHUNK_BYTES);
+        let (user_end, relay_end) = tokio::io::duplex(CHUNK_BYTES);
         let (from_peer, to_peer) = tokio::io::split(stream);
-        let (from_user, to_user) = tokio::io::split(far);
-        tokio::spawn(carry(from_user, to_peer, one_way));
-        let inward = tokio::spawn(carry(from_peer, to_user, one_way)).abort_handle();
-        DelayedIo { near, inward }
+        let (from_user, to_user) = tokio::io::split(relay_end);
+        tokio::spawn(forward(from_user, to_peer, one_way));
+        let inbound_task = tokio::spawn(forward(from_peer, to_user, one_way)).abort_handle();
+        DelayedIo { user_end, inbound_task }
     }
 }
 
 impl Drop for DelayedIo {
     fn drop(&mut self) {
-        self.inward.abort();
+        self.inbound_task.abort();
     }
 }
 
-/// Carries one direction until its end.
-async fn carry(
+/// Forwards one direction until it ends.
+async fn forward(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     one_way: Duration,
 ) {
-    let mut carrier = Carrier {
+    let mut relay = Relay {
         line: DelayLine::new(one_way),
         buffer: BytesMut::new(),
         writing: Bytes::new(),
@@ -68,30 +68,30 @@ async fn carry(
         ended: false,
         unflushed: false,
     };
-    while !carrier.is_done() && carrier.step(&mut from, &mut to).await.is_ok() {}
-    // The other side may be gone, which is an end as well.
+    while !relay.is_done() && relay.step(&mut from, &mut to).await.is_ok() {}
+    // An error means that the other side has already closed the stream.
     let _ = to.shutdown().await;
 }
 
-/// One direction on its way.
-struct Carrier {
+/// The state of one direction.
+struct Relay {
     line: DelayLine<Bytes>,
     buffer: BytesMut,
-    /// What is due and not written yet.
+    /// The bytes that are due and not yet written.
     writing: Bytes,
     /// Bytes in `line` and `writing`.
     held_bytes: usize,
-    /// Nothing more comes in.
+    /// Whether the source has ended.
     ended: bool,
     unflushed: bool,
 }
 
-impl Carrier {
+impl Relay {
     fn is_done(&self) -> bool {
         self.ended && self.held_bytes == 0 && !self.unflushed
     }
 
-    /// Reads while there is room, and writes what is due, whichever goes on first.
+    /// Reads if there is room, or writes the bytes that are due, whichever is ready first.
     async fn step(
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
@@ -101,11 +101,11 @@ impl Carrier {
             self.writing = self.line.pop().unwrap_or_default();
         }
         self.buffer.reserve(CHUNK_BYTES);
-        let room = !self.ended && self.held_bytes < HELD_BYTES_MAX;
+        let has_room = !self.ended && self.held_bytes < HELD_BYTES_MAX;
         let idle = self.writing.is_empty();
         let due = self.line.due();
         tokio::select! {
-            read = from.read_buf(&mut self.buffer), if room => {
+            read = from.read_buf(&mut self.buffer), if has_room => {
                 let count = read?;
                 self.ended = count == 0;
                 if count > 0 {
@@ -113,8 +113,8 @@ impl Carrier {
                     self.line.push(self.buffer.split().freeze());
                 }
             }
-            moved = write_or_flush(to, &mut self.writing), if !idle || self.unflushed => {
-                let count = moved?;
+            written = write_or_flush(to, &mut self.writing), if !idle || self.unflushed => {
+                let count = written?;
                 if !idle && count == 0 {
                     return Err(io::ErrorKind::WriteZero.into());
                 }
@@ -145,7 +145,7 @@ impl AsyncRead for DelayedIo {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.near).poll_read(cx, buf)
+        Pin::new(&mut self.user_end).poll_read(cx, buf)
     }
 }
 
@@ -155,7 +155,7 @@ impl AsyncWrite for DelayedIo {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.near).poll_write(cx, buf)
+        Pin::new(&mut self.user_end).poll_write(cx, buf)
     }
 
     fn poll_write_vectored(
@@ -163,18 +163,18 @@ impl AsyncWrite for DelayedIo {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.near).poll_write_vectored(cx, bufs)
+        Pin::new(&mut self.user_end).poll_write_vectored(cx, bufs)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.near.is_write_vectored()
+        self.user_end.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.near).poll_flush(cx)
+        Pin::new(&mut self.user_end).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.near).poll_shutdown(cx)
+        Pin::new(&mut self.user_end).poll_shutdown(cx)
     }
 }

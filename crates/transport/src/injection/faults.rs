@@ -1,7 +1,7 @@
-//! Injected network faults: dropped, delayed and limited traffic, without being root.
+//! Injected network faults that drop, delay and limit traffic without root privileges.
 //!
-//! The node says what happens to which traffic by installing [`FaultRules`] on its [`crate::Switch`]. Every
-//! connection behind that switch follows them at once, whether it is new or already open.
+//! The node installs [`FaultRules`] on its [`crate::Switch`]. They apply at once to every connection behind that
+//! switch, whether it is new or already open.
 //!
 //! # Invariants
 //!
@@ -31,7 +31,7 @@ pub use bandwidth::Bandwidth;
 pub(crate) use frames::ImpairedFrames;
 pub(crate) use io::ImpairedIo;
 
-/// What faults do to one direction of a connection.
+/// The effect of injected faults on one direction of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Effect {
     /// Nothing gets through, and neither end is notified.
@@ -39,7 +39,7 @@ pub struct Effect {
     pub delay: Duration,
 }
 
-/// What faults do to the connections with one peer.
+/// The effect of injected faults on both directions of the connections with one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Impairment {
     pub inbound: Effect,
@@ -93,7 +93,7 @@ impl Faults {
     }
 
     /// Waits until neither direction to a peer is cut, as a TCP handshake does.
-    pub(crate) async fn reachable(&self, node: NodeId, region: &str) {
+    pub(crate) async fn wait_until_reachable(&self, node: NodeId, region: &str) {
         let is_reachable = |rules: &Rules| {
             let impairment = rules.as_ref().map(|rules| rules.peer(node, region));
             impairment.is_none_or(|both| !both.inbound.is_cut && !both.outbound.is_cut)
@@ -103,7 +103,7 @@ impl Faults {
     }
 }
 
-/// Who is at the other end of a connection.
+/// The kind of process at the other end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Party {
     Client,
@@ -112,7 +112,7 @@ pub(crate) enum Party {
     Peer(NodeId, String),
 }
 
-/// One connection, as the rules see it; clones are the same.
+/// A connection to which the rules apply. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Path {
     pub(crate) faults: Faults,
@@ -129,18 +129,18 @@ impl Path {
     }
 }
 
-type Alarm = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+type Timer = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 /// Follows the rules on behalf of one direction of a connection.
 struct Watcher {
     path: Path,
     rules: watch::Receiver<Rules>,
-    alarm: Option<(Instant, Alarm)>,
+    timer: Option<(Instant, Timer)>,
 }
 
 impl Watcher {
     fn new(path: Path) -> Watcher {
-        Watcher { rules: path.faults.0.rules.subscribe(), path, alarm: None }
+        Watcher { rules: path.faults.0.rules.subscribe(), path, timer: None }
     }
 
     fn is_active(&self) -> bool {
@@ -171,13 +171,13 @@ impl Watcher {
 
     /// Ready at `due`, or when the rules have changed since they were last read.
     fn poll_until(&mut self, cx: &mut Context<'_>, due: Instant) -> Poll<()> {
-        self.alarm.take_if(|(at, _)| *at != due);
-        let (_, alarm) = self.alarm.get_or_insert_with(|| {
+        self.timer.take_if(|(at, _)| *at != due);
+        let (_, timer) = self.timer.get_or_insert_with(|| {
             let mut rules = self.rules.clone();
             (due, Box::pin(async move { drop(timeout_at(due, rules.changed()).await) }))
         });
-        ready!(alarm.as_mut().poll(cx));
-        self.alarm = None;
+        ready!(timer.as_mut().poll(cx));
+        self.timer = None;
         Poll::Ready(())
     }
 }

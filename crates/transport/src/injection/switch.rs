@@ -22,20 +22,20 @@ use tokio::net::TcpStream;
 use crate::injection::faults::{FaultRules, Faults, ImpairedIo, Party, Path};
 use crate::poison::lock;
 
-/// Turns a node into a black hole and back, and carries its other network faults; clones are the same switch.
+/// Turns a node into a black hole and back, and holds its other network faults. Clones share their state.
 #[derive(Clone, Default)]
 pub struct Switch(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
     on: AtomicBool,
-    held: Mutex<Held>,
+    held: Mutex<Waiters>,
     faults: Faults,
 }
 
-/// What waits for the switch to go off. One waker per waiting task; one entry per stream.
+/// The tasks and dropped sockets that wait for the switch to turn off.
 #[derive(Default)]
-struct Held {
+struct Waiters {
     wakers: Vec<Waker>,
     sockets: Vec<Box<dyn Send>>,
 }
@@ -56,9 +56,9 @@ impl Switch {
         let released = {
             let mut held = lock(&self.0.held);
             self.0.on.store(on, Ordering::SeqCst);
-            if on { Held::default() } else { std::mem::take(&mut *held) }
+            if on { Waiters::default() } else { std::mem::take(&mut *held) }
         };
-        // Outside the lock: dropping a socket or waking a task may come back here.
+        // The lock is released first, because dropping a socket or waking a task may re-enter the switch.
         drop(released.sockets);
         released.wakers.into_iter().for_each(Waker::wake);
     }
@@ -78,7 +78,7 @@ impl Switch {
             return Poll::Ready(());
         }
         let mut held = lock(&self.0.held);
-        // Again under the lock, or a waker stored just after `set(false)` would sleep for ever.
+        // Check again under the lock, because a waker stored just after `set(false)` would never be woken.
         if !self.is_on() {
             return Poll::Ready(());
         }
@@ -89,11 +89,11 @@ impl Switch {
     }
 
     /// Waits until the switch is off.
-    pub async fn off(&self) {
+    pub async fn wait_until_off(&self) {
         poll_fn(|cx| self.poll_off(cx)).await;
     }
 
-    /// Keeps a socket open until the switch is off; gives it back when it is off already.
+    /// Keeps a socket open until the switch is off. Returns the socket if the switch is already off.
     fn keep<T: Send + 'static>(&self, socket: T) -> Option<T> {
         let mut held = lock(&self.0.held);
         if !self.is_on() {
@@ -110,9 +110,9 @@ impl fmt::Debug for Switch {
     }
 }
 
-/// A stream that stands still while its switch is on, and follows its fault rules.
+/// A stream that stalls while its switch is on, and obeys the switch's fault rules.
 pub struct SwitchedIo<T: Send + 'static> {
-    /// Taken only by `drop`.
+    /// `None` only during `drop`.
     inner: Option<ImpairedIo<T>>,
     switch: Switch,
 }
@@ -142,11 +142,11 @@ impl<T: Send + 'static> SwitchedIo<T> {
 }
 
 impl SwitchedIo<TcpStream> {
-    /// Waits for the first byte and leaves it to be read; none at the end of the stream.
+    /// Waits for the first byte without consuming it. Returns `None` at the end of the stream.
     pub async fn first_byte(&self) -> io::Result<Option<u8>> {
         let mut first = [0];
         let count = self.inner().peek(&mut first).await?;
-        self.switch.off().await;
+        self.switch.wait_until_off().await;
         Ok((count > 0).then_some(first[0]))
     }
 }

@@ -27,8 +27,8 @@ use crate::config::{
     CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, H2_FRAME_BYTES, STREAM_WINDOW_BYTES,
 };
 use crate::connection::dial::Purpose;
-use crate::connection::encryption::{Refusals, Shown};
-use crate::connection::frame_reader::{Heard, Inbound};
+use crate::connection::encryption::{PeerCertificate, Refusals};
+use crate::connection::frame_reader::{Activity, Inbound};
 use crate::connection::incoming::{Remote, incoming};
 use crate::injection::faults::{Party, Path};
 use crate::proto::peer_server;
@@ -36,24 +36,24 @@ use crate::server::service::{Service, Stage};
 use crate::simulated::{Duplex, SimulatedNetwork, send_frames};
 use crate::{Acceptor, Chunks, Kind, PeerConfig};
 
-/// Calls of one connection. Peers open one.
+/// The maximum number of gRPC calls on one connection. Peers open only one.
 const STREAMS_MAX: u32 = 2;
-/// HTTP/2 ping of a connection whose peer may be gone without a word.
+/// The interval and timeout of HTTP/2 pings, which detect a peer that disappeared without closing its connection.
 const H2_PING: Duration = Duration::from_secs(10);
 
-/// What answers the calls of peers.
+/// Handles the calls of peers.
 #[async_trait]
 pub trait Handler: Send + Sync + 'static {
-    /// Answers a call. `from` is 0 while the caller does not know its id. An `Err` reaches the
-    /// caller as [`crate::CallError::Refused`].
+    /// Responds to a call. `from` is 0 while the caller does not know its id. An `Err` reaches the caller as
+    /// [`crate::CallError::Refused`].
     async fn handle(&self, from: NodeId, kind: Kind, payload: Bytes) -> Result<Bytes, String>;
 
-    /// The tasks among which a call is to be handled. By default it gets a task of its own.
+    /// The task group in which to handle a call. By default each call gets its own task.
     fn task_group(&self, _kind: Kind, _payload: &Bytes) -> Option<rt::TaskGroup> {
         None
     }
 
-    /// Takes a transfer and answers it. By default none is taken.
+    /// Receives a transfer and responds to it. By default transfers are refused.
     async fn receive(
         &self,
         from: NodeId,
@@ -66,7 +66,7 @@ pub trait Handler: Send + Sync + 'static {
     }
 }
 
-/// A server of peers. Dropping it ends its sessions at once; [`PeerServer::stop`] is gentler.
+/// The server for peers. Dropping it ends its sessions at once, whereas [`PeerServer::stop`] drains them.
 pub struct PeerServer {
     local: SocketAddr,
     stage: Arc<watch::Sender<Stage>>,
@@ -78,13 +78,14 @@ impl PeerServer {
         self.local
     }
 
-    /// Stops: peers are told, what was received is answered, then connections close. What is not
-    /// done after `grace` is cut off.
+    /// Notifies the peers, responds to the requests already received, and then closes the connections. Sessions that
+    /// have not ended after `grace` are aborted.
     pub async fn stop(mut self, grace: Duration) {
         self.stage.send_replace(Stage::Draining);
         if timeout(grace, &mut self.task).await.is_err() {
             self.stage.send_replace(Stage::Ended);
-            // Sessions end by themselves now; a connection whose peer is gone may not.
+            // Sessions now end by themselves, but a connection to an unreachable peer may stay
+            // open.
             let _ = timeout(grace.min(Duration::from_secs(1)), &mut self.task).await;
         }
     }
@@ -185,16 +186,17 @@ async fn serve_simulated(
         };
         let remote = Remote {
             address: network.local_addr().ip(),
-            heard: Heard::new(),
-            shown: Shown::Nothing,
+            activity: Activity::new(),
+            certificate: PeerCertificate::Unencrypted,
             path: Path::new(config.switch.faults().clone(), Party::Unidentified),
         };
-        let (service, is_open) = (service.clone(), is_open.clone());
+        let service = service.clone();
+        let is_open = is_open.clone();
         rt::spawn(async move {
             let Some(name) = stream.next().await else { return };
             let is_transfer = name == Purpose::Transfer.name();
             let purpose = if is_transfer { Purpose::Transfer } else { Purpose::Session };
-            let inbound = Inbound::Simulated(stream, remote.heard.clone());
+            let inbound = Inbound::Simulated(stream, remote.activity.clone());
             send_frames(service.open(purpose, remote, inbound), sink).await;
             drop(is_open);
         });

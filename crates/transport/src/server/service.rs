@@ -37,19 +37,19 @@ use crate::proto::{Frame, Message, PartStep, Role, peer_server};
 use crate::transfer::part;
 use crate::{Chunks, Handler, Kind, PeerConfig};
 
-/// How long an answer waits for room in the queue; its caller has given up long before.
-const ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a response waits for room in the queue. Its caller has timed out long before.
+const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// How far a server is on its way to its end.
+/// The stage of a server's shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
     Serving,
-    /// No new connections or calls; what was received is answered.
+    /// The server accepts no new connections or calls, but responds to those it has received.
     Draining,
     Ended,
 }
 
-/// The calls of the proto.
+/// The gRPC service of `proto/peer.proto`.
 #[derive(Clone)]
 pub(crate) struct Service(Arc<Shared>);
 
@@ -65,7 +65,6 @@ struct Shared {
 type Frames = futures_util::stream::Map<Outbound, fn(Frame) -> Result<Frame, Status>>;
 
 impl Service {
-    /// Answers calls with a handler.
     pub(crate) fn new(
         handler: Arc<dyn Handler>,
         config: PeerConfig,
@@ -124,21 +123,21 @@ impl peer_server::Peer for Service {
     }
 }
 
-/// What a session met next.
+/// The next event of a session.
 enum Event {
     Messages(Vec<Message>),
     Dormant,
-    Gone(String),
+    Closed(String),
     Drain,
 }
 
 impl Shared {
-    /// Runs until it is done or the server ends.
+    /// Runs a future until it completes or the server ends.
     async fn until_ended(&self, running: impl Future<Output = ()>) {
         let mut stage = self.stage.clone();
         tokio::select! {
             biased;
-            // A server that is gone has ended, too.
+            // A dropped server also counts as ended.
             _ = stage.wait_for(|stage| *stage == Stage::Ended) => {}
             () = running => {}
         }
@@ -154,9 +153,15 @@ impl Shared {
         // The caller's location is known only after the handshake.
         let max = self.config.timing.handshake_timeout + self.config.extra_timeout_for("");
         let remote = from.address;
-        let shown = &from.shown;
-        let admitted =
-            handshake::admit(&self.config, (remote, shown), &from.path, &sender.handshake, inbound);
+
+        let admitted = handshake::admit(
+            &self.config,
+            remote,
+            &from.certificate,
+            &from.path,
+            &sender.handshake,
+            inbound,
+        );
         match timeout(max, admitted).await {
             Ok(Ok(peer)) => return Some(peer),
             Ok(Err(HandshakeError::Refused(reason) | HandshakeError::SameId(reason))) => {
@@ -175,41 +180,42 @@ impl Shared {
         let delay = self.config.delay_to(&peer.region);
         let timing = &self.config.timing;
         let (outbox, packer) = Outbox::new(None, self.meter.clone());
-        let keepalives = Keepalives::new(timing.keepalive, &remote.heard);
-        let body = outbound::body(packer, keepalives, delay, remote.path, &peer.fence);
+        let keepalives = Keepalives::new(timing.keepalive, &remote.activity);
+        let body = outbound::body(packer, keepalives, delay, remote.path, &peer.incarnation_check);
         if sender.body.send(body).is_err() {
             return;
         }
         drop(sender.handshake);
         let silence_max = self.config.silence_max(&peer.region);
-        let mut ear = FrameReader::new(inbound, remote.heard, silence_max, peer.fence.clone());
-        let busy = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+        let mut frame_reader =
+            FrameReader::new(inbound, remote.activity, silence_max, peer.incarnation_check.clone());
+        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         let mut stage = self.stage.clone();
         let mut draining = false;
         loop {
-            match next_event(&mut ear, &mut stage, draining).await {
-                Event::Dormant => ear.heard().set_dormant(!draining),
+            match next_event(&mut frame_reader, &mut stage, draining).await {
+                Event::Dormant => frame_reader.activity().set_dormant(!draining),
                 Event::Messages(messages) => {
-                    ear.heard().set_dormant(false);
+                    frame_reader.activity().set_dormant(false);
                     self.meter.received(&messages);
                     for message in messages {
-                        self.dispatch(&peer, message, &outbox, &busy).await;
+                        self.dispatch(&peer, message, &outbox, &in_flight).await;
                     }
                 }
                 Event::Drain => {
                     draining = true;
-                    ear.heard().set_dormant(false);
-                    // A queue without room has a peer that hears nothing, and drains all the same.
+                    frame_reader.activity().set_dormant(false);
+                    // If the queue is full, the peer misses this notice, but the session still drains.
                     let _ = outbox.push(Outgoing::Closing, timing.connect_grace).await;
                 }
-                Event::Gone(reason) => {
+                Event::Closed(reason) => {
                     tracing::debug!(peer = %peer.node, remote = %remote.address, reason, "a session ended");
                     break;
                 }
             }
         }
-        // A dialler ends its side when none of its callers waits any more, so nobody misses the
-        // answers of handlers that are still busy.
+        // A dialler closes its side only when none of its callers is waiting, so the responses of the handlers that are
+        // still running are not needed.
     }
 
     /// Starts to handle one message, as soon as the session has room for it.
@@ -218,13 +224,13 @@ impl Shared {
         peer: &Peer,
         message: Message,
         outbox: &Outbox,
-        busy: &Arc<Semaphore>,
+        in_flight: &Arc<Semaphore>,
     ) {
         let is_dropped = |kind| self.config.switch.faults().drops(kind, &message.payload);
         if Kind::from_wire(message.kind).is_some_and(is_dropped) {
             return;
         }
-        let Ok(permit) = busy.clone().acquire_owned().await else { return };
+        let Ok(permit) = in_flight.clone().acquire_owned().await else { return };
         let handler = self.handler.clone();
         let outbox = outbox.downgrade();
         let from = peer.node;
@@ -239,7 +245,7 @@ impl Shared {
                 }
             });
             match panics::catch_future(handling).await {
-                Ok(result) => answer(&outbox, id, result).await,
+                Ok(result) => respond(&outbox, id, result).await,
                 // The outcome is unknown, so the caller must time out instead of receiving a refusal.
                 Err(panic) => {
                     let panic = panics::message(&*panic);
@@ -258,19 +264,21 @@ impl Shared {
         let Some(peer) = self.handshake(&remote, &sender, &mut inbound).await else { return };
         let delay = self.config.delay_to(&peer.region);
         let timing = &self.config.timing;
-        let (answer, answered) = oneshot::channel();
-        let frames = Box::pin(stream::once(answered).filter_map(|frame| async { frame.ok() }));
-        let keepalives = Keepalives::new(timing.keepalive, &remote.heard);
-        let body = outbound::body(frames, keepalives, delay, remote.path, &peer.fence);
+        let (response_sender, response) = oneshot::channel();
+        let frames = Box::pin(stream::once(response).filter_map(|frame| async { frame.ok() }));
+        let keepalives = Keepalives::new(timing.keepalive, &remote.activity);
+        let body = outbound::body(frames, keepalives, delay, remote.path, &peer.incarnation_check);
         if sender.body.send(body).is_err() {
             return;
         }
         drop(sender.handshake);
         let silence_max = self.config.silence_max(&peer.region);
-        let ear = FrameReader::new(inbound, remote.heard, silence_max, peer.fence);
-        let result = match Chunks::start(ear, self.meter.clone()).await {
+        let frame_reader =
+            FrameReader::new(inbound, remote.activity, silence_max, peer.incarnation_check);
+        let result = match Chunks::start(frame_reader, self.meter.clone()).await {
             Ok((header, chunks)) if self.config.switch.faults().drops(chunks.kind(), &header) => {
-                // The sender gets no response, for as long as it would wait for a silent peer.
+                // Simulate a dropped transfer: send no response until the sender's silence timeout
+                // has passed.
                 return sleep(silence_max).await;
             }
             Ok((header, chunks)) => {
@@ -278,46 +286,47 @@ impl Shared {
             }
             Err(error) => Err(error.to_string()),
         };
-        let frame = match limited(result) {
+        let frame = match enforce_size_limit(result) {
             Ok(payload) => part(PartStep::Answer, None, payload),
             Err(reason) => part(PartStep::Refusal, None, Bytes::from(reason)),
         };
-        // The sender may have gone.
-        let _ = answer.send(frame);
+        // The peer may have disconnected.
+        let _ = response_sender.send(frame);
     }
 }
 
 /// Waits for the next frame, the end of the session, or the order to drain.
 async fn next_event(
-    ear: &mut FrameReader,
+    frame_reader: &mut FrameReader,
     stage: &mut watch::Receiver<Stage>,
     draining: bool,
 ) -> Event {
     tokio::select! {
-        // The order to drain must not wait for a gap between frames.
+        // A shutdown takes precedence, so that continuous traffic cannot delay draining.
         biased;
         _ = stage.wait_for(|stage| *stage != Stage::Serving), if !draining => Event::Drain,
-        next = ear.next() => match next {
+        next = frame_reader.next() => match next {
             Ok(frame) if frame.dormant => Event::Dormant,
             Ok(frame) => Event::Messages(frame.messages),
-            Err(reason) => Event::Gone(reason),
+            Err(reason) => Event::Closed(reason),
         },
     }
 }
 
-/// Queues an answer, unless the session is gone.
-async fn answer(outbox: &WeakOutbox, id: u64, result: Result<Bytes, String>) {
-    let (role, payload) = match limited(result) {
+/// Queues a response, unless the session has ended.
+async fn respond(outbox: &WeakOutbox, id: u64, result: Result<Bytes, String>) {
+    let (role, payload) = match enforce_size_limit(result) {
         Ok(payload) => (Role::Answer, payload),
         Err(reason) => (Role::Refusal, Bytes::from(reason)),
     };
     let Some(outbox) = outbox.upgrade() else { return };
-    // A caller that takes no answers has given up, and so does its session.
-    let _ = outbox.push(Outgoing::Message { id, kind: None, role, payload }, ANSWER_WAIT_MAX).await;
+    // If the queue stays full, the caller has timed out and its session is about to fail.
+    let _ =
+        outbox.push(Outgoing::Message { id, kind: None, role, payload }, RESPONSE_WAIT_MAX).await;
 }
 
-/// Replaces an answer that no frame can carry by a refusal.
-fn limited(result: Result<Bytes, String>) -> Result<Bytes, String> {
+/// Replaces a response that exceeds the size limit with a refusal.
+fn enforce_size_limit(result: Result<Bytes, String>) -> Result<Bytes, String> {
     let payload = result?;
     if payload.len() <= PAYLOAD_BYTES_MAX {
         return Ok(payload);

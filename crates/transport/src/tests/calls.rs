@@ -122,7 +122,8 @@ async fn a_call_given_up_in_the_queue_is_never_sent() {
         pair.peers.call(TWO, Kind::Raft, payload, Duration::from_millis(50))
     };
     // The first ones fill every buffer below the queue, unless a busy machine leaves them in it.
-    let (mut sent, mut given_up) = (0, 0);
+    let mut sent = 0;
+    let mut given_up = 0;
     while given_up < 3 {
         match call().await {
             Err(CallError::NotSent) => given_up += 1,

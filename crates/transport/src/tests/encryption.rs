@@ -8,8 +8,8 @@ use tempfile::TempDir;
 
 use super::handshake::refused;
 use super::{TIMEOUT, TWO, config, connected, pair, until};
-use crate::connection::dial::{Purpose, Secrecy, dial};
-use crate::connection::frame_reader::Heard;
+use crate::connection::dial::{Purpose, TlsStatus, dial};
+use crate::connection::frame_reader::Activity;
 use crate::{Kind, PeerConfig, Timing};
 
 /// Whether a node knows TLS, and whether it insists.
@@ -71,15 +71,20 @@ async fn nodes_speak_whatever_both_can() {
         (Required, Optional, true),
         (Required, Required, true),
     ] {
-        let (from, to) = (certificates.node(1, one), certificates.node(2, two));
+        let from = certificates.node(1, one);
+        let to = certificates.node(2, two);
         let pair = pair(from.clone(), to).await;
         connected(&pair.peers).await;
         let answer = pair.peers.call(TWO, Kind::Item, Bytes::from("hi"), TIMEOUT).await;
         assert_eq!(answer.unwrap(), "hi", "{one:?} to {two:?}");
         let address = pair.peers.address(TWO).unwrap();
-        let dialled = dial(&from, &address, TWO, Purpose::Session, Heard::new()).await;
-        let secrecy = dialled.ok().unwrap().secrecy;
-        assert_eq!(secrecy == Secrecy::Encrypted, is_encrypted, "{one:?} to {two:?}: {secrecy:?}");
+        let dialled = dial(&from, &address, TWO, Purpose::Session, Activity::new()).await;
+        let tls_status = dialled.ok().unwrap().tls_status;
+        assert_eq!(
+            tls_status == TlsStatus::Encrypted,
+            is_encrypted,
+            "{one:?} to {two:?}: {tls_status:?}"
+        );
         let sent =
             pair.peers.transfer(TWO, Kind::Raft, Bytes::new(), futures_util::stream::empty());
         assert_eq!(sent.await.unwrap(), "0");
@@ -89,9 +94,11 @@ async fn nodes_speak_whatever_both_can() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_requires_tls_says_so_to_those_without() {
     let certificates = Certificates::new("prod");
-    let (off, required) = (certificates.node(1, Mode::Off), certificates.node(2, Mode::Required));
+    let off = certificates.node(1, Mode::Off);
+    let required = certificates.node(2, Mode::Required);
     refused(off, required, "node 2 requires TLS").await;
-    let (required, off) = (certificates.node(1, Mode::Required), certificates.node(2, Mode::Off));
+    let required = certificates.node(1, Mode::Required);
+    let off = certificates.node(2, Mode::Off);
     refused(required, off, "it does not speak TLS").await;
 }
 

@@ -70,7 +70,8 @@ async fn transfer(
     count: usize,
 ) -> Duration {
     let sent: Vec<u8> = (0..=250).cycle().take(count).collect();
-    let (mut received, begin) = (vec![0; count], Instant::now());
+    let mut received = vec![0; count];
+    let begin = Instant::now();
     tokio::try_join!(from.write_all(&sent), to.read_exact(&mut received)).unwrap();
     assert_eq!(received, sent);
     begin.elapsed()
@@ -115,8 +116,10 @@ fn peer_socket(switch: &Switch) -> (SwitchedIo<DuplexStream>, DuplexStream) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_node_stays_silent_across_reconnects_and_serves_the_nodes_on_its_side() {
-    let (one, two) = (with_short_timeouts(1), with_short_timeouts(2));
-    let (caller, callee) = (one.switch.clone(), two.switch.clone());
+    let one = with_short_timeouts(1);
+    let two = with_short_timeouts(2);
+    let caller = one.switch.clone();
+    let callee = two.switch.clone();
     let pair = pair(one, two).await;
     for switch in [callee, caller] {
         connected(&pair.peers).await;
@@ -161,7 +164,8 @@ async fn a_one_way_cut_holds_back_either_the_request_or_the_response() {
 #[tokio::test(start_paused = true)]
 async fn a_cut_socket_closes_unnoticed_and_is_not_kept_for_ever() {
     let switch = Switch::new();
-    let ((dropped, mut far), (mut stalled, _far)) = (peer_socket(&switch), peer_socket(&switch));
+    let (dropped, mut far) = peer_socket(&switch);
+    let (mut stalled, _far) = peer_socket(&switch);
     impair(&switch, CUT, CUT);
     drop(dropped);
     assert!(timeout(Duration::from_secs(10), far.read(&mut [0])).await.is_err(), "it closed");
@@ -176,7 +180,8 @@ async fn a_client_delay_keeps_order_and_bandwidth_and_ends_with_the_fault() {
     let mut near = SwitchedIo::new(near, switch.clone());
     impair(&switch, delay(SHORT), OPEN);
     let sent: Vec<u8> = (0..=255).cycle().take(10_000).collect();
-    let (mut received, begin) = (vec![0; sent.len()], Instant::now());
+    let mut received = vec![0; sent.len()];
+    let begin = Instant::now();
     tokio::try_join!(far.write_all(&sent), near.read_exact(&mut received)).unwrap();
     assert_eq!(received, sent);
     assert!((SHORT..SHORT * 2).contains(&begin.elapsed()), "{:?}", begin.elapsed());
@@ -184,7 +189,8 @@ async fn a_client_delay_keeps_order_and_bandwidth_and_ends_with_the_fault() {
     impair(&switch, delay(TIMEOUT), OPEN);
     far.write_all(b"last").await.unwrap();
     drop(far);
-    let (mut rest, begin) = (Vec::new(), Instant::now());
+    let mut rest = Vec::new();
+    let begin = Instant::now();
     let ending = async {
         sleep(SHORT).await;
         switch.set_rules(None);
@@ -196,14 +202,16 @@ async fn a_client_delay_keeps_order_and_bandwidth_and_ends_with_the_fault() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delay_applies_to_open_connections_and_calls_overlap() {
-    let (one, two) = (config(1, "a"), config(2, "a"));
+    let one = config(1, "a");
+    let two = config(2, "a");
     let switches = [one.switch.clone(), two.switch.clone()];
     let pair = pair(one, two).await;
     echoes(&pair.peers).await;
     for switch in switches {
         impair(&switch, delay(SHORT / 2), delay(SHORT / 2));
         let calls = (0..200).map(async |n: u8| {
-            let (payload, begin) = (Bytes::from(vec![n; 20_000]), Instant::now());
+            let payload = Bytes::from(vec![n; 20_000]);
+            let begin = Instant::now();
             let response = pair.peers.call(TWO, Kind::Item, payload.clone(), TIMEOUT / 2).await;
             assert!(response == Ok(payload), "call {n}");
             begin.elapsed()
@@ -222,7 +230,8 @@ async fn a_delay_applies_to_open_connections_and_calls_overlap() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dropped_request_times_out_while_others_are_served() {
-    let (one, two) = (with_short_timeouts(1), with_short_timeouts(2));
+    let one = with_short_timeouts(1);
+    let two = with_short_timeouts(2);
     let switches = [one.switch.clone(), two.switch.clone()];
     let pair = pair(one, two).await;
     for switch in switches {
@@ -266,13 +275,15 @@ async fn the_end_of_a_limit_wakes_a_waiting_connection() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_limit_slows_the_calls_of_open_connections() {
-    let (one, two) = (config(1, "a"), config(2, "a"));
+    let one = config(1, "a");
+    let two = config(2, "a");
     let switches = [one.switch.clone(), two.switch.clone()];
     let pair = pair(one, two).await;
     echoes(&pair.peers).await;
     for switch in switches {
         limit(&switch, 200_000);
-        let (payload, begin) = (Bytes::from(vec![1; 60_000]), Instant::now());
+        let payload = Bytes::from(vec![1; 60_000]);
+        let begin = Instant::now();
         assert!(pair.peers.call(TWO, Kind::Item, payload.clone(), TIMEOUT).await == Ok(payload));
         assert!(begin.elapsed() >= SHORT, "{:?}", begin.elapsed());
         switch.set_rules(None);

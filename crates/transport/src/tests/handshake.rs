@@ -51,7 +51,8 @@ async fn nodes_speak_while_their_secret_is_exchanged() {
         std::fs::write(&file, lines.join("\n")).unwrap();
         PeerConfig { secret: Some(Secret::read(&file).unwrap()), ..config(node, "a") }
     };
-    let (old, new) = ("the-old-secret-of-it", "the-new-secret-of-it");
+    let old = "the-old-secret-of-it";
+    let new = "the-new-secret-of-it";
     let rounds = [[old, ""], [old, new], [new, old], [new, ""]];
     for step in rounds.windows(2) {
         for (one, two) in [(step[0], step[1]), (step[1], step[0])] {
@@ -64,7 +65,8 @@ async fn nodes_speak_while_their_secret_is_exchanged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_another_cluster_are_refused() {
-    let (one, two) = (config(1, "a"), config(2, "a"));
+    let one = config(1, "a");
+    let two = config(2, "a");
     one.identity.set_cluster(ClusterId(1));
     two.identity.set_cluster(ClusterId(2));
     refused(one, two, "belongs to cluster").await;
@@ -93,8 +95,8 @@ async fn a_node_with_the_id_of_this_one_is_refused() {
     let answer = pair.peers.call_addr(&addr, Kind::Item, Bytes::new(), TIMEOUT).await;
     let Err(CallError::Refused(reason)) = answer else { panic!("{answer:?}") };
     assert!(reason.contains("another one uses its id"), "{reason}");
-    assert!(pair.peers.has_own_id(&addr, TIMEOUT).await);
-    assert!(!crate::Peers::new(config(9, "a")).has_own_id(&addr, TIMEOUT).await);
+    assert!(pair.peers.has_same_node_id(&addr, TIMEOUT).await);
+    assert!(!crate::Peers::new(config(9, "a")).has_same_node_id(&addr, TIMEOUT).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -130,7 +132,7 @@ async fn without_a_secret_only_loopback_is_dialled() {
 
 fn speaking(node: u64, oldest: u32, newest: u32) -> PeerConfig {
     let config = with_secret(node, RIGHT);
-    config.identity.speak(oldest, newest);
+    config.identity.set_protocols(oldest, newest);
     config
 }
 
@@ -157,7 +159,7 @@ async fn a_transfer_speaks_the_version_of_its_own_connection() {
     let version = |protocol: u32| Bytes::from(protocol.to_string());
     assert_eq!(pair.peers.call(TWO, Kind::Item, version, TIMEOUT).await.unwrap(), "9");
     // The peer is replaced by one of a newer release; the session of before still stands.
-    two.identity.speak(1, 10);
+    two.identity.set_protocols(1, 10);
     // The answer counts the bytes of the header.
     let header = |protocol: u32| Bytes::from(vec![0; protocol.try_into().unwrap()]);
     let sent = pair.peers.transfer(TWO, Kind::Raft, header, futures_util::stream::empty()).await;

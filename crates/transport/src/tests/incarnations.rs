@@ -46,7 +46,8 @@ async fn an_open_connection_ends_whichever_side_is_superseded_and_whichever_lear
 
 #[tokio::test]
 async fn a_table_is_stored_before_the_next_message_is_handled_or_the_message_is_refused() {
-    let (one, two) = (member(1), config(2, "a"));
+    let one = member(1);
+    let two = config(2, "a");
     let stored = Arc::new(Mutex::new(IncarnationTable::new()));
     let store = Arc::clone(&stored);
     two.identity.load_incarnations(0, IncarnationTable::new(), move |table| {
@@ -71,7 +72,9 @@ async fn a_table_is_stored_before_the_next_message_is_handled_or_the_message_is_
 
 #[tokio::test]
 async fn a_peer_learns_from_the_new_incarnation_and_still_accepts_an_empty_process() {
-    let (two, new, empty) = (member(2), config(1, "a"), config(1, "a"));
+    let two = member(2);
+    let new = config(1, "a");
+    let empty = config(1, "a");
     new.identity.load_incarnations(1, [(1, 1)].into(), |_| Ok(()));
     new.identity.set_cluster(ClusterId(7));
     let (server, _) = server(&two).await;
@@ -91,7 +94,7 @@ async fn an_open_connection_ends_when_an_empty_process_joins_another_cluster() {
     let two = config(2, "a");
     let Pair { peers, server: _server, .. } = pair(member(1), two.clone()).await;
     served(&peers).await;
-    assert_eq!(two.identity.expected_by(), Some((ONE, ClusterId(7))));
+    assert_eq!(two.identity.dialling_member(), Some((ONE, ClusterId(7))));
     two.identity.set_cluster(ClusterId(8));
     assert!(echo(&peers).await.is_err());
 }

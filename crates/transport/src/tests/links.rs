@@ -10,9 +10,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
 
 use super::{Echo, TIMEOUT, TWO, address_of, began, config, connected, pair, server, until};
+use crate::client::lanes::Lane;
 use crate::client::session;
 use crate::connection::dial::{Purpose, dial};
-use crate::connection::frame_reader::Heard;
+use crate::connection::frame_reader::Activity;
 use crate::meter::Meter;
 use crate::{CallError, ItemPayload, Kind, PeerAddress, PeerConfig, Peers, Timing, serve};
 
@@ -136,10 +137,10 @@ async fn a_session_that_is_given_up_leaves_no_socket_behind() {
     let two = config(2, "a");
     let (server, _) = server(&two).await;
     let one = config(1, "a");
-    let heard = Heard::new();
+    let activity = Activity::new();
     let address = address_of(&server, "a");
-    let dialled = dial(&one, &address, TWO, Purpose::Session, heard.clone()).await.unwrap();
-    let (calls, mut reader) = session::start(dialled, true, &one.timing, &Meter::new());
+    let dialled = dial(&one, &address, TWO, Purpose::Session, activity.clone()).await.unwrap();
+    let (calls, mut reader) = session::start(dialled, Lane::Urgent, &one.timing, &Meter::new());
     // The peer reads nothing, so that nothing can be flushed to it either.
     two.switch.set(true);
     let payload = Bytes::from(vec![0; 1024 * 1024]);
@@ -152,17 +153,18 @@ async fn a_session_that_is_given_up_leaves_no_socket_behind() {
         end = reader.run() => panic!("{end:?}"),
     }
     drop((calls, reader));
-    until("the socket is gone", || Arc::strong_count(&heard) == 1).await;
+    until("the socket is gone", || Arc::strong_count(&activity) == 1).await;
 }
 
 /// Forwards connections, each at most at this speed.
 async fn slow_way(to: std::net::SocketAddr, bytes_per_ms: usize) -> std::net::SocketAddr {
-    let ear = super::listener().await;
-    let here = ear.local_addr().unwrap();
+    let frame_reader = super::listener().await;
+    let here = frame_reader.local_addr().unwrap();
     tokio::spawn(async move {
-        while let Ok((near, _)) = ear.accept().await {
+        while let Ok((near, _)) = frame_reader.accept().await {
             let far = TcpStream::connect(to).await.unwrap();
-            let (near, far) = (near.into_split(), far.into_split());
+            let near = near.into_split();
+            let far = far.into_split();
             tokio::spawn(pass(near.0, far.1, bytes_per_ms));
             tokio::spawn(pass(far.0, near.1, bytes_per_ms));
         }
@@ -212,17 +214,18 @@ async fn a_dormant_session_outlasts_the_limit_on_silence_and_detects_it_again_du
     let two = config(2, "a");
     let (server, _) = server(&two).await;
     let timing = Timing { keepalive: Duration::from_millis(10), ..Timing::default() };
-    let (one, heard) = (PeerConfig { timing, ..config(1, "a") }, Heard::new());
+    let one = PeerConfig { timing, ..config(1, "a") };
+    let activity = Activity::new();
     let address = address_of(&server, "a");
-    let dialled = dial(&one, &address, TWO, Purpose::Session, heard.clone()).await.unwrap();
-    let (calls, mut reader) = session::start(dialled, false, &one.timing, &Meter::new());
+    let dialled = dial(&one, &address, TWO, Purpose::Session, activity.clone()).await.unwrap();
+    let (calls, mut reader) = session::start(dialled, Lane::Items, &one.timing, &Meter::new());
     let reading = tokio::spawn(async move { reader.run().await });
-    let is_silent = || heard.ago() > Some(one.timing.silence_max * 5 / 4);
-    until("both sides are silent", || heard.is_dormant() && is_silent()).await;
+    let is_silent = || activity.silence() > Some(one.timing.silence_max * 5 / 4);
+    until("both sides are silent", || activity.is_dormant() && is_silent()).await;
     let call = || calls.call(Kind::Item, Bytes::from("item"), Instant::now() + TIMEOUT);
     assert_eq!(call().await.unwrap(), "item");
 
-    until("it is dormant again", || heard.is_dormant()).await;
+    until("it is dormant again", || activity.is_dormant()).await;
     two.switch.set(true);
     assert_eq!(call().await, Err(CallError::Unknown));
     assert!(matches!(timeout(TIMEOUT / 2, reading).await, Ok(Ok(session::End::Lost(_)))));

@@ -13,7 +13,8 @@ use crate::proto::{
 
 fn handshake_steps() -> Vec<Step> {
     let nonce = Bytes::from_static(b"speaks<=\0\0\0\x04twenty random bytes.");
-    let (region, proof) = ("east".to_owned(), Bytes::from_static(b"proof"));
+    let region = "east".to_owned();
+    let proof = Bytes::from_static(b"proof");
     vec![
         Step::Hello(Hello {
             protocol: 1,

@@ -19,11 +19,11 @@ struct Counter {
 }
 
 impl Starts for Counter {
-    fn remembered(&self, _: NodeId) -> Option<StartMark> {
+    fn last_start_mark(&self, _: NodeId) -> Option<StartMark> {
         Some(StartMark { counter: REMEMBERED, start: None })
     }
 
-    fn compare(&self, _: NodeId, mark: StartMark) -> Result<(), String> {
+    fn check_start_mark(&self, _: NodeId, mark: StartMark) -> Result<(), String> {
         self.is_behind.fetch_or(mark.counter > self.own, Ordering::SeqCst);
         Ok(())
     }
@@ -34,7 +34,8 @@ impl Starts for Counter {
 }
 
 fn counting(node: u64, own: u64) -> (PeerConfig, Arc<Counter>) {
-    let (config, counter) = (config(node, "a"), Arc::new(Counter { own, is_behind: false.into() }));
+    let config = config(node, "a");
+    let counter = Arc::new(Counter { own, is_behind: false.into() });
     config.identity.set_starts(counter.clone());
     (config, counter)
 }
@@ -43,7 +44,8 @@ fn counting(node: u64, own: u64) -> (PeerConfig, Arc<Counter>) {
 async fn only_calls_by_address_pass_whichever_side_was_rolled_back() {
     for (dialler, acceptor) in [(REMEMBERED - 1, REMEMBERED), (REMEMBERED, REMEMBERED - 1)] {
         let (server, _) = server(&counting(2, acceptor).0).await;
-        let (peers, address) = (Peers::new(counting(1, dialler).0), address_of(&server, "a"));
+        let peers = Peers::new(counting(1, dialler).0);
+        let address = address_of(&server, "a");
         peers.set_address(TWO, address.clone());
         assert!(peers.call(TWO, Kind::Raft, Bytes::new(), TIMEOUT).await.is_err());
         let is_refused = || peers.link(TWO).problem.is_some_and(|why| why.contains("rolled back"));

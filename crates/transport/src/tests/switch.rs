@@ -51,7 +51,8 @@ async fn a_black_hole_is_silent_to_both_sides_and_both_find_back() {
     let timing = Timing { silence_max: Duration::from_secs(1), ..Timing::default() };
     let one = PeerConfig { timing: timing.clone(), ..config(1, "a") };
     let two = PeerConfig { timing, ..config(2, "a") };
-    let (inside, outside) = (one.switch.clone(), two.switch.clone());
+    let inside = one.switch.clone();
+    let outside = two.switch.clone();
     let pair = pair(one, two).await;
     for switch in [inside, outside] {
         connected(&pair.peers).await;
@@ -109,7 +110,7 @@ async fn turning_off_wakes_every_waiting_task_once() {
             tokio::spawn(async move { io.read(&mut [0]).await.unwrap() })
         })
         .collect();
-    assert!(timeout(SHORT, switch.off()).await.is_err());
+    assert!(timeout(SHORT, switch.wait_until_off()).await.is_err());
     switch.set(false);
     for task in waiting {
         assert_eq!(timeout(TIMEOUT, task).await.unwrap().unwrap(), 0);

@@ -1,7 +1,7 @@
 //! Reads JSON text token by token, without building a tree.
 //!
-//! The caller knows what it expects and asks for it; so types are checked while reading, and a
-//! request is walked once.
+//! The caller requests the token that it expects, so types are checked while reading and a request is traversed only
+//! once.
 //!
 //! # Invariants
 //!
@@ -12,12 +12,12 @@
 
 use std::borrow::Cow;
 
-/// Says that the text is not JSON.
+/// The text is not valid JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed JSON")]
 pub struct Malformed;
 
-/// Names the kind of the next value.
+/// The kind of a JSON value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// `{`
@@ -37,23 +37,23 @@ pub enum Kind {
     Null,
 }
 
-/// Holds the place in a JSON text.
+/// A cursor in a JSON text.
 #[derive(Debug, Clone)]
 pub struct Reader<'a> {
     text: &'a str,
-    at: usize,
+    offset: usize,
 }
 
 impl<'a> Reader<'a> {
     /// Starts at the beginning of `bytes`, which must be UTF-8.
     pub fn new(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let text = std::str::from_utf8(bytes).map_err(|_| Malformed)?;
-        Ok(Reader { text, at: 0 })
+        Ok(Reader { text, offset: 0 })
     }
 
     /// Returns the kind of the next value without consuming it.
     pub fn kind(&mut self) -> Result<Kind, Malformed> {
-        self.space();
+        self.skip_whitespace();
         match self.byte() {
             Some(b'{') => Ok(Kind::Object),
             Some(b'[') => Ok(Kind::Array),
@@ -83,44 +83,44 @@ impl<'a> Reader<'a> {
     /// Returns the next member's name, with its `:` consumed, or `None` after consuming `}`.
     /// `first` is true before the first member and is set to false here.
     pub fn next_key(&mut self, first: &mut bool) -> Result<Option<Cow<'a, str>>, Malformed> {
-        if !self.next_of(b'}', first)? {
+        if !self.has_next_entry(b'}', first)? {
             return Ok(None);
         }
-        self.space();
+        self.skip_whitespace();
         let key = self.string()?;
         self.expect(b':')?;
         Ok(Some(key))
     }
 
-    /// Says whether another element follows; consumes `]` when none does.
+    /// Returns whether another element follows, and consumes `]` if none does.
     pub fn next_element(&mut self, first: &mut bool) -> Result<bool, Malformed> {
-        self.next_of(b']', first)
+        self.has_next_entry(b']', first)
     }
 
     /// Consumes a string and returns it unescaped.
     pub fn string(&mut self) -> Result<Cow<'a, str>, Malformed> {
         self.expect(b'"')?;
-        let start = self.at;
+        let start = self.offset;
         let (blocks, _) = self.text.as_bytes().get(start..).unwrap_or_default().as_chunks::<16>();
-        self.at += 16 * blocks.iter().take_while(|block| super::is_plain(*block)).count();
+        self.offset += 16 * blocks.iter().take_while(|block| super::is_plain(*block)).count();
         loop {
             match self.byte() {
                 Some(b'"') => {
-                    let text = self.text.get(start..self.at).ok_or(Malformed)?;
-                    self.at += 1;
+                    let text = self.text.get(start..self.offset).ok_or(Malformed)?;
+                    self.offset += 1;
                     return Ok(Cow::Borrowed(text));
                 }
-                Some(b'\\') => return self.escaped(start).map(Cow::Owned),
+                Some(b'\\') => return self.read_escaped_string(start).map(Cow::Owned),
                 Some(0x00..=0x1f) | None => return Err(Malformed),
-                Some(_) => self.at += 1,
+                Some(_) => self.offset += 1,
             }
         }
     }
 
     /// Consumes a number and returns its text.
     pub fn number(&mut self) -> Result<&'a str, Malformed> {
-        self.space();
-        let start = self.at;
+        self.skip_whitespace();
+        let start = self.offset;
         self.take(b'-');
         if !self.take(b'0') && self.digits() == 0 {
             return Err(Malformed);
@@ -134,16 +134,16 @@ impl<'a> Reader<'a> {
                 return Err(Malformed);
             }
         }
-        self.text.get(start..self.at).ok_or(Malformed)
+        self.text.get(start..self.offset).ok_or(Malformed)
     }
 
     /// Consumes `true`, `false` or `null`.
     pub fn literal(&mut self) -> Result<Option<bool>, Malformed> {
-        self.space();
-        let rest = self.text.get(self.at..).ok_or(Malformed)?;
+        self.skip_whitespace();
+        let rest = self.text.get(self.offset..).ok_or(Malformed)?;
         for (word, value) in [("true", Some(true)), ("false", Some(false)), ("null", None)] {
             if rest.starts_with(word) {
-                self.at += word.len();
+                self.offset += word.len();
                 return Ok(value);
             }
         }
@@ -183,43 +183,43 @@ impl<'a> Reader<'a> {
 
     /// Requires that only white space is left.
     pub fn end(&mut self) -> Result<(), Malformed> {
-        self.space();
-        if self.at == self.text.len() { Ok(()) } else { Err(Malformed) }
+        self.skip_whitespace();
+        if self.offset == self.text.len() { Ok(()) } else { Err(Malformed) }
     }
 
     fn byte(&self) -> Option<u8> {
-        self.text.as_bytes().get(self.at).copied()
+        self.text.as_bytes().get(self.offset).copied()
     }
 
-    fn space(&mut self) {
+    fn skip_whitespace(&mut self) {
         while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.byte() {
-            self.at += 1;
+            self.offset += 1;
         }
     }
 
     fn take(&mut self, byte: u8) -> bool {
         let found = self.byte() == Some(byte);
         if found {
-            self.at += 1;
+            self.offset += 1;
         }
         found
     }
 
     fn expect(&mut self, byte: u8) -> Result<(), Malformed> {
-        self.space();
+        self.skip_whitespace();
         if self.take(byte) { Ok(()) } else { Err(Malformed) }
     }
 
     fn digits(&mut self) -> usize {
-        let start = self.at;
+        let start = self.offset;
         while let Some(b'0'..=b'9') = self.byte() {
-            self.at += 1;
+            self.offset += 1;
         }
-        self.at - start
+        self.offset - start
     }
 
-    fn next_of(&mut self, close: u8, first: &mut bool) -> Result<bool, Malformed> {
-        self.space();
+    fn has_next_entry(&mut self, close: u8, first: &mut bool) -> Result<bool, Malformed> {
+        self.skip_whitespace();
         if self.take(close) {
             return Ok(false);
         }
@@ -229,31 +229,31 @@ impl<'a> Reader<'a> {
         Ok(true)
     }
 
-    fn escaped(&mut self, start: usize) -> Result<String, Malformed> {
-        let mut out = String::from(self.text.get(start..self.at).ok_or(Malformed)?);
-        let mut plain = self.at;
+    fn read_escaped_string(&mut self, start: usize) -> Result<String, Malformed> {
+        let mut out = String::from(self.text.get(start..self.offset).ok_or(Malformed)?);
+        let mut unescaped_start = self.offset;
         loop {
             match self.byte() {
                 Some(b'"') => {
-                    out.push_str(self.text.get(plain..self.at).ok_or(Malformed)?);
-                    self.at += 1;
+                    out.push_str(self.text.get(unescaped_start..self.offset).ok_or(Malformed)?);
+                    self.offset += 1;
                     return Ok(out);
                 }
                 Some(b'\\') => {
-                    out.push_str(self.text.get(plain..self.at).ok_or(Malformed)?);
-                    self.at += 1;
+                    out.push_str(self.text.get(unescaped_start..self.offset).ok_or(Malformed)?);
+                    self.offset += 1;
                     out.push(self.escape()?);
-                    plain = self.at;
+                    unescaped_start = self.offset;
                 }
                 Some(0x00..=0x1f) | None => return Err(Malformed),
-                Some(_) => self.at += 1,
+                Some(_) => self.offset += 1,
             }
         }
     }
 
     fn escape(&mut self) -> Result<char, Malformed> {
         let byte = self.byte().ok_or(Malformed)?;
-        self.at += 1;
+        self.offset += 1;
         match byte {
             b'"' => Ok('"'),
             b'\\' => Ok('\\'),
@@ -284,11 +284,11 @@ impl<'a> Reader<'a> {
     }
 
     fn hex4(&mut self) -> Result<u32, Malformed> {
-        let digits = self.text.get(self.at..self.at + 4).ok_or(Malformed)?;
+        let digits = self.text.get(self.offset..self.offset + 4).ok_or(Malformed)?;
         if !digits.bytes().all(|b| b.is_ascii_hexdigit()) {
             return Err(Malformed);
         }
-        self.at += 4;
+        self.offset += 4;
         u32::from_str_radix(digits, 16).map_err(|_| Malformed)
     }
 }
@@ -301,7 +301,8 @@ mod tests {
 
     fn strings(text: &str) -> Result<Vec<String>, Malformed> {
         let mut reader = Reader::new(text.as_bytes())?;
-        let (mut out, mut first) = (Vec::new(), true);
+        let mut out = Vec::new();
+        let mut first = true;
         reader.enter_array()?;
         while reader.next_element(&mut first)? {
             out.push(reader.string()?.into_owned());
@@ -325,12 +326,12 @@ mod tests {
 
     #[test]
     fn special_bytes_are_found_at_every_place_of_a_long_string() {
-        for at in 0..40 {
-            let with = |middle: &str| format!("{}{middle}{}", "a".repeat(at), "é".repeat(20));
+        for offset in 0..40 {
+            let with = |middle: &str| format!("{}{middle}{}", "a".repeat(offset), "é".repeat(20));
             let read = |middle| strings(&format!(r#"["{}"]"#, with(middle)));
             assert_eq!(read(r"\n"), Ok(vec![with("\n")]));
             assert_eq!(read("\u{1f}"), Err(Malformed));
-            assert_eq!(read(r#"",""#), Ok(vec!["a".repeat(at), "é".repeat(20)]));
+            assert_eq!(read(r#"",""#), Ok(vec!["a".repeat(offset), "é".repeat(20)]));
         }
     }
 

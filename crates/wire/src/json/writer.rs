@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - `Object` and `Array` put the commas; a value is written exactly once after each key.
-//! - Output has no white space: it is what golden transcripts compare and the checksum covers.
+//! - `Object` and `Array` insert the commas. The caller writes exactly one value after each key.
+//! - The output has no white space. Golden transcripts compare these exact bytes, and the checksum covers them.
 //!
 //! Tested below and by every golden transcript.
 
@@ -108,14 +108,14 @@ pub fn string(out: &mut Vec<u8>, text: &str) {
     if super::is_plain(text.as_bytes()) {
         out.extend_from_slice(text.as_bytes());
     } else {
-        escaped(out, text);
+        write_escaped(out, text);
     }
     out.push(b'"');
 }
 
-fn escaped(out: &mut Vec<u8>, text: &str) {
-    let mut plain = 0;
-    for (at, byte) in text.bytes().enumerate() {
+fn write_escaped(out: &mut Vec<u8>, text: &str) {
+    let mut unescaped_start = 0;
+    for (index, byte) in text.bytes().enumerate() {
         let escape: Option<&[u8]> = match byte {
             b'"' => Some(b"\\\""),
             b'\\' => Some(b"\\\\"),
@@ -127,14 +127,14 @@ fn escaped(out: &mut Vec<u8>, text: &str) {
             0x00..=0x1f => None,
             _ => continue,
         };
-        out.extend_from_slice(text.as_bytes().get(plain..at).unwrap_or_default());
+        out.extend_from_slice(text.as_bytes().get(unescaped_start..index).unwrap_or_default());
         match escape {
             Some(bytes) => out.extend_from_slice(bytes),
             None => out.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
         }
-        plain = at + 1;
+        unescaped_start = index + 1;
     }
-    out.extend_from_slice(text.as_bytes().get(plain..).unwrap_or_default());
+    out.extend_from_slice(text.as_bytes().get(unescaped_start..).unwrap_or_default());
 }
 
 /// Writes bytes as a base64 string with its quotes.

@@ -1,8 +1,8 @@
 //! Validates a request against the constraints of its shape, with DynamoDB's messages.
 //!
-//! The older wording is `Value 'v' at 'path' failed to satisfy constraint: ...` with a path of
-//! lower-case first letters; the newer one, on the members that the data file marks, leaves the
-//! value out and keeps the names as they are. All failures are counted in one message.
+//! The older wording is `Value 'v' index 'path' failed to satisfy constraint: ...`, with the names in the path starting in
+//! lower case. The newer wording, for the members that the data file marks, omits the value and leaves the names
+//! unchanged. One message lists all failures.
 //!
 //! # Invariants
 //!
@@ -15,7 +15,7 @@ use super::node::{Fields, Node, lower_first};
 use super::pattern::Class;
 use crate::error::ApiError;
 
-/// Most failures in one message, as the service does.
+/// The maximum number of failures in one message, as in DynamoDB.
 const FAILURES_MAX: usize = 10;
 const NAME_PATTERN: &str = "[a-zA-Z0-9_.-]+";
 const NAME_CHARACTERS_MIN: usize = 3;
@@ -23,9 +23,10 @@ const NAME_CHARACTERS_MAX: usize = 255;
 /// Longest name of an attribute, characters.
 pub const ATTRIBUTE_CHARACTERS_MAX: usize = 65_535;
 
-/// Checks a request; the error counts every failure.
+/// Checks a request against its constraints. The error lists the violations.
 pub fn check(fields: &Fields) -> Result<(), ApiError> {
-    let absent = fields.pairs().find(|(member, value)| member.stated && value.is_none());
+    let absent =
+        fields.pairs().find(|(member, value)| member.has_own_absence_message && value.is_none());
     if let Some((member, _)) = absent {
         return Err(ApiError::Validation(format!(
             "The parameter '{}' is required but was not present in the request",
@@ -33,36 +34,37 @@ pub fn check(fields: &Fields) -> Result<(), ApiError> {
         )));
     }
     let mut failures = Failures { texts: Vec::new() };
-    if let Some(name) = empty_first(fields) {
-        failures.shorter(1, "", &Path::ROOT.field(name, true));
+    if let Some(name) = empty_member_reported_first(fields) {
+        failures.add_too_short(1, "", &Path::ROOT.field(name).with_newer_wording());
     } else {
         failures.fields(fields, &Path::ROOT);
     }
     failures.finish()
 }
 
-/// Returns the member that is empty and therefore told alone, if nothing required is absent.
-fn empty_first(fields: &Fields) -> Option<&'static str> {
+/// Returns an empty member that DynamoDB reports by itself, unless a required member is absent.
+fn empty_member_reported_first(fields: &Fields) -> Option<&'static str> {
     let is_empty = |node: &Node| matches!(node, Node::Text(text) if text.is_empty());
-    let empty = fields.pairs().find(|(m, value)| m.empty_first && value.is_some_and(is_empty));
+    let empty =
+        fields.pairs().find(|(m, value)| m.reports_empty_first && value.is_some_and(is_empty));
     let (member, _) = empty?;
     let absent = fields.pairs().any(|(member, value)| member.required && value.is_none());
     (!absent).then_some(member.name.as_str())
 }
 
-/// Checks one table name (or ARN) that is not held to the model's constraints.
+/// Checks a table name or ARN to which the model's constraints were not applied.
 pub fn check_table_name(name: &str) -> Result<(), ApiError> {
     let mut failures = Failures { texts: Vec::new() };
-    failures.table(name, &Path::ROOT.field("TableName", false));
+    failures.table(name, &Path::ROOT.field("TableName"));
     failures.finish()
 }
 
-/// Where a value stands; printed only when a constraint fails.
+/// The location of a value in the request. It is formatted only when a constraint fails.
 #[derive(Clone, Copy)]
 struct Path<'a> {
     parent: Option<&'a Path<'a>>,
     segment: Segment<'a>,
-    newer: bool,
+    has_newer_wording: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -77,40 +79,44 @@ enum Segment<'a> {
 }
 
 impl Path<'_> {
-    const ROOT: Path<'static> = Path { parent: None, segment: Segment::Root, newer: false };
+    const ROOT: Path<'static> =
+        Path { parent: None, segment: Segment::Root, has_newer_wording: false };
 
-    fn field<'a>(&'a self, name: &'a str, newer: bool) -> Path<'a> {
-        let newer = self.newer || newer;
-        Path { parent: Some(self), segment: Segment::Field(name), newer }
+    fn field<'a>(&'a self, name: &'a str) -> Path<'a> {
+        self.within(Segment::Field(name))
+    }
+
+    fn with_newer_wording(&self) -> Self {
+        Path { has_newer_wording: true, ..*self }
     }
 
     fn within<'a>(&'a self, segment: Segment<'a>) -> Path<'a> {
-        Path { parent: Some(self), segment, newer: self.newer }
+        Path { parent: Some(self), segment, has_newer_wording: self.has_newer_wording }
     }
 
-    fn older(&self) -> Self {
-        Path { newer: false, ..*self }
+    fn with_older_wording(&self) -> Self {
+        Path { has_newer_wording: false, ..*self }
     }
 
     /// Prints the path; the older wording begins names in lower case.
     fn print(&self) -> String {
-        let mut out = self.parent.map_or_else(String::new, Path::print_as(self.newer));
+        let mut out = self.parent.map_or_else(String::new, Path::print_as(self.has_newer_wording));
         if !out.is_empty() {
             out.push('.');
         }
         match self.segment {
             Segment::Root => {}
-            Segment::Field(name) if self.newer => out.push_str(name),
+            Segment::Field(name) if self.has_newer_wording => out.push_str(name),
             Segment::Field(name) => out.push_str(&lower_first(name)),
             Segment::Entry(key) => out.push_str(&format!("{key}.member")),
-            Segment::Element(at) => out.push_str(&format!("{}.member", at + 1)),
+            Segment::Element(index) => out.push_str(&format!("{}.member", index + 1)),
         }
         out
     }
 
-    /// The wording of the last segment holds for the whole path.
-    fn print_as(newer: bool) -> impl Fn(&Path<'_>) -> String {
-        move |path| Path { newer, ..*path }.print()
+    /// Returns a formatter for an ancestor, because the wording of the last segment applies to the whole path.
+    fn print_as(has_newer_wording: bool) -> impl Fn(&Path<'_>) -> String {
+        move |path| Path { has_newer_wording, ..*path }.print()
     }
 }
 
@@ -133,7 +139,7 @@ impl Failures {
         if self.texts.len() >= FAILURES_MAX {
             return;
         }
-        let head = match (path.newer, value) {
+        let head = match (path.has_newer_wording, value) {
             (true, _) => format!("Value at '{}'", path.print()),
             (false, Some(value)) => format!("Value '{value}' at '{}'", path.print()),
             (false, None) => format!("Value null at '{}'", path.print()),
@@ -145,18 +151,20 @@ impl Failures {
         for (member, value) in fields.pairs() {
             match value {
                 None if member.required => {
-                    let path = path.field(&member.name, false);
-                    self.add(None, &path.older(), "Member must not be null");
+                    let path = path.field(&member.name);
+                    self.add(None, &path.with_older_wording(), "Member must not be null");
                 }
                 None => {}
                 Some(node) => {
-                    self.at(node, member.shape, &path.field(&member.name, member.newer));
+                    let mut path = path.field(&member.name);
+                    path.has_newer_wording |= member.has_newer_wording;
+                    self.node(node, member.shape, &path);
                 }
             }
         }
     }
 
-    fn at(&mut self, node: &Node, shape: ShapeId, path: &Path<'_>) {
+    fn node(&mut self, node: &Node, shape: ShapeId, path: &Path<'_>) {
         match (Model::get().shape(shape), node) {
             (Shape::String { bounds, pattern }, Node::Text(text)) => {
                 if pattern.as_deref().is_some_and(|p| !matches(p, text)) {
@@ -165,19 +173,19 @@ impl Failures {
                 self.length(text.chars().count(), *bounds, || text.clone(), path);
             }
             (Shape::Table, Node::Text(text)) => self.table(text, path),
-            (Shape::Enum(values), Node::Text(text)) => self.one_of(text, values, path),
+            (Shape::Enum(values), Node::Text(text)) => self.check_enum(text, values, path),
             (Shape::Integer(bounds) | Shape::Long(bounds), Node::Number(number)) => {
                 self.range(*number, *bounds, path);
             }
             (Shape::List { element, bounds }, Node::List(nodes)) => {
                 self.length(nodes.len(), *bounds, || node.echo(), path);
-                for (at, node) in nodes.iter().enumerate() {
-                    self.at(node, *element, &path.within(Segment::Element(at)));
+                for (index, node) in nodes.iter().enumerate() {
+                    self.node(node, *element, &path.within(Segment::Element(index)));
                 }
             }
             (Shape::Map { key, value, bounds }, Node::Map(entries)) => {
                 self.length(entries.len(), *bounds, || node.echo(), path);
-                self.map(node, entries, (*key, *value), path);
+                self.map(node, entries, *key, *value, path);
             }
             (Shape::Structure(_), Node::Fields(fields)) => self.fields(fields, path),
             (Shape::Item, Node::Item(item)) => {
@@ -198,7 +206,8 @@ impl Failures {
         &mut self,
         whole: &Node,
         entries: &[(String, Node)],
-        (key, value): (ShapeId, ShapeId),
+        key: ShapeId,
+        value: ShapeId,
         path: &Path<'_>,
     ) {
         if matches!(Model::get().shape(key), Shape::Table)
@@ -210,24 +219,25 @@ impl Failures {
                  {NAME_CHARACTERS_MIN}, Member must satisfy regular expression pattern: \
                  {NAME_PATTERN}]"
             );
-            self.add(Some(&json_echo(whole)), &path.older(), &text);
+            self.add(Some(&json_echo(whole)), &path.with_older_wording(), &text);
         }
         if let Shape::String { bounds, .. } = Model::get().shape(key)
-            && entries.iter().any(|(name, _)| outside(name.chars().count(), *bounds))
+            && entries.iter().any(|(name, _)| is_out_of_bounds(name.chars().count(), *bounds))
         {
             let text =
                 format!("Map keys must satisfy constraint: [{}]", length_constraints(*bounds));
             self.add(Some(&whole.echo()), path, &text);
         }
         let list_bounds = match Model::get().shape(value) {
-            Shape::List { bounds, .. } if !path.newer => *bounds,
+            Shape::List { bounds, .. } if !path.has_newer_wording => *bounds,
             _ => Bounds::default(),
         };
         for (name, node) in entries {
             if let Node::List(list) = node
-                && outside(list.len(), list_bounds)
+                && is_out_of_bounds(list.len(), list_bounds)
             {
-                let (min, max) = (list_bounds.min.unwrap_or(0), list_bounds.max.unwrap_or(0));
+                let min = list_bounds.min.unwrap_or(0);
+                let max = list_bounds.max.unwrap_or(0);
                 let text = format!(
                     "Map value must satisfy constraint: [Member must have length less than or \
                      equal to {max}, Member must have length greater than or equal to {min}]"
@@ -235,12 +245,12 @@ impl Failures {
                 self.add(Some(&whole.echo()), path, &text);
                 continue;
             }
-            self.at(node, value, &path.within(Segment::Entry(name)));
+            self.node(node, value, &path.within(Segment::Entry(name)));
         }
     }
 
     fn table(&mut self, text: &str, path: &Path<'_>) {
-        if let Some(fault) = crate::arn::table_arn_fault(text) {
+        if let Some(fault) = crate::arn::table_arn_error(text) {
             if self.texts.len() < FAILURES_MAX {
                 self.texts.push(fault);
             }
@@ -250,8 +260,8 @@ impl Failures {
         for fault in table_faults(name) {
             match fault {
                 TableFault::Pattern => self.pattern(name, path, NAME_PATTERN),
-                TableFault::Empty => self.shorter(1, name, path),
-                TableFault::Short => self.shorter(NAME_CHARACTERS_MIN, name, path),
+                TableFault::Empty => self.add_too_short(1, name, path),
+                TableFault::Short => self.add_too_short(NAME_CHARACTERS_MIN, name, path),
                 TableFault::Long => {
                     let text = format!(
                         "Member must have length less than or equal to {NAME_CHARACTERS_MAX}"
@@ -262,7 +272,7 @@ impl Failures {
         }
     }
 
-    fn shorter(&mut self, min: usize, text: &str, path: &Path<'_>) {
+    fn add_too_short(&mut self, min: usize, text: &str, path: &Path<'_>) {
         let constraint = format!("Member must have length greater than or equal to {min}");
         self.add(Some(text), path, &constraint);
     }
@@ -272,7 +282,7 @@ impl Failures {
         self.add(Some(text), path, &constraint);
     }
 
-    fn one_of(&mut self, text: &str, values: &[String], path: &Path<'_>) {
+    fn check_enum(&mut self, text: &str, values: &[String], path: &Path<'_>) {
         if !values.iter().any(|value| value == text) {
             let values = values.join(", ");
             let constraint = format!("Member must satisfy enum value set: [{values}]");
@@ -321,7 +331,7 @@ enum TableFault {
 fn table_faults(text: &str) -> impl Iterator<Item = TableFault> {
     let name = crate::table_name(text);
     let count = name.chars().count();
-    // NAME_PATTERN, written out: it is checked for every request.
+    // This implements `NAME_PATTERN` directly, because it is checked for every request.
     let in_class = |b: u8| b.is_ascii_alphanumeric() || b"_.-".contains(&b);
     let pattern = (!name.bytes().all(in_class)).then_some(TableFault::Pattern);
     let length = match count {
@@ -337,7 +347,7 @@ fn matches(pattern: &str, text: &str) -> bool {
     Class::parse(pattern).is_none_or(|class| class.matches(text))
 }
 
-/// Tells the bounds of a length, the greatest first.
+/// Formats the constraints on a length, the maximum first.
 fn length_constraints(bounds: Bounds) -> String {
     let max = bounds.max.map(|max| format!("Member must have length less than or equal to {max}"));
     let min =
@@ -345,7 +355,7 @@ fn length_constraints(bounds: Bounds) -> String {
     max.into_iter().chain(min).collect::<Vec<_>>().join(", ")
 }
 
-fn outside(length: usize, bounds: Bounds) -> bool {
+fn is_out_of_bounds(length: usize, bounds: Bounds) -> bool {
     let length = i64::try_from(length).unwrap_or(i64::MAX);
     bounds.min.is_some_and(|min| length < min) || bounds.max.is_some_and(|max| length > max)
 }

@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //!
-//! - Every name in the file resolves: a file that does not is a bug and panics in the first test.
+//! - Every name in the file resolves. An unresolved name is a bug, and makes the first test panic.
 //! - All 66 operations have an input shape.
 //!
 //! Tested below.
@@ -15,30 +15,28 @@ use std::sync::OnceLock;
 
 use crate::operation::Operation;
 
-/// Number of a shape in the model.
+/// The index of a shape in the model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShapeId(usize);
 
-/// Least and greatest length or value, both inclusive.
+/// The inclusive bounds of a length or value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Bounds {
-    /// Least, if there is one.
     pub min: Option<i64>,
-    /// Greatest, if there is one.
     pub max: Option<i64>,
 }
 
-/// What a value of a shape looks like and must satisfy.
+/// The type of a value, with its constraints.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Shape {
     String {
         bounds: Bounds,
-        /// Character class that it must consist of.
+        /// The character class that all characters must belong to.
         pattern: Option<String>,
     },
     /// A table name or table ARN.
     Table,
-    /// A string out of a set, in the order in which the service prints it.
+    /// One of these strings, which are in the order in which DynamoDB prints them.
     Enum(Vec<String>),
     Integer(Bounds),
     Long(Bounds),
@@ -69,14 +67,13 @@ pub struct Member {
     /// Its name in JSON.
     pub name: String,
     pub shape: ShapeId,
-    /// Whether it must be there.
     pub required: bool,
-    /// Whether its absence is told in other words, before all constraints.
-    pub stated: bool,
-    /// Whether its constraints are told in the wording that the service took up in mid-2026.
-    pub newer: bool,
-    /// Whether it is told alone, before all constraints, when it is empty and nothing is absent.
-    pub empty_first: bool,
+    /// Whether its absence has a message of its own, which precedes all constraint checks.
+    pub has_own_absence_message: bool,
+    /// Whether its constraint failures use the wording that DynamoDB adopted in mid-2026.
+    pub has_newer_wording: bool,
+    /// Whether an empty value is reported by itself, before all constraint checks, unless a required member is absent.
+    pub reports_empty_first: bool,
 }
 
 /// All shapes.
@@ -136,7 +133,7 @@ fn shape_ids(data: &str) -> Option<BTreeMap<&str, ShapeId>> {
     data.lines()
         .filter(|line| !line.starts_with(['#', ' ']) && !line.starts_with("operation "))
         .enumerate()
-        .map(|(at, line)| Some((line.split_whitespace().nth(1)?, ShapeId(at))))
+        .map(|(index, line)| Some((line.split_whitespace().nth(1)?, ShapeId(index))))
         .collect()
 }
 
@@ -146,9 +143,9 @@ fn member(words: &[&str], find: &impl Fn(&str) -> Option<ShapeId>) -> Option<Mem
         name: (*name).to_owned(),
         shape: find(shape)?,
         required: flags.contains(&"required"),
-        stated: flags.contains(&"stated"),
-        newer: flags.contains(&"newer"),
-        empty_first: flags.contains(&"empty-first"),
+        has_own_absence_message: flags.contains(&"stated"),
+        has_newer_wording: flags.contains(&"newer"),
+        reports_empty_first: flags.contains(&"empty-first"),
     })
 }
 

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - A structure holds only members that its shape names; unknown JSON members were dropped.
-//! - Taking a member under a name that the shape lacks panics: it is a misspelling in our code.
+//! - Accessing a member that the shape lacks panics, because the name is misspelled in Meridian's code.
 //!
 //! Tested by `shape/tests.rs`.
 
@@ -25,7 +25,7 @@ pub struct Checked<T> {
 }
 
 impl<T> Checked<T> {
-    /// Joins a value with its fault and the top-level attribute that the fault is in.
+    /// Combines a value with its fault and the top-level attribute that contains the fault.
     pub fn new(value: T, fault: Option<ValueFault>, attribute: Option<String>) -> Self {
         Checked { value, fault, attribute }
     }
@@ -48,8 +48,8 @@ impl<T> Checked<T> {
         }
     }
 
-    /// Returns the value, or the service's refusal in the given wording.
-    pub fn checked(self, wording: Wording) -> Result<T, ApiError> {
+    /// Returns the value, or DynamoDB's validation error in the given wording.
+    pub fn validate(self, wording: Wording) -> Result<T, ApiError> {
         self.into_value().map_err(|fault| ApiError::Validation(fault.text(wording)))
     }
 }
@@ -87,14 +87,14 @@ macro_rules! take {
             match self.take(name) {
                 Some(Node::$variant(value)) => Some(value),
                 None => None,
-                Some(other) => panic!("{name} is not read so: {other:?}"),
+                Some(other) => panic!("{name} has another type: {other:?}"),
             }
         }
     };
 }
 
 impl Fields {
-    /// Makes a structure without any member set.
+    /// Creates a structure without any member set.
     pub fn empty(shape: ShapeId) -> Self {
         Fields { shape, values: members(shape).iter().map(|_| None).collect() }
     }
@@ -103,24 +103,24 @@ impl Fields {
         self.shape
     }
 
-    /// Tells whether a member is there.
+    /// Whether a member is present.
     pub fn has(&self, name: &str) -> bool {
         self.get(name).is_some()
     }
 
-    /// Names the members that are there, in the order in which they are checked.
-    pub fn present(&self) -> impl Iterator<Item = &'static str> {
+    /// The names of the present members, in the order in which they are checked.
+    pub fn present_names(&self) -> impl Iterator<Item = &'static str> {
         let names = members(self.shape).iter().map(|member| member.name.as_str());
         names.zip(&self.values).filter(|(_, value)| value.is_some()).map(|(name, _)| name)
     }
 
-    /// The members that are there, with their names.
+    /// The present members, with their names.
     pub fn nodes(&self) -> impl Iterator<Item = (&'static str, &Node)> {
         self.pairs().filter_map(|(member, value)| Some((member.name.as_str(), value?)))
     }
 
-    /// Tells whether the shape has a member of that name.
-    pub fn names(&self, name: &str) -> bool {
+    /// Whether the shape defines a member of that name.
+    pub fn shape_has_member(&self, name: &str) -> bool {
         members(self.shape).iter().any(|member| member.name == name)
     }
 
@@ -128,10 +128,10 @@ impl Fields {
         self.values[self.position(name)].as_ref()
     }
 
-    /// Takes a member out.
+    /// Removes and returns a member.
     pub fn take(&mut self, name: &str) -> Option<Node> {
-        let at = self.position(name);
-        self.values[at].take()
+        let index = self.position(name);
+        self.values[index].take()
     }
 
     take!(take_text, Text, String);
@@ -156,20 +156,20 @@ impl Fields {
         take_value, Value, Checked<AttributeValue>
     );
 
-    /// Moves the members into the input of an operation, which has all of them.
+    /// Moves the members into the input structure of an operation, which must define all of them.
     pub fn moved_to(mut self, operation: Operation) -> Self {
         let mut moved = Fields::empty(Model::get().input(operation));
         for member in members(self.shape) {
             if let Some(value) = self.take(&member.name) {
-                let at = moved.position(&member.name);
-                moved.set(at, value);
+                let index = moved.position(&member.name);
+                moved.set(index, value);
             }
         }
         moved
     }
 
-    pub(super) fn set(&mut self, at: usize, value: Node) {
-        self.values[at] = Some(value);
+    pub(super) fn set(&mut self, index: usize, value: Node) {
+        self.values[index] = Some(value);
     }
 
     pub(super) fn pairs(&self) -> impl Iterator<Item = (&'static Member, Option<&Node>)> {
@@ -193,7 +193,7 @@ pub(super) fn members(shape: ShapeId) -> &'static [Member] {
 }
 
 impl Node {
-    /// Returns the structure that this is; the shape says that it is one.
+    /// Returns the structure. Panics if the node has another shape.
     pub fn into_fields(self) -> Fields {
         match self {
             Node::Fields(fields) => fields,
@@ -201,7 +201,7 @@ impl Node {
         }
     }
 
-    /// Returns the string that this is; the shape says that it is one.
+    /// Returns the string. Panics if the node has another shape.
     pub fn into_text(self) -> String {
         match self {
             Node::Text(text) => text,
@@ -209,7 +209,7 @@ impl Node {
         }
     }
 
-    /// Returns the map of attribute values that this is; the shape says that it is one.
+    /// Returns the map of attribute values. Panics if the node has another shape.
     pub fn into_item(self) -> Checked<Item> {
         match self {
             Node::Item(item) => item,
@@ -217,7 +217,7 @@ impl Node {
         }
     }
 
-    /// Returns the attribute value that this is; the shape says that it is one.
+    /// Returns the attribute value. Panics if the node has another shape.
     pub fn into_value(self) -> Checked<AttributeValue> {
         match self {
             Node::Value(value) => value,
@@ -225,7 +225,7 @@ impl Node {
         }
     }
 
-    /// Returns the list that this is; the shape says that it is one.
+    /// Returns the list. Panics if the node has another shape.
     pub fn into_list(self) -> Vec<Node> {
         match self {
             Node::List(list) => list,
@@ -261,9 +261,9 @@ impl Node {
 impl Fields {
     fn echo(&self) -> String {
         let mut out = format!("{}(", Model::get().name(self.shape));
-        let there = self.pairs().filter_map(|(member, value)| Some((member, value?)));
-        for (at, (member, value)) in there.enumerate() {
-            let comma = if at > 0 { ", " } else { "" };
+        let present = self.pairs().filter_map(|(member, value)| Some((member, value?)));
+        for (index, (member, value)) in present.enumerate() {
+            let comma = if index > 0 { ", " } else { "" };
             let name = lower_first(&member.name);
             // Writing to a String cannot fail.
             let _ = write!(out, "{comma}{name}={}", value.echo());

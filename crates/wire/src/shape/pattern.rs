@@ -1,6 +1,6 @@
 //! The only kind of pattern that requests are validated against: a repeated character class.
 
-/// A character class with how often it must occur.
+/// A character class and its number of repetitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Class<'a> {
     set: &'a str,
@@ -18,7 +18,7 @@ impl<'a> Class<'a> {
         Some(Class { set, exactly })
     }
 
-    /// Tells whether the whole text is made of this class.
+    /// Whether the whole text matches the pattern.
     pub fn matches(&self, text: &str) -> bool {
         let count = text.chars().count();
         let enough = self.exactly.map_or(count > 0, |exactly| count == exactly);

@@ -5,8 +5,8 @@
 //! - One pass. A JSON null is an absent member; unknown members are skipped.
 //! - Recursion is bounded by the depth of the shapes; attribute values bound their own.
 //!
-//! Tested by `shape/tests.rs`; the texts of wrong types are the service's, collected from public
-//! test suites that were run against it.
+//! Tested by `shape/tests.rs`. The messages for wrong types are DynamoDB's, collected from public test suites that were
+//! run against it.
 
 use super::model::{Model, Shape, ShapeId};
 use super::node::{Fields, Node, members};
@@ -14,10 +14,10 @@ use crate::json::{Kind, Malformed, Reader};
 use crate::operation::Operation;
 use crate::value::{read, read_item, read_value};
 
-/// Says why a body cannot be read: both are SerializationExceptions.
+/// The reason why a body cannot be read. Both variants become a `SerializationException`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadError {
-    /// It is not JSON.
+    /// The body is not valid JSON.
     Malformed,
     /// A value has another JSON type than its shape.
     Type(String),
@@ -29,7 +29,7 @@ impl From<Malformed> for ReadError {
     }
 }
 
-/// Where a value stands; the service words a wrong type by it.
+/// The kind of container that holds a value, on which DynamoDB's message for a wrong type depends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
     /// A member of a structure.
@@ -38,7 +38,7 @@ pub enum Place {
     Element,
 }
 
-/// The type that a shape wants, as the service names it.
+/// The type that a shape expects, as DynamoDB names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TypeName<'a> {
     String,
@@ -60,7 +60,7 @@ const CAST: &str = "class sun.reflect.generics.reflectiveObjects.ParameterizedTy
     and java.lang.Class are in module java.base of loader 'bootstrap')";
 const PACKAGE: &str = "com.amazonaws.dynamodb.v20120810";
 
-/// Words a wrong JSON type.
+/// Returns DynamoDB's error for a value of the wrong JSON type.
 pub fn mismatch(wanted: TypeName<'_>, place: Place, found: Kind) -> ReadError {
     ReadError::Type(match (found, wanted) {
         (Kind::Object, _) => "Start of structure or map found where not expected".to_owned(),
@@ -121,7 +121,7 @@ fn token(found: Kind) -> &'static str {
 /// Reads the body of an operation.
 pub fn read_input(operation: Operation, body: &[u8]) -> Result<Fields, ReadError> {
     let mut reader = Reader::new(body)?;
-    // A body that is not JSON at all must be told so before any wrong type in it.
+    // Malformed JSON anywhere in the body takes precedence over a wrong type.
     let input = Model::get().input(operation);
     let fields = match structure(&mut reader, input, Place::Element) {
         Err(ReadError::Type(text)) => {
@@ -139,8 +139,8 @@ pub fn read_input(operation: Operation, body: &[u8]) -> Result<Fields, ReadError
 fn node(reader: &mut Reader<'_>, id: ShapeId, place: Place) -> Result<Node, ReadError> {
     Ok(match Model::get().shape(id) {
         Shape::String { .. } | Shape::Table | Shape::Enum(_) => Node::Text(read::text(reader)?),
-        Shape::Integer(_) => Node::Number(whole(reader, TypeName::Integer)?),
-        Shape::Long(_) => Node::Number(whole(reader, TypeName::Long)?),
+        Shape::Integer(_) => Node::Number(integer(reader, TypeName::Integer)?),
+        Shape::Long(_) => Node::Number(integer(reader, TypeName::Long)?),
         Shape::Double => Node::Decimal(decimal(reader, TypeName::Double)?),
         Shape::Timestamp => Node::Decimal(decimal(reader, TypeName::Timestamp)?),
         Shape::Boolean => Node::Flag(read::flag(reader)?),
@@ -168,7 +168,7 @@ fn structure(reader: &mut Reader<'_>, id: ShapeId, place: Place) -> Result<Field
         let known = members.iter().position(|member| member.name == *name);
         match known {
             _ if reader.kind()? == Kind::Null => drop(reader.literal()?),
-            Some(at) => fields.set(at, node(reader, members[at].shape, Place::Field)?),
+            Some(index) => fields.set(index, node(reader, members[index].shape, Place::Field)?),
             None => reader.skip()?,
         }
     }
@@ -223,8 +223,8 @@ fn is_value(id: ShapeId) -> bool {
     matches!(Model::get().shape(id), Shape::Value)
 }
 
-/// Reads a number; a fraction is cut off and what is out of range stays at its end, as there.
-fn whole(reader: &mut Reader<'_>, wanted: TypeName<'_>) -> Result<i64, ReadError> {
+/// Reads an integer. As in DynamoDB, a fraction is truncated and a value out of range saturates.
+fn integer(reader: &mut Reader<'_>, wanted: TypeName<'_>) -> Result<i64, ReadError> {
     match reader.kind()? {
         Kind::Number => {
             let text = reader.number()?;
@@ -233,7 +233,7 @@ fn whole(reader: &mut Reader<'_>, wanted: TypeName<'_>) -> Result<i64, ReadError
         }
         Kind::Decimal => {
             let value: f64 = reader.number()?.parse().map_err(|_| Malformed)?;
-            // Saturates, and the text came from a number, so it is never NaN.
+            // The cast saturates. The text is a JSON number, so the value is never NaN.
             Ok(value.trunc() as i64)
         }
         kind => Err(mismatch(wanted, Place::Field, kind)),

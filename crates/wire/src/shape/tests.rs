@@ -157,7 +157,7 @@ fn nulls_and_unknown_members_are_absent() {
     let mut fields = read_request(Operation::GetItem, body).unwrap();
     assert!(!fields.has("ConsistentRead"));
     assert_eq!(fields.take_text("TableName").as_deref(), Some("abc"));
-    assert_eq!(fields.present().collect::<Vec<_>>(), ["Key"]);
+    assert_eq!(fields.present_names().collect::<Vec<_>>(), ["Key"]);
 }
 
 #[test]

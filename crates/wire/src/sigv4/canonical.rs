@@ -5,15 +5,16 @@ use sha2::{Digest, Sha256};
 
 use super::SignedRequest;
 
-/// What the canonical request of an SDK fits into, bytes.
-const USUAL_BYTES: usize = 512;
+/// The initial capacity of a canonical request, which suffices for those of the SDKs.
+const INITIAL_CAPACITY_BYTES: usize = 512;
 
 /// Writes the canonical request over the given signed headers (lower case, sorted here).
 pub fn canonical_request(request: &SignedRequest<'_>, signed_headers: &[String]) -> String {
     let mut names: Vec<&str> = signed_headers.iter().map(String::as_str).collect();
     names.sort_unstable();
-    let mut out = String::with_capacity(USUAL_BYTES);
-    let (path, query) = (canonical_path(request.path), canonical_query(request.query));
+    let mut out = String::with_capacity(INITIAL_CAPACITY_BYTES);
+    let path = canonical_path(request.path);
+    let query = canonical_query(request.query);
     out.extend([request.method, "\n", &path, "\n", &query, "\n"]);
     for name in &names {
         push_header(&mut out, request, name);
@@ -28,9 +29,9 @@ pub fn canonical_request(request: &SignedRequest<'_>, signed_headers: &[String])
 /// Joins all headers of a name with commas; trims and folds the white space of each.
 fn push_header(out: &mut String, request: &SignedRequest<'_>, name: &str) {
     out.extend([name, ":"]);
-    let named = request.headers.iter().filter(|(known, _)| known == name);
-    for (at, (_, value)) in named.enumerate() {
-        if at > 0 {
+    let named = request.headers.iter().filter(|(known, _)| *known == name);
+    for (index, (_, value)) in named.enumerate() {
+        if index > 0 {
             out.push(',');
         }
         push_joined(out, value.split_whitespace(), ' ');
@@ -38,16 +39,16 @@ fn push_header(out: &mut String, request: &SignedRequest<'_>, name: &str) {
     out.push('\n');
 }
 
-fn push_joined<'a>(out: &mut String, parts: impl IntoIterator<Item = &'a str>, between: char) {
-    for (at, part) in parts.into_iter().enumerate() {
-        if at > 0 {
-            out.push(between);
+fn push_joined<'a>(out: &mut String, parts: impl IntoIterator<Item = &'a str>, separator: char) {
+    for (index, part) in parts.into_iter().enumerate() {
+        if index > 0 {
+            out.push(separator);
         }
         out.push_str(part);
     }
 }
 
-/// Removes `.` and `..`, then encodes each segment once more, as every service but S3 wants.
+/// Removes `.` and `..`, then encodes each segment once more, as every service but S3 requires.
 fn canonical_path(path: &str) -> String {
     let mut segments: Vec<&str> = Vec::new();
     for segment in path.split('/') {
@@ -62,7 +63,7 @@ fn canonical_path(path: &str) -> String {
     ["/", &joined.join("/"), slash].concat()
 }
 
-/// Decodes and encodes again each parameter, leaves the signature out, and sorts.
+/// Normalizes the encoding of each parameter, omits the signature, and sorts the parameters.
 fn canonical_query(query: &str) -> String {
     let mut parameters: Vec<(String, String)> = query_parameters(query)
         .into_iter()
@@ -90,21 +91,22 @@ pub fn query_parameters(query: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
 fn decode(text: &str) -> Vec<u8> {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while let Some(byte) = bytes.get(at) {
-        let escaped = text.get(at + 1..at + 3).filter(|_| *byte == b'%').and_then(hex::decode);
+    let mut index = 0;
+    while let Some(byte) = bytes.get(index) {
+        let escaped =
+            text.get(index + 1..index + 3).filter(|_| *byte == b'%').and_then(hex::decode);
         match (byte, escaped) {
             (_, Some(decoded)) => {
                 out.extend(decoded);
-                at += 3;
+                index += 3;
             }
             (b'+', None) => {
                 out.push(b' ');
-                at += 1;
+                index += 1;
             }
             (byte, None) => {
                 out.push(*byte);
-                at += 1;
+                index += 1;
             }
         }
     }

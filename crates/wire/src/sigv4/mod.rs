@@ -14,16 +14,23 @@
 //! examples.
 
 mod canonical;
+mod credential;
 mod parse;
 #[cfg(test)]
 mod tests;
 mod time;
 mod verify;
 
-pub use canonical::{canonical_request, query_parameters};
+pub use canonical::canonical_request;
+pub use credential::Credential;
 pub use parse::parse;
 pub use time::{format_time, parse_time};
 pub use verify::{check_claims, sign, verify};
+
+use std::borrow::Cow;
+
+/// The name of a header in lower case, and its value.
+pub type Header<'a> = (&'a str, Cow<'a, str>);
 
 /// The parts of an HTTP request that a signature covers.
 #[derive(Debug, Clone, Copy)]
@@ -33,21 +40,21 @@ pub struct SignedRequest<'a> {
     pub path: &'a str,
     /// The query without `?`, as sent; empty when there is none.
     pub query: &'a str,
-    /// Names in lower case with values, in the order of the request.
-    pub headers: &'a [(String, String)],
+    /// In the order of the request.
+    pub headers: &'a [Header<'a>],
     pub body: &'a [u8],
 }
 
 impl SignedRequest<'_> {
     /// Returns the first header of a name.
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.headers.iter().find(|(known, _)| *known == name).map(|(_, value)| &**value)
     }
 }
 
 /// What a request presents as its signature.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Presented {
+pub struct RequestSignature {
     /// The access key id.
     pub access_key: String,
     /// Day, region, service and terminator of the credential scope.
@@ -60,11 +67,11 @@ pub struct Presented {
     pub time: String,
     /// The session token, if there is one.
     pub token: Option<String>,
-    /// Seconds for which a presigned query holds; none for a header.
+    /// The validity of a presigned query in seconds; `None` for a signature in a header.
     pub expires_seconds: Option<u64>,
 }
 
-/// Where and when a signing key holds.
+/// The credential scope: the day, region and service for which a signing key is valid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scope {
     /// `20150830`
@@ -78,21 +85,6 @@ pub struct Scope {
 impl std::fmt::Display for Scope {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}/{}/{}/{}", self.day, self.region, self.service, self.terminator)
-    }
-}
-
-/// What belongs to an access key.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Credential {
-    /// The secret access key.
-    pub secret: String,
-    /// The session token that must come with it, if any.
-    pub token: Option<String>,
-}
-
-impl std::fmt::Debug for Credential {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Credential(<hidden>)")
     }
 }
 

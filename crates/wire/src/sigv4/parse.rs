@@ -1,13 +1,13 @@
 //! Reads the signature that a request presents.
 
 use super::canonical::query_parameters;
-use super::{Presented, Scope, SignedRequest};
+use super::{RequestSignature, Scope, SignedRequest};
 use crate::error::ApiError;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
 /// Reads the signature out of the `Authorization` header or the query.
-pub fn parse(request: &SignedRequest<'_>) -> Result<Presented, ApiError> {
+pub fn parse(request: &SignedRequest<'_>) -> Result<RequestSignature, ApiError> {
     let query = query_parameters(request.query);
     let presigned = query.iter().any(|(name, _)| name.as_slice() == b"X-Amz-Algorithm");
     match (request.header("authorization"), presigned) {
@@ -22,7 +22,7 @@ pub fn parse(request: &SignedRequest<'_>) -> Result<Presented, ApiError> {
     }
 }
 
-fn from_header(request: &SignedRequest<'_>, header: &str) -> Result<Presented, ApiError> {
+fn from_header(request: &SignedRequest<'_>, header: &str) -> Result<RequestSignature, ApiError> {
     if !header.starts_with("AWS4-") {
         return Err(ApiError::MissingAuthenticationToken);
     }
@@ -41,16 +41,19 @@ fn from_header(request: &SignedRequest<'_>, header: &str) -> Result<Presented, A
                     header. ";
     }
     if !missing.is_empty() {
-        return Err(incomplete(format!("{missing}Authorization={header}")));
+        return Err(incomplete_signature_error(format!("{missing}Authorization={header}")));
     }
-    let presented = presented(
+    let presented = parse_signature_parts(
         part("Credential").unwrap_or_default(),
         part("SignedHeaders").unwrap_or_default(),
         part("Signature").unwrap_or_default(),
         time.unwrap_or_default(),
     )?;
-    algorithm_known(algorithm)?;
-    Ok(Presented { token: request.header("x-amz-security-token").map(str::to_owned), ..presented })
+    check_algorithm(algorithm)?;
+    Ok(RequestSignature {
+        token: request.header("x-amz-security-token").map(str::to_owned),
+        ..presented
+    })
 }
 
 fn key_values<'a>(header: &str, rest: &'a str) -> Result<Vec<(&'a str, &'a str)>, ApiError> {
@@ -58,7 +61,7 @@ fn key_values<'a>(header: &str, rest: &'a str) -> Result<Vec<(&'a str, &'a str)>
         .filter(|part| !part.is_empty())
         .map(|part| {
             part.split_once('=').ok_or_else(|| {
-                incomplete(format!(
+                incomplete_signature_error(format!(
                     "'{part}' not a valid key=value pair (missing equal-sign) in Authorization \
                      header: '{header}'."
                 ))
@@ -70,7 +73,7 @@ fn key_values<'a>(header: &str, rest: &'a str) -> Result<Vec<(&'a str, &'a str)>
 fn from_query(
     request: &SignedRequest<'_>,
     query: &[(Vec<u8>, Vec<u8>)],
-) -> Result<Presented, ApiError> {
+) -> Result<RequestSignature, ApiError> {
     let part = |name: &str| -> Option<&str> {
         let (_, value) = query.iter().find(|(known, _)| known == name.as_bytes())?;
         std::str::from_utf8(value).ok()
@@ -88,32 +91,34 @@ fn from_query(
         }
     }
     if !missing.is_empty() {
-        return Err(incomplete(format!("{missing}Re-examine the query-string parameters.")));
+        return Err(incomplete_signature_error(format!(
+            "{missing}Re-examine the query-string parameters."
+        )));
     }
     let expires = part("X-Amz-Expires").map_or(Ok(900), str::parse);
-    let presented = presented(
+    let presented = parse_signature_parts(
         part("X-Amz-Credential").unwrap_or_default(),
         part("X-Amz-SignedHeaders").unwrap_or_default(),
         part("X-Amz-Signature").unwrap_or_default(),
         part("X-Amz-Date").unwrap_or_default(),
     )?;
-    algorithm_known(part("X-Amz-Algorithm").unwrap_or_default())?;
+    check_algorithm(part("X-Amz-Algorithm").unwrap_or_default())?;
     let token = part("X-Amz-Security-Token").or_else(|| request.header("x-amz-security-token"));
-    Ok(Presented {
+    Ok(RequestSignature {
         token: token.map(str::to_owned),
-        expires_seconds: Some(
-            expires.map_err(|_| incomplete("X-Amz-Expires should be a number".to_owned()))?,
-        ),
+        expires_seconds: Some(expires.map_err(|_| {
+            incomplete_signature_error("X-Amz-Expires should be a number".to_owned())
+        })?),
         ..presented
     })
 }
 
-fn presented(
+fn parse_signature_parts(
     credential: &str,
     signed_headers: &str,
     signature: &str,
     time: &str,
-) -> Result<Presented, ApiError> {
+) -> Result<RequestSignature, ApiError> {
     let signed_headers: Vec<String> =
         signed_headers.split(';').map(str::to_ascii_lowercase).collect();
     if !signed_headers.iter().any(|name| name == "host") {
@@ -123,12 +128,12 @@ fn presented(
     }
     let elements: Vec<&str> = credential.trim_end_matches('/').split('/').collect();
     let [access_key, day, region, service, terminator] = elements.as_slice() else {
-        return Err(incomplete(format!(
+        return Err(incomplete_signature_error(format!(
             "Credential must have exactly 5 slash-delimited elements, e.g. \
              keyid/date/region/service/term, got '{credential}'"
         )));
     };
-    Ok(Presented {
+    Ok(RequestSignature {
         access_key: (*access_key).to_owned(),
         scope: Scope {
             day: (*day).to_owned(),
@@ -144,15 +149,15 @@ fn presented(
     })
 }
 
-fn algorithm_known(algorithm: &str) -> Result<(), ApiError> {
+fn check_algorithm(algorithm: &str) -> Result<(), ApiError> {
     if algorithm == ALGORITHM {
         return Ok(());
     }
-    Err(incomplete(format!(
+    Err(incomplete_signature_error(format!(
         "Unsupported AWS 'algorithm': '{algorithm}' (only AWS4-HMAC-SHA256 for now). "
     )))
 }
 
-fn incomplete(text: String) -> ApiError {
+fn incomplete_signature_error(text: String) -> ApiError {
     ApiError::IncompleteSignature(text)
 }

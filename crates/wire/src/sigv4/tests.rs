@@ -6,12 +6,12 @@ use crate::error::ApiError;
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
 const TIME: &str = "20150830T123600Z";
 
-fn headers(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
-    pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+fn headers<'a>(pairs: &[(&'a str, &'a str)]) -> Vec<Header<'a>> {
+    pairs.iter().map(|(name, value)| (*name, Cow::Borrowed(*value))).collect()
 }
 
 fn credential(key: &str) -> Option<Credential> {
-    (key == "AKIDEXAMPLE").then(|| Credential { secret: SECRET.to_owned(), token: None })
+    (key == "AKIDEXAMPLE").then(|| Credential::new(SECRET.to_owned(), None))
 }
 
 fn at(time: &str, service: &'static str) -> Expected<'static> {
@@ -27,9 +27,13 @@ fn authorization(service: &str, signed: &str, signature: &str) -> String {
 
 /// One case of AWS's published signature test suite.
 fn check(
-    (method, path, query): (&str, &str, &str),
+    method: &str,
+    path: &str,
+    query: &str,
     extra: &[(&str, &str)],
-    (body, signed, signature): (&str, &str, &str),
+    body: &str,
+    signed: &str,
+    signature: &str,
 ) {
     let service = if query.contains("ListUsers") { "iam" } else { "service" };
     let authorization = authorization(service, signed, signature);
@@ -53,40 +57,52 @@ fn check(
 fn published_examples() {
     let host = [("host", "example.amazonaws.com")];
     check(
-        ("GET", "/", ""),
+        "GET",
+        "/",
+        "",
         &host,
-        ("", "host;x-amz-date", "5fa00fa31553b73ebf1942676e86291e8372ff2a2260956d9b8aae1d763fbf31"),
+        "",
+        "host;x-amz-date",
+        "5fa00fa31553b73ebf1942676e86291e8372ff2a2260956d9b8aae1d763fbf31",
     );
     check(
-        ("POST", "/", ""),
+        "POST",
+        "/",
+        "",
         &host,
-        ("", "host;x-amz-date", "5da7c1a2acd57cee7505fc6676e4e544621c30862966e37dddb68e92efbe5d6b"),
+        "",
+        "host;x-amz-date",
+        "5da7c1a2acd57cee7505fc6676e4e544621c30862966e37dddb68e92efbe5d6b",
     );
     check(
-        ("GET", "/", "Param2=value2&Param1=value1"),
+        "GET",
+        "/",
+        "Param2=value2&Param1=value1",
         &host,
-        ("", "host;x-amz-date", "b97d918cfa904a5beff61c982a1b6f458b799221646efd99d3219ec94cdf2500"),
+        "",
+        "host;x-amz-date",
+        "b97d918cfa904a5beff61c982a1b6f458b799221646efd99d3219ec94cdf2500",
     );
     check(
-        ("POST", "/", ""),
+        "POST",
+        "/",
+        "",
         &[("host", "example.amazonaws.com"), ("content-type", "application/x-www-form-urlencoded")],
-        (
-            "Param1=value1",
-            "content-type;host;x-amz-date",
-            "ff11897932ad3f4e8b18135d722051e5ac45fc38421b1da7b9d196a0fe09473a",
-        ),
+        "Param1=value1",
+        "content-type;host;x-amz-date",
+        "ff11897932ad3f4e8b18135d722051e5ac45fc38421b1da7b9d196a0fe09473a",
     );
     check(
-        ("GET", "/", "Action=ListUsers&Version=2010-05-08"),
+        "GET",
+        "/",
+        "Action=ListUsers&Version=2010-05-08",
         &[
             ("host", "iam.amazonaws.com"),
             ("content-type", "application/x-www-form-urlencoded; charset=utf-8"),
         ],
-        (
-            "",
-            "content-type;host;x-amz-date",
-            "5d672d79c15b13162d9279b0855cfba6789a8edb4c82c400e06b5924a6f2b5d7",
-        ),
+        "",
+        "content-type;host;x-amz-date",
+        "5d672d79c15b13162d9279b0855cfba6789a8edb4c82c400e06b5924a6f2b5d7",
     );
 }
 
@@ -210,7 +226,7 @@ fn refusals() {
 fn a_session_token_must_be_the_one() {
     let lookup = |token: Option<&str>| {
         let token = token.map(str::to_owned);
-        move |_: &str| Some(Credential { secret: SECRET.to_owned(), token: token.clone() })
+        move |_: &str| Some(Credential::new(SECRET.to_owned(), token.clone()))
     };
     let time = "20150830T123600Z";
     let mut all = headers(&[("host", "h"), ("x-amz-date", time), ("x-amz-security-token", "T")]);
@@ -223,7 +239,7 @@ fn a_session_token_must_be_the_one() {
         terminator: "aws4_request".into(),
     };
     let signature = sign(&canonical, SECRET, time, &scope);
-    all.push(("authorization".into(), authorization("dynamodb", "host", &signature)));
+    all.push(("authorization", authorization("dynamodb", "host", &signature).into()));
     let request = SignedRequest { method: "POST", path: "/", query: "", headers: &all, body: b"" };
     let presented = parse(&request).unwrap();
     let expected = at(time, "dynamodb");
@@ -245,4 +261,40 @@ fn times_round_trip() {
         let seconds = day * 86_400 + 3_723;
         assert_eq!(parse_time(&format_time(seconds)), Some(seconds));
     }
+}
+
+#[test]
+fn a_cached_signing_key_serves_only_its_scope_and_its_secret() {
+    let scope_of = |time: &str| Scope {
+        day: time[..8].to_owned(),
+        region: "us-east-1".into(),
+        service: "dynamodb".into(),
+        terminator: "aws4_request".into(),
+    };
+    let accepts = |known: &Credential, secret: &str, time: &str| {
+        let all = headers(&[("host", "h")]);
+        let request =
+            SignedRequest { method: "POST", path: "/", query: "", headers: &all, body: b"" };
+        let signed_headers = vec!["host".to_owned()];
+        let scope = scope_of(time);
+        let presented = RequestSignature {
+            access_key: "AKIDEXAMPLE".to_owned(),
+            signature: sign(&canonical_request(&request, &signed_headers), secret, time, &scope),
+            scope,
+            signed_headers,
+            time: time.to_owned(),
+            token: None,
+            expires_seconds: None,
+        };
+        verify(&request, &presented, &at(time, "dynamodb"), &|_| Some(known.clone())).is_ok()
+    };
+    let next_day = "20150831T123600Z";
+    let known = Credential::new(SECRET.to_owned(), None);
+    assert!(accepts(&known, SECRET, TIME));
+    assert!(!accepts(&known, "wrong", TIME));
+    assert!(!accepts(&known, "wrong", next_day));
+    assert!(known.cached_key(&scope_of(TIME)).is_some(), "a wrong signature evicts nothing");
+    assert!(accepts(&known, SECRET, TIME));
+    assert!(accepts(&known, SECRET, next_day));
+    assert!(!accepts(&Credential::new("replaced".to_owned(), None), SECRET, next_day));
 }

@@ -1,4 +1,4 @@
-//! Times as signatures write them: `20150830T123600Z`.
+//! The timestamp format of signatures: `20150830T123600Z`.
 
 use chrono::{DateTime, Datelike, NaiveDate, NaiveTime, Utc};
 
@@ -12,9 +12,11 @@ pub fn parse_time(text: &str) -> Option<u64> {
         let text = text?;
         if text.bytes().all(|b| b.is_ascii_digit()) { text.parse().ok() } else { None }
     };
-    let (year, month) = (number(day.get(..4))?, number(day.get(4..6))?);
+    let year = number(day.get(..4))?;
+    let month = number(day.get(4..6))?;
     let date = number(day.get(6..))?;
-    let (hour, minute) = (number(time.get(..2))?, number(time.get(2..4))?);
+    let hour = number(time.get(..2))?;
+    let minute = number(time.get(2..4))?;
     let second = number(time.get(4..))?;
     let midnight =
         NaiveDate::from_ymd_opt(year.try_into().ok()?, month, date)?.and_time(NaiveTime::MIN);

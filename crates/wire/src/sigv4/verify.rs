@@ -1,35 +1,36 @@
-//! Recomputes a signature and compares.
+//! Verifies a signature by recomputing it.
 
 use hmac::{Hmac, KeyInit, Mac};
 use meridian_base::hex;
 use sha2::{Digest, Sha256};
 
 use super::canonical::canonical_request;
+use super::credential::SigningKey;
 use super::time::{format_time, parse_time};
-use super::{Credential, Expected, Presented, Scope, SignedRequest};
+use super::{Credential, Expected, RequestSignature, Scope, SignedRequest};
 use crate::error::ApiError;
 
 type HmacSha256 = Hmac<Sha256>;
 
-/// How far a request's time may be from ours (AWS: 15 minutes), in seconds.
+/// The maximum difference between a request's time and the server's clock (AWS: 15 minutes).
 const CLOCK_WINDOW_SECONDS: u64 = 15 * 60;
 const TERMINATOR: &str = "aws4_request";
 
-/// Checks what a signature claims and needs no body: its time, its scope, and that its access key is known.
+/// Performs the checks that need no body: the signature's time and scope, and that its access key is known.
 pub fn check_claims(
-    presented: &Presented,
+    presented: &RequestSignature,
     expected: &Expected<'_>,
     lookup: &dyn Fn(&str) -> Option<Credential>,
 ) -> Result<Credential, ApiError> {
     check_time(presented, expected.now_ms / 1000)?;
     check_scope(presented, expected)?;
-    lookup(&presented.access_key).ok_or_else(unknown_token)
+    lookup(&presented.access_key).ok_or_else(unknown_token_error)
 }
 
 /// Verifies a request; returns the access key that signed it.
 pub fn verify(
     request: &SignedRequest<'_>,
-    presented: &Presented,
+    presented: &RequestSignature,
     expected: &Expected<'_>,
     lookup: &dyn Fn(&str) -> Option<Credential>,
 ) -> Result<String, ApiError> {
@@ -37,11 +38,10 @@ pub fn verify(
     let canonical = canonical_request(request, &presented.signed_headers);
     let text = string_to_sign(&canonical, &presented.time, &presented.scope);
     let claimed = hex::decode(&presented.signature).unwrap_or_default();
+    let cached = credential.cached_key(&presented.scope);
+    let key = cached.unwrap_or_else(|| signing_key(credential.secret(), &presented.scope));
     // The comparison in `verify_slice` takes the same time wherever the two differ.
-    if mac(&signing_key(&credential.secret, &presented.scope), &text)
-        .verify_slice(&claimed)
-        .is_err()
-    {
+    if mac(&key, &text).verify_slice(&claimed).is_err() {
         return Err(ApiError::InvalidSignature(format!(
             "The request signature we calculated does not match the signature you provided. Check \
              your AWS Secret Access Key and signing method. Consult the service documentation for \
@@ -49,8 +49,12 @@ pub fn verify(
              The String-to-Sign should have been\n'{text}'\n"
         )));
     }
-    if credential.token != presented.token {
-        return Err(unknown_token());
+    if credential.token() != presented.token.as_deref() {
+        return Err(unknown_token_error());
+    }
+    // Only a holder of the secret can replace the cached key.
+    if cached.is_none() {
+        credential.cache_key(presented.scope.clone(), key);
     }
     Ok(presented.access_key.clone())
 }
@@ -61,13 +65,13 @@ pub fn sign(canonical: &str, secret: &str, time: &str, scope: &Scope) -> String 
     hex::encode(&mac(&signing_key(secret, scope), &text).finalize().into_bytes())
 }
 
-fn unknown_token() -> ApiError {
+fn unknown_token_error() -> ApiError {
     ApiError::UnrecognizedClient(
         "The security token included in the request is invalid.".to_owned(),
     )
 }
 
-fn check_time(presented: &Presented, now: u64) -> Result<(), ApiError> {
+fn check_time(presented: &RequestSignature, now: u64) -> Result<(), ApiError> {
     let time = &presented.time;
     let Some(signed) = parse_time(time) else {
         return Err(ApiError::IncompleteSignature(format!(
@@ -97,8 +101,9 @@ fn check_time(presented: &Presented, now: u64) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn check_scope(presented: &Presented, expected: &Expected<'_>) -> Result<(), ApiError> {
-    let (scope, time) = (&presented.scope, &presented.time);
+fn check_scope(presented: &RequestSignature, expected: &Expected<'_>) -> Result<(), ApiError> {
+    let scope = &presented.scope;
+    let time = &presented.time;
     let day = time.get(..8).unwrap_or_default();
     let mut wrong = Vec::new();
     if scope.region != expected.region {
@@ -136,9 +141,9 @@ fn string_to_sign(canonical: &str, time: &str, scope: &Scope) -> String {
     ["AWS4-HMAC-SHA256", time, &scope, &hash].join("\n")
 }
 
-fn signing_key(secret: &str, scope: &Scope) -> [u8; 32] {
+fn signing_key(secret: &str, scope: &Scope) -> SigningKey {
     let derive = |key: &[u8], part: &str| mac(key, part).finalize().into_bytes().into();
-    let of_day: [u8; 32] = derive(["AWS4", secret].concat().as_bytes(), &scope.day);
+    let of_day: SigningKey = derive(["AWS4", secret].concat().as_bytes(), &scope.day);
     let parts = [&scope.region, &scope.service, &scope.terminator];
     parts.into_iter().fold(of_day, |key, part| derive(&key, part))
 }

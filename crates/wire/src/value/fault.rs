@@ -8,15 +8,15 @@
 
 use meridian_model::NumberError;
 
-/// Selects the layer whose wording an operation answers in.
+/// Selects the validation layer whose messages an operation uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wording {
     Current,
-    /// The checks as before mid-2026.
+    /// The validation layer that DynamoDB used before mid-2026.
     Older,
 }
 
-/// Says why an attribute value is refused.
+/// The reason why an attribute value is invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ValueFault {
     /// No datatype is set.
@@ -37,20 +37,20 @@ pub enum ValueFault {
     EmptyName,
     /// Lists and maps are nested more than 32 levels deep.
     Nesting,
-    /// A number is not one, or not one that fits; the text is as it came.
+    /// A number is malformed or out of range. The string is the number as it was sent.
     Number(NumberError, String),
-    /// A set of strings repeats a member; members as sent.
+    /// A string set has a duplicate. Contains the members as they were sent.
     DuplicateStrings(Vec<String>),
     /// A set of numbers repeats a member.
     DuplicateNumbers,
-    /// A set of byte strings repeats a member; members in base64 as sent.
+    /// A binary set has a duplicate. Contains each member with its base64 text as it was sent.
     DuplicateBinaries(Vec<(Vec<u8>, String)>),
 }
 
 const INVALID: &str = "One or more parameter values were invalid: ";
 
 impl ValueFault {
-    /// Tells the fault as the service does.
+    /// Returns DynamoDB's message for the fault.
     pub fn text(&self, wording: Wording) -> String {
         match self {
             ValueFault::Empty => "Supplied AttributeValue is empty, must contain exactly one of \
@@ -89,8 +89,8 @@ impl ValueFault {
     }
 }
 
-/// An empty text keeps the colon in the current layer. The older layer reads as Java's
-/// BigDecimal, so an exponent at the end of the int range wraps into an underflow.
+/// The current layer keeps the colon even for an empty string. The older layer parses like Java's `BigDecimal`, so an
+/// exponent at the end of the `int` range wraps into an underflow.
 fn number(error: &NumberError, text: &str, wording: Wording) -> String {
     match (error, wording) {
         (NumberError::Empty, Wording::Current) => format!("{error}: "),
@@ -105,7 +105,7 @@ fn strings(members: &[String], wording: Wording) -> String {
     match wording {
         Wording::Older => format!("[{}]", members.join(", ")),
         Wording::Current => {
-            let listed = up_to_repeat(members);
+            let listed = sorted_until_duplicate(members);
             let quoted: Vec<String> = listed.iter().map(|m| format!("\"{m}\"")).collect();
             format!("[{}]", quoted.join(", "))
         }
@@ -119,16 +119,16 @@ fn binaries(members: &[(Vec<u8>, String)], wording: Wording) -> String {
             format!("[{}]", listed.join(", "))
         }
         Wording::Current => {
-            let listed = up_to_repeat(members);
+            let listed = sorted_until_duplicate(members);
             let quoted: Vec<String> = listed.iter().map(|(_, t)| format!("\"{t}\"")).collect();
             format!("[{}]", quoted.join(","))
         }
     }
 }
 
-/// Members in byte order up to the first repeat, then the repeat and the rest as sent.
-fn up_to_repeat<T: Ord>(members: &[T]) -> Vec<&T> {
-    let repeat = (0..members.len()).find(|at| members[..*at].contains(&members[*at]));
+/// Sorts the members that precede the first duplicate, and leaves the others in request order.
+fn sorted_until_duplicate<T: Ord>(members: &[T]) -> Vec<&T> {
+    let repeat = (0..members.len()).find(|index| members[..*index].contains(&members[*index]));
     let (head, tail) = members.split_at(repeat.unwrap_or(members.len()));
     let mut listed: Vec<&T> = head.iter().collect();
     listed.sort();

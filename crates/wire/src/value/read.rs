@@ -1,13 +1,12 @@
 //! Reads attribute values from JSON in one pass.
 //!
-//! A wrong JSON type stops at once: that is a SerializationException. A wrong value is noted and
-//! reading goes on, for two reasons: a wrong type further on takes precedence, and so do the
-//! constraints of the request.
+//! A wrong JSON type ends the read at once with a `SerializationException`. An invalid value is only recorded, because
+//! a wrong type later in the body takes precedence, and so do the constraints of the request.
 //!
 //! # Invariants
 //!
-//! - Recursion is bounded: below `NESTING_LEVELS_MAX` the rest is skipped without recursing.
-//! - A value that carries a fault is never used: the operation answers with the fault.
+//! - Recursion is bounded, because values nested deeper than `NESTING_LEVELS_MAX` are skipped iteratively.
+//! - A value that carries a fault is never used. The operation responds with the fault instead.
 //!
 //! Tested by `value/tests.rs`.
 
@@ -28,12 +27,12 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::RequireCanonical),
 );
 
-/// Reads an attribute value; `place` says where it stands, for the text of a wrong type.
+/// Reads an attribute value. `place` determines the message for a wrong type.
 pub fn read_value(
     reader: &mut Reader<'_>,
     place: Place,
 ) -> Result<Checked<AttributeValue>, ReadError> {
-    let mut values = Values::default();
+    let mut values = ValueReader::default();
     let value = values.value(reader, place, 1)?;
     Ok(Checked::new(value, values.fault, None))
 }
@@ -43,26 +42,26 @@ pub fn read_key_value(reader: &mut Reader<'_>) -> Option<AttributeValue> {
     reader.enter_object().ok()?;
     let datatype =
         reader.next_key(&mut true).ok()?.filter(|it| matches!(&**it, "S" | "N" | "B"))?;
-    let mut values = Values::default();
+    let mut values = ValueReader::default();
     values.datatype(reader, &datatype, 1).ok()?.filter(|_| values.fault.is_none())
 }
 
 /// Reads a map of attribute values.
 pub fn read_item(reader: &mut Reader<'_>, place: Place) -> Result<Checked<Item>, ReadError> {
-    let mut values = Values::default();
+    let mut values = ValueReader::default();
     let item = values.map(reader, place, 1)?;
     Ok(Checked::new(item, values.fault, values.attribute))
 }
 
 /// The first fault found so far, and the top-level attribute that it is in.
 #[derive(Default)]
-struct Values {
+struct ValueReader {
     fault: Option<ValueFault>,
     attribute: Option<String>,
 }
 
-impl Values {
-    fn note(&mut self, fault: ValueFault) {
+impl ValueReader {
+    fn record_fault(&mut self, fault: ValueFault) {
         self.fault.get_or_insert(fault);
     }
 
@@ -76,13 +75,13 @@ impl Values {
             Kind::Object => reader.enter_object()?,
             Kind::Null => {
                 reader.literal()?;
-                self.note(ValueFault::Empty);
+                self.record_fault(ValueFault::Empty);
                 return Ok(AttributeValue::Null);
             }
             kind => return Err(mismatch(TypeName::Structure("AttributeValue"), place, kind)),
         }
         if level > NESTING_LEVELS_MAX {
-            self.note(ValueFault::Nesting);
+            self.record_fault(ValueFault::Nesting);
             return Self::skip_members(reader).map(|()| AttributeValue::Null);
         }
         let mut found: Option<AttributeValue> = None;
@@ -94,11 +93,11 @@ impl Values {
             }
             let Some(value) = self.datatype(reader, &datatype, level)? else { continue };
             if found.replace(value).is_some() {
-                self.note(ValueFault::SeveralTypes);
+                self.record_fault(ValueFault::SeveralTypes);
             }
         }
         Ok(found.unwrap_or_else(|| {
-            self.note(ValueFault::Empty);
+            self.record_fault(ValueFault::Empty);
             AttributeValue::Null
         }))
     }
@@ -117,7 +116,7 @@ impl Values {
             "BOOL" => AttributeValue::Bool(flag(reader)?),
             "NULL" => {
                 if !flag(reader)? {
-                    self.note(ValueFault::NullNotTrue);
+                    self.record_fault(ValueFault::NullNotTrue);
                 }
                 AttributeValue::Null
             }
@@ -136,7 +135,7 @@ impl Values {
 
     fn number(&mut self, text: &str) -> Number {
         Number::parse(text).unwrap_or_else(|error| {
-            self.note(ValueFault::Number(error, text.to_owned()));
+            self.record_fault(ValueFault::Number(error, text.to_owned()));
             Number::ZERO
         })
     }
@@ -164,7 +163,7 @@ impl Values {
         let mut first = true;
         while let Some(name) = reader.next_key(&mut first)? {
             if name.is_empty() {
-                self.note(ValueFault::EmptyName);
+                self.record_fault(ValueFault::EmptyName);
             }
             let value = self.value(reader, Place::Element, level)?;
             if level == 1 && self.fault.is_some() && self.attribute.is_none() {
@@ -182,11 +181,11 @@ impl Values {
             Ok(())
         })?;
         if sent.is_empty() {
-            self.note(ValueFault::EmptyStringSet);
+            self.record_fault(ValueFault::EmptyStringSet);
         }
         let set: BTreeSet<String> = sent.iter().cloned().collect();
         if set.len() < sent.len() {
-            self.note(ValueFault::DuplicateStrings(sent));
+            self.record_fault(ValueFault::DuplicateStrings(sent));
         }
         Ok(AttributeValue::Ss(set))
     }
@@ -198,13 +197,13 @@ impl Values {
             Ok(())
         })?;
         if sent.is_empty() {
-            self.note(ValueFault::EmptyNumberSet);
+            self.record_fault(ValueFault::EmptyNumberSet);
         }
         let valid = Vec::from_iter(sent.iter().map_while(|text| Number::parse(text).ok()));
         let count = valid.len();
         let set = BTreeSet::from_iter(valid);
         if set.len() < count {
-            self.note(ValueFault::DuplicateNumbers);
+            self.record_fault(ValueFault::DuplicateNumbers);
         }
         if let Some(invalid) = sent.get(count) {
             self.number(invalid);
@@ -219,11 +218,11 @@ impl Values {
             Ok(())
         })?;
         if sent.is_empty() {
-            self.note(ValueFault::EmptyBinarySet);
+            self.record_fault(ValueFault::EmptyBinarySet);
         }
         let set: BTreeSet<Vec<u8>> = sent.iter().map(|(bytes, _)| bytes.clone()).collect();
         if set.len() < sent.len() {
-            self.note(ValueFault::DuplicateBinaries(sent));
+            self.record_fault(ValueFault::DuplicateBinaries(sent));
         }
         Ok(AttributeValue::Bs(set))
     }
@@ -237,7 +236,7 @@ impl Values {
         elements(reader, |reader| {
             if reader.kind()? == Kind::Null {
                 reader.literal()?;
-                self.note(ValueFault::NullMember);
+                self.record_fault(ValueFault::NullMember);
                 return Ok(());
             }
             read(reader)
@@ -301,7 +300,7 @@ pub(crate) fn bytes(reader: &mut Reader<'_>) -> Result<(Vec<u8>, String), ReadEr
         Err(base64::DecodeError::InvalidByte(_, byte)) if byte != b'=' => {
             Err(ReadError::Type(format!("Invalid Base64 character: '{}'", char::from(byte))))
         }
-        // The spelling is the service's.
+        // The misspelling is DynamoDB's.
         Err(_) => Err(ReadError::Type("Invalid last non-pad Base64 character dectected".into())),
     }
 }

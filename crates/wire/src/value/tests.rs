@@ -184,7 +184,8 @@ proptest! {
         if let Some((at, byte)) = damage {
             *at.get_mut(&mut image) = byte;
         }
-        let (mut direct, mut decoded) = (Vec::new(), Vec::new());
+        let mut direct = Vec::new();
+        let mut decoded = Vec::new();
         let lazy = meridian_model::LazyItem::Encoded(image);
         let written = super::write_lazy_item(&mut direct, &lazy).map(|()| direct);
         let expected = lazy.into_item().map(|item| write_item(&mut decoded, &item));

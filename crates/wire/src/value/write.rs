@@ -2,7 +2,7 @@
 //!
 //! Tested by `value/tests.rs`: what is written is read back equal.
 
-use meridian_model::codec::{Visited, visit_item};
+use meridian_model::codec::{VisitedValue, visit_item};
 use meridian_model::{AttributeValue, DecodeError, Item, LazyItem};
 
 use crate::json::{Array, Object, base64, string};
@@ -16,7 +16,7 @@ pub fn write_item(out: &mut Vec<u8>, item: &Item) {
     object.close();
 }
 
-/// Writes the same as [`write_item`]. After an error `out` is of no use.
+/// Writes the same JSON as [`write_item`]. After an error, `out` is incomplete and must be discarded.
 pub fn write_lazy_item(out: &mut Vec<u8>, item: &LazyItem) -> Result<(), DecodeError> {
     match item {
         LazyItem::Decoded(item) => write_item(out, item),
@@ -29,14 +29,14 @@ pub fn write_lazy_item(out: &mut Vec<u8>, item: &LazyItem) -> Result<(), DecodeE
     Ok(())
 }
 
-fn write_visited(out: &mut Vec<u8>, value: &Visited<'_>) {
+fn write_visited(out: &mut Vec<u8>, value: &VisitedValue<'_>) {
     match value {
-        Visited::Text(text) => {
+        VisitedValue::Text(text) => {
             out.extend_from_slice(br#"{"S":"#);
             string(out, text);
             out.push(b'}');
         }
-        Visited::Other(value) => write_value(out, value),
+        VisitedValue::Other(value) => write_value(out, value),
     }
 }
 

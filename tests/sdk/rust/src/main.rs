@@ -21,7 +21,8 @@ type Item = HashMap<String, AttributeValue>;
 
 fn connect(endpoint: &str, region: &str) -> Client {
     let key = |name| std::env::var(name).unwrap_or_else(|_| "any".to_owned());
-    let (id, secret) = (key("AWS_ACCESS_KEY_ID"), key("AWS_SECRET_ACCESS_KEY"));
+    let id = key("AWS_ACCESS_KEY_ID");
+    let secret = key("AWS_SECRET_ACCESS_KEY");
     let config = Config::builder()
         .behavior_version(BehaviorVersion::latest())
         .region(Region::new(region.to_owned()))

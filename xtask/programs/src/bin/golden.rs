@@ -9,7 +9,7 @@
 use anyhow::{Context, Result, bail};
 use async_trait::async_trait;
 use clap::Parser;
-use meridian_api::golden::{Answering, Part, differences, parse, render, run as play};
+use meridian_transcripts::{Part, Responder, differences, parse, render, run as play};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -236,7 +236,7 @@ fn unchunked(mut rest: &[u8]) -> Result<Vec<u8>> {
 }
 
 #[async_trait]
-impl Answering for Endpoint {
+impl Responder for Endpoint {
     async fn call(&mut self, target: &str, body: &str) -> (u16, String) {
         // Whoever waits sends one request again and again.
         let request = format!("{target} {body}");

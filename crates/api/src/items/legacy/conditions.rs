@@ -1,7 +1,7 @@
 //! `Expected`, `QueryFilter`, `ScanFilter`, `KeyConditions` and `ConditionalOperator`.
 //!
-//! Source of the rules and texts: "Legacy conditional parameters" in the developer guide, and the
-//! service's answers.
+//! The rules and messages come from "Legacy conditional parameters" in the developer guide, and from DynamoDB's
+//! responses.
 
 use meridian_expression::{
     Comparator, Condition, ExpressionError, KeyConditionTerms, KeyUseError, Operand, Path,
@@ -10,40 +10,40 @@ use meridian_expression::{
 use meridian_model::AttributeValue;
 use meridian_wire::{ApiError, Fields, Node, Wording};
 
-use crate::errors::{invalid, invalid_parameter};
+use crate::errors::{invalid_parameter_error, validation_error};
 
 /// Takes `Expected` and `ConditionalOperator` of a write.
-pub fn expected(fields: &mut Fields, wording: Wording) -> Result<Option<Condition>, ApiError> {
-    let Some(entries) = taken(fields, "Expected")? else { return Ok(None) };
+pub fn take_expected(fields: &mut Fields, wording: Wording) -> Result<Option<Condition>, ApiError> {
+    let Some(entries) = take_entries(fields, "Expected")? else { return Ok(None) };
     let parts = entries.into_iter().map(|(name, entry)| expectation(name, entry, wording));
     let parts = parts.collect::<Result<Vec<_>, _>>()?;
-    joined(fields, parts)
+    join_conditions(fields, parts)
 }
 
 /// Takes `QueryFilter` or `ScanFilter`, and `ConditionalOperator`.
-pub fn filter(
+pub fn take_filter(
     fields: &mut Fields,
     parameter: &str,
     wording: Wording,
 ) -> Result<Option<Condition>, ApiError> {
-    let Some(entries) = taken(fields, parameter)? else { return Ok(None) };
+    let Some(entries) = take_entries(fields, parameter)? else { return Ok(None) };
     let parts = entries.into_iter().map(|(name, mut entry)| {
         let comparison = Comparison::take(&mut entry, wording)?;
         Ok(comparison.predicate(name))
     });
     let parts = parts.collect::<Result<Vec<_>, ApiError>>()?;
-    joined(fields, parts)
+    join_conditions(fields, parts)
 }
 
 /// Takes `KeyConditions`; `IndexName` must not have been taken yet.
-pub fn key_terms(
+pub fn take_key_terms(
     fields: &mut Fields,
     wording: Wording,
 ) -> Result<Option<KeyConditionTerms>, ApiError> {
     let Some(entries) = fields.take_map("KeyConditions") else { return Ok(None) };
     // An index may have more than two key attributes: its limit is checked when the terms are bound.
     if entries.is_empty() || (entries.len() > 2 && !fields.has("IndexName")) {
-        return Err(invalid("Conditions can be of length 1 or 2 only"));
+        return Err(validation_error("Conditions can be of length 1 or 2 only"));
     }
     let terms = entries.into_iter().map(|(name, entry)| {
         let comparison = Comparison::take(&mut entry.into_fields(), wording)?;
@@ -52,9 +52,9 @@ pub fn key_terms(
     Ok(Some(KeyConditionTerms::new(terms.collect::<Result<Vec<_>, ApiError>>()?)))
 }
 
-/// Refuses a key attribute in `QueryFilter`, by its own name.
-pub fn key_in_filter(error: ExpressionError) -> ApiError {
-    invalid(match error {
+/// Converts the error for a key attribute in a filter, so that the message names `QueryFilter`.
+pub fn key_in_filter_error(error: ExpressionError) -> ApiError {
+    validation_error(match error {
         ExpressionError::KeyUse(KeyUseError::Filtered(name)) => format!(
             "QueryFilter can only contain non-primary key attributes: Primary key attribute: {name}"
         ),
@@ -62,12 +62,14 @@ pub fn key_in_filter(error: ExpressionError) -> ApiError {
     })
 }
 
-/// Takes the entries of a map of conditions, and checks that `ConditionalOperator` has something to
-/// join.
-fn taken(fields: &mut Fields, parameter: &str) -> Result<Option<Vec<(String, Fields)>>, ApiError> {
+/// Takes the entries of a condition map, and checks that `ConditionalOperator` has at least two conditions to join.
+fn take_entries(
+    fields: &mut Fields,
+    parameter: &str,
+) -> Result<Option<Vec<(String, Fields)>>, ApiError> {
     let entries = fields.take_map(parameter).unwrap_or_default();
     if fields.has("ConditionalOperator") && entries.len() < 2 {
-        return Err(invalid(if entries.is_empty() {
+        return Err(validation_error(if entries.is_empty() {
             "ConditionalOperator cannot be used without Filter or Expected"
         } else {
             "ConditionalOperator can only be used when Filter or Expected has two or more elements"
@@ -78,15 +80,19 @@ fn taken(fields: &mut Fields, parameter: &str) -> Result<Option<Vec<(String, Fie
     Ok((!entries.is_empty()).then_some(entries))
 }
 
-fn joined(fields: &mut Fields, parts: Vec<Predicate>) -> Result<Option<Condition>, ApiError> {
+fn join_conditions(
+    fields: &mut Fields,
+    parts: Vec<Predicate>,
+) -> Result<Option<Condition>, ApiError> {
     let any = fields.take_text("ConditionalOperator").as_deref() == Some("OR");
     let predicate = if any { Predicate::any(parts) } else { Predicate::all(parts) };
     Ok(predicate.map(Condition::new))
 }
 
-/// One entry of `Expected`: an operator with its values, or whether the attribute is there.
+/// Parses one entry of `Expected`, which is a comparison or an existence test.
 fn expectation(name: String, mut entry: Fields, wording: Wording) -> Result<Predicate, ApiError> {
-    let refused = |why: &str| Err(invalid_parameter(format!("{why} for Attribute: {name}")));
+    let refused =
+        |reason: &str| Err(invalid_parameter_error(format!("{reason} for Attribute: {name}")));
     if entry.has("AttributeValueList") && entry.has("Value") {
         return refused("Value and AttributeValueList cannot be used together");
     }
@@ -123,7 +129,7 @@ fn value(
     name: &str,
     wording: Wording,
 ) -> Result<Option<AttributeValue>, ApiError> {
-    entry.take_value(name).map(|value| value.checked(wording)).transpose()
+    entry.take_value(name).map(|value| value.validate(wording)).transpose()
 }
 
 /// `ComparisonOperator`.
@@ -181,7 +187,7 @@ impl Operator {
         }
     }
 
-    /// Whether values of a type can stand behind the operator.
+    /// Whether the operator accepts an operand of this type.
     fn takes_type(self, value: &AttributeValue) -> bool {
         use AttributeValue as V;
         match self {
@@ -213,13 +219,13 @@ impl Comparison {
         let name = entry.take_text("ComparisonOperator").unwrap_or_default();
         let operator = Operator::read(&name);
         let listed = entry.take_list("AttributeValueList").unwrap_or_default();
-        let listed = listed.into_iter().map(|value| value.into_value().checked(wording));
+        let listed = listed.into_iter().map(|value| value.into_value().validate(wording));
         let mut values = listed.collect::<Result<Vec<_>, _>>()?;
-        if entry.names("Value") {
+        if entry.shape_has_member("Value") {
             values.extend(value(entry, "Value", wording)?);
         }
         if !operator.takes(values.len()) {
-            return Err(invalid_parameter(format!(
+            return Err(invalid_parameter_error(format!(
                 "Invalid number of argument(s) for the {name} ComparisonOperator"
             )));
         }
@@ -231,20 +237,20 @@ impl Comparison {
     fn check(&self, name: &str) -> Result<(), ApiError> {
         let Some(first) = self.values.first() else { return Ok(()) };
         if self.values.iter().any(|value| value.type_name() != first.type_name()) {
-            return Err(invalid_parameter(
+            return Err(invalid_parameter_error(
                 "AttributeValues inside AttributeValueList must all be of the same type",
             ));
         }
         if !self.operator.takes_type(first) {
-            return Err(invalid_parameter(format!(
+            return Err(invalid_parameter_error(format!(
                 "ComparisonOperator {name} is not valid for {} AttributeValue type",
                 first.type_name()
             )));
         }
         if let (Operator::Between, [low, high]) = (self.operator, self.values.as_slice())
-            && compared(low, Comparator::Greater, high)
+            && compare_values(low, Comparator::Greater, high)
         {
-            return Err(invalid(
+            return Err(validation_error(
                 "The BETWEEN condition was provided a range where the lower bound is greater than \
                  the upper bound",
             ));
@@ -274,7 +280,7 @@ impl Comparison {
             Operator::Null => Predicate::NotExists(path),
             Operator::NotNull => Predicate::Exists(path),
             Operator::Contains => Predicate::Contains(operand, next()),
-            // An attribute that is missing fails it, as it fails every operator but NE and NULL.
+            // A missing attribute fails NOT_CONTAINS, as it fails every operator except NE and NULL.
             Operator::NotContains => Predicate::And(vec![
                 Predicate::Exists(path),
                 Predicate::Not(Box::new(Predicate::Contains(operand, next()))),
@@ -300,7 +306,7 @@ impl Comparison {
             | Operator::NotNull
             | Operator::Contains
             | Operator::NotContains => {
-                return Err(invalid(
+                return Err(validation_error(
                     "Attempted conditional constraint is not an indexable operation",
                 ));
             }
@@ -308,8 +314,9 @@ impl Comparison {
     }
 }
 
-/// Compares two values of a request as an item's would be.
-fn compared(left: &AttributeValue, comparator: Comparator, right: &AttributeValue) -> bool {
-    let (left, right) = (Operand::from(left.clone()), Operand::from(right.clone()));
+/// Compares two request values by the rules that apply to item attributes.
+fn compare_values(left: &AttributeValue, comparator: Comparator, right: &AttributeValue) -> bool {
+    let left = Operand::from(left.clone());
+    let right = Operand::from(right.clone());
     Predicate::Compare { comparator, left, right }.matches(&Default::default())
 }

@@ -5,25 +5,25 @@ use meridian_model::AttributeValue;
 use meridian_partition::Refusal;
 use meridian_wire::{ApiError, Fields, Wording};
 
-use crate::errors::{expression, invalid, invalid_parameter};
+use crate::errors::{expression_error, invalid_parameter_error, validation_error};
 
-/// Takes `AttributeUpdates`: one action an attribute.
-pub fn updates(fields: &mut Fields, wording: Wording) -> Result<Option<Update>, ApiError> {
+/// Takes `AttributeUpdates`, which has one action per attribute.
+pub fn take_updates(fields: &mut Fields, wording: Wording) -> Result<Option<Update>, ApiError> {
     let Some(entries) = fields.take_map("AttributeUpdates") else { return Ok(None) };
     let actions = entries.into_iter().map(|(name, entry)| {
         if name.is_empty() {
-            return Err(invalid("Empty attribute name"));
+            return Err(validation_error("Empty attribute name"));
         }
         let mut entry = entry.into_fields();
-        let value = entry.take_value("Value").map(|value| value.checked(wording)).transpose()?;
-        action(Path::new(name), entry.take_text("Action").as_deref(), value)
+        let value = entry.take_value("Value").map(|value| value.validate(wording)).transpose()?;
+        parse_action(Path::new(name), entry.take_text("Action").as_deref(), value)
     });
     let actions = actions.collect::<Result<Vec<_>, ApiError>>()?;
-    Update::new(actions).map(Some).map_err(expression)
+    Update::new(actions).map(Some).map_err(expression_error)
 }
 
-/// Without an action the value is put; only a deletion goes without a value.
-fn action(
+/// The default action is PUT. Only DELETE may omit the value.
+fn parse_action(
     path: Path,
     action: Option<&str>,
     value: Option<AttributeValue>,
@@ -31,13 +31,13 @@ fn action(
     use AttributeValue as V;
     match (action, value) {
         (Some("DELETE"), None) => Ok(UpdateAction::Remove(path)),
-        (_, None) => Err(invalid_parameter(
+        (_, None) => Err(invalid_parameter_error(
             "Only DELETE action is allowed when no attribute value is specified",
         )),
         (Some("DELETE"), Some(value)) => match value {
             V::Ss(_) | V::Ns(_) | V::Bs(_) => Ok(UpdateAction::Delete(path, value.into())),
             V::S(_) | V::N(_) | V::B(_) | V::Bool(_) | V::Null | V::L(_) | V::M(_) => {
-                Err(invalid_parameter(format!(
+                Err(invalid_parameter_error(format!(
                     "DELETE action with value is not supported for the type {}",
                     value.type_name()
                 )))
@@ -47,19 +47,18 @@ fn action(
             V::N(_) | V::Ss(_) | V::Ns(_) | V::Bs(_) | V::L(_) => {
                 Ok(UpdateAction::Add(path, value.into()))
             }
-            V::S(_) | V::B(_) | V::Bool(_) | V::Null | V::M(_) => Err(invalid_parameter(format!(
-                "ADD action is not supported for the type {}",
-                value.type_name()
-            ))),
+            V::S(_) | V::B(_) | V::Bool(_) | V::Null | V::M(_) => Err(invalid_parameter_error(
+                format!("ADD action is not supported for the type {}", value.type_name()),
+            )),
         },
         (_, Some(value)) => Ok(UpdateAction::Set(path, SetValue::Operand(SetOperand::from(value)))),
     }
 }
 
 /// The error for a refused update that was given without an expression.
-pub fn refused(refusal: Refusal) -> ApiError {
+pub fn refusal_error(refusal: Refusal) -> ApiError {
     match refusal {
-        Refusal::OperandType => invalid("Type mismatch for attribute to update"),
-        other => invalid(other.to_string()),
+        Refusal::OperandType => validation_error("Type mismatch for attribute to update"),
+        other => validation_error(other.to_string()),
     }
 }

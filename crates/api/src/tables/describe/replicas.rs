@@ -10,12 +10,13 @@ use meridian_control::table::{
 use meridian_wire::json::{Array, Object};
 
 use crate::request::context::RequestContext;
-use crate::tables::describe::{class_name, encryption_key, warm};
+use crate::tables::describe::{class_name, encryption_key, write_warm};
 
 /// `GlobalTableSettingsReplicationMode` of a table with replicas in one account (AWS: the default).
 const REPLICATION_MODE: &str = "ENABLED_WITH_OVERRIDES";
 
-/// The replicas in other regions; none where there are none, but for a table that gets its first one.
+/// Writes the replicas in other regions. If there are none, writes nothing, unless the table is strong or is getting
+/// its first replica.
 pub fn write(object: &mut Object<'_>, context: &RequestContext, table: &TableRecord) {
     let Some(global) = &table.global else { return };
     let is_other = |region: &String| *region != context.region;
@@ -31,18 +32,18 @@ pub fn write(object: &mut Object<'_>, context: &RequestContext, table: &TableRec
         // Like the replicas, the witness is not yet in the response to the request that adds it.
         if let Some(witness) = strong.witness.as_ref().filter(|_| !global.replicas.is_empty()) {
             let mut list = Array::open(object.key("GlobalTableWitnesses"));
-            let mut one = Object::open(list.element());
-            one.text("RegionName", &witness.region);
-            one.text("WitnessStatus", replica_status_name(witness.status));
-            one.close();
+            let mut entry = Object::open(list.element());
+            entry.text("RegionName", &witness.region);
+            entry.text("WitnessStatus", replica_status_name(witness.status));
+            entry.close();
             list.close();
         }
         object.text("MultiRegionConsistency", "STRONG");
     }
     let mut list = Array::open(object.key("Replicas"));
-    let here = table.definition.in_region(&context.region);
+    let local = table.definition.in_region(&context.region);
     for (region, status) in others {
-        replica(list.element(), &table.definition, &here, region, *status);
+        replica(list.element(), &table.definition, &local, region, *status);
     }
     list.close();
 }
@@ -50,75 +51,89 @@ pub fn write(object: &mut Object<'_>, context: &RequestContext, table: &TableRec
 fn replica(
     out: &mut Vec<u8>,
     definition: &TableDefinition,
-    here: &TableDefinition,
+    local: &TableDefinition,
     region: &str,
     status: ReplicaStatus,
 ) {
-    let there = definition.in_region(region);
-    let mut one = Object::open(out);
-    replica_reads(&mut one, &there, here);
-    one.text("GlobalTableSettingsReplicationMode", REPLICATION_MODE);
-    if let Some(encryption) = &there.encryption {
-        one.text("KMSMasterKeyId", &encryption_key(region, encryption.key.as_deref()));
+    let remote = definition.in_region(region);
+    let mut entry = Object::open(out);
+    replica_reads(&mut entry, &remote, local);
+    entry.text("GlobalTableSettingsReplicationMode", REPLICATION_MODE);
+    if let Some(encryption) = &remote.encryption {
+        entry.text("KMSMasterKeyId", &encryption_key(region, encryption.key.as_deref()));
     }
-    one.text("RegionName", region).text("ReplicaStatus", replica_status_name(status));
+    entry.text("RegionName", region).text("ReplicaStatus", replica_status_name(status));
     if let Some(class) = definition.overrides.get(region).and_then(|own| own.class) {
-        let mut summary = Object::open(one.key("ReplicaTableClassSummary"));
+        let mut summary = Object::open(entry.key("ReplicaTableClassSummary"));
         summary.text("TableClass", class_name(class));
         summary.close();
     }
-    let capacity = (definition.billing, definition.throughput);
-    warm(&mut one, definition.warm, capacity, TableStatus::Active, true);
-    one.close();
+    write_warm(
+        &mut entry,
+        definition.warm,
+        definition.billing,
+        definition.throughput,
+        TableStatus::Active,
+        true,
+    );
+    entry.close();
 }
 
-/// What a replica reads otherwise than the table here, and all indexes with what they do. Seen from a
-/// region with settings of its own, it is the others that have them.
-fn replica_reads(object: &mut Object<'_>, there: &TableDefinition, here: &TableDefinition) {
-    if there.global_secondary_indexes().next().is_some() {
+/// Writes the read capacity in which a replica and each of its indexes differ from the local table. If the local region
+/// has overrides, the other replicas therefore appear to have them.
+fn replica_reads(object: &mut Object<'_>, remote: &TableDefinition, local: &TableDefinition) {
+    if remote.global_secondary_indexes().next().is_some() {
         let mut list = Array::open(object.key("GlobalSecondaryIndexes"));
-        for (there, here) in there.global_secondary_indexes().zip(here.global_secondary_indexes()) {
-            let mut one = Object::open(list.element());
-            one.text("IndexName", &there.index.name);
-            let on_demand = (there.on_demand, here.on_demand);
-            read_override(&mut one, (there.throughput, here.throughput), on_demand);
-            one.close();
+        for (remote, local) in
+            remote.global_secondary_indexes().zip(local.global_secondary_indexes())
+        {
+            let mut entry = Object::open(list.element());
+            entry.text("IndexName", &remote.index.name);
+            read_override(
+                &mut entry,
+                remote.throughput,
+                local.throughput,
+                remote.on_demand,
+                local.on_demand,
+            );
+            entry.close();
         }
         list.close();
     }
-    let on_demand = (there.on_demand, here.on_demand);
-    read_override(object, (there.throughput, here.throughput), on_demand);
+    read_override(object, remote.throughput, local.throughput, remote.on_demand, local.on_demand);
 }
 
 fn read_override(
     object: &mut Object<'_>,
-    throughput: (Option<Throughput>, Option<Throughput>),
-    on_demand: (OnDemandMaximum, OnDemandMaximum),
+    replica_throughput: Option<Throughput>,
+    local_throughput: Option<Throughput>,
+    replica_on_demand: OnDemandMaximum,
+    local_on_demand: OnDemandMaximum,
 ) {
     let read = |units: Option<Throughput>| units.map(|units| units.read_units);
-    for (structure, member, there, here) in [
+    for (structure, member, remote, local) in [
         (
             "OnDemandThroughputOverride",
             "MaxReadRequestUnits",
-            on_demand.0.read_units,
-            on_demand.1.read_units,
+            replica_on_demand.read_units,
+            local_on_demand.read_units,
         ),
         (
             "ProvisionedThroughputOverride",
             "ReadCapacityUnits",
-            read(throughput.0),
-            read(throughput.1),
+            read(replica_throughput),
+            read(local_throughput),
         ),
     ] {
-        if let Some(units) = there.filter(|_| there != here) {
-            let mut shown = Object::open(object.key(structure));
-            shown.number(member, units);
-            shown.close();
+        if let Some(units) = remote.filter(|_| remote != local) {
+            let mut json = Object::open(object.key(structure));
+            json.number(member, units);
+            json.close();
         }
     }
 }
 
-/// The status of a replica. The own region's follows the table, of which this region knows best.
+/// The status of a replica. The local replica's status is derived from the table, which is more current.
 pub fn replica_status(
     context: &RequestContext,
     table: &TableRecord,
@@ -135,8 +150,8 @@ pub fn replica_status(
     }
 }
 
-/// A table whose replica is being filled is CREATING there and UPDATING in the other regions: whoever
-/// waits until it is ACTIVE finds all items in every replica.
+/// A table is CREATING in a region whose replica is being backfilled, and UPDATING in the other regions. A client that
+/// waits for ACTIVE therefore finds all items in every replica.
 pub fn table_status(context: &RequestContext, table: &TableRecord) -> TableStatus {
     let replicas = table.global.as_ref().map(|global| &global.replicas);
     let is_filling = |region: &String| {
@@ -157,11 +172,12 @@ pub fn table_status(context: &RequestContext, table: &TableRecord) -> TableStatu
     }
 }
 
-/// ACTIVE promises the guarantees of a strong table, which it lacks while a region is joining, has failed to, or is leaving.
+/// Whether a strong table has a region that is joining, has failed to join, or is leaving. Such a
+/// table is not shown as ACTIVE, because it lacks the guarantees of a strong table.
 fn is_incomplete(global: &GlobalSnapshot) -> bool {
     let has_failed =
         || global.statuses().any(|(_, status)| status == ReplicaStatus::CreationFailed);
-    global.strong.is_some() && (global.is_changing_mode() || has_failed())
+    global.strong.is_some() && (global.is_changing_consistency() || has_failed())
 }
 
 /// Names the status of a replica.

@@ -5,7 +5,7 @@ use meridian_control::table::TableDefinition;
 use meridian_model::GlobalIndex;
 use meridian_wire::json::{Array, Object};
 
-use super::{ListedIndex, projection};
+use super::{ListedIndex, write_projection};
 use crate::backend::TableSize;
 use crate::request::context::RequestContext;
 
@@ -15,9 +15,9 @@ pub(super) fn write(
     table: &TableRecord,
     size: &TableSize,
 ) {
-    write_list(object, "VectorIndexes", &ListedIndex::all(table, true), |one, listed| {
-        listed.write_state(one, context, &table.name, size);
-        write_settings(one, &listed.definition.index);
+    write_list(object, "VectorIndexes", &ListedIndex::all(table, true), |entry, listed| {
+        listed.write_state(entry, context, &table.name, size);
+        write_settings(entry, &listed.definition.index);
     });
 }
 
@@ -26,9 +26,9 @@ pub fn write_definitions(object: &mut Object<'_>, definition: &TableDefinition) 
         object,
         "VectorIndexes",
         &Vec::from_iter(definition.vector_indexes()),
-        |one, (index, _)| {
-            one.text("IndexName", &index.name);
-            write_settings(one, index);
+        |entry, (index, _)| {
+            entry.text("IndexName", &index.name);
+            write_settings(entry, index);
         },
     );
 }
@@ -37,7 +37,7 @@ fn write_settings(object: &mut Object<'_>, index: &GlobalIndex) {
     let Some(vector) = &index.vector else { return };
     object.number("Dimensions", vector.dimensions as u64);
     object.text("DistanceFunction", vector.distance.name());
-    projection(object, &index.projection);
+    write_projection(object, &index.projection);
     write_list(object, "SearchSchema", &vector.search_schema, |element, attribute| {
         let kind = if index.keys.partition.contains(attribute) { "HASH" } else { "INLINE_FILTER" };
         element.text("AttributeName", &attribute.name).text("SearchSchemaElementType", kind);
@@ -58,9 +58,9 @@ fn write_list<T>(
         return;
     }
     let mut list = Array::open(object.key(name));
-    for one in all {
+    for entry in all {
         let mut element = Object::open(list.element());
-        write(&mut element, one);
+        write(&mut element, entry);
         element.close();
     }
     list.close();

@@ -8,9 +8,10 @@ proptest! {
         name: String,
         definition: Vec<u8>,
         partitions: Vec<(u64, Vec<u8>, Option<Vec<u8>>)>,
-        own: Vec<u8>,
+        local_settings: Vec<u8>,
     ) {
-        let (partition, position) = (PartitionId(n[0]), Position(n[1]));
+        let partition = PartitionId(n[0]);
+        let position = Position(n[1]);
         let watermark = Watermark { partition, position, commit_ms: n[2] };
         prop_assert_eq!(Watermark::decode("w", &watermark.encode()), Ok(watermark));
         let partitions = partitions
@@ -18,7 +19,7 @@ proptest! {
             .map(|(n, start, end)| ArchivedPartition { partition: PartitionId(n), start, end })
             .collect();
         let lineage_ms = n[2].is_multiple_of(2).then_some(n[1]);
-        let meta = TableMeta { at_ms: n[2], name, definition, partitions, own, lineage_ms };
+        let meta = TableMeta { at_ms: n[2], name, definition, partitions, local_settings, lineage_ms };
         prop_assert_eq!(TableMeta::decode("m", &meta.encode()), Ok(meta.clone()));
         let cut = meta.encode().len() - 1;
         prop_assert!(TableMeta::decode("m", &meta.encode()[..cut]).is_err());

@@ -6,13 +6,14 @@ use proptest::prelude::*;
 
 fn names() -> impl Strategy<Value = ObjectName> {
     (0..7u8, any::<[u64; 3]>(), any::<u32>()).prop_map(|(kind, n, small)| {
-        let (partition, position) = (PartitionId(n[0]), Position(n[1]));
+        let partition = PartitionId(n[0]);
+        let position = Position(n[1]);
         match kind {
             0 => ObjectName::Key { number: small },
             1 => ObjectName::Meta { at_ms: n[1] },
             2 => {
-                let (first, last) =
-                    (Position(n[1].min(n[2]).max(1)), Position(n[1].max(n[2]).max(1)));
+                let first = Position(n[1].min(n[2]).max(1));
+                let last = Position(n[1].max(n[2]).max(1));
                 ObjectName::Log { partition, first, last }
             }
             3 => ObjectName::BaseBackupChunk { partition, position, chunk: small },
@@ -25,7 +26,8 @@ fn names() -> impl Strategy<Value = ObjectName> {
 
 #[test]
 fn names_are_as_documented() {
-    let (partition, position) = (PartitionId(16), Position(40));
+    let partition = PartitionId(16);
+    let position = Position(40);
     for (name, text) in [
         (ObjectName::Key { number: 1 }, "keys/0000000001"),
         (ObjectName::Meta { at_ms: 5 }, "meta/00000000000000000005"),
@@ -118,7 +120,8 @@ proptest! {
     #[test]
     fn segments_are_listed_in_order(a: [u64; 2], b: [u64; 2]) {
         let name = |n: [u64; 2]| {
-            let (first, last) = (Position(n[0]), Position(n[1]));
+            let first = Position(n[0]);
+            let last = Position(n[1]);
             ObjectName::Log { partition: PartitionId(16), first, last }
         };
         prop_assert_eq!(name(a).to_string().cmp(&name(b).to_string()), a.cmp(&b));

@@ -21,9 +21,10 @@ fn open_with(key: &DataKey, name: &str, bytes: &[u8]) -> Result<Vec<u8>, Archive
 
 /// Seals bytes as they are, which no writer does.
 fn seal_packed(packed: &[u8]) -> Vec<u8> {
-    let (key, nonce) = (key(), [3; 12]);
+    let key = key();
+    let nonce = [3; 12];
     let mut out = [&MAGIC[..], &[FORMAT], &key.number().to_be_bytes(), &nonce].concat();
-    let sealed = key.encrypt(nonce, packed, &bound(&out, NAME));
+    let sealed = key.encrypt(nonce, packed, &associated_data(&out, NAME));
     out.extend_from_slice(&sealed);
     put_checksum(&mut out);
     out
@@ -47,8 +48,8 @@ fn what_is_wrong_is_named_with_its_place() {
     let check = |change: &dyn Fn(&mut Vec<u8>), offset: usize, what: &str| {
         let mut bytes = sealed.clone();
         change(&mut bytes);
-        assert_eq!(open_with(&key(), NAME, &bytes), Err(damaged(NAME, offset, what)));
-        assert_eq!(key_number(NAME, &bytes), Err(damaged(NAME, offset, what)));
+        assert_eq!(open_with(&key(), NAME, &bytes), Err(damaged_error(NAME, offset, what)));
+        assert_eq!(key_number(NAME, &bytes), Err(damaged_error(NAME, offset, what)));
     };
     check(&|bytes| bytes.clear(), 0, "the data is truncated");
     check(&|bytes| bytes[0] = 0, 0, "it does not have the header of an archive object");
@@ -73,7 +74,7 @@ fn authentic_nonsense_is_refused() {
         (&other_length, "its content has the wrong length"),
     ] {
         let error = open_with(&key(), NAME, &seal_packed(packed));
-        assert_eq!(error, Err(damaged(NAME, HEADER_BYTES, what)));
+        assert_eq!(error, Err(damaged_error(NAME, HEADER_BYTES, what)));
     }
 }
 
@@ -121,7 +122,8 @@ proptest! {
         image in prop::collection::vec(any::<u8>(), 16..60),
         nonce: [u8; 12],
     ) {
-        let (partition, version) = (PartitionId(16), Version::default());
+        let partition = PartitionId(16);
+        let version = Version::default();
         let items: Vec<_> = keys
             .iter()
             .map(|key| ArchivedItem { key: key.clone(), image: image.clone().into(), version })
@@ -137,7 +139,8 @@ proptest! {
                 cause: Cause::Write,
             })
             .collect();
-        let (first, last) = (Position(1), Position(changes.len() as u64));
+        let first = Position(1);
+        let last = Position(changes.len() as u64);
         let segment = LogSegment { partition, first, last, changes }.encode();
         let chunk = BaseBackupChunk { partition, position: last, number: 0, items }.encode();
         for plain in [segment, chunk] {

@@ -5,7 +5,8 @@ use proptest::prelude::*;
 fn change(position: u64, key: Vec<u8>, image: Option<Vec<u8>>) -> ArchivedChange {
     let version = Version { hlc: Hlc(position << 16), region: RegionId::new(3) };
     let cause = [Cause::Write, Cause::Ttl, Cause::Replicated][(position % 3) as usize];
-    let (position, image) = (Position(position), image.map(Bytes::from));
+    let position = Position(position);
+    let image = image.map(Bytes::from);
     ArchivedChange { position, commit_ms: position.0 * 7, key, image, version, cause }
 }
 

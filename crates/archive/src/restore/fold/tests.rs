@@ -60,9 +60,10 @@ fn segment(first: u64, changes: &[(u8, Option<&[u8]>, u64)]) -> LogSegment {
 pub(crate) fn merge(runs: &[Vec<KeyHistory>], block_keys: usize) -> Vec<KeyHistory> {
     let mut blocks: Vec<_> = runs.iter().map(|run| run.chunks(block_keys)).collect();
     let decoded = |block| KeyHistory::decode_block("b", &KeyHistory::encode_block(block)).unwrap();
-    let (mut merge, mut merged) = (RunMerge::new(runs.len()), Vec::new());
+    let mut merge = RunMerge::new(runs.len());
+    let mut merged = Vec::new();
     loop {
-        while let Some(input) = merge.wanted() {
+        while let Some(input) = merge.input_needing_block() {
             merge.supply(input, blocks[input].next().map(decoded));
         }
         let next = merge.take();

@@ -12,13 +12,15 @@ const PARTITION: PartitionId = PartitionId(16);
 type Image = Option<Bytes>;
 
 fn change(position: u64, key: u8, image: Image, commit_ms: u64) -> ArchivedChange {
-    let (key, version) = (vec![key], Version::default());
+    let key = vec![key];
+    let version = Version::default();
     let position = Position(position);
     ArchivedChange { position, commit_ms, key, image, version, cause: Cause::Write }
 }
 
 fn segment(changes: &[ArchivedChange]) -> LogSegment {
-    let (first, last) = (changes[0].position, changes[changes.len() - 1].position);
+    let first = changes[0].position;
+    let last = changes[changes.len() - 1].position;
     LogSegment { partition: PARTITION, first, last, changes: changes.to_vec() }
 }
 
@@ -89,7 +91,8 @@ proptest! {
         let in_base = before.min(changes.len());
         // The base holds nothing of the time.
         let base_ms = changes[..in_base].last().map_or(0, |change| change.commit_ms);
-        let (from_ms, to_ms) = (base_ms + 1 + window, base_ms + 1 + window + length);
+        let from_ms = base_ms + 1 + window;
+        let to_ms = base_ms + 1 + window + length;
         let held = replay(&changes[..in_base], |_| true);
         let held = held.into_iter().filter_map(|(key, image)| Some((key, image?))).collect();
         let (end, chunks) = base(in_base as u64, &held, at_a_time);

@@ -23,7 +23,7 @@ fn base(position: u64, commit_ms: u64, chunks: u32) -> BaseBackupEnd {
 
 fn listed(base: BaseBackupEnd) -> Vec<ObjectName> {
     let end = ObjectName::BaseBackupEnd { partition: PARTITION, position: base.position };
-    chunks(base).chain([end]).collect()
+    chunk_names(base).chain([end]).collect()
 }
 
 /// Bases at 10 (100 ms) and 20 (200 ms), segments to 30, watermark 30 (300 ms).
@@ -54,7 +54,7 @@ impl Archive {
     }
 
     fn expired(&self, keep_from_ms: u64) -> Vec<ObjectName> {
-        expired(PARTITION, &self.names, &self.bases, keep_from_ms)
+        expired_objects(PARTITION, &self.names, &self.bases, keep_from_ms)
     }
 }
 
@@ -74,9 +74,9 @@ fn the_newest_base_and_the_fewest_segments_are_taken() {
 #[test]
 fn times_outside_are_refused() {
     let mut archive = Archive::new();
-    let late = ArchiveError::NotArchived { asked_ms: 301, latest_ms: 300 };
+    let late = ArchiveError::NotArchived { requested_ms: 301, latest_ms: 300 };
     assert_eq!(archive.plan(301), Err(late));
-    let early = ArchiveError::TooEarly { asked_ms: 99, earliest_ms: 100 };
+    let early = ArchiveError::TooEarly { requested_ms: 99, earliest_ms: 100 };
     assert_eq!(archive.plan(99), Err(early));
     archive.bases.clear();
     assert_eq!(archive.plan(99), Err(ArchiveError::NoBase { partition: PARTITION }));
@@ -167,7 +167,7 @@ fn the_last_of_all_positions_ends() {
 #[test]
 fn objects_before_a_base_that_follows_a_gap_are_ignored() {
     let mut archive = Archive::new();
-    let first = |archive: &Archive| unbroken(&archive.names).first().copied();
+    let first = |archive: &Archive| bases_since_last_gap(&archive.names).first().copied();
     let end =
         |position| ObjectName::BaseBackupEnd { partition: PARTITION, position: Position(position) };
     assert_eq!(first(&archive), Some(end(10)));
@@ -176,7 +176,7 @@ fn objects_before_a_base_that_follows_a_gap_are_ignored() {
     archive.names.push(after_gap(15));
     assert_eq!(first(&archive), Some(end(10)), "such a base was never done");
     archive.names.push(after_gap(20));
-    assert_eq!(unbroken(&archive.names), [end(20)]);
+    assert_eq!(bases_since_last_gap(&archive.names), [end(20)]);
     assert_eq!(archive.plan(100).map(|(base, _)| base), Ok(10), "what is left stays within reach");
     archive.names.clear();
     assert_eq!(first(&archive), None);

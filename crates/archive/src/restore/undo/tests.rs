@@ -26,10 +26,12 @@ fn image(text: &'static str) -> Option<Bytes> {
 /// Folds the writes of one key, and spills a run after every `run` of them.
 fn fold_in_runs(events: &[Event], run: u64) -> Option<Undo> {
     let base = BaseBackupEnd::inherited(PARTITION, Position(0), 0);
-    let (mut fold, mut runs) = (Fold::between(base, PERIOD_MS).rewinding(READ_MS), Vec::new());
+    let mut fold = Fold::between(base, PERIOD_MS).for_rewind(READ_MS);
+    let mut runs = Vec::new();
     for (number, &(written_ms, commit_ms, cause, text)) in (1..).zip(events) {
         let version = Version { hlc: Hlc::from_ms(written_ms), region: RegionId::new(2) };
-        let (position, image) = (Position(number), image(text));
+        let position = Position(number);
+        let image = image(text);
         let changes =
             vec![ArchivedChange { position, commit_ms, key: vec![1], image, version, cause }];
         let segment = LogSegment { partition: PARTITION, first: position, last: position, changes };
@@ -39,7 +41,7 @@ fn fold_in_runs(events: &[Event], run: u64) -> Option<Undo> {
         }
     }
     let mut merge = RunMerge::new(runs.len());
-    while let Some(input) = merge.wanted() {
+    while let Some(input) = merge.input_needing_block() {
         let block = runs[input].take().map(|it| KeyHistory::decode_block("run", &it).unwrap());
         merge.supply(input, block);
     }
@@ -54,7 +56,7 @@ fn fold(events: &[Event]) -> Option<Undo> {
 
 #[test]
 fn the_verdict_follows_from_the_states_before_within_and_after_the_period() {
-    use {Step::*, Verdict::*};
+    use {UndoAction::*, UndoDecision::*};
     for (writes, plain, overwriting) in [
         (&[(99, "a"), (100, "b")][..], Write(Restore), Write(Restore)),
         (&[(99, "a"), (199, "")], Write(Recreate), Write(Recreate)),
@@ -69,14 +71,14 @@ fn the_verdict_follows_from_the_states_before_within_and_after_the_period() {
     ] {
         let events = Vec::from_iter(writes.iter().map(|(at_ms, text)| local(*at_ms, text)));
         let undo = fold(&events).unwrap();
-        assert_eq!([undo.verdict(false), undo.verdict(true)], [plain, overwriting], "{writes:?}");
+        assert_eq!([undo.decision(false), undo.decision(true)], [plain, overwriting], "{writes:?}");
     }
     assert_eq!(fold(&[local(99, "a"), local(200, "b")]), None);
 }
 
 #[test]
 fn a_filter_sees_the_item_before_its_deletion() {
-    let subject = |events: &[Event]| fold(events).unwrap().subject().cloned();
+    let subject = |events: &[Event]| fold(events).unwrap().image_for_filter().cloned();
     assert_eq!(subject(&[local(50, "a"), local(150, "b"), local(250, "c")]), image("b"));
     assert_eq!(subject(&[local(50, "a"), local(150, "b"), local(160, "")]), image("b"));
     assert_eq!(subject(&[local(50, "a"), local(160, ""), local(250, "c")]), image("a"));
@@ -85,7 +87,7 @@ fn a_filter_sees_the_item_before_its_deletion() {
 #[test]
 fn a_late_write_counts_at_its_version() {
     let undo = fold(&[received(90, 150, "a"), received(190, 250, "b")]).unwrap();
-    assert_eq!(undo.verdict(false), Verdict::Write(Step::Restore));
+    assert_eq!(undo.decision(false), UndoDecision::Write(UndoAction::Restore));
     assert_eq!((undo.received_ms(), undo.version().hlc.ms()), (Some(250), 190));
     assert_eq!((undo.old, undo.old_version.map(|it| it.hlc.ms())), (image("a"), Some(90)));
 }

@@ -1,5 +1,5 @@
-//! Tells the backups that rest on a partition's history when it is verified up to their time: manifests, and the
-//! backup of a deleted table.
+//! Reports to the region group how far a partition's history is verified. Shared backups (manifests) and the final
+//! backup of a deleted table wait for these reports.
 //!
 //! Tested by `cluster_tests/backup/{backups,manifests}.rs`.
 
@@ -16,10 +16,11 @@ use meridian_runtime as rt;
 impl Archiver {
     /// The manifests that have a point in time and wait for this partition, each with that time.
     pub(super) fn awaiting_manifests(&self) -> Vec<(BackupId, u64)> {
-        let (state, spec) = (self.node.control.region_state(), &self.hosted.spec);
+        let state = self.archive.node.control.region_state();
+        let spec = &self.hosted.spec;
         let awaiting =
             state.manifests_of(spec.table).filter(|it| it.awaits_history(spec.partition));
-        awaiting.filter_map(|backup| Some((backup.id, backup.moment_ms()?))).collect()
+        awaiting.filter_map(|backup| Some((backup.id, backup.point_in_time_ms()?))).collect()
     }
 
     /// `stored` is the last closed time that the partition's own segments cover.
@@ -30,20 +31,22 @@ impl Archiver {
     ) {
         let awaiting = self.awaiting_manifests();
         let Some(first_ms) = awaiting.iter().map(|(_, at_ms)| *at_ms).min() else { return };
-        // Otherwise it would take up to two intervals. Only the earliest counts, so that the checks cannot starve.
+        // Move the checkpoint forward now, or the backup would wait for up to two read-back intervals. Only the
+        // earliest backup does so, which keeps later backups from postponing the read-back indefinitely.
         if progress.checkpoint.commit_ms < first_ms && first_ms <= stored.commit_ms {
             progress.checkpoint = stored;
-            progress.check_at = rt::now() + self.node.check_every();
+            progress.readback_at = rt::now() + self.archive.readback_interval();
         }
-        let (partition, checked) = (self.hosted.spec.partition, progress.checked);
+        let partition = self.hosted.spec.partition;
+        let verified = progress.verified;
         let history =
-            VerifiedHistory { base: progress.base.position.0, position: checked.position.0 };
+            VerifiedHistory { base: progress.base.position.0, position: verified.position.0 };
         for (backup, at_ms) in awaiting {
-            if at_ms <= checked.commit_ms && progress.check_base_at.is_none() {
+            if at_ms <= verified.commit_ms && progress.base_readback_at.is_none() {
                 let step = ManifestStep::Verified { partition, history };
                 let command = Command::Backup(BackupCommand::Manifest { backup, step });
-                // The next round repeats it, unless the backup has ended or become a full one.
-                let _ = self.node.propose_to_region(&command).await;
+                // If the proposal fails, the next round repeats it, unless the backup has ended or become a full one.
+                let _ = self.archive.node.propose_to_region(&command).await;
             }
         }
     }
@@ -51,60 +54,72 @@ impl Archiver {
     /// If the table is being deleted, reports that its final backup contains all of this partition.
     /// This waits until everything has been read back, because nothing can be uploaded again
     /// afterwards.
-    pub(super) async fn end_history(
+    pub(super) async fn report_final_backup(
         &self,
         progress: &mut Progress,
         closed: ClosedCommitTime,
     ) -> Result<(), Interrupted> {
         let partition = self.hosted.spec.partition;
-        let state = self.node.control.region_state();
+        let state = self.archive.node.control.region_state();
         let of_system = |backup: &&BackupRecord| backup.kind == BackupKind::System;
-        for backup in state.backups_under_way(self.hosted.spec.table).filter(of_system) {
+        for backup in state.backups_in_progress(self.hosted.spec.table).filter(of_system) {
             let BackupRecord { id, at_ms, .. } = backup;
             let mut based_ms = progress.base.commit_ms;
             let committed_ms = self.hosted.replica.header().committed_ms;
-            if is_ahead_of_clock(committed_ms, self.node.options.clock.now_ms()) {
-                // The last writes count only from that time, although they preceded the deletion.
+            if is_ahead_of_clock(committed_ms, self.archive.node.options.clock.now_ms()) {
+                // The last writes preceded the deletion, but their commit times are later. The backup's time must
+                // include them.
                 based_ms = based_ms.max(committed_ms);
             }
             if based_ms > *at_ms {
-                // The history begins only there, as where recovery was turned on just before.
+                // The history begins only at that time, for example if recovery was enabled just before.
                 let command =
                     Command::Backup(BackupCommand::Based { backup: *id, partition, based_ms });
-                self.node.propose_to_region(&command).await.map_err(Interrupted::Control)?;
-            } else if progress.checked.commit_ms >= *at_ms {
-                // The last watermark is read back, too: none is put afterwards.
+                self.archive
+                    .node
+                    .propose_to_region(&command)
+                    .await
+                    .map_err(Interrupted::Control)?;
+            } else if progress.verified.commit_ms >= *at_ms {
+                // The last watermark is read back too, because no later one will replace it.
                 let watermark = self.stored_watermark(partition).await?;
                 if watermark.is_none_or(|watermark| watermark.commit_ms < *at_ms) {
                     continue;
                 }
                 if self.hosted.replica.marks().birth.is_some() {
-                    // The first partition may have finished before this one was born.
-                    self.describe(&mut Description::default(), true).await?;
+                    // The first partition may have finished before a split created this one.
+                    self.update_meta_object(&mut Description::default(), true).await?;
                 }
-                let (backup, covered_ms) = (*id, progress.checked.commit_ms);
+                let backup = *id;
+                let covered_ms = progress.verified.commit_ms;
                 let command =
                     Command::Backup(BackupCommand::Covered { backup, partition, covered_ms });
-                self.node.propose_to_region(&command).await.map_err(Interrupted::Control)?;
+                self.archive
+                    .node
+                    .propose_to_region(&command)
+                    .await
+                    .map_err(Interrupted::Control)?;
             } else if progress.checkpoint.commit_ms < *at_ms && closed.commit_ms >= *at_ms {
                 // No write follows, so the last check is immediate: a client may be waiting for the name.
                 progress.checkpoint = closed;
-                progress.check_at = rt::now();
-                progress.check_base_at = progress.check_base_at.map(|_| rt::now());
+                progress.readback_at = rt::now();
+                progress.base_readback_at = progress.base_readback_at.map(|_| rt::now());
             }
         }
         Ok(())
     }
 
-    /// True when the table is being deleted and all of this partition was read back. The replica stays until the
-    /// other partitions have got as far.
-    pub(super) fn is_over(&self) -> bool {
-        let (table, partition) = (self.hosted.spec.table, self.hosted.spec.partition);
-        let state = self.node.control.region_state();
-        // A replica that was deleted here and came back has the same id, and that backup stays.
+    /// Whether the table is being deleted and this partition has been read back completely. The replica stays until the
+    /// other partitions have finished too.
+    pub(super) fn is_history_complete(&self) -> bool {
+        let table = self.hosted.spec.table;
+        let partition = self.hosted.spec.partition;
+        let state = self.archive.node.control.region_state();
+        // A replica that was deleted and recreated in this region has the same id, and its old backup remains.
         let created_ms = state.table_by_id(table).map(|table| table.created_ms);
-        let is_awaited = state.manifests_of(table).any(|backup| backup.awaits_history(partition));
-        !is_awaited
+        let is_awaited_by_backup =
+            state.manifests_of(table).any(|backup| backup.awaits_history(partition));
+        !is_awaited_by_backup
             && state.all_backups().values().any(|backup| {
                 backup.kind == BackupKind::System
                     && backup.table == table

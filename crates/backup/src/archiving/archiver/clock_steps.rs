@@ -20,38 +20,38 @@ pub struct ClockSteps(Mutex<Periods>);
 
 #[derive(Default)]
 struct Periods {
-    /// It is kept while the store fails, because the clock may catch up meanwhile.
+    /// A detected period that is not stored yet. It is retained while uploads fail, because it can no longer be
+    /// detected once the clock has caught up.
     unstored: Option<AmbiguousPeriod>,
     stored: Option<AmbiguousPeriod>,
 }
 
 impl ClockSteps {
     fn periods(&self) -> MutexGuard<'_, Periods> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 
 impl Archiver {
-    /// Such a partition stays awake, because the watermarks of sleeping ones advance without this check.
+    /// A partition whose commit times are ahead of the clock stays awake, because the watermarks of sleeping partitions
+    /// advance without this check.
     pub(super) fn is_ahead_of_clock(&self) -> bool {
         let header = self.hosted.replica.header();
         is_ahead_of_clock(
             header.committed_ms.max(header.last.ms()),
-            self.node.options.clock.now_ms(),
+            self.archive.node.options.clock.now_ms(),
         )
     }
 
     pub(super) fn detect_clock_step(&self) {
-        if rt::is_planted(rt::Planted::ClockStepUnrecorded) {
-            return;
-        }
+        rt::planted!(ClockStepUnrecorded, return);
         let until_ms = self.hosted.replica.header().committed_ms;
-        let now_ms = self.node.options.clock.now_ms();
+        let now_ms = self.archive.node.options.clock.now_ms();
         if !is_ahead_of_clock(until_ms, now_ms) {
             return;
         }
         // A node that has started since the step does not know when it happened.
-        let step = self.node.clock.ambiguous_ms();
+        let step = self.archive.node.clock.ambiguous_ms();
         let step = step.filter(|step| step.end.saturating_add(CLOCK_STEP_MS_MIN) >= until_ms);
         let began_ms = step.map_or(now_ms, |step| step.start.min(now_ms));
         let from_ms = began_ms.saturating_sub(DETECTION_DELAY_MS);
@@ -67,7 +67,7 @@ impl Archiver {
         period.until_ms = period.until_ms.max(until_ms);
     }
 
-    /// It must precede every watermark.
+    /// Stores a detected period. Must be called before every watermark upload.
     pub(super) async fn record_clock_step(&self) -> Result<(), ObjectError> {
         self.detect_clock_step();
         let Some(period) = self.clock_steps.periods().unstored else { return Ok(()) };

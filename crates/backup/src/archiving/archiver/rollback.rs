@@ -1,9 +1,10 @@
-//! Keeps a partition that has lost committed changes, as in an accepted rollback, from continuing their history. Its
-//! change log repeats their positions, and with them the names of their objects.
+//! Keeps a partition that has lost committed changes, as in an accepted rollback, from continuing the archived history
+//! that contains them. Its change log reuses the lost positions, and would therefore reuse the names of their objects.
 //!
 //! # Invariants
 //!
-//! - Nothing is archived while the archive reaches further than the change log. Backups are full ones meanwhile.
+//! - Nothing is archived while the archive reaches further than the change log. Meanwhile, backups copy the table
+//!   instead of sharing the archive.
 //! - A history restarts only at a position that no stored segment, base backup or pin exceeds.
 //!
 //! Tested by `cluster_tests/backup/manifests.rs`.
@@ -11,8 +12,8 @@
 use super::{Archiver, ends_after};
 use crate::archiving::base_backup::BaseBackupView;
 use crate::archiving::log::Interrupted;
-use crate::archiving::readback::{begin_history, contradicts};
-use crate::restore::reading::Reached;
+use crate::archiving::readback::{contradicts_change_log, put_gap_marker};
+use crate::restore::reading::StoredHistory;
 use meridian_archive::ObjectName;
 use meridian_base::Position;
 use meridian_control::feature_level::Feature;
@@ -23,21 +24,25 @@ impl Archiver {
     /// Reading back compares the segments after the base backup.
     pub(super) async fn check_continuity(
         &self,
-        found: &Reached,
+        found: &StoredHistory,
         cursor: Position,
     ) -> Result<(), Interrupted> {
         let end = last_position(&found.segments).max(found.archived);
         if self.hosted.replica.header().position < end {
-            // A later leader may have uploaded them.
+            // A newer leader may have uploaded those objects, so confirm the leadership and compare again.
             self.hosted.barrier.pass().await?;
             if self.hosted.replica.header().position < end {
                 return Err(Interrupted::Diverged);
             }
         }
-        let (after, base) = (cursor.max(found.history_start), found.base.position);
+        let after = cursor.max(found.history_start);
+        let base = found.base.position;
         for name in &found.segments {
             let is_in_base = after < base && name.range().is_some_and(|(first, _)| first <= base);
-            if is_in_base && ends_after(name, after) && contradicts(&self.log, name).await? {
+            if is_in_base
+                && ends_after(name, after)
+                && contradicts_change_log(&self.log, name).await?
+            {
                 return Err(Interrupted::Diverged);
             }
         }
@@ -45,9 +50,12 @@ impl Archiver {
     }
 
     /// Takes a base backup with a gap marker. If the history `has_diverged`, its last position is not reused either.
-    pub(super) async fn restart_history(&self, has_diverged: bool) -> Result<Reached, Interrupted> {
+    pub(super) async fn restart_history(
+        &self,
+        has_diverged: bool,
+    ) -> Result<StoredHistory, Interrupted> {
         let prefix = ObjectName::partition_prefix(self.hosted.spec.partition);
-        // Before the view, which then has the changes of every earlier leader.
+        // List before opening the view, so that the view has the changes of every earlier leader.
         let end = last_position(&self.objects.list(&prefix).await?);
         let view = BaseBackupView::open(&self.hosted).await?;
         let position = view.end.position;
@@ -56,22 +64,24 @@ impl Archiver {
             self.require_base_after(end).await?;
             return Err(Interrupted::RolledBack { position, end });
         }
-        begin_history(&self.objects, view.end).await?;
-        Ok(Reached::starting_with(view.store(&self.hosted, &self.objects).await?))
+        put_gap_marker(&self.objects, view.end).await?;
+        Ok(StoredHistory::starting_with(view.store(&self.hosted, &self.objects).await?))
     }
 
     /// Records the history as damaged, so that no backup waits for it or shares it.
     async fn require_base_after(&self, end: Position) -> Result<(), Interrupted> {
-        let (table, partition) = (self.hosted.spec.table, self.hosted.spec.partition);
-        let (state, base_min) = (self.node.control.region_state(), end.next().0);
+        let table = self.hosted.spec.table;
+        let partition = self.hosted.spec.partition;
+        let state = self.archive.node.control.region_state();
+        let base_min = end.next().0;
         let known = state.table_by_id(table).and_then(|it| it.unrepaired_damage(partition));
         if known.is_some_and(|damage| damage.base_min >= base_min)
-            || !self.node.feature_level().allows(Feature::Manifests)
+            || !self.archive.node.feature_level().allows(Feature::Manifests)
         {
             return Ok(());
         }
         let finding = ScrubFinding::Suspected { base_min };
-        self.node.record_finding(table, partition, finding).await.map_err(Interrupted::Control)
+        self.archive.record_finding(table, partition, finding).await.map_err(Interrupted::Control)
     }
 }
 

@@ -7,18 +7,20 @@
 //!
 //! - A child continues its parent's history only once the parent's watermark has reached the seal.
 //! - A parent that cannot complete its history gives both children a gap marker before it drops its cursor.
-//! - A child's cursor stays before its birth until the parent has dropped its cursor.
+//! - A child's cursor stays before the position at which the child was created until the parent has dropped its cursor.
 //!
 //! Tested by `cluster_tests/backup/splits.rs`.
 
 use super::Archiver;
 use crate::archiving::log::Interrupted;
-use crate::archiving::readback::{begin_history, give_up_base, read_base, repair_log};
-use crate::objects::{ObjectError, as_put, note_damaged};
+use crate::archiving::readback::{
+    discard_damaged_base, put_gap_marker, repair_log, verify_base_backup,
+};
+use crate::objects::{ObjectError, log_damage, separate_damage};
 use meridian_archive::{BaseBackupEnd, ObjectName, Split, Watermark};
 use meridian_base::{PartitionId, Position};
 use meridian_partition::{Birth, Consumer, Seal};
-use meridian_replica::partitions::pipeline::Order;
+use meridian_replica::partitions::pipeline::InternalRequest;
 use meridian_replica::tasks::task::Task;
 use meridian_runtime as rt;
 use std::sync::Arc;
@@ -29,14 +31,16 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 impl Archiver {
-    /// Moves the cursor to the birth position in the background, once the parent has dropped its own.
-    pub(super) fn pass_birth(&self) -> Task {
-        let (node, hosted) = (Arc::clone(&self.node), Arc::clone(&self.hosted));
+    /// Starts a task that moves the cursor to the position at which this child was created, once the parent has dropped
+    /// its own cursor.
+    pub(super) fn start_cursor_handover(&self) -> Task {
+        let archive = Arc::clone(&self.archive);
+        let hosted = Arc::clone(&self.hosted);
         Task::start_background(async move {
-            while let Err(why) = node.await_parent(&hosted, Consumer::Archive).await {
+            while let Err(error) = archive.node.await_parent(&hosted, Consumer::Archive).await {
                 tracing::debug!(
                     partition = hosted.spec.partition.0,
-                    why,
+                    why = error.to_string(),
                     "waiting for the parent's archive"
                 );
                 rt::sleep(POLL_INTERVAL_MAX).await;
@@ -46,13 +50,13 @@ impl Archiver {
 
     /// Waits until the parent's history is complete or will never be. In the first case it returns the base
     /// backup that stands for that history.
-    pub(super) async fn inherit(&self) -> Result<Option<BaseBackupEnd>, Interrupted> {
+    pub(super) async fn await_inherited_base(&self) -> Result<Option<BaseBackupEnd>, Interrupted> {
         let Some(birth) = self.hosted.replica.marks().birth else { return Ok(None) };
         let mut interval = POLL_INTERVAL_MIN;
         loop {
             let is_last_try = !self.awaits_parent();
             if self.is_parent_archived(birth).await? {
-                return Ok(Some(self.inherited(birth)));
+                return Ok(Some(self.inherited_base(birth)));
             }
             if is_last_try {
                 return Ok(None);
@@ -62,10 +66,11 @@ impl Archiver {
         }
     }
 
-    pub(super) fn inherited(&self, birth: Birth) -> BaseBackupEnd {
+    pub(super) fn inherited_base(&self, birth: Birth) -> BaseBackupEnd {
         BaseBackupEnd::inherited(self.hosted.spec.partition, birth.position, birth.commit_ms)
     }
 
+    /// Whether this partition is the child of a split whose parent has not finished archiving.
     pub(super) fn awaits_parent(&self) -> bool {
         self.hosted.replica.marks().awaited_birth(Consumer::Archive).is_some()
     }
@@ -81,11 +86,11 @@ impl Archiver {
         &self,
         of: PartitionId,
     ) -> Result<Option<Watermark>, ObjectError> {
-        Ok(as_put(self.objects.own_watermark(of).await)?.ok().flatten())
+        Ok(separate_damage(self.objects.partition_watermark(of).await)?.ok().flatten())
     }
 
     /// Completes the history of this sealed partition, and drops the cursor.
-    pub(super) async fn drain(&self, seal: &Seal) -> Result<(), Interrupted> {
+    pub(super) async fn archive_sealed_partition(&self, seal: &Seal) -> Result<(), Interrupted> {
         self.hosted.barrier.pass().await?;
         let Some(cursor) = self.cursor() else { return Ok(()) };
         let split = Split {
@@ -104,30 +109,31 @@ impl Archiver {
                  backups of its children"
             );
             for child in split.children {
-                begin_history(&self.objects, split.birth(child)).await?;
+                put_gap_marker(&self.objects, split.inherited_base(child)).await?;
             }
         }
         while self.awaits_parent() {
             rt::sleep(POLL_INTERVAL_MIN).await;
         }
-        self.hosted.order(Order::DropConsumer(Consumer::Archive)).await?;
+        self.hosted.execute_internal(InternalRequest::DropConsumer(Consumer::Archive)).await?;
         Ok(())
     }
 
-    /// Returns false if that would take a base backup, which a sealed partition has no items for.
+    /// Returns false if completing the history requires a base backup, which a sealed partition cannot take.
     async fn complete_history(&self, split: &Split, cursor: Position) -> Result<bool, Interrupted> {
-        let inherited = self.inherit().await?;
+        let inherited_base = self.await_inherited_base().await?;
         let stored = self.stored_watermark(split.parent).await?;
-        let promised = stored.map(|mark| mark.position).unwrap_or_default();
-        let mut reached = match self.read_again(cursor, promised, inherited).await {
-            Ok(Some(reached)) => reached,
-            Ok(None) | Err(Interrupted::Diverged) => return Ok(false),
-            Err(error) => return Err(error),
-        };
-        if rt::is_planted(rt::Planted::UnarchivedParent) {
+        let watermark_position = stored.map(|mark| mark.position).unwrap_or_default();
+        let mut reached =
+            match self.verify_stored_history(cursor, watermark_position, inherited_base).await {
+                Ok(Some(reached)) => reached,
+                Ok(None) | Err(Interrupted::Diverged) => return Ok(false),
+                Err(error) => return Err(error),
+            };
+        rt::planted!(UnarchivedParent, {
             self.log.put_watermark(split.position, split.commit_ms).await?;
             return Ok(true);
-        }
+        });
         while reached.archived < split.position {
             let put = self.log.put_segment(reached.archived).await?;
             reached.archived = put.last;
@@ -138,17 +144,17 @@ impl Archiver {
         self.log.put_watermark(last.position, last.commit_ms).await?;
 
         self.await_durability().await;
-        if Some(reached.base) != inherited
-            && let Some(wrong) = read_base(&self.objects, reached.base).await?
+        if Some(reached.base) != inherited_base
+            && let Some(found_damage) = verify_base_backup(&self.objects, reached.base).await?
         {
             // The next attempt continues from the preceding base backup, if there is one.
-            note_damaged(&wrong);
-            give_up_base(&self.objects, reached.base).await?;
-            return Err(ObjectError::from(wrong).into());
+            log_damage(&found_damage);
+            discard_damaged_base(&self.objects, reached.base).await?;
+            return Err(ObjectError::from(found_damage).into());
         }
         let after = cursor.max(reached.history_start);
         while !(repair_log(&self.log, &mut reached.segments, after, split.position).await?
-            & self.is_kept(split, last).await?)
+            & self.verify_and_repair(split, last).await?)
         {
             self.await_durability().await;
         }
@@ -157,19 +163,20 @@ impl Archiver {
 
     /// Waits until the store has had time to make the uploads durable, unless the table's deletion is waiting.
     async fn await_durability(&self) {
-        let mut state = self.node.control.watch_region();
+        let mut state = self.archive.node.control.watch_region();
         let is_deleted = state.wait_for(|state| self.is_deleted(state));
-        let _ = rt::timeout(self.node.check_every(), is_deleted).await;
+        let _ = rt::timeout(self.archive.readback_interval(), is_deleted).await;
     }
 
-    /// Reads back the objects that are no segments or base backups. Returns false if one had to be uploaded again.
-    async fn is_kept(&self, split: &Split, last: Watermark) -> Result<bool, ObjectError> {
+    /// Reads back the keys, the split and the watermark. Returns false if one had to be uploaded again.
+    async fn verify_and_repair(&self, split: &Split, last: Watermark) -> Result<bool, ObjectError> {
         let watermark = ObjectName::Watermark { partition: split.parent };
-        let wrong = [
-            self.objects.keep_keys().await?,
-            self.objects.keep(&split.name(), split.encode()).await?,
-            self.objects.keep(&watermark, last.encode()).await?,
+        let found_damage = [
+            self.objects.verify_and_repair_keys().await?,
+            self.objects.verify_or_reupload(&split.name(), split.encode()).await?,
+            self.objects.verify_or_reupload(&watermark, last.encode()).await?,
         ];
-        Ok(wrong.iter().flatten().inspect(|wrong| note_damaged(wrong)).count() == 0)
+        Ok(found_damage.iter().flatten().inspect(|found_damage| log_damage(found_damage)).count()
+            == 0)
     }
 }

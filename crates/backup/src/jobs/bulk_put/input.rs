@@ -7,8 +7,8 @@
 //! Tested by `cluster_tests/backup/bulk_puts`.
 
 use super::operation::Operation;
-use crate::jobs::files::{Files, Reading};
-use crate::jobs::{OBJECTS_MAX, Stop};
+use crate::jobs::files::{Files, ObjectDownload};
+use crate::jobs::{JobError, OBJECTS_MAX};
 use bytes::Bytes;
 use meridian_api::import_export::imports;
 use meridian_control::region::{BulkInput, BulkRequest};
@@ -33,24 +33,26 @@ pub struct Input {
 }
 
 impl Input {
-    pub async fn list(operation: &Operation) -> Result<Input, Stop> {
+    pub async fn list(operation: &Operation) -> Result<Input, JobError> {
         let place = &operation.record.request.input;
-        let (node, bucket) = (Arc::clone(&operation.node), place.bucket.clone());
-        let opened = rt::blocking(move || node.buckets.to_read(&bucket)).await;
-        let files = Files::of(place, opened, &operation.node.bucket_traffic)?;
-        let mut objects = files.under(place.prefix.as_deref().unwrap_or_default()).await?;
+        let archive = Arc::clone(&operation.archive);
+        let bucket = place.bucket.clone();
+        let opened = rt::blocking(move || archive.buckets.open_for_reading(&bucket)).await;
+        let files = Files::from_bucket(place, opened, &operation.archive.bucket_traffic)?;
+        let mut objects =
+            files.list_with_prefix(place.prefix.as_deref().unwrap_or_default()).await?;
         objects.retain(|object| {
             let key = object.location.as_ref();
             !BulkLayout::is_output(key) && !key.starts_with(IMPORT_ERRORS_FOLDER)
         });
         if objects.len() > OBJECTS_MAX {
             let message = format!("The input has more than {OBJECTS_MAX} objects");
-            return Err(Stop::failed("LimitExceeded", message));
+            return Err(JobError::failed("LimitExceeded", message));
         }
         if let Some(large) = objects.iter().find(|object| object.size > OBJECT_BYTES_MAX) {
             let message =
                 format!("The object {} is larger than {OBJECT_BYTES_MAX} bytes", large.location);
-            return Err(Stop::failed("LimitExceeded", message));
+            return Err(JobError::failed("LimitExceeded", message));
         }
         Ok(Input { files, objects })
     }
@@ -71,7 +73,7 @@ impl Input {
         request: &BulkRequest,
         object: &ObjectMeta,
         first_row: u64,
-    ) -> Result<Option<Batches>, Stop> {
+    ) -> Result<Option<Batches>, JobError> {
         let (format, compression) = imports::format(&request.format, request.compression);
         Ok(self.files.read(&object.location).await?.map(|object| Batches {
             object,
@@ -86,7 +88,7 @@ impl Input {
 
 /// The rows of one object.
 pub struct Batches {
-    object: Reading,
+    object: ObjectDownload,
     reader: ObjectReader,
     unparsed: Bytes,
     rows: VecDeque<Row>,
@@ -97,11 +99,12 @@ pub struct Batches {
 
 impl Batches {
     pub fn is_exhausted(&self) -> bool {
-        self.rows.is_empty() && self.reader.is_over()
+        self.rows.is_empty() && self.reader.has_ended()
     }
 
-    pub async fn next(&mut self) -> Result<Vec<Row>, Stop> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+    pub async fn next(&mut self) -> Result<Vec<Row>, JobError> {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.len() < BATCH_ROWS_MAX && bytes < BATCH_BYTES_MAX && !self.is_exhausted() {
             match self.rows.pop_front() {
                 Some(row) if row.index < self.first_row => {}
@@ -117,7 +120,7 @@ impl Batches {
         Ok(batch)
     }
 
-    async fn parse_piece(&mut self) -> Result<(), Stop> {
+    async fn parse_piece(&mut self) -> Result<(), JobError> {
         if self.unparsed.is_empty() {
             // Most pieces are already in memory, so nothing else would let other tasks run.
             tokio::task::yield_now().await;

@@ -10,14 +10,14 @@ use super::input::{BATCH_ROWS_MAX, Input};
 use super::operation::Operation;
 use super::output::Output;
 use super::writer::{Outcome, Writer, validate, write_units};
-use crate::jobs::Stop;
+use crate::jobs::JobError;
 use futures_util::FutureExt;
 use meridian_api::BulkAccess;
 use meridian_api::items::capacity::Consumed;
 use meridian_control::region::{
     BulkCommand, BulkProgress, BulkUsage, Failure, ObjectEnd, TableRecord,
 };
-use meridian_interchange::{Processed, RejectedRow, Row, RowError, add_manifest_line};
+use meridian_interchange::{ProcessedRows, RejectedRow, Row, RowError, add_manifest_line};
 use meridian_partition::Done;
 use object_store::ObjectMeta;
 use std::collections::VecDeque;
@@ -58,14 +58,14 @@ impl<'o> Loader<'o> {
     }
 
     /// Processes the input after the checkpoint, and writes the manifest. Returns a failure if an object was abandoned.
-    pub async fn load(&mut self) -> Result<Option<Failure>, Stop> {
+    pub async fn load(&mut self) -> Result<Option<Failure>, JobError> {
         let operation = self.operation;
-        self.rewind();
+        self.reset_to_checkpoint();
         self.is_repeated = self.checkpoint.input.is_some();
-        operation.check().await?;
+        operation.check_may_continue().await?;
         if self.is_repeated {
             // A delayed write of an earlier leader could follow a later row with the same key.
-            let fenced = operation.node.fence_jobs(operation.record.table, self.writer.token);
+            let fenced = operation.archive.fence_jobs(operation.record.table, self.writer.token);
             operation.interruptible(fenced.map(Ok)).await?;
         }
         let input = operation.interruptible(self.list()).await?;
@@ -78,7 +78,7 @@ impl<'o> Loader<'o> {
         }
         self.sent_items = self.progress.processed_items;
         self.finish_output().await?;
-        Ok(self.abandoned(&input))
+        Ok(self.incomplete_input_failure(&input))
     }
 
     /// How many rows after the counted ones may have been written.
@@ -87,28 +87,34 @@ impl<'o> Loader<'o> {
     }
 
     /// Discards the counts and reports since the checkpoint.
-    fn rewind(&mut self) {
+    fn reset_to_checkpoint(&mut self) {
         (self.progress, self.output) = (self.checkpoint.clone(), None);
     }
 
-    async fn list(&mut self) -> Result<Arc<Input>, Stop> {
+    async fn list(&mut self) -> Result<Arc<Input>, JobError> {
         let input = Arc::new(Input::list(self.operation).await?);
         let summary = input.summary();
         if *self.progress.input.get_or_insert_with(|| summary.clone()) != summary {
             let message =
                 "The operation cannot resume because input objects were added, changed or deleted";
-            return Err(Stop::failed("InputChanged", message));
+            return Err(JobError::failed("InputChanged", message));
         }
         Ok(Arc::clone(self.input.insert(input)))
     }
 
     /// Commits every batch of an object except the last.
-    async fn load_object(&mut self, input: &Input, object: &ObjectMeta) -> Result<ObjectEnd, Stop> {
-        let (operation, source_arn) = (self.operation, self.arn_of(object));
+    async fn load_object(
+        &mut self,
+        input: &Input,
+        object: &ObjectMeta,
+    ) -> Result<ObjectEnd, JobError> {
+        let operation = self.operation;
+        let source_arn = self.arn_of(object);
         let opened = input.open(&operation.record.request, object, self.progress.row);
         let Some(mut batches) = operation.interruptible(opened).await? else {
             if let Some(output) = &mut self.output {
-                let (index, message) = (self.progress.row, "The object no longer exists");
+                let index = self.progress.row;
+                let message = "The object no longer exists";
                 output.add_error(&RejectedRow {
                     source_arn: &source_arn,
                     index,
@@ -120,7 +126,13 @@ impl<'o> Loader<'o> {
             return Ok(ObjectEnd::Missing);
         };
         loop {
-            let permit = operation.node.hosting.admission.background(operation.record.table).await;
+            let permit = operation
+                .archive
+                .node
+                .hosting
+                .admission
+                .admit_background(operation.record.table)
+                .await;
             let rows = operation.interruptible(batches.next()).await?;
             drop(permit);
             let malformed =
@@ -136,13 +148,15 @@ impl<'o> Loader<'o> {
         }
     }
 
-    async fn load_batch(&mut self, source_arn: &str, rows: Vec<Row>) -> Result<(), Stop> {
-        let table = self.operation.check().await?;
+    async fn load_batch(&mut self, source_arn: &str, rows: Vec<Row>) -> Result<(), JobError> {
+        let table = self.operation.check_may_continue().await?;
         let mut rows: VecDeque<_> = rows.into_iter().map(|row| validate(&table, row)).collect();
         while !rows.is_empty() {
-            let (counted, sent) = (self.progress.processed_items, &mut self.sent_items);
-            let sending = |rows: u64| *sent = (*sent).max(counted + rows);
-            let outcomes = self.writer.write_chunk(&mut rows, self.is_repeated, sending).await?;
+            let counted = self.progress.processed_items;
+            let sent = &mut self.sent_items;
+            let before_send = |rows: u64| *sent = (*sent).max(counted + rows);
+            let outcomes =
+                self.writer.write_chunk(&mut rows, self.is_repeated, before_send).await?;
             self.operation.steps.advance();
             for outcome in outcomes {
                 self.count(&table, source_arn, &outcome);
@@ -166,8 +180,9 @@ impl<'o> Loader<'o> {
             }
             Outcome::ConditionFailed { new, old } => {
                 if let Some(output) = &mut self.output {
-                    let (message, new, old) =
-                        ("The conditional request failed", new.as_ref(), old.as_ref());
+                    let message = "The conditional request failed";
+                    let new = new.as_ref();
+                    let old = old.as_ref();
                     output.add_condition_failure(&RejectedRow {
                         source_arn,
                         index,
@@ -195,14 +210,14 @@ impl<'o> Loader<'o> {
         metrics::counter!("meridian_bulk_put_items_total", "outcome" => label).increment(1);
     }
 
-    async fn flush(&mut self) -> Result<(), Stop> {
+    async fn flush(&mut self) -> Result<(), JobError> {
         let Some(output) = &mut self.output else { return Ok(()) };
         // Rows whose reports are lost must not count as processed.
-        output.flush(&mut self.progress).await.inspect_err(|_| self.rewind())
+        output.flush(&mut self.progress).await.inspect_err(|_| self.reset_to_checkpoint())
     }
 
     /// Commits a checkpoint. With `end`, it is at the start of the next object.
-    async fn commit(&mut self, end: Option<ObjectEnd>) -> Result<(), Stop> {
+    async fn commit(&mut self, end: Option<ObjectEnd>) -> Result<(), JobError> {
         self.flush().await?;
         let object = self.finished.len();
         if let Some(end) = end {
@@ -210,14 +225,15 @@ impl<'o> Loader<'o> {
             self.progress.earlier_bytes += std::mem::take(&mut self.progress.object_bytes);
             self.progress.row = 0;
         }
-        let (id, progress) = (self.operation.record.id, Box::new(self.progress.clone()));
+        let id = self.operation.record.id;
+        let progress = Box::new(self.progress.clone());
         self.operation.commit(BulkCommand::Checkpoint { id, object, end, progress }).await;
         self.checkpoint = self.progress.clone();
         Ok(())
     }
 
     /// Uploads the remaining reports and the manifest, unless the operation stopped before its first checkpoint.
-    pub async fn finish_output(&mut self) -> Result<(), Stop> {
+    pub async fn finish_output(&mut self) -> Result<(), JobError> {
         if self.checkpoint.input.is_none() || self.operation.record.request.output.place.is_none() {
             return Ok(());
         }
@@ -237,23 +253,21 @@ impl<'o> Loader<'o> {
 
     fn manifest(&self, input: &Input) -> Vec<u8> {
         let finished = self.finished.iter().map(|end| match *end {
-            ObjectEnd::Rows(rows) => Processed::Fully(rows),
-            ObjectEnd::MalformedAt(row) => Processed::Partially(row),
-            ObjectEnd::Missing => Processed::Unavailable,
+            ObjectEnd::Rows(rows) => ProcessedRows::Fully(rows),
+            ObjectEnd::MalformedAt(row) => ProcessedRows::Partially(row),
+            ObjectEnd::Missing => ProcessedRows::Unavailable,
         });
-        let mut states = finished.chain([Processed::Partially(self.progress.row)]);
+        let mut states = finished.chain([ProcessedRows::Partially(self.progress.row)]);
         let mut manifest = Vec::new();
         for object in &input.objects {
-            let (etag, processed) = (
-                object.e_tag.as_deref().unwrap_or_default(),
-                states.next().unwrap_or(Processed::Partially(0)),
-            );
+            let etag = object.e_tag.as_deref().unwrap_or_default();
+            let processed = states.next().unwrap_or(ProcessedRows::Partially(0));
             add_manifest_line(&mut manifest, &self.arn_of(object), etag, processed);
         }
         manifest
     }
 
-    fn abandoned(&self, input: &Input) -> Option<Failure> {
+    fn incomplete_input_failure(&self, input: &Input) -> Option<Failure> {
         let mut reasons =
             input.objects.iter().zip(&self.finished).filter_map(|(object, end)| match end {
                 ObjectEnd::Rows(_) => None,
@@ -263,7 +277,8 @@ impl<'o> Loader<'o> {
                 )),
                 ObjectEnd::Missing => Some(format!("{} no longer exists", object.location)),
             });
-        let (first, count) = (reasons.next()?, reasons.count() + 1);
+        let first = reasons.next()?;
+        let count = reasons.count() + 1;
         let message = format!(
             "{count} of {} input objects could not be read completely: {first}",
             input.objects.len()

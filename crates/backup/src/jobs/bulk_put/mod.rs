@@ -21,7 +21,7 @@ mod writer;
 pub use operation::{Authorizer, Operation};
 
 use crate::archive::Archive;
-use crate::jobs::{Attempts, Stop};
+use crate::jobs::{Attempts, JobError};
 use loader::Loader;
 use meridian_api::backend::{BackendError, ChangeError};
 use meridian_base::boxed;
@@ -35,34 +35,36 @@ const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn run(operation: Operation) {
     let id = operation.record.id;
-    let (mut attempts, mut loader) = (Attempts::of(id), Loader::new(&operation));
+    let mut attempts = Attempts::new(id);
+    let mut loader = Loader::new(&operation);
     let failure = loop {
         let processed_before = loader.checkpoint.processed_items;
-        let stop = match loader.load().await {
+        let job_error = match loader.load().await {
             Ok(failure) => break failure,
-            Err(stop) => stop,
+            Err(job_error) => job_error,
         };
         if loader.checkpoint.processed_items > processed_before {
-            attempts = Attempts::of(id);
+            attempts = Attempts::new(id);
         }
-        let failure = match stop {
-            Stop::Failed(failure) => Some(failure),
-            again @ Stop::Again(_) => attempts.after(again).await,
+        let failure = match job_error {
+            JobError::Failed(failure) => Some(failure),
+            again @ JobError::Transient(_) => attempts.back_off_or_fail(again).await,
         };
         if failure.is_some() {
             let written = rt::timeout(LAST_OUTPUT_TIMEOUT, loader.finish_output()).await;
-            if let Err(error) = written.unwrap_or_else(|_| Err(Stop::again("timed out"))) {
+            if let Err(error) = written.unwrap_or_else(|_| Err(JobError::transient("timed out"))) {
                 tracing::warn!(%id, %error, "cannot write the output of a bulk put");
             }
             break failure;
         }
     };
-    operation.node.fence_ending_job(operation.record.table, operation.term).await;
+    operation.archive.fence_ending_job(operation.record.table, operation.term).await;
     tracing::info!(%id, items = loader.progress.processed_items, ?failure, "a bulk put has ended");
-    if operation.node.feature_level().allows(Feature::Cancellation) {
+    if operation.archive.node.feature_level().allows(Feature::Cancellation) {
         loader.progress.uncounted_items_max = loader.uncounted_items_max();
     }
-    let (at_ms, progress) = (operation.node.options.clock.now_ms(), Box::new(loader.progress));
+    let at_ms = operation.archive.node.options.clock.now_ms();
+    let progress = Box::new(loader.progress);
     operation.commit(BulkCommand::End { id, at_ms, progress, failure }).await;
 }
 
@@ -74,10 +76,10 @@ impl Archive {
         request: BulkRequest,
         caller: Option<BulkCaller>,
     ) -> Result<BulkRecord, ChangeError> {
-        let new = self.next_job();
+        let new = self.new_job_id();
         let start = BulkCommand::Start { id: new, request: Box::new(request), caller };
         let id = self.begin_job(&Command::BulkPut(start)).await?;
-        let state = self.control.region_state();
+        let state = self.node.control.region_state();
         let record = BulkRecord::clone(state.bulk_puts().get(&id).ok_or(BackendError::Internal)?);
         // A new operation is described in its initial state, although it may have ended already.
         Ok(if id == new {

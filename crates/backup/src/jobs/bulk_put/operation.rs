@@ -1,8 +1,8 @@
 //! A running bulk put, and the conditions under which it may continue.
 
 use crate::archive::Archive;
-use crate::jobs::Stop;
-use crate::jobs::steps::Steps;
+use crate::jobs::JobError;
+use crate::jobs::steps::StepCounter;
 use async_trait::async_trait;
 use meridian_api::BulkAccess;
 use meridian_api::import_export::bulk_puts::CANCELLED;
@@ -20,61 +20,61 @@ pub trait Authorizer: Send + Sync {
         request: &BulkRequest,
         caller: &BulkCaller,
         access: BulkAccess,
-    ) -> Result<(), Stop>;
+    ) -> Result<(), JobError>;
 }
 
 pub struct Operation {
-    pub node: Arc<Archive>,
+    pub archive: Arc<Archive>,
     pub authorizer: Arc<dyn Authorizer>,
     /// The term in which this node leads the region group.
     pub term: u64,
     /// The state in which this node found the operation.
     pub record: Shared<BulkRecord>,
-    pub steps: Steps,
+    pub steps: StepCounter,
 }
 
 impl Operation {
     /// Returns the table if the operation may continue to write to it.
-    pub(super) async fn check(&self) -> Result<Arc<TableRecord>, Stop> {
-        let table = self.target(&self.node.control.region_state())?;
+    pub(super) async fn check_may_continue(&self) -> Result<Arc<TableRecord>, JobError> {
+        let table = self.target_table(&self.archive.node.control.region_state())?;
         self.authorize(BulkAccess::Load).await?;
         Ok(table)
     }
 
-    pub(super) async fn authorize(&self, access: BulkAccess) -> Result<(), Stop> {
-        let term = self.node.region_term();
+    pub(super) async fn authorize(&self, access: BulkAccess) -> Result<(), JobError> {
+        let term = self.archive.node.region_term();
         if term != Some(self.term) {
-            return Err(Stop::again("this node no longer leads the region group"));
+            return Err(JobError::transient("this node no longer leads the region group"));
         }
         let Some(caller) = &self.record.caller else { return Ok(()) };
         self.authorizer.authorize(&self.record.request, caller, access).await
     }
 
-    fn target(&self, state: &RegionState) -> Result<Arc<TableRecord>, Stop> {
+    fn target_table(&self, state: &RegionState) -> Result<Arc<TableRecord>, JobError> {
         let record = state.bulk_puts().get(&self.record.id);
         if record.is_some_and(|record| record.is_cancelled) {
-            return Err(Stop::failed(CANCELLED.0, CANCELLED.1));
+            return Err(JobError::failed(CANCELLED.0, CANCELLED.1));
         }
         if let Some(failure) = record.and_then(|record| record.failure.clone()) {
-            return Err(Stop::Failed(failure));
+            return Err(JobError::Failed(failure));
         }
         let table = state.tables().get(&self.record.request.table_name);
         let table = table.filter(|table| table.id == self.record.table && table.serves());
         table.map(Shared::arc).ok_or_else(|| {
-            Stop::failed("TableNotFound", "The table was deleted during the operation")
+            JobError::failed("TableNotFound", "The table was deleted during the operation")
         })
     }
 
     /// Drops `work` if the operation is cancelled or aborted, or its table is deleted.
     pub(super) async fn interruptible<T>(
         &self,
-        work: impl Future<Output = Result<T, Stop>>,
-    ) -> Result<T, Stop> {
-        self.node.interruptible(|state| self.target(state), work).await
+        work: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<T, JobError> {
+        self.archive.interruptible(|state| self.target_table(state), work).await
     }
 
     /// Does not return if another node has taken over.
     pub(super) async fn commit(&self, command: BulkCommand) {
-        self.node.report_job(self.term, &Command::BulkPut(command)).await;
+        self.archive.commit_job_command(self.term, &Command::BulkPut(command)).await;
     }
 }

@@ -9,7 +9,7 @@
 //! Tested by `cluster_tests/backup/bulk_puts`.
 
 use super::operation::Operation;
-use crate::jobs::Stop;
+use crate::jobs::JobError;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use meridian_api::import_export::bulk_puts;
@@ -20,7 +20,7 @@ use meridian_interchange::Row;
 use meridian_model::Item;
 use meridian_partition::{Action, Done, Write, WriteOutcome};
 use meridian_replica::admission::Chunk;
-use meridian_replica::messages::items::{ItemAnswer, ItemRequest, put_bytes_of};
+use meridian_replica::messages::items::{ItemRequest, ItemResponse, put_bytes_of};
 use meridian_replica::pacer::Pacer;
 use meridian_replica::refused::ItemError;
 use meridian_replica::tasks::backoff::Backoff;
@@ -38,7 +38,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// A valid row, or the reason why it is invalid.
-pub type Validated = Result<Arc<Write>, String>;
+pub type ValidatedRow = Result<Arc<Write>, String>;
 
 pub enum Outcome {
     Written(Done),
@@ -46,9 +46,9 @@ pub enum Outcome {
     Invalid(String),
 }
 
-pub fn validate(table: &TableRecord, row: Row) -> Validated {
+pub fn validate(table: &TableRecord, row: Row) -> ValidatedRow {
     let item = row.item.map_err(|error| error.to_string())?;
-    let write = bulk_puts::write_of(&table.definition, item, row.condition);
+    let write = bulk_puts::row_to_write(&table.definition, item, row.condition);
     write.map(Arc::new).map_err(|error| error.message().unwrap_or_default())
 }
 
@@ -69,59 +69,59 @@ impl<'o> Writer<'o> {
     pub fn new(operation: &'o Operation) -> Self {
         Writer {
             operation,
-            token: operation.node.job_token(operation.term),
+            token: operation.archive.job_token(operation.term),
             pacer: operation.record.request.write_units_per_s_max.map(Pacer::new),
             confirmed: Mutex::default(),
         }
     }
 
     /// Removes a chunk from the front of `rows`, and returns its outcomes in order. `is_repeated` means that an
-    /// earlier attempt may have written the rows. `sending` is called with their number before the first write.
+    /// earlier attempt may have written the rows. `before_send` is called with their number before the first write.
     pub async fn write_chunk(
         &self,
-        rows: &mut VecDeque<Validated>,
+        rows: &mut VecDeque<ValidatedRow>,
         is_repeated: bool,
-        sending: impl FnOnce(u64),
-    ) -> Result<Vec<Outcome>, Stop> {
-        let admission = &self.operation.node.hosting.admission;
-        let chunk = take_chunk(rows, admission.chunk(CHUNK_MAX));
+        before_send: impl FnOnce(u64),
+    ) -> Result<Vec<Outcome>, JobError> {
+        let admission = &self.operation.archive.node.hosting.admission;
+        let chunk = take_chunk(rows, admission.limit_chunk(CHUNK_MAX));
         if let Some(pacer) = &self.pacer {
             let units = chunk.iter().flatten().map(|write| write_units(put_bytes_of(write))).sum();
             self.operation.interruptible(rt::sleep_until(pacer.reserve(units)).map(Ok)).await?;
         }
-        let admitted = self.operation.node.admit_job_writes(self.operation.record.table);
+        let admitted = self.operation.archive.node.admit_job_writes(self.operation.record.table);
         let _permit = self.operation.interruptible(admitted.map(Ok)).await?;
-        let table = self.confirm().await?;
+        let table = self.confirm_leadership().await?;
         rt::intercept(rt::Point::BulkPutConfirmed).await;
-        sending(chunk.len() as u64);
+        before_send(chunk.len() as u64);
         let writes = chunk.into_iter().map(|row| self.write(&table, row, is_repeated));
         join_all(writes).await.into_iter().collect()
     }
 
-    /// As [`Operation::check`], but a quorum confirms the leadership: a successor may have ended the operation, and
+    /// As [`Operation::check_may_continue`], but a quorum confirms the leadership: a successor may have ended the operation, and
     /// clients may have written newer items since. Concurrent calls share a confirmation.
-    async fn confirm(&self) -> Result<Arc<TableRecord>, Stop> {
+    async fn confirm_leadership(&self) -> Result<Arc<TableRecord>, JobError> {
         let called = rt::now();
         let mut confirmed = self.confirmed.lock().await;
         while confirmed.is_none_or(|began| began < called) {
             let began = rt::now();
-            if self.operation.node.region_as_of_now().await.is_some() {
+            if self.operation.archive.node.confirmed_region_state().await.is_some() {
                 *confirmed = Some(began);
             } else {
-                self.operation.check().await?;
+                self.operation.check_may_continue().await?;
                 rt::sleep(BACKOFF_MIN).await;
             }
         }
         drop(confirmed);
-        self.operation.check().await
+        self.operation.check_may_continue().await
     }
 
     async fn write(
         &self,
         table: &Arc<TableRecord>,
-        row: Validated,
+        row: ValidatedRow,
         mut is_repeated: bool,
-    ) -> Result<Outcome, Stop> {
+    ) -> Result<Outcome, JobError> {
         let write = match row {
             Ok(write) => write,
             Err(message) => return Ok(Outcome::Invalid(message)),
@@ -130,54 +130,60 @@ impl<'o> Writer<'o> {
         let mut began = rt::now();
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
-            let reason =
-                match self.operation.node.items.write_for_job(table.id, &request, self.token).await
-                {
-                    Ok(ItemAnswer::Write(outcome)) => match outcome {
-                        WriteOutcome::Done(done) => return Ok(Outcome::Written(done)),
-                        WriteOutcome::Refused(refusal) => {
-                            return Ok(Outcome::Invalid(refusal.to_string()));
-                        }
-                        WriteOutcome::ConditionFailed { old, old_bytes } => {
-                            let new = if let Action::Put(item) = &write.action {
-                                Some(item.clone())
-                            } else {
-                                None
-                            };
-                            return Ok(if is_repeated && old == new {
-                                Outcome::Written(Done { new_bytes: old_bytes, ..Done::default() })
-                            } else {
-                                Outcome::ConditionFailed { new, old }
-                            });
-                        }
-                        WriteOutcome::Conflict => "a transaction holds the item".to_owned(),
-                    },
-                    Ok(_) => return Err(Stop::again("unexpected response to a write")),
-                    Err(error) => {
-                        is_repeated |= matches!(error, ItemError::Unknown | ItemError::Broken(_));
-                        error.to_string()
+            let reason = match self
+                .operation
+                .archive
+                .node
+                .items
+                .write_for_job(table.id, &request, self.token)
+                .await
+            {
+                Ok(ItemResponse::Write(outcome)) => match outcome {
+                    WriteOutcome::Done(done) => return Ok(Outcome::Written(done)),
+                    WriteOutcome::Refused(refusal) => {
+                        return Ok(Outcome::Invalid(refusal.to_string()));
                     }
-                };
+                    WriteOutcome::ConditionFailed { old, old_bytes } => {
+                        let new = if let Action::Put(item) = &write.action {
+                            Some(item.clone())
+                        } else {
+                            None
+                        };
+                        return Ok(if is_repeated && old == new {
+                            Outcome::Written(Done { new_bytes: old_bytes, ..Done::default() })
+                        } else {
+                            Outcome::ConditionFailed { new, old }
+                        });
+                    }
+                    WriteOutcome::Conflict => "a transaction holds the item".to_owned(),
+                },
+                Ok(_) => return Err(JobError::transient("unexpected response to a write")),
+                Err(error) => {
+                    is_repeated |= matches!(error, ItemError::Unknown | ItemError::Broken(_));
+                    error.to_string()
+                }
+            };
             if began.elapsed() >= WRITE_TIMEOUT {
                 let message = format!(
                     "An item could not be written for {} seconds: {reason}",
                     WRITE_TIMEOUT.as_secs()
                 );
-                return Err(Stop::failed("TableUnavailable", message));
+                return Err(JobError::failed("TableUnavailable", message));
             }
             backoff.wait().await;
-            let current = self.operation.node.await_current(table.id);
+            let current = self.operation.archive.node.await_current(table.id);
             if self.operation.interruptible(current.map(Ok)).await? {
                 began = rt::now();
             }
-            self.confirm().await?;
+            self.confirm_leadership().await?;
         }
     }
 }
 
-fn take_chunk(rows: &mut VecDeque<Validated>, limit: Chunk) -> Vec<Validated> {
-    let (mut keys, mut bytes) = (BTreeSet::new(), 0);
-    let fits = |row: &&Validated| {
+fn take_chunk(rows: &mut VecDeque<ValidatedRow>, limit: Chunk) -> Vec<ValidatedRow> {
+    let mut keys = BTreeSet::new();
+    let mut bytes = 0;
+    let fits = |row: &&ValidatedRow| {
         let Ok(write) = row else { return true };
         let has_room = bytes < limit.bytes;
         bytes += put_bytes_of(write);

@@ -20,7 +20,7 @@ pub struct Doubts {
     /// For each key, the newest missed write that may hide its state.
     missed: BTreeMap<Vec<u8>, Version>,
     missed_bytes: usize,
-    /// The newest one for whose key there was no room.
+    /// The newest missed write that did not fit into `missed`.
     excess: Option<Version>,
 }
 
@@ -46,7 +46,7 @@ impl Doubts {
     /// Adds a conflict from a time when missed writes were not recorded. Its loser may stand for any earlier write.
     pub fn add_conflict(&mut self, conflict: ConflictRecord) {
         let ConflictRecord { key, kept, lost, found_ms, .. } = conflict;
-        self.add(MissedWrite { key, version: lost, kept, ends_gap: true, found_ms });
+        self.add(MissedWrite { key, version: lost, kept, may_lack_earlier_writes: true, found_ms });
     }
 
     pub fn is_empty(&self) -> bool {
@@ -54,7 +54,7 @@ impl Doubts {
     }
 
     /// The missed write that puts a key in doubt. `known` is the version of the state that the archive shows.
-    pub fn about(&self, key: &[u8], known: Option<Version>) -> Option<Version> {
+    pub fn hiding_write(&self, key: &[u8], known: Option<Version>) -> Option<Version> {
         self.missed.get(key).copied().or(self.excess).filter(|missed| Some(*missed) > known)
     }
 }
@@ -71,8 +71,15 @@ mod tests {
     }
 
     fn missed(key: &[u8], ms: u64) -> MissedWrite {
-        let (version, kept) = (version(ms), version(15_000));
-        MissedWrite { key: key.to_vec(), version, kept, ends_gap: false, found_ms: 20_000 }
+        let kept = version(15_000);
+        let version = version(ms);
+        MissedWrite {
+            key: key.to_vec(),
+            version,
+            kept,
+            may_lack_earlier_writes: false,
+            found_ms: 20_000,
+        }
     }
 
     #[test]
@@ -81,9 +88,10 @@ mod tests {
         doubts.add(missed(b"k", 10_001));
         assert!(doubts.is_empty());
         [8000, 9000, 7000].into_iter().for_each(|ms| doubts.add(missed(b"k", ms)));
-        let about = [None, Some(8500), Some(9000)].map(|ms| doubts.about(b"k", ms.map(version)));
+        let about =
+            [None, Some(8500), Some(9000)].map(|ms| doubts.hiding_write(b"k", ms.map(version)));
         assert_eq!(about, [Some(version(9000)), Some(version(9000)), None]);
-        assert_eq!(doubts.about(b"other", None), None);
+        assert_eq!(doubts.hiding_write(b"other", None), None);
     }
 
     #[test]
@@ -91,6 +99,6 @@ mod tests {
         let mut doubts = Doubts::new(TO_MS);
         doubts.add(missed(&vec![0; MISSED_BYTES_MAX], 8000));
         doubts.add(missed(b"k", 9000));
-        assert_eq!(doubts.about(b"other", None), Some(version(9000)));
+        assert_eq!(doubts.hiding_write(b"other", None), Some(version(9000)));
     }
 }

@@ -2,9 +2,11 @@
 //!
 //! # Invariants
 //!
-//! - The writes of earlier leaders are fenced before the first write, and its own before the end is recorded.
-//! - Every write after the history that it reads leaves an item or a tombstone, which fails its condition.
-//! - It pauses while its region is not current, because the conditions would be evaluated on old items.
+//! - The partitions are made to reject the job tokens of earlier leaders before the first write, and this rewind's
+//!   token before its end is recorded.
+//! - Every write that is newer than the history that the rewind reads leaves an item or a tombstone, on which the
+//!   rewind's conditional write fails.
+//! - The rewind pauses while its region is not current, because the conditions would be evaluated on old items.
 //! - At most one chunk is written beyond the checkpoint.
 //! - Unlike a client's write, a write with an unknown outcome is sent again. If its condition fails on an item that
 //!   has the old state, it counts as written.
@@ -15,11 +17,11 @@ use super::history::{History, Times};
 use super::host::Host;
 use super::selection::{Outcome, Selection};
 use crate::archive::Archive;
-use crate::jobs::steps::Steps;
-use crate::jobs::{Attempts, Stop};
+use crate::jobs::steps::StepCounter;
+use crate::jobs::{Attempts, JobError};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use meridian_archive::{Part, Undo};
+use meridian_archive::{RestorePart, Undo};
 use meridian_base::JobToken;
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
 use meridian_control::region::{
@@ -28,7 +30,7 @@ use meridian_control::region::{
 use meridian_control::shared::Shared;
 use meridian_partition::{Write, WriteOutcome};
 use meridian_replica::admission::Chunk;
-use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
+use meridian_replica::messages::items::{ItemRequest, ItemResponse};
 use meridian_replica::pacer::Pacer;
 use meridian_replica::tasks::backoff::Backoff;
 use meridian_runtime as rt;
@@ -43,54 +45,55 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 pub struct Executor {
-    node: Arc<Archive>,
+    archive: Arc<Archive>,
     host: Arc<dyn Host>,
     /// The term in which this node leads the region group.
     term: u64,
     /// The state in which this node found the rewind.
     record: RewindRecord,
-    steps: Steps,
+    steps: StepCounter,
     token: Option<JobToken>,
     pacer: Option<Pacer>,
 }
 
 impl Executor {
     pub fn new(
-        node: Arc<Archive>,
+        archive: Arc<Archive>,
         host: Arc<dyn Host>,
         term: u64,
         record: RewindRecord,
-        steps: Steps,
+        steps: StepCounter,
     ) -> Self {
-        let token = node.job_token(term).map(JobToken::with_tombstones);
+        let token = archive.job_token(term).map(JobToken::with_tombstones);
         let pacer = record.plan.items_per_s_max.map(Pacer::new);
-        Executor { node, host, term, record, steps, token, pacer }
+        Executor { archive, host, term, record, steps, token, pacer }
     }
 
     pub async fn run(self) {
-        let (id, mut progress) = (self.record.id, self.record.progress);
-        let mut attempts = Attempts::of(id);
+        let id = self.record.id;
+        let mut progress = self.record.progress;
+        let mut attempts = Attempts::new(id);
         let failure = loop {
             let before = progress;
-            let Err(stop) = self.attempt(&mut progress).await else { break None };
+            let Err(job_error) = self.attempt(&mut progress).await else { break None };
             if progress != before {
-                attempts = Attempts::of(id);
+                attempts = Attempts::new(id);
             }
-            let message = match &stop {
-                Stop::Failed(failure) => failure.message.clone(),
-                Stop::Again(message) => message.clone(),
+            let message = match &job_error {
+                JobError::Failed(failure) => failure.message.clone(),
+                JobError::Transient(message) => message.clone(),
             };
-            if let Some(failure) = attempts.after(stop).await {
+            if let Some(failure) = attempts.back_off_or_fail(job_error).await {
                 break Some(Failure { message, ..failure });
             }
         };
-        self.node.fence_ending_job(self.record.plan.table, self.term).await;
+        self.archive.fence_ending_job(self.record.plan.table, self.term).await;
         tracing::info!(%id, counts = ?progress.counts, ?failure, "a rewind has ended");
-        let at_ms = self.node.options.clock.now_ms();
+        let at_ms = self.archive.node.options.clock.now_ms();
         self.commit(RewindCommand::End { id, at_ms, progress, failure }).await;
     }
 
-    async fn attempt(&self, progress: &mut RewindProgress) -> Result<(), Stop> {
+    async fn attempt(&self, progress: &mut RewindProgress) -> Result<(), JobError> {
         let is_new = *progress == RewindProgress::default();
         let (history, selection) = self.interruptible(self.prepare(is_new)).await?;
         for part in history.parts_within(&selection.range).into_iter().skip(progress.parts) {
@@ -101,12 +104,13 @@ impl Executor {
         Ok(())
     }
 
-    async fn prepare(&self, is_new: bool) -> Result<(History, Selection), Stop> {
-        let (RewindRecord { id, plan, .. }, table) = (&self.record, self.check().await?);
-        self.node.fence_jobs(plan.table, self.token).await;
+    async fn prepare(&self, is_new: bool) -> Result<(History, Selection), JobError> {
+        let RewindRecord { id, plan, .. } = &self.record;
+        let table = self.check_may_continue().await?;
+        self.archive.fence_jobs(plan.table, self.token).await;
         let times =
             Times { to_ms: plan.to_ms, until_ms: plan.until_ms, read_ms: self.read_ms().await? };
-        let history = History::open(&self.node, &table, times).await?;
+        let history = History::open(&self.archive, &table, times).await?;
         let filter = match &plan.sealed_filter {
             Some(sealed) => Some(history.open_filter(*id, sealed).await?),
             None => None,
@@ -114,30 +118,34 @@ impl Executor {
         let selection = Selection::new(&table, filter.as_deref(), plan.overwrites)?;
         if is_new {
             let advance = || self.steps.advance();
-            history.check_known(&self.node, &*self.host, &table, &selection, &advance).await?;
+            history
+                .check_old_state_known(&self.archive, &*self.host, &table, &selection, &advance)
+                .await?;
         }
         Ok((history, selection))
     }
 
-    /// The last commit time that every attempt reads. The first one chooses it once all partitions keep tombstones.
-    async fn read_ms(&self) -> Result<u64, Stop> {
+    /// The last commit time that every attempt reads. The first attempt chooses it once all partitions keep tombstones.
+    async fn read_ms(&self) -> Result<u64, JobError> {
         let id = self.record.id;
-        let stored = || self.node.control.region_state().rewind(id).and_then(|it| it.read_ms);
+        let stored =
+            || self.archive.node.control.region_state().rewind(id).and_then(|it| it.read_ms);
         if stored().is_none() {
-            let read_ms = self.node.options.clock.now_ms() + CLOCK_AHEAD_MS_MAX;
+            let read_ms = self.archive.node.options.clock.now_ms() + CLOCK_AHEAD_MS_MAX;
             self.commit(RewindCommand::ReadUpTo { id, read_ms }).await;
         }
-        stored()
-            .ok_or_else(|| Stop::again("the region group has not stored the end of the history"))
+        stored().ok_or_else(|| {
+            JobError::transient("the region group has not stored the end of the history")
+        })
     }
 
     async fn rewind_part(
         &self,
         history: &History,
         selection: &Selection,
-        part: &Part,
+        part: &RestorePart,
         progress: &mut RewindProgress,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), JobError> {
         let mut reader = self.interruptible(history.read(part)).await?;
         let mut done = progress.keys;
         loop {
@@ -157,9 +165,10 @@ impl Executor {
         }
     }
 
-    /// How many of these keys the next chunk takes: at least one, and at most those of a second.
+    /// How many of these keys the next chunk takes: at least one, and at most as many as the rate limit allows per
+    /// second.
     fn chunk_len(&self, keys: &[Undo]) -> usize {
-        let limit = self.node.hosting.admission.chunk(CHUNK_MAX);
+        let limit = self.archive.node.hosting.admission.limit_chunk(CHUNK_MAX);
         let rate = self.record.plan.items_per_s_max.and_then(|rate| usize::try_from(rate).ok());
         let mut bytes = 0;
         let fits = |undo: &&Undo| {
@@ -178,52 +187,55 @@ impl Executor {
         selection: &Selection,
         chunk: &[Undo],
         progress: &mut RewindProgress,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), JobError> {
         if let Some(pacer) = &self.pacer {
             self.interruptible(rt::sleep_until(pacer.reserve(chunk.len() as u64)).map(Ok)).await?;
         }
-        let admitted = self.node.admit_job_writes(self.record.plan.table);
+        let admitted = self.archive.node.admit_job_writes(self.record.plan.table);
         let _permit = self.interruptible(admitted.map(Ok)).await?;
-        let (table, now_ms) = (self.check().await?, self.node.options.clock.now_ms());
+        let table = self.check_may_continue().await?;
+        let now_ms = self.archive.node.options.clock.now_ms();
         let mut writes = Vec::new();
         for undo in chunk {
             let (expected, write) = selection.decide(&table, undo, now_ms)?;
             writes.push(self.write(expected, write));
         }
-        let mut stop = None;
+        let mut job_error = None;
         for outcome in join_all(writes).await {
             match outcome {
                 Ok(outcome) => outcome.count(&mut progress.counts),
-                Err(failure) => stop = Some(failure),
+                Err(failure) => job_error = Some(failure),
             }
         }
         progress.keys += chunk.len();
         self.steps.advance();
-        stop.map_or(Ok(()), |failure| Err(Stop::Failed(failure)))
+        job_error.map_or(Ok(()), |failure| Err(JobError::Failed(failure)))
     }
 
     /// An error ends the rewind, so no chunk is counted twice.
     async fn write(&self, expected: Outcome, write: Option<Write>) -> Result<Outcome, Failure> {
         let Some(write) = write.map(Arc::new) else { return Ok(expected) };
-        let (table, request) = (self.record.plan.table, ItemRequest::Write(Arc::clone(&write)));
+        let table = self.record.plan.table;
+        let request = ItemRequest::Write(Arc::clone(&write));
         let mut began = rt::now();
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
-            let reason = match self.node.items.write_for_job(table, &request, self.token).await {
-                Ok(ItemAnswer::Write(outcome)) => match outcome {
-                    WriteOutcome::Done(_) => return Ok(expected),
-                    WriteOutcome::ConditionFailed { old, .. } => {
-                        let is_written = old.as_ref() == write.action.item();
-                        return Ok(if is_written { expected } else { Outcome::ChangedLater });
-                    }
-                    WriteOutcome::Refused(refusal) => {
-                        return Ok(Outcome::Invalid(refusal.to_string()));
-                    }
-                    WriteOutcome::Conflict => "a transaction holds the item".to_owned(),
-                },
-                Ok(_) => "unexpected response to a write".to_owned(),
-                Err(error) => error.to_string(),
-            };
+            let reason =
+                match self.archive.node.items.write_for_job(table, &request, self.token).await {
+                    Ok(ItemResponse::Write(outcome)) => match outcome {
+                        WriteOutcome::Done(_) => return Ok(expected),
+                        WriteOutcome::ConditionFailed { old, .. } => {
+                            let is_written = old.as_ref() == write.action.item();
+                            return Ok(if is_written { expected } else { Outcome::ChangedLater });
+                        }
+                        WriteOutcome::Refused(refusal) => {
+                            return Ok(Outcome::Invalid(refusal.to_string()));
+                        }
+                        WriteOutcome::Conflict => "a transaction holds the item".to_owned(),
+                    },
+                    Ok(_) => "unexpected response to a write".to_owned(),
+                    Err(error) => error.to_string(),
+                };
             if began.elapsed() >= WRITE_TIMEOUT {
                 let message = format!(
                     "an item could not be written for {} s: {reason}; repeat the rewind when the table \
@@ -233,25 +245,27 @@ impl Executor {
                 return Err(Failure { code: "TableUnavailable".to_owned(), message });
             }
             backoff.wait().await;
-            while self.node.confirm_current(table).await.is_err() {
-                self.target(&self.node.control.region_state())?;
+            while self.archive.node.confirm_current(table).await.is_err() {
+                self.target_table(&self.archive.node.control.region_state())?;
                 backoff.wait().await;
                 began = rt::now();
             }
-            self.target(&self.node.control.region_state())?;
+            self.target_table(&self.archive.node.control.region_state())?;
         }
     }
 
     /// Returns the table if the rewind may continue to write to it.
-    async fn check(&self) -> Result<Arc<TableRecord>, Stop> {
-        let table = self.target(&self.node.control.region_state()).map_err(Stop::Failed)?;
+    async fn check_may_continue(&self) -> Result<Arc<TableRecord>, JobError> {
+        let table = self
+            .target_table(&self.archive.node.control.region_state())
+            .map_err(JobError::Failed)?;
         if let Some(caller) = &self.record.plan.caller {
             self.host.authorize_rewind(&table.name, caller).await?;
         }
         Ok(table)
     }
 
-    fn target(&self, state: &RegionState) -> Result<Arc<TableRecord>, Failure> {
+    fn target_table(&self, state: &RegionState) -> Result<Arc<TableRecord>, Failure> {
         if let Some(failure) = state.rewind(self.record.id).and_then(|it| it.failure.clone()) {
             return Err(failure);
         }
@@ -267,9 +281,11 @@ impl Executor {
     /// Drops `work` if the rewind is aborted or its table is deleted.
     async fn interruptible<T>(
         &self,
-        work: impl Future<Output = Result<T, Stop>>,
-    ) -> Result<T, Stop> {
-        self.node.interruptible(|state| self.target(state).map_err(Stop::Failed), work).await
+        work: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<T, JobError> {
+        self.archive
+            .interruptible(|state| self.target_table(state).map_err(JobError::Failed), work)
+            .await
     }
 
     async fn checkpoint(&self, progress: RewindProgress) {
@@ -278,6 +294,6 @@ impl Executor {
 
     /// Does not return if another node has taken over.
     async fn commit(&self, command: RewindCommand) {
-        self.node.report_job(self.term, &Command::Rewind(command)).await;
+        self.archive.commit_job_command(self.term, &Command::Rewind(command)).await;
     }
 }

@@ -26,8 +26,8 @@ use async_trait::async_trait;
 use executor::Executor;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{Command, JobId, RewindCommand};
-use meridian_replica::tasks::leader_tasks::Next;
-use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
+use meridian_replica::tasks::leader_tasks::NextTick;
+use meridian_replica::tasks::region_tasks::{RegionTask, TickTrigger};
 use meridian_replica::tasks::subtasks::Subtasks;
 use meridian_replica::tasks::task::Task;
 use std::collections::BTreeSet;
@@ -41,20 +41,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const LEVEL_DELAY_MS: u64 = 5000;
 
 pub struct Rewinds {
-    node: Arc<Archive>,
+    archive: Arc<Archive>,
     host: Arc<dyn Host>,
     steps: JobSteps,
     running: Subtasks<JobId>,
 }
 
 impl Rewinds {
-    pub fn new(node: Arc<Archive>, host: Arc<dyn Host>, steps: JobSteps) -> Self {
-        Rewinds { node, host, steps, running: Subtasks::default() }
+    pub fn new(archive: Arc<Archive>, host: Arc<dyn Host>, steps: JobSteps) -> Self {
+        Rewinds { archive, host, steps, running: Subtasks::default() }
     }
 
     /// Stores, once, when an upgraded cluster began to record missed writes.
-    async fn note_upgrade(&self, term: u64) -> Result<(), String> {
-        let node = &self.node;
+    async fn record_upgrade_time(&self, term: u64) -> Result<(), String> {
+        let node = &self.archive.node;
         if !node.feature_level().allows(Feature::Rewind)
             || !history::is_upgraded(node)
             || node.control.region_state().missed_writes_since_ms().is_some()
@@ -69,28 +69,29 @@ impl Rewinds {
 
 #[async_trait]
 impl RegionTask for Rewinds {
-    fn follows(&self) -> Follows {
-        Follows::RegionAndGlobal
+    fn follows(&self) -> TickTrigger {
+        TickTrigger::RegionAndGlobal
     }
 
-    async fn tick(&mut self, term: u64) -> Result<Next, String> {
-        let state = self.node.control.region_state();
+    async fn tick(&mut self, term: u64) -> Result<NextTick, String> {
+        let state = self.archive.node.control.region_state();
         let unfinished = state.unfinished_rewinds().map(|record| record.id);
         let mut wanted = BTreeSet::from_iter(unfinished.filter(|id| self.running.contains(id)));
         for record in state.unfinished_rewinds() {
-            // A cancellation does not wait for the rewind's turn.
+            // A cancelled rewind runs regardless of `RUNNING_MAX`, so that it can end.
             if wanted.len() < RUNNING_MAX || record.failure.is_some() {
                 wanted.insert(record.id);
             }
         }
         let next = (!wanted.is_empty()).then_some(POLL_INTERVAL);
         self.running.reconcile(wanted, |id| {
-            let (node, host) = (Arc::clone(&self.node), Arc::clone(&self.host));
-            let record = state.rewind(*id).expect("it is wanted").clone();
-            let executor = Executor::new(node, host, term, record, self.steps.begin(*id));
+            let archive = Arc::clone(&self.archive);
+            let host = Arc::clone(&self.host);
+            let record = state.rewind(*id).expect("the id was selected from this state").clone();
+            let executor = Executor::new(archive, host, term, record, self.steps.begin(*id));
             Task::start_background(executor.run())
         });
-        self.note_upgrade(term).await?;
+        self.record_upgrade_time(term).await?;
         Ok(next)
     }
 }

@@ -3,17 +3,18 @@
 //! # Invariants
 //!
 //! - The selected keys depend only on the history and the filter, so a count of them identifies a position.
+//! - An old state whose time to live has passed is never written.
 //!
 //! Tested by `cluster_tests/backup/rewinds` of `meridian-node`.
 
-use crate::jobs::Stop;
+use crate::jobs::JobError;
 use bytes::Bytes;
-use meridian_api::import_export::bulk_puts::write_of;
+use meridian_api::import_export::bulk_puts::row_to_write;
 use meridian_api::import_export::filter::ExportFilter;
-use meridian_archive::{KeyHistory, Step, Undo, Verdict};
+use meridian_archive::{KeyHistory, Undo, UndoAction, UndoDecision};
 use meridian_control::region::{RewindCounts, TableRecord};
 use meridian_interchange::RowCondition;
-use meridian_model::{Item, KeyRange, item_of};
+use meridian_model::{Item, KeyRange, decode_image};
 use meridian_partition::{Action, Replacement, Returns, Write, is_expired};
 use meridian_wire::ApiError;
 
@@ -29,20 +30,21 @@ pub struct Selection {
 
 /// What becomes of a selected key.
 pub enum Outcome {
-    Written(Step),
+    Written(UndoAction),
     Unneeded,
     ChangedLater,
     /// Why the table does not accept the old item.
     Invalid(String),
+    /// Time to live would delete the old item as soon as it was written.
     Expired,
 }
 
 impl Outcome {
     pub fn count(&self, counts: &mut RewindCounts) {
         match self {
-            Outcome::Written(Step::Restore) => counts.restored += 1,
-            Outcome::Written(Step::Recreate) => counts.recreated += 1,
-            Outcome::Written(Step::Delete) => counts.deleted += 1,
+            Outcome::Written(UndoAction::Restore) => counts.restored += 1,
+            Outcome::Written(UndoAction::Recreate) => counts.recreated += 1,
+            Outcome::Written(UndoAction::Delete) => counts.deleted += 1,
             Outcome::Unneeded => {}
             Outcome::ChangedLater => counts.changed_later += 1,
             Outcome::Invalid(_) => counts.invalid += 1,
@@ -51,19 +53,23 @@ impl Outcome {
     }
 }
 
-pub fn decoded(image: Option<&Bytes>) -> Result<Option<Item>, Stop> {
-    image.map(|image| item_of(image)).transpose().map_err(Stop::again)
+pub fn decode_optional_image(image: Option<&Bytes>) -> Result<Option<Item>, JobError> {
+    image.map(|image| decode_image(image)).transpose().map_err(JobError::transient)
 }
 
 impl Selection {
     /// `filter` is a `FilterSpecification` in JSON.
-    pub fn new(table: &TableRecord, filter: Option<&str>, overwrites: bool) -> Result<Self, Stop> {
+    pub fn new(
+        table: &TableRecord,
+        filter: Option<&str>,
+        overwrites: bool,
+    ) -> Result<Self, JobError> {
         let invalid = |error: ApiError| match error {
-            ApiError::InternalServerError => Stop::failed(
+            ApiError::InternalServerError => JobError::failed(
                 INVALID,
                 r#"the expression's values must be in DynamoDB's JSON, such as {":v": {"S": "text"}}"#,
             ),
-            error => Stop::failed(INVALID, error.message().unwrap_or_default()),
+            error => JobError::failed(INVALID, error.message().unwrap_or_default()),
         };
         let filter = ExportFilter::from_stored(filter).map_err(invalid)?;
         let range = filter.bind(&table.definition.key).map_err(invalid)?;
@@ -71,10 +77,12 @@ impl Selection {
     }
 
     /// Keeps the keys that were written in the period and satisfy the filter, or have no item to which it could apply.
-    pub fn select(&self, batch: Vec<KeyHistory>) -> Result<Vec<Undo>, Stop> {
+    pub fn select(&self, batch: Vec<KeyHistory>) -> Result<Vec<Undo>, JobError> {
         let mut selected = Vec::new();
         for undo in batch.into_iter().filter_map(KeyHistory::into_undo) {
-            if decoded(undo.subject())?.is_none_or(|item| self.filter.matches(&item)) {
+            if decode_optional_image(undo.image_for_filter())?
+                .is_none_or(|item| self.filter.matches(&item))
+            {
                 selected.push(undo);
             }
         }
@@ -83,7 +91,7 @@ impl Selection {
 
     /// False if the key is left alone, whatever its old state was.
     pub fn needs_old_state(&self, undo: &Undo) -> bool {
-        undo.verdict(self.overwrites) != Verdict::ChangedLater
+        undo.decision(self.overwrites) != UndoDecision::ChangedLater
     }
 
     /// The expected outcome, and the write on which `Outcome::Written` depends.
@@ -92,29 +100,32 @@ impl Selection {
         table: &TableRecord,
         undo: &Undo,
         now_ms: u64,
-    ) -> Result<(Outcome, Option<Write>), Stop> {
-        let step = match undo.verdict(self.overwrites) {
-            Verdict::Write(step) => step,
-            Verdict::Unneeded => return Ok((Outcome::Unneeded, None)),
-            Verdict::ChangedLater => return Ok((Outcome::ChangedLater, None)),
+    ) -> Result<(Outcome, Option<Write>), JobError> {
+        let step = match undo.decision(self.overwrites) {
+            UndoDecision::Write(step) => step,
+            UndoDecision::Unneeded => return Ok((Outcome::Unneeded, None)),
+            UndoDecision::ChangedLater => return Ok((Outcome::ChangedLater, None)),
         };
-        let item = decoded(undo.old.as_ref())?;
+        let item = decode_optional_image(undo.old.as_ref())?;
         if let Some(item) = &item {
-            let ttl = table.definition.ttl.as_deref().filter(|_| step == Step::Recreate);
+            let ttl = table.definition.ttl.as_deref();
             if ttl.is_some_and(|attribute| is_expired(item, attribute, now_ms)) {
                 return Ok((Outcome::Expired, None));
             }
-            if let Err(error) = write_of(&table.definition, item.clone(), RowCondition::default()) {
+            if let Err(error) =
+                row_to_write(&table.definition, item.clone(), RowCondition::default())
+            {
                 return Ok((Outcome::Invalid(error.message().unwrap_or_default()), None));
             }
         }
         let action = if self.overwrites {
             item.map_or(Action::Delete, Action::Put)
         } else {
-            let (version, is_of_delete) = (undo.version(), step == Step::Recreate);
-            Action::Replace(Box::new(Replacement { item, version, is_of_delete }))
+            let version = undo.version();
+            let replaces_delete = step == UndoAction::Recreate;
+            Action::Replace(Box::new(Replacement { item, version, replaces_delete }))
         };
-        let key = table.definition.key.decode_key(&undo.key).map_err(Stop::again)?;
+        let key = table.definition.key.decode_key(&undo.key).map_err(JobError::transient)?;
         let returns = Returns { old_on_failure: true, ..Returns::default() };
         Ok((Outcome::Written(step), Some(Write { key, action, condition: None, returns })))
     }

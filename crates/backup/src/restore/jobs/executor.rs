@@ -2,7 +2,7 @@
 
 use super::{leftover_scratch, record_of, source_of, totals_of};
 use crate::restore::driver::{Driver, Procedure, Step};
-use crate::restore::error::{RestoreError, unavailable};
+use crate::restore::error::{RestoreError, unavailable_error};
 use crate::restore::restores::Restores;
 use crate::restore::tables::Requester;
 use async_trait::async_trait;
@@ -13,8 +13,8 @@ use meridian_control::global::operations::Outcome;
 use meridian_control::region::{Command, RegionState, RestoreJob, RestoreJobChange, RestoreStep};
 use meridian_control::table::TableStatus;
 use meridian_replica::tasks::backoff::Backoff;
-use meridian_replica::tasks::leader_tasks::Next;
-use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
+use meridian_replica::tasks::leader_tasks::NextTick;
+use meridian_replica::tasks::region_tasks::{RegionTask, TickTrigger};
 use meridian_replica::tasks::subtasks::Subtasks;
 use meridian_replica::tasks::task::Task;
 use meridian_runtime as rt;
@@ -26,35 +26,41 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 pub struct RestoreJobs {
-    node: Arc<Restores>,
+    restores: Arc<Restores>,
     jobs: Subtasks<u64>,
 }
 
 impl RestoreJobs {
-    pub fn new(node: Arc<Restores>) -> Self {
-        RestoreJobs { node, jobs: Subtasks::default() }
+    pub fn new(restores: Arc<Restores>) -> Self {
+        RestoreJobs { restores, jobs: Subtasks::default() }
     }
 }
 
 #[async_trait]
 impl RegionTask for RestoreJobs {
-    fn follows(&self) -> Follows {
-        Follows::Region
+    fn follows(&self) -> TickTrigger {
+        TickTrigger::Region
     }
 
-    async fn tick(&mut self, term: u64) -> Result<Next, String> {
-        let state = self.node.control.region_state();
+    async fn tick(&mut self, term: u64) -> Result<NextTick, String> {
+        let state = self.restores.archive.node.control.region_state();
         let running = state.restore_jobs().filter(|it| it.is_running()).map(|it| it.number);
-        self.jobs
-            .reconcile(running, |number| Task::start(run(Arc::clone(&self.node), term, *number)));
+        self.jobs.reconcile(running, |number| {
+            Task::start(run(Arc::clone(&self.restores), term, *number))
+        });
         Ok(None)
     }
 }
 
 /// Runs until it is cancelled.
-async fn run(node: Arc<Restores>, term: u64, number: u64) {
-    let job = Job { state: node.control.region_state(), node: Arc::clone(&node), term, number };
-    let mut driver = Driver::new(node, term, job);
+async fn run(restores: Arc<Restores>, term: u64, number: u64) {
+    let job = Job {
+        state: restores.archive.node.control.region_state(),
+        restores: Arc::clone(&restores),
+        term,
+        number,
+    };
+    let mut driver = Driver::new(restores, term, job);
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
         match driver.advance().await {
@@ -73,7 +79,7 @@ async fn run(node: Arc<Restores>, term: u64, number: u64) {
 }
 
 struct Job {
-    node: Arc<Restores>,
+    restores: Arc<Restores>,
     term: u64,
     number: u64,
     /// The state from which the last step was derived.
@@ -93,17 +99,23 @@ impl Job {
         let kind = match (job.is_verification(), job.plan.all_settings) {
             (true, _) => RestoreKind::Scratch,
             (false, true) => RestoreKind::AllSettings,
-            (false, false) => RestoreKind::Usual,
+            (false, false) => RestoreKind::DefaultSettings,
         };
-        let source = self.node.archived_source(&source_of(&job.plan, name)).await?;
-        let (name, requester) = (name.to_owned(), Requester::Job(self.number));
+        let source = self.restores.archived_source(&source_of(&job.plan, name), job.at_ms).await?;
+        let name = name.to_owned();
+        let requester = Requester::Job(self.number);
         Ok(Step::Create { source, name, at_ms: job.at_ms, kind, requester })
     }
 
     /// A refusal is transient: it shows that the step was derived from an outdated record.
     async fn change(&self, change: RestoreJobChange) -> Result<(), RestoreError> {
         let command = Command::RestoreJob { number: self.number, change };
-        self.node.propose_in_term(self.term, &command).await.map_err(unavailable)
+        self.restores
+            .archive
+            .node
+            .propose_in_term(self.term, &command)
+            .await
+            .map_err(unavailable_error)
     }
 }
 
@@ -112,26 +124,26 @@ impl Procedure for Job {
     const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
     fn has_deadline(&self) -> bool {
-        self.node.feature_level().allows(Feature::Cancellation)
+        self.restores.archive.node.feature_level().allows(Feature::Cancellation)
     }
 
     async fn next_step(&mut self) -> Result<Step, RestoreError> {
-        self.state = self.node.control.region_state();
+        self.state = self.restores.archive.node.control.region_state();
         let Some(job) = self.record() else { return Ok(Step::Wait) };
         Ok(match job.next_step(&self.state) {
             RestoreStep::Create(name) => self.create(job, name).await?,
             RestoreStep::Wait => Step::Wait,
             RestoreStep::Compare(scratch) => Step::Compare {
-                reference: self.node.source_of(scratch)?,
+                reference: self.restores.source_of(scratch)?,
                 table: Arc::new(scratch.clone()),
                 with_live: true,
-                position: job.compared(),
+                part_index: job.compared_partitions(),
             },
             RestoreStep::Finish => Step::Finish,
         })
     }
 
-    async fn compared(
+    async fn record_comparison(
         &mut self,
         result: Comparison,
         partitions: usize,
@@ -143,11 +155,15 @@ impl Procedure for Job {
     }
 
     async fn finish(&mut self) -> Result<(), RestoreError> {
-        self.change(RestoreJobChange::Finish { now_ms: self.node.options.clock.now_ms() }).await
+        self.change(RestoreJobChange::Finish {
+            now_ms: self.restores.archive.node.options.clock.now_ms(),
+        })
+        .await
     }
 
     async fn fail(&mut self, error: &RestoreError) -> Result<bool, RestoreError> {
-        let (reason, now_ms) = (error.to_string(), self.node.options.clock.now_ms());
+        let reason = error.to_string();
+        let now_ms = self.restores.archive.node.options.clock.now_ms();
         let change = match self.record().map(|job| job.next_step(&self.state)) {
             Some(RestoreStep::Create(name)) => {
                 RestoreJobChange::Refuse { table: name.to_owned(), reason }

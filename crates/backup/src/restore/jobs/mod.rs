@@ -4,7 +4,8 @@
 
 pub mod executor;
 
-use super::tables::{check_name, name_is_taken};
+use super::tables::{check_name, name_taken_error};
+use crate::completeness::results::restore_completeness;
 use crate::restore::error::RestoreError;
 use crate::restore::restores::Restores;
 use meridian_admin::backend::{AdminError, ArchivedSource};
@@ -18,27 +19,30 @@ use meridian_control::region::{
     RestoreStep, Restored, TableRecord, Verification,
 };
 use meridian_control::time::iso_label;
-use meridian_replica::errors::refused;
+use meridian_replica::errors::admin_result;
 
 /// The most wrong items that the record of a verification names.
 const WRONG_ITEMS_MAX: usize = 100;
 
 #[boxed]
 pub async fn start(
-    node: &Restores,
+    restores: &Restores,
     request: RestoreJobRequest,
 ) -> Result<types::RestoreJob, AdminError> {
+    let node = &restores.archive.node;
     let allowed = node.feature_level().require(Feature::Fencing);
     allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
-    node.require_store(request.vault.as_deref())?;
-    let (default_at_ms, plan) = (request.default_at_ms, plan_of(request)?);
-    let (mut state, now_ms) = (node.await_region_quorum().await?, node.options.clock.now_ms());
+    restores.require_store(request.vault.as_deref())?;
+    let default_at_ms = request.default_at_ms;
+    let plan = plan_of(request)?;
+    let mut state = node.await_region_quorum().await?;
+    let now_ms = node.options.clock.now_ms();
     let first_number = state.next_restore_job();
     let continues =
-        |it: &RestoreJob| it.is_current(now_ms) || !it.inheritance(&state, now_ms).is_empty();
+        |it: &RestoreJob| it.is_current(now_ms) || !it.adoptable_tables(&state, now_ms).is_empty();
     let continued = state.restore_job_of(&plan).is_some_and(continues);
     if plan.purpose != RestorePurpose::Rebuild && !continued {
-        check_feasible(node, &state, &plan).await?;
+        check_feasible(restores, &state, &plan).await?;
     }
     loop {
         let job = state.restore_job_of(&plan);
@@ -51,7 +55,7 @@ pub async fn start(
         match node.control.region(&command).await {
             // Another job has taken the number.
             Ok(Err(Refusal::Stale)) => {}
-            result => drop(refused(result)?),
+            result => drop(admin_result(result)?),
         }
         state = node.await_region_quorum().await?;
     }
@@ -59,10 +63,11 @@ pub async fn start(
 
 #[boxed]
 pub async fn follow(
-    node: &Restores,
+    restores: &Restores,
     RestoreJobId { region, number }: RestoreJobId,
     acknowledge: bool,
 ) -> Result<types::RestoreJob, AdminError> {
+    let node = &restores.archive.node;
     // Each region numbers its own jobs. This error lets the caller try its next endpoint.
     if region != node.options.region {
         return Err(AdminError::Unavailable(format!(
@@ -77,7 +82,7 @@ pub async fn follow(
     })?;
     if acknowledge && !job.is_running() {
         let change = RestoreJobChange::Acknowledge;
-        refused(node.control.region(&Command::RestoreJob { number, change }).await)?;
+        admin_result(node.control.region(&Command::RestoreJob { number, change }).await)?;
     }
     Ok(report(&state, job))
 }
@@ -114,13 +119,14 @@ fn plan_of(request: RestoreJobRequest) -> Result<RestorePlan, AdminError> {
 
 /// Refuses a taken name, an unknown source or a time that is not archived before anything is recorded.
 async fn check_feasible(
-    node: &Restores,
+    restores: &Restores,
     state: &RegionState,
     plan: &RestorePlan,
 ) -> Result<(), AdminError> {
     for name in plan.sources.keys() {
         leftover_scratch(state, plan, name)?;
-        node.restore_time(&node.archived_source(&source_of(plan, name)).await?, plan.at_ms).await?;
+        let source = restores.archived_source(&source_of(plan, name), plan.at_ms).await?;
+        restores.restore_time(&source, plan.at_ms).await?;
     }
     Ok(())
 }
@@ -136,7 +142,7 @@ fn leftover_scratch<'a>(
         Some(table) if plan.purpose == RestorePurpose::Verify && table.is_scratch() => {
             Ok(Some(table))
         }
-        Some(table) => Err(name_is_taken(table)),
+        Some(table) => Err(name_taken_error(table)),
     }
 }
 
@@ -152,7 +158,8 @@ fn source_of(plan: &RestorePlan, name: &str) -> ArchivedSource {
 
 /// The phase of a job, or its result.
 pub fn progress(state: &RegionState, job: &RestoreJob) -> String {
-    let (total, step) = (job.plan.sources.len(), job.is_running().then(|| job.next_step(state)));
+    let total = job.plan.sources.len();
+    let step = job.is_running().then(|| job.next_step(state));
     match (step, &job.verification) {
         (None, Some(totals)) => format!("{} items were compared", totals.archived),
         (None, None) if job.is_verification() => "no result".to_owned(),
@@ -182,9 +189,14 @@ fn report(region: &RegionState, job: &RestoreJob) -> types::RestoreJob {
             failure: job.failures.get(name).cloned(),
         }
     };
-    let filled = job.tables(region).filter_map(|it| it.restore.as_ref()?.restored());
+    let filled = job.tables(region).filter_map(|it| it.restore.as_ref()?.total_progress());
     let Restored { bytes, bytes_total, .. } = filled.fold(Restored::default(), |sum, it| sum + it);
     let (state, failure) = OperationState::of(job.ended.as_ref());
+    let requested_region = job.plan.region.as_deref().unwrap_or(region.name());
+    let completeness = job.tables(region).filter_map(|table| {
+        let completeness = restore_completeness(&table.restore.as_ref()?.source, requested_region)?;
+        Some((table.name.clone(), completeness))
+    });
     types::RestoreJob {
         id: RestoreJobId { region: region.name().to_owned(), number: job.number },
         continued: false,
@@ -193,8 +205,19 @@ fn report(region: &RegionState, job: &RestoreJob) -> types::RestoreJob {
         bytes,
         bytes_total,
         tables: job.plan.sources.keys().map(table).collect(),
-        verification: job.verification.as_ref().filter(|_| job.is_compared()).map(totals_of),
+        completeness: completeness.collect(),
+        verification: job
+            .verification
+            .as_ref()
+            .filter(|_| job.is_comparison_complete())
+            .map(totals_of),
+        notes: job.tables(region).flat_map(notes_of).collect(),
     }
+}
+
+fn notes_of(table: &TableRecord) -> Vec<String> {
+    let notes = table.restore.iter().flat_map(|restore| &restore.source.later.notes);
+    notes.map(|note| format!("table {}: {note}", table.name)).collect()
 }
 
 fn totals_of(record: &Verification) -> types::Verification {

@@ -12,13 +12,13 @@
 //! Tested by `reading/tests.rs` and `cluster_tests/backup/store_faults.rs`.
 
 use super::spill::{Spill, next_block};
-use super::{Listings, chunk};
-use crate::objects::{OBJECT_BYTES, ObjectError, Objects, as_put, note_damaged};
+use super::{Listings, read_chunk};
+use crate::objects::{OBJECT_BYTES, ObjectError, Objects, log_damage, separate_damage};
 use crate::workspace::Reservation;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use meridian_archive::{
-    ArchiveError, BaseBackupEnd, Fold, KeyHistory, LogSegment, ObjectName, Part, RestorePlan,
-    RunMerge,
+    ArchiveError, BaseBackupEnd, Fold, KeyHistory, LogSegment, ObjectName, RestorePart,
+    RestorePlan, RunMerge,
 };
 use meridian_base::boxed;
 use meridian_runtime as rt;
@@ -48,7 +48,7 @@ pub struct PartitionReader<'a> {
     objects: &'a Objects,
     fold: Fold,
     chunks: VecDeque<ObjectName>,
-    /// None if another reader checks the counts.
+    /// The base backup's end object; `None` if another reader checks its counts.
     end: Option<ObjectName>,
     /// None after an error.
     changes: Option<Changes>,
@@ -58,7 +58,11 @@ pub struct PartitionReader<'a> {
 
 impl<'a> PartitionReader<'a> {
     /// Reads the state at a time: see [`KeyHistory::into_item`]. Waits until memory is available.
-    pub async fn at(objects: &'a Objects, part: &Part, at_ms: u64) -> Result<Self, ObjectError> {
+    pub async fn at(
+        objects: &'a Objects,
+        part: &RestorePart,
+        at_ms: u64,
+    ) -> Result<Self, ObjectError> {
         let next_ms = at_ms.saturating_add(1);
         Self::between(objects, part, next_ms..next_ms).await
     }
@@ -67,40 +71,37 @@ impl<'a> PartitionReader<'a> {
     /// [`KeyHistory::into_difference`]. Waits until memory is available.
     pub async fn between(
         objects: &'a Objects,
-        part: &Part,
+        part: &RestorePart,
         period_ms: Range<u64>,
     ) -> Result<Self, ObjectError> {
         Self::open(objects, part, period_ms, None).await
     }
 
-    /// As [`PartitionReader::between`]. With `rewind_ms`, it reads up to that time: see [`Fold::rewinding`].
+    /// As [`PartitionReader::between`]. With `rewind_ms`, it reads up to that time: see [`Fold::for_rewind`].
     ///
     /// A damaged segment is avoided if others contain its changes: a merged segment and its parts coexist for
     /// a while.
     #[boxed]
     pub async fn open(
         objects: &'a Objects,
-        part: &Part,
+        part: &RestorePart,
         period_ms: Range<u64>,
         rewind_ms: Option<u64>,
     ) -> Result<Self, ObjectError> {
         let memory = objects.workspace().reserve_for_reader().await;
-        let (before_ms, last_ms) = (
-            period_ms.start.saturating_sub(1),
-            rewind_ms.unwrap_or(period_ms.end.saturating_sub(1)),
-        );
-        let mut listings = Listings::of(objects, part, (before_ms, last_ms)).await?;
+        let before_ms = period_ms.start.saturating_sub(1);
+        let last_ms = rewind_ms.unwrap_or(period_ms.end.saturating_sub(1));
+        let mut listings = Listings::of(objects, part, before_ms, last_ms).await?;
         let mut damaged = None;
         loop {
             let mut plans =
                 listings.plan(part, last_ms).map_err(|error| damaged.take().unwrap_or(error))?;
-            if rt::is_planted(rt::Planted::ForgottenParent) {
-                plans.drain(..plans.len() - 1);
-            }
+            rt::planted!(ForgottenParent, plans.drain(..plans.len() - 1));
             let plan = plans.first().expect("a part has a plan or an error");
-            let mut fold = Fold::between(plan.base, period_ms.clone()).within(part.wanted.clone());
+            let mut fold =
+                Fold::between(plan.base, period_ms.clone()).within(part.wanted_range.clone());
             if let Some(read_ms) = rewind_ms {
-                fold = fold.rewinding(read_ms);
+                fold = fold.for_rewind(read_ms);
             }
             match fold_segments(objects, &listings, &plans, &mut fold).await? {
                 Ok(changes) => {
@@ -109,9 +110,10 @@ impl<'a> PartitionReader<'a> {
                         Changes::Spilled(spill) => spill.run_count(),
                     };
                     let mut chunks: VecDeque<ObjectName> = plan.chunks().collect();
-                    let is_partial = plans.len() == 1 && part.wanted.start > part.range.start;
+                    let is_partial = plans.len() == 1 && part.wanted_range.start > part.range.start;
                     if is_partial {
-                        let first = first_chunk(objects, plan.base, &part.wanted.start).await?;
+                        let first =
+                            first_chunk(objects, plan.base, &part.wanted_range.start).await?;
                         fold.skip_to_chunk(first);
                         chunks.drain(..first as usize);
                     }
@@ -119,19 +121,19 @@ impl<'a> PartitionReader<'a> {
                         objects,
                         fold,
                         chunks,
-                        end: (!is_partial).then(|| plan.end()),
+                        end: (!is_partial).then(|| plan.end_name()),
                         changes: Some(changes),
                         merge: RunMerge::new(1 + runs),
                         _memory: memory,
                     });
                 }
-                Err((name, why)) => {
-                    note_damaged(&why);
+                Err((name, error)) => {
+                    log_damage(&error);
                     listings
                         .generations
                         .iter_mut()
                         .for_each(|of| of.names.retain(|one| *one != name));
-                    damaged.get_or_insert(why);
+                    damaged.get_or_insert(error);
                 }
             }
         }
@@ -141,9 +143,10 @@ impl<'a> PartitionReader<'a> {
     /// be dropped.
     #[boxed]
     pub async fn next_batch(&mut self) -> Result<Option<Vec<KeyHistory>>, ObjectError> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while bytes < BATCH_BYTES {
-            while let Some(input) = self.merge.wanted() {
+            while let Some(input) = self.merge.input_needing_block() {
                 let block = match input {
                     BASE_INPUT => self.base_block().await?,
                     _ => self.run_block(input - 1).await?,
@@ -166,7 +169,7 @@ impl<'a> PartitionReader<'a> {
             self.end.map_or(Ok(()), |end| self.fold.check_end(&self.objects.name_of(&end)))?;
             return Ok(None);
         };
-        let (object, chunk) = chunk(self.objects, name).await?;
+        let (object, chunk) = read_chunk(self.objects, name).await?;
         Ok(Some(self.fold.read_chunk(&object, chunk)?))
     }
 
@@ -193,11 +196,12 @@ async fn first_chunk(
     start: &[u8],
 ) -> Result<u32, ObjectError> {
     let BaseBackupEnd { partition, position, chunks, .. } = base;
-    let (mut low, mut high) = (0, chunks);
+    let mut low = 0;
+    let mut high = chunks;
     while high - low > 1 {
         let middle = low + (high - low) / 2;
         let name = ObjectName::BaseBackupChunk { partition, position, chunk: middle };
-        let (_, read) = chunk(objects, name).await?;
+        let (_, read) = read_chunk(objects, name).await?;
         if read.items.first().is_some_and(|first| first.key.as_slice() <= start) {
             low = middle;
         } else {
@@ -216,9 +220,10 @@ async fn fold_segments(
 ) -> Result<Result<Changes, (ObjectName, ArchiveError)>, ObjectError> {
     let workspace = objects.workspace();
     let names: Vec<ObjectName> = plans.iter().flat_map(|plan| &plan.segments).copied().collect();
-    let (mut names, mut births) =
-        (names.into_iter(), plans.iter().skip(1).map(|plan| plan.base).collect::<VecDeque<_>>());
-    let (mut ahead, mut ahead_bytes) = (FuturesOrdered::new(), 0);
+    let mut names = names.into_iter();
+    let mut births = plans.iter().skip(1).map(|plan| plan.base).collect::<VecDeque<_>>();
+    let mut ahead = FuturesOrdered::new();
+    let mut ahead_bytes = 0;
     let mut spill = None;
     loop {
         while ahead_bytes < READ_AHEAD_BYTES
@@ -236,16 +241,18 @@ async fn fold_segments(
         ahead_bytes -= bytes;
         let object = objects.name_of(&name);
         if let Some(last) = births.iter().position(|one| Some(one.partition) == name.partition()) {
-            births.drain(..=last).try_for_each(|birth| fold.enter(&birth))?;
+            births.drain(..=last).try_for_each(|birth| fold.enter_child(&birth))?;
         }
-        match as_put(plain)?.and_then(|plain| LogSegment::decode(&object, &plain)) {
+        match separate_damage(plain)?.and_then(|plain| LogSegment::decode(&object, &plain)) {
             Ok(segment) => fold.add(&object, segment)?,
-            Err(why) => return Ok(Err((name, why))),
+            Err(error) => return Ok(Err((name, error))),
         }
         if let Some(dir) = &workspace.spill_dir
             && fold.memory_bytes() >= workspace.sort_buffer_bytes()
         {
-            let (dir, run, before) = (dir.clone(), fold.take_run(), spill.take());
+            let dir = dir.clone();
+            let run = fold.take_run();
+            let before = spill.take();
             let write = move || {
                 let mut spill = before.map_or_else(|| Spill::create(dir), Ok)?;
                 spill.write_run(run).map(|()| spill)
@@ -253,7 +260,7 @@ async fn fold_segments(
             spill = Some(rt::blocking(write).await.map_err(ObjectError::Spill)?);
         }
     }
-    births.iter().try_for_each(|birth| fold.enter(birth))?;
+    births.iter().try_for_each(|birth| fold.enter_child(birth))?;
     let last = fold.take_run();
     let Some(mut spill) = spill else { return Ok(Ok(Changes::InMemory(Box::new(last)))) };
     // A merge pass can take minutes, and must not outlive a restore that is cancelled.

@@ -11,7 +11,7 @@
 //!
 //! Tested by `reading/tests.rs`.
 
-use crate::objects::nonce;
+use crate::objects::random_nonce;
 use crate::workspace::SpillDir;
 use meridian_archive::{DataKey, KeyHistory, RunMerge, open, seal};
 use meridian_runtime as rt;
@@ -30,7 +30,8 @@ const LENGTH_BYTES: usize = 4;
 
 /// The next block of a run; none at its end.
 pub(super) fn next_block(run: &mut dyn Iterator<Item = KeyHistory>) -> Option<Vec<KeyHistory>> {
-    let (mut block, mut bytes) = (Vec::new(), 0);
+    let mut block = Vec::new();
+    let mut bytes = 0;
     while bytes < BLOCK_BYTES
         && let Some(history) = run.next()
     {
@@ -56,7 +57,7 @@ impl Spill {
     pub(super) fn create(dir: SpillDir) -> io::Result<Spill> {
         let file = tempfile::tempfile_in(&dir.path)?;
         let mut secret = [0; 32];
-        rt::fill(&mut secret);
+        rt::fill_random(&mut secret);
         let key = DataKey::new(0, secret);
         Ok(Spill { dir, file, key, size: 0, size_max: 0, runs: Vec::new() })
     }
@@ -79,7 +80,7 @@ impl Spill {
     fn write_blocks(&mut self, histories: &mut dyn Iterator<Item = KeyHistory>) -> io::Result<()> {
         while let Some(block) = next_block(histories) {
             let plain = KeyHistory::encode_block(&block);
-            let sealed = seal(&self.key, &block_name(self.size), nonce(), &plain);
+            let sealed = seal(&self.key, &block_name(self.size), random_nonce(), &plain);
             let length = u32::try_from(sealed.len()).expect("a sealed object is far below 4 GiB");
             let framed = [&length.to_be_bytes()[..], &sealed].concat();
             let end = self.size + framed.len() as u64;
@@ -113,8 +114,10 @@ impl Spill {
         }
         let mut length = [0; LENGTH_BYTES];
         self.file.read_exact_at(&mut length, start)?;
-        let (length, offset) = (u32::from_be_bytes(length), start + LENGTH_BYTES as u64);
-        let (name, next) = (block_name(start), offset + u64::from(length));
+        let length = u32::from_be_bytes(length);
+        let offset = start + LENGTH_BYTES as u64;
+        let name = block_name(start);
+        let next = offset + u64::from(length);
         if next > end {
             return Err(io::Error::other(format!("{name} has an invalid length")));
         }
@@ -157,7 +160,7 @@ impl Spill {
         merge: &mut RunMerge,
         first: usize,
     ) -> io::Result<bool> {
-        while let Some(input) = merge.wanted() {
+        while let Some(input) = merge.input_needing_block() {
             merge.supply(input, self.read_block(first + input)?);
         }
         let before = out.len();

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::archiving::compaction::merge;
-use crate::store::{Store, Traffic};
+use crate::store::{Store, TrafficLimits};
 use crate::workspace::{SpillDir, Workspace};
 use futures_util::FutureExt;
 use meridian_archive::{
@@ -27,8 +27,8 @@ const LAST_MS: u64 = SEGMENTS * SEGMENT_CHANGES;
 const SMALL_MEMORY_BYTES: u64 = 4096;
 const SECRET: &str = "confidential";
 
-fn part() -> Part {
-    Part::whole(PARTITION, KeyRange::full())
+fn part() -> RestorePart {
+    RestorePart::whole(PARTITION, KeyRange::full())
 }
 
 fn change(position: u64) -> ArchivedChange {
@@ -63,25 +63,29 @@ async fn archive(memory_bytes: u64, folder: &Path, free_bytes: u64) -> Objects {
     let dir = SpillDir { path: folder.to_owned(), free_bytes, free_bytes_min: 1 << 30 };
     let subject = Subject::Table(TableId(9));
     let objects = Objects::new(
-        Store::new(Arc::new(InMemory::new()), Traffic::new(Duration::from_secs(600))),
+        Store::new(Arc::new(InMemory::new()), TrafficLimits::new(Duration::from_secs(600))),
         Workspace::new(memory_bytes, Some(dir)),
         MasterKey::new([1; 32]),
         Prefix { cluster: "c".into(), region: "r".into(), subject },
         Arc::new(SystemClock),
     );
     let put = async |name, plain| objects.put(&name, plain).await.unwrap();
-    let (partition, position, items) = (PARTITION, Position(0), base_items());
+    let partition = PARTITION;
+    let position = Position(0);
+    let items = base_items();
     for (number, items) in (0..).zip(items.chunks(10)) {
         let chunk = BaseBackupChunk { partition, position, number, items: items.to_vec() };
         put(ObjectName::BaseBackupChunk { partition, position, chunk: number }, chunk.encode())
             .await;
     }
-    let (bytes, items) = (items.iter().map(ArchivedItem::bytes).sum(), items.len() as u64);
+    let bytes = items.iter().map(ArchivedItem::bytes).sum();
+    let items = items.len() as u64;
     let end =
         BaseBackupEnd { partition, position, commit_ms: 0, closed_ms: 0, chunks: 8, items, bytes };
     put(ObjectName::BaseBackupEnd { partition, position }, end.encode()).await;
     for after in (0..SEGMENTS).map(|n| n * SEGMENT_CHANGES) {
-        let (first, last) = (Position(after + 1), Position(after + SEGMENT_CHANGES));
+        let first = Position(after + 1);
+        let last = Position(after + SEGMENT_CHANGES);
         let changes = (first.0..=last.0).map(change).collect();
         let segment = LogSegment { partition, first, last, changes };
         put(ObjectName::Log { partition, first, last }, segment.encode()).await;
@@ -92,7 +96,8 @@ async fn archive(memory_bytes: u64, folder: &Path, free_bytes: u64) -> Objects {
 }
 
 async fn read_all(reader: Result<PartitionReader<'_>, ObjectError>) -> Vec<KeyHistory> {
-    let (mut reader, mut all) = (reader.unwrap(), Vec::new());
+    let mut reader = reader.unwrap();
+    let mut all = Vec::new();
     while let Some(batch) = reader.next_batch().await.unwrap() {
         all.extend(batch);
     }
@@ -117,7 +122,8 @@ async fn states_and_differences_are_the_same_with_and_without_spilling() {
             assert!(items.map(|item| (item.key, item.image)).eq(replay(at_ms)), "at {at_ms}");
         }
         let period_ms = 200..1150;
-        let (old, new) = (replay(period_ms.start - 1), replay(period_ms.end - 1));
+        let old = replay(period_ms.start - 1);
+        let new = replay(period_ms.end - 1);
         let written: BTreeSet<Vec<u8>> = period_ms.clone().map(|ms| change(ms).key).collect();
         let expected = written
             .into_iter()
@@ -136,10 +142,10 @@ async fn readers_that_divide_a_partition_skip_chunks_and_the_first_checks_all() 
     let keys = |start: &str, end: &str| {
         part().within(&KeyRange { start: start.into(), end: Some(end.into()) }).unwrap()
     };
-    let check = async |part: Part| {
+    let check = async |part: RestorePart| {
         let read = read_all(PartitionReader::at(&objects, &part, 99).await).await;
         let items = read.into_iter().filter_map(KeyHistory::into_item);
-        let expected = replay(99).into_iter().filter(|(key, _)| part.wanted.contains(key));
+        let expected = replay(99).into_iter().filter(|(key, _)| part.wanted_range.contains(key));
         assert!(items.map(|item| (item.key, item.image)).eq(expected), "{part:?}");
     };
     for bounds in ["", "001", "050", "051", "149", "395", "999"].windows(2) {

@@ -2,16 +2,17 @@
 //!
 //! # Invariants
 //!
-//! - What is unknown has not changed: a source that was not polled or did not respond deletes no table and ends no fault.
-//! - What exists when the console starts is an event only if it is unusual.
-//! - The state is proportional to the cluster as it is now, however many subjects have come and gone.
+//! - Missing data is not a change. A source that was not polled or did not respond causes no event for a deleted table
+//!   or an ended fault.
+//! - A state that exists when the console starts is an event only if it is unusual.
+//! - Memory is proportional to the current size of the cluster, regardless of how many subjects have been removed.
 //!
 //! Tested below.
 
-use super::events::{Change, Kind};
+use super::events::{Change, Kind, Severity};
 use crate::monitor::health;
 use crate::monitor::snapshot::{Observed, RegionView, Snapshot, TableView};
-use meridian_admin::health::{Report, problems};
+use meridian_admin::health::{Finding, Report, problems};
 use meridian_admin::types::{OperationState, Operations};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,17 +21,17 @@ use std::time::{Duration, SystemTime};
 #[derive(Default)]
 pub struct Watcher {
     started_ms: u64,
-    /// The last state of each subject, in words.
+    /// A description of the last state of each subject.
     states: BTreeMap<(Kind, String), String>,
     /// The CPU time of a node, the failovers of a router, or the start of an operation. They show what happened
     /// between two polls that found the same state.
     counters: BTreeMap<(Kind, String), f64>,
-    /// The text of each problem, by [`identity`].
+    /// The text of each problem, by [`problem_key`].
     problems: BTreeMap<String, String>,
     /// The description of each fault and a node that has it, by its id.
     faults: BTreeMap<String, (String, u64)>,
     regions: BTreeMap<String, Arc<RegionView>>,
-    found: Vec<Change>,
+    changes: Vec<Change>,
 }
 
 impl Watcher {
@@ -39,7 +40,7 @@ impl Watcher {
         Watcher { started_ms: since_epoch.as_millis() as u64, ..Watcher::default() }
     }
 
-    /// Causes come before their effects, as far as that is known.
+    /// Returns the changes since the previous snapshot, with causes before their effects as far as that is known.
     pub fn observe(&mut self, snapshot: &Snapshot) -> Vec<Change> {
         self.observe_faults(snapshot);
         self.observe_operations(snapshot);
@@ -48,14 +49,14 @@ impl Watcher {
         self.observe_routers(snapshot);
         self.observe_tables(snapshot);
         self.observe_problems(snapshot);
-        std::mem::take(&mut self.found)
+        std::mem::take(&mut self.changes)
     }
 
-    fn report(&mut self, kind: Kind, subject: &str, text: String, is_bad: bool) {
-        self.found.push(Change::new(kind, subject, text, is_bad));
+    fn report(&mut self, kind: Kind, subject: &str, text: String, severity: Severity) {
+        self.changes.push(Change::new(kind, subject, text, severity));
     }
 
-    /// Stores a state, and returns whether it is an event. The first state of a subject is one unless it is usual.
+    /// Stores a state, and returns whether it is an event. A subject's first state is an event only if it is unusual.
     fn has_changed(&mut self, kind: Kind, subject: &str, state: &str, is_usual: bool) -> bool {
         let previous = self.states.insert((kind, subject.to_owned()), state.to_owned());
         previous.map_or(!is_usual, |previous| previous != state)
@@ -70,13 +71,13 @@ impl Watcher {
 
     /// Forgets and returns the subjects that no longer exist.
     fn forget(&mut self, kind: Kind, exists: impl Fn(&str) -> bool) -> Vec<String> {
-        let gone = self.states.keys().filter(|key| key.0 == kind && !exists(&key.1));
-        let gone: Vec<(Kind, String)> = gone.cloned().collect();
-        for key in &gone {
+        let removed = self.states.keys().filter(|key| key.0 == kind && !exists(&key.1));
+        let removed: Vec<(Kind, String)> = removed.cloned().collect();
+        for key in &removed {
             self.states.remove(key);
             self.counters.remove(key);
         }
-        gone.into_iter().map(|key| key.1).collect()
+        removed.into_iter().map(|key| key.1).collect()
     }
 
     fn observe_nodes(&mut self, snapshot: &Snapshot) {
@@ -84,7 +85,7 @@ impl Watcher {
             let Some(observed) = snapshot.nodes.get(&node.id) else { continue };
             let (state, reason) = match (observed.current(), observed.error()) {
                 (Some(view), _) => match view.unready.as_deref() {
-                    Some(why) => ("is not ready", Some(why)),
+                    Some(reason) => ("is not ready", Some(reason)),
                     None => ("is ready", None),
                 },
                 (None, Some(error)) => ("is unreachable", Some(error)),
@@ -94,16 +95,22 @@ impl Watcher {
             let cpu_ms = observed.current().and_then(|view| view.cpu_ms);
             let has_restarted = self.increase(Kind::Node, &id, cpu_ms) < 0.0;
             if self.has_changed(Kind::Node, &id, state, reason.is_none()) {
-                let why = reason.map(|why| format!(": {}", why.trim())).unwrap_or_default();
-                let text = format!("node {id} of {region} {state}{why}");
-                self.report(Kind::Node, &id, text, reason.is_some());
+                let suffix =
+                    reason.map(|reason| format!(": {}", reason.trim())).unwrap_or_default();
+                let text = format!("node {id} of {region} {state}{suffix}");
+                self.report(Kind::Node, &id, text, Severity::bad_if(reason.is_some()));
             } else if has_restarted {
-                self.report(Kind::Node, &id, format!("node {id} of {region} has restarted"), false);
+                self.report(
+                    Kind::Node,
+                    &id,
+                    format!("node {id} of {region} has restarted"),
+                    Severity::Info,
+                );
             }
         }
         let exists = |id: &str| id.parse::<u64>().is_ok_and(|id| snapshot.nodes.contains_key(&id));
         for id in self.forget(Kind::Node, exists) {
-            self.report(Kind::Node, &id, format!("node {id} has left the cluster"), false);
+            self.report(Kind::Node, &id, format!("node {id} has left the cluster"), Severity::Info);
         }
     }
 
@@ -120,11 +127,21 @@ impl Watcher {
                 (false, recorded) => recorded.to_owned(),
             };
             if self.has_changed(Kind::Region, name, &state, state == "up") {
-                self.report(Kind::Region, name, format!("{name} is {state}"), state != "up");
+                self.report(
+                    Kind::Region,
+                    name,
+                    format!("{name} is {state}"),
+                    Severity::bad_if(state != "up"),
+                );
             }
         }
         for name in self.forget(Kind::Region, |name| snapshot.regions.contains_key(name)) {
-            self.report(Kind::Region, &name, format!("{name} has left the cluster"), false);
+            self.report(
+                Kind::Region,
+                &name,
+                format!("{name} has left the cluster"),
+                Severity::Info,
+            );
         }
     }
 
@@ -143,13 +160,18 @@ impl Watcher {
             let moves = observed.current().and_then(|view| view.moves);
             let has_moved = self.increase(Kind::Router, url, moves) > 0.0;
             if self.has_changed(Kind::Router, url, &state, region.is_some()) {
-                self.report(Kind::Router, "", format!("{router} {state}"), region.is_none());
+                self.report(
+                    Kind::Router,
+                    "",
+                    format!("{router} {state}"),
+                    Severity::bad_if(region.is_none()),
+                );
             } else if has_moved {
                 self.report(
                     Kind::Router,
                     "",
                     format!("{router} moved away, and again {state}"),
-                    false,
+                    Severity::Info,
                 );
             }
         }
@@ -158,15 +180,25 @@ impl Watcher {
     fn observe_faults(&mut self, snapshot: &Snapshot) {
         let mut active = BTreeSet::new();
         for (node, observed) in &snapshot.nodes {
-            for one in observed.current().into_iter().flat_map(|view| &view.faults) {
-                let what = format!("{} on {}", one.fault.kind, one.fault.target);
-                active.insert(one.fault.id.as_str());
-                if self.faults.insert(one.fault.id.clone(), (what.clone(), *node)).is_none() {
-                    self.report(Kind::Fault, "", format!("fault injected: {what}"), true);
+            for active_fault in observed.current().into_iter().flat_map(|view| &view.faults) {
+                let description =
+                    format!("{} on {}", active_fault.fault.kind, active_fault.fault.target);
+                active.insert(active_fault.fault.id.as_str());
+                if self
+                    .faults
+                    .insert(active_fault.fault.id.clone(), (description.clone(), *node))
+                    .is_none()
+                {
+                    self.report(
+                        Kind::Fault,
+                        "",
+                        format!("fault injected: {description}"),
+                        Severity::Bad,
+                    );
                 }
             }
         }
-        let found = &mut self.found;
+        let changes = &mut self.changes;
         self.faults.retain(|id, (what, node)| {
             let is_known = snapshot
                 .nodes
@@ -174,7 +206,12 @@ impl Watcher {
                 .is_none_or(|observed| observed.current().is_some_and(|view| view.knows_faults));
             let has_ended = is_known && !active.contains(id.as_str());
             if has_ended {
-                found.push(Change::new(Kind::Fault, "", format!("fault ended: {what}"), false));
+                changes.push(Change::new(
+                    Kind::Fault,
+                    "",
+                    format!("fault ended: {what}"),
+                    Severity::Info,
+                ));
             }
             !has_ended
         });
@@ -183,7 +220,8 @@ impl Watcher {
     fn observe_operations(&mut self, snapshot: &Snapshot) {
         let current = snapshot.operations.values().filter_map(Observed::current);
         for operation in Operations::merged(current.cloned().collect()).operations {
-            let (id, state) = (&operation.id, &operation.state);
+            let id = &operation.id;
+            let state = &operation.state;
             let is_old = *state != OperationState::Running
                 && operation.ended_ms.is_none_or(|ms| ms < self.started_ms);
             let started_ms = operation.started_ms.map(|ms| ms as f64);
@@ -198,12 +236,19 @@ impl Watcher {
                     }
                     OperationState::Other(other) => format!("operation {id} is {other}"),
                 };
-                self.report(Kind::Operation, "", text, *state == OperationState::Failed);
+                self.report(
+                    Kind::Operation,
+                    "",
+                    text,
+                    Severity::bad_if(*state == OperationState::Failed),
+                );
             }
         }
         let lists = snapshot.operations.values().filter_map(Observed::latest);
-        let listed: BTreeSet<&str> =
-            lists.flat_map(|list| &list.operations).map(|one| one.id.as_str()).collect();
+        let listed: BTreeSet<&str> = lists
+            .flat_map(|list| &list.operations)
+            .map(|operation| operation.id.as_str())
+            .collect();
         self.forget(Kind::Operation, |id| listed.contains(id));
     }
 
@@ -221,7 +266,7 @@ impl Watcher {
             for name in deleted.chain(view.tables.keys()).filter(|name| !name.contains('/')) {
                 for what in table_changes(region, previous.tables.get(name), view.tables.get(name))
                 {
-                    self.report(Kind::Table, name, format!("table {name} {what}"), false);
+                    self.report(Kind::Table, name, format!("table {name} {what}"), Severity::Info);
                 }
             }
         }
@@ -231,23 +276,38 @@ impl Watcher {
         if snapshot.is_pending() {
             return;
         }
-        // Faults have events of their own.
+        // Faults and the states of regions have events of their own.
         let mut faults = Report::default();
-        snapshot.faults().into_iter().for_each(|it| problems::injected_fault(it, &mut faults));
-        let (_, report) = health::judge(snapshot);
+        snapshot
+            .faults()
+            .into_iter()
+            .for_each(|it| problems::report_injected_fault(it, &mut faults));
+        let report = health::findings(snapshot);
         let findings = report.problems.into_iter().chain(report.concerns);
-        let findings = findings.filter(|finding| !faults.problems.contains(finding));
+        let findings = findings.filter(|finding| {
+            !faults.problems.contains(finding) && !is_region_state(snapshot, finding)
+        });
         let current: BTreeMap<String, String> =
-            findings.map(|finding| (identity(&finding.what), finding.what)).collect();
+            findings.map(|finding| (problem_key(&finding.what), finding.what)).collect();
         let previous = std::mem::take(&mut self.problems);
         for (_, what) in previous.iter().filter(|(key, _)| !current.contains_key(*key)) {
-            self.report(Kind::Problem, "", format!("no longer reported: {what}"), false);
+            self.report(Kind::Problem, "", format!("no longer reported: {what}"), Severity::Info);
         }
         for (_, what) in current.iter().filter(|(key, _)| !previous.contains_key(*key)) {
-            self.report(Kind::Problem, "", what.clone(), true);
+            self.report(Kind::Problem, "", what.clone(), Severity::Bad);
         }
         self.problems = current;
     }
+}
+
+/// Whether the finding says that a region is down or has a state other than Active.
+fn is_region_state(snapshot: &Snapshot, finding: &Finding) -> bool {
+    let names_state = |name: &&str| {
+        snapshot
+            .region_state(name)
+            .is_some_and(|state| finding.what == format!("region {name} is {state}"))
+    };
+    finding.silent_region().is_some() || snapshot.region_names().iter().any(names_state)
 }
 
 fn table_changes(region: &str, old: Option<&TableView>, new: Option<&TableView>) -> Vec<String> {
@@ -275,9 +335,10 @@ fn table_changes(region: &str, old: Option<&TableView>, new: Option<&TableView>)
     changes
 }
 
-/// A problem's text without the counts, ages and details in parentheses that change while it lasts.
-fn identity(what: &str) -> String {
-    let (mut kept, mut previous) = (Vec::new(), "");
+/// Identifies a problem by its text, without the counts, ages and parenthesized details that change while it lasts.
+fn problem_key(what: &str) -> String {
+    let mut kept = Vec::new();
+    let mut previous = "";
     for word in what.split(" (").next().unwrap_or_default().split(' ') {
         let is_name = ["node", "partition", "table"].contains(&previous);
         if is_name || !word.starts_with(|first: char| first.is_ascii_digit()) {
@@ -303,13 +364,13 @@ mod tests {
 
     #[test]
     fn an_outage_is_logged_once_and_deletes_no_table() {
-        let (mut watcher, mut snapshot) = (Watcher::default(), snapshot_with(&["old", "kept"]));
+        let mut watcher = Watcher::default();
+        let mut snapshot = snapshot_with(&["old", "kept"]);
         assert!(watcher.observe(&snapshot).is_empty());
         snapshot.nodes.get_mut(&1).unwrap().record(Err("timed out".to_owned()));
-        let problem = "no node of region eu responds";
         assert_eq!(
             texts(&mut watcher, &snapshot),
-            ["node 1 of eu is unreachable: timed out", "eu is down", problem]
+            ["node 1 of eu is unreachable: timed out", "eu is down"]
         );
         assert!(watcher.observe(&snapshot).is_empty());
         snapshot.nodes.get_mut(&1).unwrap().poll = Poll::Pending;
@@ -321,19 +382,20 @@ mod tests {
                 "eu is up",
                 "table old was deleted in eu",
                 "table new was created in eu",
-                format!("no longer reported: {problem}").as_str(),
             ]
         );
     }
 
     #[test]
     fn a_failover_is_logged_even_if_it_was_undone_before_the_next_poll() {
-        let (mut watcher, mut snapshot) = (Watcher::default(), snapshot_with(&[]));
+        let mut watcher = Watcher::default();
+        let mut snapshot = snapshot_with(&[]);
         let mut poll = |region: &str, moves: f64| {
             let status =
                 Some(RouterStatus { region: region.to_owned(), ..RouterStatus::default() });
             let view = RouterView {
                 status,
+                is_partial: false,
                 moves: Some(moves),
                 counters: Default::default(),
                 rates: None,
@@ -348,7 +410,8 @@ mod tests {
 
     #[test]
     fn a_fault_ends_only_when_its_node_says_so() {
-        let (mut watcher, mut snapshot) = (Watcher::default(), snapshot_with(&[]));
+        let mut watcher = Watcher::default();
+        let mut snapshot = snapshot_with(&[]);
         let mut poll = |faults: Vec<ActiveFault>, knows_faults: bool| {
             let view = NodeView { faults, knows_faults, ..NodeView::default() };
             snapshot.nodes.get_mut(&1).unwrap().record(Ok(view));
@@ -368,7 +431,8 @@ mod tests {
         let mut snapshot = snapshot_with(&[]);
         let mut poll = |started_ms: u64, ended_ms: Option<u64>| {
             let state = ended_ms.map_or(OperationState::Running, |_| OperationState::Completed);
-            let (id, started_ms) = ("drain/4".to_owned(), Some(started_ms));
+            let id = "drain/4".to_owned();
+            let started_ms = Some(started_ms);
             let operations =
                 vec![Operation { id, state, started_ms, ended_ms, ..Default::default() }];
             let list = Operations { operations, ..Operations::default() };
@@ -394,7 +458,7 @@ mod tests {
 
     #[test]
     fn a_problem_keeps_its_identity_while_its_figures_change() {
-        let same = |one: &str, other: &str| identity(one) == identity(other);
+        let same = |one: &str, other: &str| problem_key(one) == problem_key(other);
         assert!(same(
             "3 of 8 have no leader, in eu-1 (a)",
             "4 of 8 have no leader, in eu-1 (a, b)"

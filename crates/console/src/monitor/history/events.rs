@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 pub const EVENTS_PER_KIND_MAX: usize = 1000;
-/// A longer text is cut off.
+/// A longer text is truncated.
 const TEXT_BYTES_MAX: usize = 360;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,32 +53,44 @@ impl Kind {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Severity {
+    Info,
+    Bad,
+}
+
+impl Severity {
+    pub fn bad_if(is_bad: bool) -> Severity {
+        if is_bad { Severity::Bad } else { Severity::Info }
+    }
+}
+
 #[derive(Debug)]
 pub struct Change {
     pub kind: Kind,
     /// The id of a node, or the name of a table or region. It is empty if the kind has no such subject.
     pub subject: String,
     pub text: String,
-    pub is_bad: bool,
+    pub severity: Severity,
 }
 
 impl Change {
-    pub fn new(kind: Kind, subject: &str, text: String, is_bad: bool) -> Change {
+    pub fn new(kind: Kind, subject: &str, text: String, severity: Severity) -> Change {
         Change {
             kind,
-            subject: cut(subject, NAME_BYTES_MAX),
-            text: cut(&text, TEXT_BYTES_MAX),
-            is_bad,
+            subject: truncate_text(subject, NAME_BYTES_MAX),
+            text: truncate_text(&text, TEXT_BYTES_MAX),
+            severity,
         }
     }
 }
 
-/// A copy without spare capacity.
-fn cut(text: &str, bytes_max: usize) -> String {
+/// Returns a truncated copy without spare capacity.
+fn truncate_text(text: &str, bytes_max: usize) -> String {
     if text.len() <= bytes_max {
         return text.to_owned();
     }
-    let end = (0..=bytes_max - '…'.len_utf8()).rev().find(|at| text.is_char_boundary(*at));
+    let end = (0..=bytes_max - '…'.len_utf8()).rev().find(|offset| text.is_char_boundary(*offset));
     [&text[..end.unwrap_or(0)], "…"].concat()
 }
 
@@ -92,7 +104,7 @@ pub struct Event {
 
 #[derive(Default)]
 pub struct EventLog {
-    /// The oldest first.
+    /// The events of each kind, the oldest first.
     kinds: BTreeMap<Kind, VecDeque<Arc<Event>>>,
     count: u64,
 }
@@ -104,8 +116,8 @@ impl EventLog {
             let events = self.kinds.entry(change.kind).or_default();
             // Each region of a global table reports the same change of its settings.
             let is_repeated = change.kind == Kind::Table && {
-                let latest = events.iter().rfind(|one| one.change.subject == change.subject);
-                latest.is_some_and(|one| one.change.text == change.text)
+                let latest = events.iter().rfind(|event| event.change.subject == change.subject);
+                latest.is_some_and(|event| event.change.text == change.text)
             };
             if is_repeated {
                 continue;
@@ -123,7 +135,7 @@ impl EventLog {
         }
     }
 
-    /// The newest first.
+    /// The matching events from `from_s` on, the newest first.
     pub fn since(&self, from_s: f64, is_wanted: impl Fn(&Change) -> bool) -> Vec<Arc<Event>> {
         let all = self.kinds.values().flatten();
         let mut events: Vec<Arc<Event>> =
@@ -152,13 +164,18 @@ mod tests {
     }
 
     fn of_table(name: &str, text: &str) -> Change {
-        Change::new(Kind::Table, name, text.to_owned(), false)
+        Change::new(Kind::Table, name, text.to_owned(), Severity::Info)
     }
 
     #[test]
     fn many_tables_displace_no_failover_but_a_day_does() {
-        let (mut log, time) = (EventLog::default(), SystemTime::UNIX_EPOCH);
-        log.record(1.0, time, vec![Change::new(Kind::Router, "", "failover".to_owned(), true)]);
+        let mut log = EventLog::default();
+        let time = SystemTime::UNIX_EPOCH;
+        log.record(
+            1.0,
+            time,
+            vec![Change::new(Kind::Router, "", "failover".to_owned(), Severity::Bad)],
+        );
         let names = (0..EVENTS_PER_KIND_MAX + 5).map(|number| number.to_string());
         log.record(9.0, time, names.map(|name| of_table(&name, &name)).collect());
         let all = texts(&log);
@@ -178,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_long_text_is_cut_between_characters() {
-        assert_eq!(cut("😀😀😀", 12), "😀😀😀");
-        assert_eq!(cut("😀😀😀", 10), "😀…");
+        assert_eq!(truncate_text("😀😀😀", 12), "😀😀😀");
+        assert_eq!(truncate_text("😀😀😀", 10), "😀…");
     }
 }

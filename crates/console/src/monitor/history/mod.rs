@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - The layouts and the limits of the event log keep it below 50 MB, whatever the size of the cluster.
-//! - It contains only what the permission `read` allows.
+//! - The layouts and the limits of the event log keep the history below 50 MB, regardless of the size of the cluster.
+//! - The history contains only data that the permission `read` allows.
 //! - Only current data is recorded, so a source that is down leaves a gap, as does a console that was suspended.
 //!
 //! Tested below, and by `tests/console/test_console_history.py`.
@@ -17,7 +17,7 @@ pub use series::{Metric, Points};
 use super::rates::Requests;
 use super::snapshot::Snapshot;
 use changes::Watcher;
-use events::{Change, Event, EventLog, Kind};
+use events::{Change, Event, EventLog, Kind, Severity};
 use series::{Family, Layout, SAMPLE_INTERVAL_S_MAX, Sample, Tier};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// Tables are sampled less often than the rest, because there can be thousands.
 const TABLE_INTERVAL_S: u64 = 5;
-/// A wall clock that gains more than this between two samples shows that the machine was suspended.
+/// If the wall clock advances this much more than the monotonic clock between two samples, the machine was suspended.
 const CLOCK_GAIN_MAX: Duration = Duration::from_secs(5);
 
 const CLUSTER_TIERS: &[Tier] = &[Tier { step_s: 1, slots: 3600 }, Tier { step_s: 60, slots: 1440 }];
@@ -69,7 +69,7 @@ static TABLES: Layout = Layout {
     subjects_max: 4000,
 };
 
-/// What a series is about.
+/// The kind of subject that a series describes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     /// Its only subject has an empty name.
@@ -103,7 +103,7 @@ impl History {
     pub fn new(now: Instant, time: SystemTime) -> History {
         let mut log = EventLog::default();
         let text = "the console started recording".to_owned();
-        log.record(0.0, time, vec![Change::new(Kind::Console, "", text, false)]);
+        log.record(0.0, time, vec![Change::new(Kind::Console, "", text, Severity::Info)]);
         History {
             origin: now,
             suspended: Duration::ZERO,
@@ -114,7 +114,7 @@ impl History {
         }
     }
 
-    /// The clock of the history.
+    /// The time on the history's clock, which counts the seconds since recording began.
     pub fn seconds(&self, now: Instant) -> f64 {
         (now.saturating_duration_since(self.origin) + self.suspended).as_secs_f64()
     }
@@ -124,7 +124,8 @@ impl History {
         changes.extend(self.watcher.observe(snapshot));
         let at_s = self.seconds(now);
         self.log.record(at_s, time, changes);
-        let ([cluster, regions, links, nodes, tables], now_s) = (&mut self.families, at_s as u64);
+        let [cluster, regions, links, nodes, tables] = &mut self.families;
+        let now_s = at_s as u64;
         cluster.record(now_s, vec![cluster_sample(snapshot)]);
         regions.record(now_s, region_samples(snapshot));
         links.record(now_s, link_samples(snapshot));
@@ -136,9 +137,9 @@ impl History {
 
     /// Accounts for a suspension, and reports a pause of the recording.
     fn advance(&mut self, now: Instant, time: SystemTime) -> Option<Change> {
-        let (then, time_then) = self.sampled.replace((now, time))?;
-        let mut passed = now.saturating_duration_since(then);
-        let gain = time.duration_since(time_then).unwrap_or_default().saturating_sub(passed);
+        let (previous_instant, previous_time) = self.sampled.replace((now, time))?;
+        let mut passed = now.saturating_duration_since(previous_instant);
+        let gain = time.duration_since(previous_time).unwrap_or_default().saturating_sub(passed);
         if gain > CLOCK_GAIN_MAX {
             self.suspended += gain;
             passed += gain;
@@ -149,7 +150,7 @@ impl History {
                 Kind::Console,
                 "",
                 format!("the console recorded nothing for {pause}"),
-                true,
+                Severity::Bad,
             )
         })
     }
@@ -239,7 +240,7 @@ fn node_samples(snapshot: &Snapshot) -> Vec<Sample> {
     samples.collect()
 }
 
-/// A table over all regions that report it.
+/// The figures of a table, combined over all regions that report it.
 #[derive(Default)]
 struct TableFigures {
     /// Whether a node of one of those regions has reported its requests.
@@ -260,7 +261,8 @@ fn table_samples(snapshot: &Snapshot) -> Vec<Sample> {
             figures.is_measured |= is_measured;
             let lags = table.lag_ms.values().flatten().copied();
             figures.lag_ms = lags.chain(figures.lag_ms).reduce(f64::max);
-            let bytes = table.partitions.iter().map(|one| one.bytes).sum::<Option<u64>>();
+            let bytes =
+                table.partitions.iter().map(|partition| partition.bytes).sum::<Option<u64>>();
             figures.bytes = figures.bytes.max(bytes);
         }
     }
@@ -303,9 +305,8 @@ mod tests {
     }
 
     /// The values of a series in order, without repetitions.
-    fn course(history: &History, series: (Scope, &str, Metric), now: Instant) -> Vec<Option<f64>> {
-        let series = Series { scope: series.0, subject: series.1.to_owned(), metric: series.2 };
-        let points = history.points(&series, now, 600.0);
+    fn distinct_values(history: &History, series: &Series, now: Instant) -> Vec<Option<f64>> {
+        let points = history.points(series, now, 600.0);
         let mut values: Vec<_> = points.into_iter().map(|point| point.1).collect();
         values.dedup();
         values
@@ -313,11 +314,13 @@ mod tests {
 
     #[test]
     fn an_idle_table_is_zero_and_an_outage_is_a_gap() {
-        let (start, time) = (Instant::now(), SystemTime::now());
+        let start = Instant::now();
+        let time = SystemTime::now();
         let mut history = History::new(start, time);
         let mut up = snapshot_with(&["busy", "busy/index", "idle"]);
         let busy = TableTraffic { writes: 40.0, ..TableTraffic::default() };
-        let (regions, tables) = (["eu".to_owned()].into(), [("busy".to_owned(), busy)].into());
+        let regions = ["eu".to_owned()].into();
+        let tables = [("busy".to_owned(), busy)].into();
         up.traffic.record(Ok(Traffic { regions, tables }));
         let mut down = up.clone();
         down.nodes.get_mut(&1).unwrap().record(Err("timed out".to_owned()));
@@ -326,26 +329,34 @@ mod tests {
             history.sample(snapshot, start + passed, time + passed);
         }
         let now = start + Duration::from_secs(80);
-        for (series, value) in [
+        for ((scope, subject, metric), value) in [
             ((Scope::Node, "1", Metric::Cpu), Some(7.0)),
             ((Scope::Table, "busy", Metric::Writes), Some(40.0)),
             ((Scope::Table, "idle", Metric::Writes), Some(0.0)),
         ] {
-            assert_eq!(course(&history, series, now), [value, None, value], "{series:?}");
+            let series = Series { scope, subject: subject.to_owned(), metric };
+            assert_eq!(
+                distinct_values(&history, &series, now),
+                [value, None, value],
+                "{subject} {metric:?}"
+            );
         }
         assert_eq!(history.subjects(Scope::Table).collect::<Vec<_>>(), ["busy", "idle"]);
     }
 
     #[test]
     fn a_suspended_machine_leaves_a_gap_and_a_clock_that_is_set_back_does_not() {
-        let (start, time) = (Instant::now(), SystemTime::now());
-        let (mut history, snapshot) = (History::new(start, time), snapshot_with(&[]));
-        let cpu = (Scope::Node, "1", Metric::Cpu);
+        let start = Instant::now();
+        let time = SystemTime::now();
+        let mut history = History::new(start, time);
+        let snapshot = snapshot_with(&[]);
+        let cpu = Series { scope: Scope::Node, subject: "1".to_owned(), metric: Metric::Cpu };
         let mut sample = |running_s: u64, wall_s: u64| {
             let now = start + Duration::from_secs(running_s);
             history.sample(&snapshot, now, time + Duration::from_secs(wall_s));
-            let pauses = history.events(now, 600.0, |it| it.kind == Kind::Console && it.is_bad);
-            (course(&history, cpu, now), pauses.len())
+            let pauses = history
+                .events(now, 600.0, |it| it.kind == Kind::Console && it.severity == Severity::Bad);
+            (distinct_values(&history, &cpu, now), pauses.len())
         };
         sample(0, 1000);
         assert_eq!(sample(15, 0), (vec![Some(7.0)], 0));
@@ -371,7 +382,8 @@ mod tests {
         }
         for kind in Kind::ALL {
             let numbers = 0..EVENTS_PER_KIND_MAX as u64 + 30;
-            let changes = numbers.map(|at| Change::new(kind, &name(at), "x".repeat(999), false));
+            let changes =
+                numbers.map(|at| Change::new(kind, &name(at), "x".repeat(999), Severity::Info));
             history.log.record(24.0 * 3600.0, SystemTime::now(), changes.collect());
         }
         for (family, layout) in history.families.iter().zip(layouts) {

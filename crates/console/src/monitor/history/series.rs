@@ -19,7 +19,7 @@ pub const NAME_BYTES_MAX: usize = 255;
 const POINTS_MAX: u64 = 300;
 /// An upper bound of what the allocator adds to an allocation.
 pub const ALLOCATION_BYTES: usize = 32;
-/// The cell of a slot without a value. As a number, it would be NaN.
+/// The encoding of a missing value. It would decode to NaN.
 const MISSING: u16 = u16::MAX;
 
 /// Rates are per second, latencies and lags in milliseconds, sizes in bytes, and CPU time in percent of one core.
@@ -42,7 +42,7 @@ pub enum Metric {
 
 /// The values of one subject, such as a node or a table, at one time.
 pub type Sample = (String, Vec<(Metric, Option<f64>)>);
-/// Seconds relative to the present, and the value then. A missing value breaks the line.
+/// Pairs of a time, in seconds relative to the present, and the value at that time. A missing value breaks the line.
 pub type Points = Vec<(f64, Option<f64>)>;
 
 /// One resolution.
@@ -53,7 +53,7 @@ pub struct Tier {
 
 /// What is recorded for one kind of subject.
 pub struct Layout {
-    /// The finest first.
+    /// Ordered from the finest resolution to the coarsest.
     pub tiers: &'static [Tier],
     pub metrics: &'static [Metric],
     pub subjects_max: usize,
@@ -124,9 +124,11 @@ impl Track {
         seconds: &RangeInclusive<u64>,
         values: &[(Metric, Option<f64>)],
     ) {
-        let (first_s, last_s) = (*seconds.start(), *seconds.end());
+        let first_s = *seconds.start();
+        let last_s = *seconds.end();
         for (tier, ring) in layout.tiers.iter().zip(self.rings.iter_mut()) {
-            let (previous, last) = (self.last_s / tier.step_s, last_s / tier.step_s);
+            let previous = self.last_s / tier.step_s;
+            let last = last_s / tier.step_s;
             if last - previous >= tier.slots {
                 ring.cells.fill(MISSING);
             } else {
@@ -139,10 +141,11 @@ impl Track {
                 if slot > previous {
                     ring.newest.fill(Summary::default());
                 }
-                let (begin_s, start) = (slot * tier.step_s, ring.cells_of(tier, slot).start);
+                let begin_s = slot * tier.step_s;
+                let start = ring.cells_of(tier, slot).start;
                 let covered_s = (last_s + 1).min(begin_s + tier.step_s) - first_s.max(begin_s);
                 for (metric, value) in values {
-                    let column = layout.metrics.iter().position(|one| one == metric);
+                    let column = layout.metrics.iter().position(|candidate| candidate == metric);
                     if let Some((column, value)) = column.zip(value.filter(|it| it.is_finite())) {
                         ring.newest[column].add(*metric, value, covered_s as f64);
                         ring.cells[start + column] = encode(ring.newest[column].value);
@@ -166,7 +169,7 @@ pub struct Family {
     layout: &'static Layout,
     tracks: BTreeMap<String, Track>,
     sampled_s: Option<u64>,
-    /// The subjects of the last sample for which there was no room.
+    /// The number of subjects in the last sample that exceeded the limit.
     pub omitted: usize,
 }
 
@@ -175,12 +178,12 @@ impl Family {
         Family { layout, tracks: BTreeMap::new(), sampled_s: None, omitted: 0 }
     }
 
-    /// The time since the last sample; none before the first.
+    /// The time since the last sample, or `None` before the first.
     pub fn age_s(&self, now_s: u64) -> Option<u64> {
-        self.sampled_s.map(|at| now_s.saturating_sub(at))
+        self.sampled_s.map(|sampled_s| now_s.saturating_sub(sampled_s))
     }
 
-    /// The samples stand for the time since the previous call. A subject without one gets a gap.
+    /// Records samples that cover the time since the previous call. A subject without a sample gets a gap.
     pub fn record(&mut self, now_s: u64, samples: Vec<Sample>) {
         let seconds = match self.age_s(now_s) {
             Some(age_s @ 1..=SAMPLE_INTERVAL_S_MAX) => now_s + 1 - age_s..=now_s,
@@ -206,7 +209,7 @@ impl Family {
         }
     }
 
-    /// Drops expired subjects, and then as many absent ones as `wanted` new ones need, the longest absent first.
+    /// Drops expired subjects, and then enough absent ones to fit `wanted` new ones, starting with the longest absent.
     fn make_room(&mut self, now_s: u64, wanted: usize) {
         self.tracks.retain(|_, track| track.last_s + RETENTION_S >= now_s);
         let excess = (self.tracks.len() + wanted).saturating_sub(self.layout.subjects_max);
@@ -227,12 +230,13 @@ impl Family {
 
     /// The last `span_s` seconds, from the finest tier that covers them.
     pub fn points(&self, subject: &str, metric: Metric, now_s: f64, span_s: f64) -> Points {
-        let column = self.layout.metrics.iter().position(|one| *one == metric);
+        let column = self.layout.metrics.iter().position(|candidate| *candidate == metric);
         let Some((track, column)) = self.tracks.get(subject).zip(column) else { return Vec::new() };
         let tiers = self.layout.tiers;
         let covering = tiers.iter().position(|tier| (tier.step_s * tier.slots) as f64 >= span_s);
-        let at = covering.unwrap_or(tiers.len() - 1);
-        let (tier, ring) = (&tiers[at], &track.rings[at]);
+        let tier_index = covering.unwrap_or(tiers.len() - 1);
+        let tier = &tiers[tier_index];
+        let ring = &track.rings[tier_index];
         let last = track.last_s / tier.step_s;
         let first = (now_s - span_s).max(0.0) as u64 / tier.step_s;
         let first = first.max((last + 1).saturating_sub(tier.slots));
@@ -240,9 +244,11 @@ impl Family {
         let mut points = Points::new();
         // Groups are aligned, so that a point keeps its value from one refresh to the next.
         for group in first / width..=last / width {
-            let (begin, end) = (first.max(group * width), (last + 1).min((group + 1) * width));
-            let (mut summary, mut has_gap_before, mut has_gap_after) =
-                (Summary::default(), false, false);
+            let begin = first.max(group * width);
+            let end = (last + 1).min((group + 1) * width);
+            let mut summary = Summary::default();
+            let mut has_gap_before = false;
+            let mut has_gap_after = false;
             for slot in begin..end {
                 match decode(ring.cells[ring.cells_of(tier, slot).start + column]) {
                     Some(value) => summary.add(metric, value, 1.0),
@@ -300,12 +306,13 @@ mod tests {
 
     #[test]
     fn two_days_leave_the_last_one_with_its_means_peaks_and_gaps_in_the_same_memory() {
-        let (mut family, end_s) = (Family::new(&LAYOUT), 2 * RETENTION_S);
+        let mut family = Family::new(&LAYOUT);
+        let end_s = 2 * RETENTION_S;
         family.record(0, vec![sample("a", 1.0)]);
         let bytes = family.bytes();
         // The console is stopped for the hour that ends 10 hours before the end.
         let stopped = end_s - 11 * 3600..end_s - 10 * 3600;
-        for now_s in (14..end_s).step_by(15).filter(|at| !stopped.contains(at)) {
+        for now_s in (14..end_s).step_by(15).filter(|tier_index| !stopped.contains(tier_index)) {
             let value = match now_s {
                 ..RETENTION_S => 500.0,
                 _ if now_s == end_s - 3600 + 29 => 210.0,

@@ -3,11 +3,15 @@
 use crate::pages::format;
 use crate::pages::layout::{Page, Section};
 use crate::pages::widgets::action_form;
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use maud::html;
+use serde_json::Value;
 
-pub fn create(visit: &Visit) -> Result<Page, Refusal> {
-    let (region, table) = (visit.region("region")?, visit.parameters.text("table"));
+pub(super) const TIME_EXAMPLES: &str = "10m ago, or 2026-11-28 07:30:59";
+
+pub fn create(visit: &PageRequest) -> Result<Page, Refusal> {
+    let region = visit.region("region")?;
+    let table = visit.parameters.text("table");
     let content = html! {
         div.card.stack {
             label { "Name of the backup" input name="name" value=(visit.parameters.get("name").unwrap_or(table)) required autofocus spellcheck="false"; }
@@ -19,10 +23,20 @@ pub fn create(visit: &Visit) -> Result<Page, Refusal> {
     Ok(Page::new(Section::Backups, format!("Back up {table}"), form))
 }
 
+/// The times that point-in-time recovery can reach, as "from … to …".
+pub(super) fn window(recovery: &Value) -> String {
+    let earliest = recovery["EarliestRestorableDateTime"].as_f64().map(f64::ceil);
+    let latest = recovery["LatestRestorableDateTime"].as_f64();
+    let time = |seconds| format::or_unknown(seconds, format::time_of_seconds);
+    format!("from {} to {}", time(earliest), time(latest))
+}
+
 /// Restores the backup of the parameter `backup`, or else a point in time.
-pub async fn restore(visit: &Visit<'_>) -> Result<Page, Refusal> {
-    let (region, form) = (visit.region("region")?, &visit.parameters);
-    let (table, backup) = (form.text("table"), form.text("backup"));
+pub async fn restore(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
+    let region = visit.region("region")?;
+    let form = &visit.parameters;
+    let table = form.text("table");
+    let backup = form.text("backup");
     let recovery = if backup.is_empty() {
         Some(visit.api(region).await?.recovery(table).await?)
     } else {
@@ -32,12 +46,8 @@ pub async fn restore(visit: &Visit<'_>) -> Result<Page, Refusal> {
     let content = html! {
         div.card.stack {
             @if let Some(recovery) = recovery {
-                @let [earliest, latest] = ["EarliestRestorableDateTime", "LatestRestorableDateTime"].map(|name| recovery[name].as_f64());
-                p {
-                    "You can restore to any second from " (format::known(earliest.map(f64::ceil), format::time_of_seconds)) " to "
-                    (format::known(latest, format::time_of_seconds)) "."
-                }
-                label { "Time in UTC, or empty for the latest" input type="datetime-local" step="1" name="time" value=(form.text("time")); }
+                p { "You can restore to any second " (window(&recovery)) "." }
+                label { "Time in UTC, or empty for the latest" input name="time" placeholder=(TIME_EXAMPLES) autocomplete="off" value=(form.text("time")); }
             }
             label { "Name of the new table" input name="target" value=(target) required spellcheck="false"; }
             div.row { button.primary { "Restore" } }

@@ -7,12 +7,12 @@ pub mod progress;
 mod protection;
 pub mod rewind;
 
-use super::format::{self, known};
+use super::format::{self, or_unknown};
 use super::layout::{Page, Section};
 use super::listing;
-use super::widgets::{self, Tone, action_form, badge, paged, region_tabs, status_badge};
+use super::widgets::{self, Tone, action_form, badge, paginate, region_tabs, status_badge};
 use crate::parameters::link;
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use meridian_client::dynamo::Operation;
@@ -24,12 +24,12 @@ const BACKUPS_PER_PAGE: usize = 50;
 /// The number of tables being created that are checked for a restore.
 const RESTORES_MAX: usize = 10;
 
-pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
+pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
     let region = visit.chosen_region()?;
-    let names = listing::matching(visit, region).await;
-    let (shown, pages) = paged(visit, names.as_deref().unwrap_or_default());
+    let names = listing::matching_tables(visit, region).await;
+    let (shown, pages) = paginate(visit, names.as_deref().unwrap_or_default());
     let (windows, backups, restores) = tokio::join!(
-        listing::ask_each(visit, region, shown, Operation::DescribeContinuousBackups),
+        listing::call_for_each(visit, region, shown, Operation::DescribeContinuousBackups),
         list_backups(visit, region),
         restores(visit, region)
     );
@@ -44,7 +44,7 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
             div #windows data-live {
                 @match &names {
                     Err(message) => (widgets::error(message)),
-                    Ok(names) if names.is_empty() => (widgets::empty("No tables were found in this region.")),
+                    Ok(names) if names.is_empty() => (widgets::empty_state("No tables were found in this region.")),
                     Ok(_) => { (timeline(visit, region, shown, &windows, summaries)) (pages) }
                 }
             }
@@ -64,7 +64,7 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
     Ok(Page::new(Section::Backups, "Backups", body).live(visit, 3, &[]))
 }
 
-async fn list_backups(visit: &Visit<'_>, region: &str) -> Result<Value, String> {
+async fn list_backups(visit: &PageRequest<'_>, region: &str) -> Result<Value, String> {
     let mut request = json!({"BackupType": "ALL", "Limit": BACKUPS_PER_PAGE});
     if let Some(start) = visit.parameters.get("start") {
         request["ExclusiveStartBackupArn"] = json!(start);
@@ -72,13 +72,14 @@ async fn list_backups(visit: &Visit<'_>, region: &str) -> Result<Value, String> 
     visit.api(region).await?.call(Operation::ListBackups, &request).await.map_err(String::from)
 }
 
-async fn restores(visit: &Visit<'_>, region: &str) -> Markup {
+async fn restores(visit: &PageRequest<'_>, region: &str) -> Markup {
     let tables = visit.snapshot.region(region).into_iter().flat_map(|view| &view.tables);
     let creating = tables.filter(|(name, table)| table.status == "Creating" && !name.contains('/'));
     let names: Vec<&String> = creating.map(|(name, _)| name).take(RESTORES_MAX).collect();
-    let progress =
-        join_all(names.iter().map(|name| progress::of(visit, region, name)).collect::<Vec<_>>())
-            .await;
+    let progress = join_all(
+        names.iter().map(|name| progress::render(visit, region, name)).collect::<Vec<_>>(),
+    )
+    .await;
     html! {
         @for (name, progress) in names.iter().zip(progress) {
             @if let Some(progress) = progress { section.card { h2 { "Restoring " (name) } (progress) } }
@@ -87,7 +88,7 @@ async fn restores(visit: &Visit<'_>, region: &str) -> Markup {
 }
 
 /// The earliest and the latest restorable time, in seconds since the epoch.
-fn window(response: &Result<Value, String>) -> Option<(f64, f64)> {
+fn restorable_window(response: &Result<Value, String>) -> Option<(f64, f64)> {
     let recovery =
         &response.as_ref().ok()?["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"];
     recovery["EarliestRestorableDateTime"]
@@ -96,7 +97,7 @@ fn window(response: &Result<Value, String>) -> Option<(f64, f64)> {
 }
 
 fn timeline(
-    visit: &Visit,
+    visit: &PageRequest,
     region: &str,
     tables: &[String],
     windows: &[Result<Value, String>],
@@ -104,12 +105,12 @@ fn timeline(
 ) -> Markup {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
     let backup_times = |table: &String| {
-        let own = backups.iter().filter(|backup| backup["TableName"] == *table);
-        own.filter_map(|backup| backup["BackupCreationDateTime"].as_f64()).collect::<Vec<_>>()
+        let of_table = backups.iter().filter(|backup| backup["TableName"] == *table);
+        of_table.filter_map(|backup| backup["BackupCreationDateTime"].as_f64()).collect::<Vec<_>>()
     };
     let times = windows
         .iter()
-        .filter_map(window)
+        .filter_map(restorable_window)
         .map(|window| window.0)
         .chain(tables.iter().flat_map(backup_times));
     let start = times.fold(now - 60.0, f64::min);
@@ -124,17 +125,17 @@ fn timeline(
                 td.timeline {
                     svg width="100%" height="14" aria-hidden="true" {
                         line x1="0" x2="97%" y1="7" y2="7" {}
-                        @if let Some((from, to)) = window(response) { rect x=(x(from)) width=(percent(to - from)) y="2" height="10" rx="2" {} }
+                        @if let Some((from, to)) = restorable_window(response) { rect x=(x(from)) width=(percent(to - from)) y="2" height="10" rx="2" {} }
                         @for time in backup_times(table) { circle cx=(x(time)) cy="7" r="5" {} }
                     }
-                    @match (window(response), response) {
+                    @match (restorable_window(response), response) {
                         (Some((from, to)), _) => small.reason { (format::time_of_seconds(from)) " to " (format::time_of_seconds(to)) },
                         (None, Ok(_)) => small.reason { "Point-in-time recovery is off." },
                         (None, Err(message)) => small.reason { (badge(Tone::Neutral, "Unknown")) " " (message) },
                     }
                 }
                 td.actions { div.row {
-                    @if window(response).is_some() {
+                    @if restorable_window(response).is_some() {
                         a.button href=(link("/backups/restore", &fields)) { "Restore" span.unseen { " " (table) } }
                         a.button href=(link("/backups/rewind", &fields)) { "Rewind" span.unseen { " " (table) } }
                     }
@@ -149,10 +150,10 @@ fn timeline(
     widgets::table("Recovery windows", &["Table", &axis, ""], rows)
 }
 
-fn backup_list(visit: &Visit, region: &str, response: &Value) -> Markup {
+fn backup_list(visit: &PageRequest, region: &str, response: &Value) -> Markup {
     let backups = list(response, "BackupSummaries");
     if backups.is_empty() {
-        return widgets::empty("No backups were found in this region.");
+        return widgets::empty_state("No backups were found in this region.");
     }
     let rows = html! {
         @for backup in backups {
@@ -161,8 +162,8 @@ fn backup_list(visit: &Visit, region: &str, response: &Value) -> Markup {
                 th.value scope="row" { (text(backup, "BackupName")) }
                 td.value { (text(backup, "TableName")) }
                 td { (status_badge(text(backup, "BackupStatus"))) }
-                td { (known(backup["BackupCreationDateTime"].as_f64(), format::time_of_seconds)) }
-                td.number { (known(backup["BackupSizeBytes"].as_f64(), format::bytes)) }
+                td { (or_unknown(backup["BackupCreationDateTime"].as_f64(), format::time_of_seconds)) }
+                td.number { (or_unknown(backup["BackupSizeBytes"].as_f64(), format::bytes)) }
                 td.actions { a.button href=(link("/backups/restore", &fields)) { "Restore" span.unseen { " backup " (text(backup, "BackupName")) } } }
             }
         }

@@ -1,8 +1,8 @@
 //! The progress of a restore.
 
-use crate::pages::format::{self, count, known};
+use crate::pages::format::{self, count, or_unknown};
 use crate::pages::widgets;
-use crate::visit::Visit;
+use crate::visit::PageRequest;
 use maud::{Markup, html};
 use meridian_admin::calls;
 use meridian_admin::types::TableState;
@@ -10,8 +10,8 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// None unless the table was created by a restore, and the session may see that.
-pub async fn of(visit: &Visit<'_>, region: &str, table: &str) -> Option<Markup> {
+/// Returns `None` unless the table was created by a restore and the session may see its progress.
+pub async fn render(visit: &PageRequest<'_>, region: &str, table: &str) -> Option<Markup> {
     let client = visit.credentials().admin(&visit.snapshot.ready_nodes(region).first()?.admin);
     let call = calls::restore_progress(table);
     let restore = tokio::time::timeout(TIMEOUT, client.send(&call)).await.ok()?.ok()?;
@@ -29,8 +29,8 @@ pub async fn of(visit: &Visit<'_>, region: &str, table: &str) -> Option<Markup> 
             span {
                 @if is_complete { "The restore is complete." }
                 @else {
-                    (known(items, count)) " items and " (known(bytes, format::bytes)) " of "
-                    (known(total, format::bytes)) " have been restored."
+                    (or_unknown(items, count)) " items and " (or_unknown(bytes, format::bytes)) " of "
+                    (or_unknown(total, format::bytes)) " have been restored."
                     @if let Some(seconds) = restore.seconds_left { " About " (format::milliseconds(seconds as f64 * 1e3)) " remain." }
                 }
             }

@@ -1,24 +1,24 @@
 //! The age of each table's last backup, copy and restore test.
 
-use crate::pages::format::{self, known};
+use crate::pages::format::{self, or_unknown};
 use crate::pages::widgets::{self, Tone, badge};
-use crate::visit::Visit;
+use crate::visit::PageRequest;
 use maud::{Markup, html};
 use meridian_admin::types::TableProtection;
 use std::time::Duration;
 
 /// `tables` are the names on the current page.
-pub fn table(visit: &Visit<'_>, region: &str, tables: &[String]) -> Markup {
+pub fn table(visit: &PageRequest<'_>, region: &str, tables: &[String]) -> Markup {
     let all = visit.snapshot.region(region).map_or(&[][..], |view| &view.status.backups);
     let shown: Vec<&TableProtection> =
         all.iter().filter(|row| tables.contains(&row.table)).collect();
     if shown.is_empty() {
-        return widgets::empty(
+        return widgets::empty_state(
             "None of these tables has a backup or a backup plan in this region.",
         );
     }
     let age = |seconds: Option<u64>| {
-        known(seconds, |it| format!("{} ago", format::duration(Duration::from_secs(it))))
+        or_unknown(seconds, |it| format!("{} ago", format::duration(Duration::from_secs(it))))
     };
     let rows = html! {
         @for row in shown {
@@ -29,7 +29,7 @@ pub fn table(visit: &Visit<'_>, region: &str, tables: &[String]) -> Markup {
                 td.number { (age(row.backup_age_s)) }
                 td.number { (age(row.copy_age_s)) }
                 td.number { (age(row.restore_test_age_s)) }
-                td.number { (known(row.restore_ms, |ms| format::milliseconds(ms as f64))) }
+                td.number { (or_unknown(row.restore_ms, |ms| format::milliseconds(ms as f64))) }
             }
         }
     };
@@ -42,22 +42,22 @@ pub fn table(visit: &Visit<'_>, region: &str, tables: &[String]) -> Markup {
         "#Last restore test",
         "#Restore time",
     ];
-    html! { (widgets::if_stale(visit, region)) (widgets::table("Protection", &headings, rows)) }
+    html! { (widgets::stale_badge(visit, region)) (widgets::table("Protection", &headings, rows)) }
 }
 
 fn state(row: &TableProtection) -> Markup {
     let errors =
         [("Restore test failed", &row.restore_test_error), ("Copy failed", &row.copy_error)];
     let damaged = Vec::from_iter(row.damaged_backups.iter().map(u64::to_string)).join(", ");
-    let is_well = row.overdue.is_empty()
+    let is_healthy = row.overdue.is_empty()
         && damaged.is_empty()
         && errors.iter().all(|(_, error)| error.is_none());
     html! {
-        @for what in &row.overdue { (badge(Tone::Bad, &format!("Overdue {what}"))) " " }
+        @for overdue_step in &row.overdue { (badge(Tone::Bad, &format!("Overdue {overdue_step}"))) " " }
         @if !damaged.is_empty() { (badge(Tone::Bad, "Damaged")) small.reason { "Backups " (damaged) } }
         @for (label, error) in errors {
             @if let Some(error) = error { (badge(Tone::Bad, label)) small.reason { (error) } }
         }
-        @if is_well && !row.plans.is_empty() { (badge(Tone::Good, "On schedule")) }
+        @if is_healthy && !row.plans.is_empty() { (badge(Tone::Good, "On schedule")) }
     }
 }

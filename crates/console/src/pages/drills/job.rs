@@ -9,7 +9,7 @@ use crate::pages::format;
 use crate::pages::layout::{Page, Section};
 use crate::pages::widgets::{Tone, action_form, badge, command};
 use crate::parameters::link;
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use maud::{Markup, html};
 use meridian_admin::types::Split;
 use meridian_client::json::{list, text};
@@ -21,7 +21,7 @@ use std::time::Instant;
 /// The timeline of a drill covers at least this many seconds.
 const SPAN_S_MIN: f64 = 30.0;
 
-pub fn page(visit: &Visit) -> Result<Page, Refusal> {
+pub fn page(visit: &PageRequest) -> Result<Page, Refusal> {
     let job = visit
         .job("id")
         .ok_or_else(|| Refusal::not_found("This action is no longer in the console's history."))?;
@@ -33,43 +33,52 @@ pub fn page(visit: &Visit) -> Result<Page, Refusal> {
         }
     };
     let body = html! {
-        (command(&job.about.command))
+        (command(&job.description.command))
         div #job data-live {
             @if job.is_drill() {
-                section.card { h2 { "Timeline" } (timeline(visit, &job)) (story(&job)) }
+                section.card { h2 { "Timeline" } (timeline(visit, &job)) (event_list(&job)) }
             } @else {
-                (result(&job))
-                (rewound_items(&job))
+                (outcome(&job))
             }
             (log(&job))
         }
     };
-    Ok(Page::new(Section::Drills, &job.about.title, body).with_controls(controls).live(
-        visit,
-        1,
-        &[],
-    ))
+    let section = match job.description.kind {
+        Kind::Drill(_) | Kind::Report(_) => Section::Drills,
+        Kind::Rewind(_) => Section::Backups,
+        Kind::Protection(_) => Section::Tables,
+        Kind::Request | Kind::Admin => Section::Operations,
+    };
+    Ok(Page::new(section, &job.description.title, body).with_controls(controls).live(visit, 1, &[]))
 }
 
-pub fn verdict_badge(verdict: &str) -> Markup {
-    let tone = match verdict {
-        "passed" => Tone::Good,
-        "failed" => Tone::Bad,
-        _ => Tone::Doubtful,
-    };
-    badge(tone, &format::words(verdict))
+/// `is_green` is absent from the report of an earlier release.
+pub fn verdict_badge(verdict: &str, is_green: Option<bool>) -> Markup {
+    match (verdict, is_green) {
+        ("passed", Some(true)) => badge(Tone::Good, "Passed"),
+        ("passed", Some(false)) => badge(Tone::Warning, "Passed with reservations"),
+        ("passed", None) => badge(Tone::Neutral, "Passed"),
+        ("failed", _) => badge(Tone::Bad, "Failed"),
+        _ => badge(Tone::Warning, &format::sentence_case(verdict)),
+    }
+}
+
+/// The verdict in the JSON of a drill or of the report of a period.
+pub fn report_badge(report: &Value) -> Markup {
+    verdict_badge(text(report, "verdict"), report["is_green"].as_bool())
 }
 
 pub fn state(job: &Job) -> Markup {
     let progress = job.progress.borrow();
     match &progress.end {
-        None if progress.is_interrupted => badge(Tone::Doubtful, "Reverting its changes"),
+        None if progress.is_interrupted => badge(Tone::Warning, "Reverting its changes"),
         None => badge(
             Tone::Neutral,
             &format!("Running for {}", format::duration(job.started.elapsed())),
         ),
-        Some(end) if end.output["verdict"].is_string() => {
-            verdict_badge(text(&end.output, "verdict"))
+        Some(end) if end.output["verdict"].is_string() => report_badge(&end.output),
+        Some(end) if end.succeeded && matches!(job.description.kind, Kind::Rewind(Some(_))) => {
+            badge(Tone::Neutral, "Preview only")
         }
         Some(end) if end.succeeded => badge(Tone::Good, "Done"),
         Some(_) => badge(Tone::Bad, "Failed"),
@@ -84,9 +93,10 @@ fn events(job: &Job) -> Vec<(f64, String)> {
     job.progress.borrow().lines.iter().filter_map(event).collect()
 }
 
-/// What a drill has done so far, and its conclusion.
-pub fn story(job: &Job) -> Markup {
-    let (events, progress) = (events(job), job.progress.borrow());
+/// The events of a drill so far, and its conclusion.
+pub fn event_list(job: &Job) -> Markup {
+    let events = events(job);
+    let progress = job.progress.borrow();
     let last_line = progress
         .lines
         .iter()
@@ -94,8 +104,8 @@ pub fn story(job: &Job) -> Markup {
         .map(|(_, line)| line)
         .find(|line| !line.starts_with(EVENT_PREFIX));
     html! {
-        ol.events { @for (at, what) in &events { li { time { (format!("{at:.1} s")) } (what) } } }
-        @match (&progress.end, &job.about.kind) {
+        ol.events { @for (at, description) in &events { li { time { (format!("{at:.1} s")) } (description) } } }
+        @match (&progress.end, &job.description.kind) {
             (Some(end), Kind::Drill(report)) if end.output["statement"].is_string() => {
                 p { (text(&end.output, "statement")) }
                 @for reason in list(&end.output, "reasons") { p.bad { (reason.as_str().unwrap_or_default()) } }
@@ -106,10 +116,12 @@ pub fn story(job: &Job) -> Markup {
     }
 }
 
-fn timeline(visit: &Visit, job: &Job) -> Markup {
-    let (now, events) = (Instant::now(), events(job));
+fn timeline(visit: &PageRequest, job: &Job) -> Markup {
+    let now = Instant::now();
+    let events = events(job);
     let end = job.progress.borrow().end.as_ref().map_or(now, |end| end.at);
-    let events: Vec<(f64, &str)> = events.iter().map(|(at, what)| (*at, what.as_str())).collect();
+    let events: Vec<(f64, &str)> =
+        events.iter().map(|(at, description)| (*at, description.as_str())).collect();
     let chart = TimeChart {
         title: "Throughput",
         unit: "requests/s",
@@ -131,19 +143,60 @@ fn timeline(visit: &Visit, job: &Job) -> Markup {
     )
 }
 
-/// The plain fields of a command's result. Its lists can contain keys of items, which need the permission `operate`.
-fn result(job: &Job) -> Markup {
+/// The result of a command that has ended.
+fn outcome(job: &Job) -> Markup {
     let progress = job.progress.borrow();
-    let Some(Value::Object(fields)) = progress.end.as_ref().map(|end| &end.output) else {
+    let Some(end) = progress.end.as_ref().filter(|end| end.output.is_object()) else {
         return html! {};
     };
+    match &job.description.kind {
+        Kind::Rewind(review) => rewind::result(&end.output, review.as_deref()),
+        Kind::Report(name) => html! {
+            section.card {
+                h2 { "Result" }
+                p.sentence { (text(&end.output, "statement")) }
+                p { a.button.primary href=(link("/report", &[("name", name)])) { "Open the report" } }
+            }
+        },
+        Kind::Protection(table_page) => html! {
+            section.card {
+                h2 { "Result" }
+                @if end.succeeded { p { "The table has the protection that you requested." } }
+                @for omission in list(&end.output, "omissions") { p.bad { (omission.as_str().unwrap_or_default()) } }
+                p { a.button.primary href=(table_page) { "Open the table" } }
+            }
+        },
+        _ if end.succeeded
+            && end.output["target"].is_string()
+            && end.output["traffic"].is_object() =>
+        {
+            evacuation(&end.output)
+        }
+        _ => result(&end.output),
+    }
+}
+
+fn evacuation(output: &Value) -> Markup {
+    html! {
+        section.card {
+            h2 { "Result" }
+            p { (text(output, "region")) " is evacuated to " (text(output, "target")) ". No write was lost." }
+            @for warning in list(output, "warnings") { p.doubtful { (warning.as_str().unwrap_or_default()) } }
+            p { a href="/" { "Back to the overview" } }
+        }
+    }
+}
+
+/// The plain fields of a command's result. Its lists can contain keys of items, which need the permission `operate`.
+fn result(output: &Value) -> Markup {
+    let Some(fields) = output.as_object() else { return html! {} };
     let splits = fields.get("splits").cloned().map(serde_json::from_value::<Vec<Split>>);
     html! {
         section.card {
             h2 { "Result" }
             dl.terms {
                 @for (name, value) in fields.iter().filter(|(_, value)| value.is_string() || value.is_number()) {
-                    dt { (format::words(name)) }
+                    dt { (format::sentence_case(name)) }
                     dd.value { @if let Some(text) = value.as_str() { (text) } @else { (value) } }
                 }
                 @for split in splits.into_iter().flatten().flatten() {
@@ -156,19 +209,30 @@ fn result(job: &Job) -> Markup {
     }
 }
 
-fn rewound_items(job: &Job) -> Markup {
-    let progress = job.progress.borrow();
-    match (&job.about.kind, &progress.end) {
-        (Kind::Rewind(review), Some(end)) => rewind::items(&end.output, review.as_deref()),
-        _ => html! {},
-    }
-}
-
 fn log(job: &Job) -> Markup {
     let progress = job.progress.borrow();
     html! {
         @if !progress.lines.is_empty() {
             section.card { h2 { "Output" } pre.json tabindex="0" { @for (_, line) in &progress.lines { (line) "\n" } } }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_a_pass_without_reservations_is_green() {
+        let shown = |is_green: Option<bool>| {
+            report_badge(&json!({"verdict": "passed", "is_green": is_green})).into_string()
+        };
+        assert_eq!(shown(Some(true)), badge(Tone::Good, "Passed").into_string());
+        assert_eq!(
+            shown(Some(false)),
+            badge(Tone::Warning, "Passed with reservations").into_string()
+        );
+        assert_eq!(shown(None), badge(Tone::Neutral, "Passed").into_string());
     }
 }

@@ -1,11 +1,12 @@
 //! One item, side by side in every region.
 
 use crate::api::{RequestError, get_item, parse_object};
+use crate::item_json::Syntax;
 use crate::pages::format;
 use crate::pages::layout::{Page, Section};
 use crate::pages::widgets::{self, Tone, badge, command, review_button};
 use crate::parameters::link;
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use meridian_client::dynamo::Operation;
@@ -13,8 +14,9 @@ use serde_json::Value;
 
 type Read = Result<Option<Value>, RequestError>;
 
-pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
-    let (own, table) = (visit.chosen_region()?, visit.parameters.text("table"));
+pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
+    let chosen_region = visit.chosen_region()?;
+    let table = visit.parameters.text("table");
     let key = parse_object("key", visit.parameters.text("key"))?;
     let names = visit.snapshot.region_names();
     let reads =
@@ -23,30 +25,45 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
     let mut reads: Vec<(&str, Read)> = names.into_iter().zip(reads).collect();
     let lacks_table =
         |read: &Read| read.as_ref().is_err_and(|error| error.has_code("ResourceNotFoundException"));
-    reads.retain(|(region, read)| *region == own || !lacks_table(read));
+    reads.retain(|(region, read)| *region == chosen_region || !lacks_table(read));
     let found: Vec<&Option<Value>> =
         reads.iter().filter_map(|(_, read)| read.as_ref().ok()).collect();
-    let line =
-        visit.api(own).await.map(|api| api.command(Operation::GetItem, &get_item(table, &key)));
+    let line = visit
+        .api(chosen_region)
+        .await
+        .map(|api| api.command(Operation::GetItem, &get_item(table, &key)));
     let body = html! {
         p.row {
-            span.value { a href=(link("/items", &[("region", own), ("table", table)])) { (table) } " › " (format::key(&key)) }
-            @if found.windows(2).any(|pair| pair[0] != pair[1]) { (badge(Tone::Doubtful, "Differs between regions")) }
+            span.value { a href=(link("/items", &[("region", chosen_region), ("table", table)])) { (table) } " › " (format::key(&key)) }
+            @if found.windows(2).any(|pair| pair[0] != pair[1]) { (badge(Tone::Warning, "Differs between regions")) }
             @else if found.len() > 1 { (badge(Tone::Good, &format!("Identical in {} regions", found.len()))) }
         }
-        div.side-by-side { @for (region, read) in &reads { (panel(region, table, &key, read)) } }
+        div.side-by-side { @for (region, read) in &reads { (panel(visit, region, table, &key, read)) } }
         @if let Ok(line) = line { (command(&line)) }
     };
-    Ok(Page::new(Section::Items, "Item", body))
+    let fields =
+        [("region", chosen_region), ("table", table), ("key", visit.parameters.text("key"))];
+    Ok(Page::new(Section::Items, "Item", body).with_controls(syntax_tabs(visit, "/item", &fields)))
 }
 
-async fn read(visit: &Visit<'_>, region: &str, table: &str, key: &Value) -> Read {
+/// Tabs that link to the page at `path` in each syntax.
+pub(super) fn syntax_tabs(visit: &PageRequest, path: &str, fields: &[(&str, &str)]) -> Markup {
+    let current = Syntax::named(visit.parameters.text("format"));
+    let tab = |label: &str, name: &str| {
+        let href = link(path, &[fields, &[("format", name)]].concat());
+        (label.to_owned(), href, Syntax::named(name) == current)
+    };
+    widgets::tabs("Format", [tab("Plain JSON", ""), tab("DynamoDB JSON", "dynamodb")])
+}
+
+async fn read(visit: &PageRequest<'_>, region: &str, table: &str, key: &Value) -> Read {
     visit.api(region).await?.item(table, key).await
 }
 
-fn panel(region: &str, table: &str, key: &Value, read: &Read) -> Markup {
+fn panel(visit: &PageRequest, region: &str, table: &str, key: &Value, read: &Read) -> Markup {
     let key = key.to_string();
-    let fields = [("region", region), ("table", table), ("key", &key)];
+    let syntax = visit.parameters.text("format");
+    let fields = [("region", region), ("table", table), ("key", &key), ("format", syntax)];
     html! {
         section.card data-region=(region) {
             div.title {
@@ -59,8 +76,8 @@ fn panel(region: &str, table: &str, key: &Value, read: &Read) -> Markup {
                 }
             }
             @match read {
-                Ok(Some(item)) => pre.json tabindex="0" { (format::item(item)) },
-                Ok(None) => (widgets::empty("The item does not exist in this region.")),
+                Ok(Some(item)) => pre.json tabindex="0" { (Syntax::named(syntax).write(item)) },
+                Ok(None) => (widgets::empty_state("The item does not exist in this region.")),
                 Err(error) => (widgets::error(&error.message)),
             }
         }

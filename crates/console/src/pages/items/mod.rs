@@ -10,10 +10,10 @@ mod select;
 
 use super::layout::{Page, Section};
 use super::listing;
-use super::widgets::{self, command, hidden, region_tabs, table_field, tabs};
+use super::widgets::{self, command, hidden_field, region_tabs, table_field, tabs};
 use crate::api::{indexes, key_type, parse_object};
 use crate::parameters::{Parameters, link};
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use maud::{Markup, html};
 use meridian_client::dynamo::Operation;
 use meridian_client::json::{list, text};
@@ -21,22 +21,29 @@ use serde_json::{Value, json};
 
 const COMPARISONS: [&str; 6] = ["=", "<", "<=", ">", ">=", "begins_with"];
 
-pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
+pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
     let region = visit.chosen_region()?;
-    let table = visit
-        .parameters
-        .get("table")
-        .or_else(|| listing::polled(visit, region).next())
-        .unwrap_or_default();
-    let content = match table {
-        "" => widgets::empty("Enter the name of a table."),
-        _ => browse(visit, region, table).await.unwrap_or_else(|message| widgets::error(&message)),
+    let chosen = visit.parameters.get("table");
+    let names = match chosen {
+        Some(_) => Ok(Vec::new()),
+        None => listing::tables(visit, region).await,
+    };
+    let table = match names.as_deref() {
+        Ok([only]) => only.as_str(),
+        _ => chosen.unwrap_or_default(),
+    };
+    let content = match &names {
+        Err(message) => widgets::error(message),
+        Ok(names) if table.is_empty() => table_list(visit, region, names),
+        Ok(_) => {
+            browse(visit, region, table).await.unwrap_or_else(|message| widgets::error(&message))
+        }
     };
     let fields = [("region", region), ("table", table)];
     let body = html! {
         (region_tabs(visit, "/items", region, &[("table", table)]))
         section.card {
-            form.row { (hidden(&[("region", region)])) (table_field(table, listing::polled(visit, region))) button { "Open" } }
+            form.row { (hidden_field(&[("region", region)])) (table_field(table, listing::polled_tables(visit, region))) button { "Open" } }
         }
         section.card { (content) }
     };
@@ -47,8 +54,26 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
     Ok(Page::new(Section::Items, "Items", body).with_controls(controls))
 }
 
-async fn browse(visit: &Visit<'_>, region: &str, name: &str) -> Result<Markup, String> {
-    let (api, form) = (visit.api(region).await?, &visit.parameters);
+fn table_list(visit: &PageRequest, region: &str, names: &[String]) -> Markup {
+    if names.is_empty() {
+        return html! {
+            (widgets::empty_state("This region has no tables."))
+            a.button.primary href=(link("/tables/new", &[("region", region)])) { "Create table" }
+        };
+    }
+    let (shown, pages) = widgets::paginate(visit, names);
+    html! {
+        h2 { "Choose a table" }
+        ul.findings #tables {
+            @for name in shown { li.value { a href=(link("/items", &[("region", region), ("table", name)])) { (name) } } }
+        }
+        (pages)
+    }
+}
+
+async fn browse(visit: &PageRequest<'_>, region: &str, name: &str) -> Result<Markup, String> {
+    let api = visit.api(region).await?;
+    let form = &visit.parameters;
     let table = api.describe(name).await?;
     let index = indexes(&table)
         .map(|(_, index)| index)
@@ -66,14 +91,14 @@ async fn browse(visit: &Visit<'_>, region: &str, name: &str) -> Result<Markup, S
     let index_tabs = indexes(&table)
         .map(|(_, index)| text(index, "IndexName"))
         .map(|index| index_tab(index, index));
-    let from = |start: &str| {
+    let page_link = |start: &str| {
         form.link_with("/items", &[("region", region), ("table", name), ("start", start)])
     };
     Ok(html! {
         @if indexes(&table).next().is_some() { (tabs("Index", [index_tab("Table", "")].into_iter().chain(index_tabs))) }
         form.row {
-            (hidden(&[("region", region), ("table", name), ("index", form.text("index"))]))
-            @for (at, part) in schema.iter().enumerate() { (key_field(form, &table, at, part)) }
+            (hidden_field(&[("region", region), ("table", name), ("index", form.text("index"))]))
+            @for (position, part) in schema.iter().enumerate() { (key_field(form, &table, position, part)) }
             button.primary { "Query" }
             a.button href=(link("/items", &[("region", region), ("table", name), ("index", form.text("index"))])) { "Scan" }
         }
@@ -82,8 +107,8 @@ async fn browse(visit: &Visit<'_>, region: &str, name: &str) -> Result<Markup, S
             Ok(response) => {
                 (results::table(region, &table, list(response, "Items")))
                 nav.row aria-label="Pages" {
-                    @if form.get("start").is_some() { a.button href=(from("")) { "First page" } }
-                    @if let Some(last) = response.get("LastEvaluatedKey") { a.button href=(from(&last.to_string())) { "Next page" } }
+                    @if form.get("start").is_some() { a.button href=(page_link("")) { "First page" } }
+                    @if let Some(last) = response.get("LastEvaluatedKey") { a.button href=(page_link(&last.to_string())) { "Next page" } }
                 }
             }
         }
@@ -91,9 +116,10 @@ async fn browse(visit: &Visit<'_>, region: &str, name: &str) -> Result<Markup, S
     })
 }
 
-fn key_field(form: &Parameters, table: &Value, at: usize, part: &Value) -> Markup {
-    let (name, field, comparison) =
-        (text(part, "AttributeName"), format!("key{at}"), format!("comparison{at}"));
+fn key_field(form: &Parameters, table: &Value, position: usize, part: &Value) -> Markup {
+    let name = text(part, "AttributeName");
+    let field = format!("key{position}");
+    let comparison = format!("comparison{position}");
     let kind = match key_type(table, name) {
         "N" => "number",
         "B" => "base64",
@@ -123,19 +149,20 @@ fn request(
         request["ExclusiveStartKey"] = parse_object("start key", start)?;
     }
     let mut conditions = Vec::new();
-    for (at, part) in list(index.unwrap_or(table), "KeySchema").iter().enumerate() {
-        let (name, Some(value)) = (text(part, "AttributeName"), form.get(&format!("key{at}")))
-        else {
+    for (position, part) in list(index.unwrap_or(table), "KeySchema").iter().enumerate() {
+        let name = text(part, "AttributeName");
+        let Some(value) = form.get(&format!("key{position}")) else {
             continue;
         };
-        request["ExpressionAttributeNames"][format!("#k{at}")] = json!(name);
-        request["ExpressionAttributeValues"][format!(":k{at}")] =
+        request["ExpressionAttributeNames"][format!("#k{position}")] = json!(name);
+        request["ExpressionAttributeValues"][format!(":k{position}")] =
             json!({key_type(table, name): value});
-        let chosen =
-            COMPARISONS.into_iter().find(|one| *one == form.text(&format!("comparison{at}")));
+        let chosen = COMPARISONS
+            .into_iter()
+            .find(|operator| *operator == form.text(&format!("comparison{position}")));
         conditions.push(match chosen.unwrap_or("=") {
-            "begins_with" => format!("begins_with(#k{at}, :k{at})"),
-            operator => format!("#k{at} {operator} :k{at}"),
+            "begins_with" => format!("begins_with(#k{position}, :k{position})"),
+            operator => format!("#k{position} {operator} :k{position}"),
         });
     }
     if conditions.is_empty() {

@@ -1,22 +1,22 @@
-//! Runs a PartiQL statement. One that updates or deletes needs the name of its table typed.
+//! Runs a PartiQL statement. The user must type the table's name to confirm an update or a deletion.
 
 use super::results::{self, ITEMS_PER_PAGE};
 use super::select;
 use crate::pages::layout::{Page, Section};
 use crate::pages::widgets::{Tone, action_form, command, notice, region_tabs};
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use maud::{Markup, html};
 use meridian_client::dynamo::Operation;
 use meridian_client::json::list;
 use meridian_expression::partiql::Statement;
 use serde_json::json;
 
-pub fn form(visit: &Visit) -> Result<Page, Refusal> {
+pub fn form(visit: &PageRequest) -> Result<Page, Refusal> {
     let example = format!("SELECT * FROM \"{}\"", visit.parameters.get("table").unwrap_or("table"));
     page(visit, &example, None, html! {})
 }
 
-pub async fn run(visit: &Visit<'_>) -> Result<Page, Refusal> {
+pub async fn run(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
     // Browsers send CRLF for every line break.
     let text = visit.parameters.text("statement").replace("\r\n", "\n");
     let statement = match Statement::parse(&text, &[]) {
@@ -35,8 +35,13 @@ pub async fn run(visit: &Visit<'_>) -> Result<Page, Refusal> {
     }
 }
 
-async fn execute(visit: &Visit<'_>, text: &str, statement: &Statement) -> Result<Markup, Refusal> {
-    let (region, mut request) = (visit.region("region")?, json!({"Statement": text}));
+async fn execute(
+    visit: &PageRequest<'_>,
+    text: &str,
+    statement: &Statement,
+) -> Result<Markup, Refusal> {
+    let region = visit.region("region")?;
+    let mut request = json!({"Statement": text});
     if let Some(token) = visit.parameters.get("next") {
         request["NextToken"] = json!(token);
     }
@@ -64,12 +69,13 @@ async fn execute(visit: &Visit<'_>, text: &str, statement: &Statement) -> Result
 }
 
 fn page(
-    visit: &Visit,
+    visit: &PageRequest,
     statement: &str,
     confirmation: Option<&str>,
     result: Markup,
 ) -> Result<Page, Refusal> {
-    let (region, table) = (visit.chosen_region()?, visit.parameters.text("table"));
+    let region = visit.chosen_region()?;
+    let table = visit.parameters.text("table");
     let content = html! {
         div.card.stack {
             label.wide { "Statement" textarea name="statement" rows="4" required spellcheck="false" { (statement) } }

@@ -15,7 +15,7 @@ const COLUMNS_MAX: usize = 12;
 /// `description` is that of the table, or null if it is not known.
 pub fn table(region: &str, description: &Value, items: &[Value]) -> Markup {
     if items.is_empty() {
-        return widgets::empty("This page has no items.");
+        return widgets::empty_state("This page has no items.");
     }
     let mut columns = key_names(description);
     for name in items.iter().filter_map(Value::as_object).flat_map(|item| item.keys()) {
@@ -38,9 +38,9 @@ pub fn table(region: &str, description: &Value, items: &[Value]) -> Markup {
         div.scroll tabindex="0" role="region" aria-label="Items" { table.items {
             thead { tr { @for name in &columns { th.value scope="col" { (name) } } } }
             tbody { @for item in items { tr {
-                @for (at, name) in columns.iter().enumerate() {
+                @for (column, name) in columns.iter().enumerate() {
                     @let value = item.get(name).map(preview).unwrap_or_default();
-                    td.value { @if let Some(href) = (at == 0).then(|| item_link(item)).flatten() { a href=(href) { (value) } } @else { (value) } }
+                    td.value { @if let Some(href) = (column == 0).then(|| item_link(item)).flatten() { a href=(href) { (value) } } @else { (value) } }
                 }
             } } }
         } }

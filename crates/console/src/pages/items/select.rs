@@ -19,7 +19,9 @@ const ITEMS_PER_CALL_MAX: usize = 100_000;
 
 /// Returns the combined response. It has a `NextToken` without a full page only if the search reached its limits.
 pub async fn page(api: &Api<'_>, mut request: Value) -> Result<Value, RequestError> {
-    let (started, mut items, mut limit) = (Instant::now(), Vec::new(), ITEMS_PER_PAGE);
+    let started = Instant::now();
+    let mut items = Vec::new();
+    let mut limit = ITEMS_PER_PAGE;
     for _ in 0..CALLS_MAX {
         request["Limit"] = json!(limit);
         let response = api.call(Operation::ExecuteStatement, &request).await?;

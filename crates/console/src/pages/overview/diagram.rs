@@ -3,9 +3,11 @@
 //! Tested by `tests/console`.
 
 use crate::monitor::snapshot::Snapshot;
-use crate::pages::format::{self, count, known};
-use crate::pages::widgets::{Tone, region_state, staleness};
+use crate::pages::format::{count, or_unknown, plural};
+use crate::pages::widgets::{Tone, badge, region_state, staleness};
+use crate::visit::PageRequest;
 use maud::{Markup, html};
+use meridian_client::readable;
 
 /// Sizes in user units. Each region has a column.
 const COLUMN: f64 = 240.0;
@@ -16,7 +18,14 @@ const ROUTER_HEIGHT: f64 = 36.0;
 const ROUTE_HEIGHT: f64 = 64.0;
 const LINK_SPACING: f64 = 34.0;
 
-pub fn draw(snapshot: &Snapshot) -> Markup {
+/// A region and its position in the diagram.
+struct Column<'a> {
+    index: usize,
+    region: &'a str,
+}
+
+pub fn draw(visit: &PageRequest) -> Markup {
+    let snapshot = &visit.snapshot;
     let names = snapshot.region_names();
     let width = COLUMN * names.len() as f64;
     let top = if snapshot.routers.is_empty() { 2.0 } else { ROUTER_HEIGHT + ROUTE_HEIGHT };
@@ -27,16 +36,16 @@ pub fn draw(snapshot: &Snapshot) -> Markup {
     routes.sort_by_key(|(_, name)| snapshot.routed_region() == Some(name));
     html! {
         svg.diagram viewBox={ "0 0 " (width) " " (height) } width=(width) role="group" aria-label="Regions" {
-            @for (at, name) in names.iter().enumerate() {
-                @for (other_at, other) in names.iter().enumerate().skip(at + 1) {
-                    (replication_link(snapshot, (at, name), (other_at, other), bottom))
+            @for (column, name) in names.iter().enumerate() {
+                @for (other_column, other) in names.iter().enumerate().skip(column + 1) {
+                    (replication_link(snapshot, Column { index: column, region: name }, Column { index: other_column, region: other }, bottom))
                 }
-                g transform={ "translate(" (center(at) - BOX_WIDTH / 2.0) " " (top) ")" } data-region=(name) {
-                    (region(snapshot, name))
+                g transform={ "translate(" (center(column) - BOX_WIDTH / 2.0) " " (top) ")" } data-region=(name) {
+                    (region(visit, name))
                 }
             }
             @if !snapshot.routers.is_empty() {
-                @for (at, name) in routes { (route(snapshot, name, width / 2.0, center(at), top)) }
+                @for (column, name) in routes { (route(snapshot, name, width / 2.0, center(column), top)) }
                 (router(snapshot, width / 2.0))
             }
         }
@@ -54,7 +63,7 @@ fn router(snapshot: &Snapshot, x: f64) -> Markup {
         (0, _) => (Tone::Bad, "Router unreachable".to_owned()),
         (1, 1) => (Tone::Good, "Router".to_owned()),
         (up, all) => {
-            (if up == all { Tone::Good } else { Tone::Doubtful }, format!("{up} of {all} routers"))
+            (if up == all { Tone::Good } else { Tone::Warning }, format!("{up} of {all} routers"))
         }
     };
     html! {
@@ -70,7 +79,7 @@ fn route(snapshot: &Snapshot, name: &str, from: f64, to: f64, top: f64) -> Marku
         routers.iter().filter_map(|(_, view)| view.rates.as_ref()).map(|rates| rates.all).sum();
     let (class, text) = match (routers.is_empty(), snapshot.is_abandoned(name)) {
         (false, _) => ("routed", format!("all traffic, {}/s", count(rate))),
-        (true, true) => ("broken", "abandoned".to_owned()),
+        (true, true) => ("broken", "no traffic".to_owned()),
         (true, false) if snapshot.routed_region().is_none() => ("idle", "unknown".to_owned()),
         (true, false) => ("idle", "standby".to_owned()),
     };
@@ -81,13 +90,43 @@ fn route(snapshot: &Snapshot, name: &str, from: f64, to: f64, top: f64) -> Marku
     }
 }
 
-fn region(snapshot: &Snapshot, name: &str) -> Markup {
-    let (tone, state) = region_state(snapshot, name);
+/// The tone and the text of the number of a region's nodes that are ready.
+fn ready_nodes(snapshot: &Snapshot, name: &str) -> (Tone, String) {
     let nodes = snapshot.nodes_of(name);
-    let pitch = ((BOX_WIDTH - 28.0) / nodes.len() as f64).min(46.0);
+    let all = plural(nodes.len(), "node");
+    if nodes.iter().any(|node| snapshot.is_ready(node.id).is_none()) {
+        return (Tone::Neutral, all);
+    }
+    let ready = snapshot.ready_nodes(name).len();
+    let tone = if ready == nodes.len() { Tone::Neutral } else { Tone::Bad };
+    (tone, format!("{ready} of {all} ready"))
+}
+
+/// What the diagram says about a region, for a window that is too narrow for the diagram.
+pub fn region_text(visit: &PageRequest, name: &str) -> Markup {
+    let (tone, state) = region_state(visit, name);
+    let (nodes_tone, nodes) = ready_nodes(&visit.snapshot, name);
+    let replication = visit.health().region(name).and_then(|line| line.replication.as_deref());
+    html! {
+        p.split { strong { (name) } (badge(tone, &state)) }
+        p.dim {
+            span.(nodes_tone.class()) { (nodes) }
+            @if visit.snapshot.routed_region() == Some(name) { "; has the traffic" }
+            @if let Some(replication) = replication { "; replication: " (replication) }
+        }
+    }
+}
+
+fn region(visit: &PageRequest, name: &str) -> Markup {
+    let snapshot = &visit.snapshot;
+    let (tone, state) = region_state(visit, name);
+    let (nodes_tone, nodes) = ready_nodes(snapshot, name);
     let detail = match snapshot.region(name) {
         Some(_) => {
-            format!("{} requests/s", known(snapshot.rates(Some(name)), |rates| count(rates.all)))
+            format!(
+                "{} requests/s",
+                or_unknown(snapshot.rates(Some(name)), |rates| count(rates.all))
+            )
         }
         None => staleness(snapshot.regions.get(name).and_then(|observed| observed.age())),
     };
@@ -95,31 +134,19 @@ fn region(snapshot: &Snapshot, name: &str) -> Markup {
         rect.box.(tone.class()) width=(BOX_WIDTH) height=(BOX_HEIGHT) rx="8" {}
         text.name x="14" y="26" { (name) }
         text.state.(tone.class()) x="14" y="50" { (tone.symbol()) " " (state) }
-        @for (at, node) in nodes.iter().enumerate() {
-            @let (tone, word) = match snapshot.is_ready(node.id) {
-                Some(true) => (Tone::Good, "ready"),
-                Some(false) => (Tone::Bad, "not ready"),
-                None => (Tone::Neutral, "unknown"),
-            };
-            text.(tone.class()) x=(14.0 + pitch * at as f64) y="77" {
-                title { "node " (node.id) ": " (word) }
-                (tone.symbol())
-                @if pitch > 40.0 { tspan.dim { " " (node.id) } }
-            }
-        }
+        text.(nodes_tone.class()) x="14" y="77" { (nodes) }
         text.dim x="14" y="101" { (detail) }
     }
 }
 
-fn replication_link(
-    snapshot: &Snapshot,
-    (left_at, left): (usize, &str),
-    (right_at, right): (usize, &str),
-    top: f64,
-) -> Markup {
-    let distance = (right_at - left_at) as f64;
-    let (inset, y) = (60.0 / distance - 30.0, top + LINK_SPACING * distance);
-    let (from, to) = (center(left_at) + inset, center(right_at) - inset);
+fn replication_link(snapshot: &Snapshot, left: Column<'_>, right: Column<'_>, top: f64) -> Markup {
+    let Column { index: left_index, region: left } = left;
+    let Column { index: right_index, region: right } = right;
+    let distance = (right_index - left_index) as f64;
+    let inset = 60.0 / distance - 30.0;
+    let y = top + LINK_SPACING * distance;
+    let from = center(left_index) + inset;
+    let to = center(right_index) - inset;
     let lag = |origin, target| {
         snapshot.region(target).and_then(|view| view.lag_ms.get(origin).copied().flatten())
     };
@@ -128,15 +155,19 @@ fn replication_link(
     };
     let is_broken = snapshot.is_down(left) || snapshot.is_down(right);
     let (class, text) = if shares(left, right) || shares(right, left) {
-        let [forward, back] = [lag(left, right), lag(right, left)]
-            .map(|ms| ms.map_or("?".to_owned(), format::milliseconds));
-        (if is_broken { "broken" } else { "replicating" }, format!("lag → {forward}  ← {back}"))
+        let directions = [(left, right), (right, left)].into_iter().filter(|it| shares(it.0, it.1));
+        let worst_ms = directions
+            .map(|it| lag(it.0, it.1))
+            .try_fold(0.0, |worst: f64, ms| Some(worst.max(ms?)));
+        match worst_ms {
+            _ if is_broken => ("broken", "interrupted".to_owned()),
+            Some(ms) if readable::is_caught_up(ms) => ("replicating", readable::lag(ms)),
+            Some(ms) => ("doubtful", readable::lag(ms)),
+            None => ("idle", "lag unknown".to_owned()),
+        }
     } else {
         let is_known = snapshot.region(left).or(snapshot.region(right)).is_some();
-        (
-            if is_broken { "broken" } else { "idle" },
-            if is_known { "no shared table" } else { "unknown" }.to_owned(),
-        )
+        ("idle", if is_known { "no shared table" } else { "unknown" }.to_owned())
     };
     html! {
         path.link.(class) d={ "M" (from) " " (top) "V" (y) "H" (to) "V" (top) } {}

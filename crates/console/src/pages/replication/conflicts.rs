@@ -1,10 +1,10 @@
 //! The conflicts that the regions have recorded, each with its winner and its loser.
 
 use crate::command_line;
-use crate::pages::format::{self, known, plural};
+use crate::pages::format::{self, or_unknown, plural};
 use crate::pages::widgets::{self, command, table_field};
 use crate::parameters::link;
-use crate::visit::Visit;
+use crate::visit::PageRequest;
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use meridian_admin::calls;
@@ -14,14 +14,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// With at most this many global tables, the conflicts of all are shown until one is chosen.
+/// If there are at most this many global tables, the conflicts of all of them are shown until the user chooses one.
 const TABLES_MAX: usize = 5;
 const ROWS_MAX: usize = 100;
 /// Timeouts for a table that the user has chosen, and for the others.
 const CHOSEN_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_millis(600);
 
-pub async fn section(visit: &Visit<'_>) -> Markup {
+pub async fn section(visit: &PageRequest<'_>) -> Markup {
     let views = visit.snapshot.regions.values().filter_map(|region| region.latest());
     let global =
         views.flat_map(|view| &view.tables).filter(|(_, table)| !table.replicas.is_empty());
@@ -34,7 +34,9 @@ pub async fn section(visit: &Visit<'_>) -> Markup {
     let reads = tables
         .iter()
         .flat_map(|table| regions.iter().map(move |region| read(visit, region, table, timeout)));
-    let (mut conflicts, mut errors, mut has_response) = (Vec::new(), BTreeSet::new(), false);
+    let mut conflicts = Vec::new();
+    let mut errors = BTreeSet::new();
+    let mut has_response = false;
     for result in join_all(reads.collect::<Vec<_>>()).await {
         match result {
             Ok(response) => {
@@ -47,12 +49,12 @@ pub async fn section(visit: &Visit<'_>) -> Markup {
     conflicts.sort_by_key(|conflict| Reverse(conflict.found_ms));
     // Several regions record the same conflict.
     let mut seen = BTreeSet::new();
-    conflicts.retain(|one| {
+    conflicts.retain(|conflict| {
         seen.insert([
-            one.table.clone(),
-            one.key.to_string(),
-            one.kept.version.clone(),
-            one.lost.version.clone(),
+            conflict.table.clone(),
+            conflict.key.to_string(),
+            conflict.kept.version.clone(),
+            conflict.lost.version.clone(),
         ])
     });
     let recorded: f64 = visit
@@ -72,22 +74,23 @@ pub async fn section(visit: &Visit<'_>) -> Markup {
             form.row action="/replication" { (table_field(visit.parameters.text("table"), global.iter().copied())) button { "Show conflicts" } }
             @for message in &errors { (widgets::error(message)) }
             @if !conflicts.is_empty() { (rows(&conflicts)) }
-            @else if has_response { (widgets::empty(&format!("No conflict was found in {}.", tables.join(", ")))) }
-            @else if !tables.is_empty() { (widgets::empty("No reachable region has this table.")) }
+            @else if has_response { (widgets::empty_state(&format!("No conflict was found in {}.", tables.join(", ")))) }
+            @else if !tables.is_empty() { (widgets::empty_state("No reachable region has this table.")) }
             @if let [table] = tables[..] { (command(&format!("meridian admin conflicts {} {}", command_line::join(&[table]), visit.displayed_flags()))) }
         }
     }
 }
 
 async fn read(
-    visit: &Visit<'_>,
+    visit: &PageRequest<'_>,
     region: &str,
     table: &str,
     timeout: Duration,
 ) -> Result<Option<Vec<Conflict>>, String> {
-    let failed =
-        |why: &str| format!("The conflicts that {region} has recorded are not included. {why}");
-    let nodes = visit.nodes_in(region).await.map_err(|why| failed(&why))?;
+    let failed = |reason_text: &str| {
+        format!("The conflicts that {region} has recorded are not included. {reason_text}")
+    };
+    let nodes = visit.nodes_in(region).await.map_err(|reason_text| failed(&reason_text))?;
     let client = visit.credentials().admin(&nodes[0].admin);
     match tokio::time::timeout(timeout, client.send(&calls::conflicts(table))).await {
         Ok(Ok(response)) => Ok(Some(response.conflicts)),
@@ -103,7 +106,7 @@ fn rows(conflicts: &[Conflict]) -> Markup {
         let ms = side.version.split(':').next().and_then(|ms| ms.parse::<u64>().ok());
         html! {
             (if side.deleted { "Delete" } else { "Write" }) " in " (side.region)
-            small.reason { (known(ms, |ms| format::time_of_seconds(ms as f64 / 1e3).replace(" UTC", &format!(".{:03} UTC", ms % 1000)))) }
+            small.reason { (or_unknown(ms, |ms| format::time_of_seconds(ms as f64 / 1e3).replace(" UTC", &format!(".{:03} UTC", ms % 1000)))) }
         }
     };
     let rows = html! {

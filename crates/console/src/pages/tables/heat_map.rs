@@ -2,9 +2,9 @@
 
 use crate::monitor::partition_load::TableLoad;
 use crate::monitor::snapshot::Partition;
-use crate::pages::format::{self, UNKNOWN, count, known};
+use crate::pages::format::{self, UNKNOWN, count, or_unknown};
 use crate::pages::widgets::{self, Tone, badge, review_button};
-use crate::visit::Visit;
+use crate::visit::PageRequest;
 use maud::{Markup, html};
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ const SHADES: f64 = 4.0;
 const HOT_PER_S_MIN: f64 = 20.0;
 
 /// Empty if the session may not see the partitions.
-pub async fn section(visit: &Visit<'_>, region: &str, table: &str) -> Markup {
+pub async fn section(visit: &PageRequest<'_>, region: &str, table: &str) -> Markup {
     let Some(view) = visit.snapshot.latest_region(region).and_then(|view| view.tables.get(table))
     else {
         return html! {};
@@ -26,7 +26,7 @@ pub async fn section(visit: &Visit<'_>, region: &str, table: &str) -> Markup {
         .read(visit.credentials(), &visit.snapshot, region, table)
         .await;
     let nodes: BTreeSet<u64> =
-        view.partitions.iter().flat_map(|one| one.replicas.iter().copied()).collect();
+        view.partitions.iter().flat_map(|partition| partition.replicas.iter().copied()).collect();
     let hottest =
         load.values().filter_map(|replica| replica.requests_per_s).fold(HOT_PER_S_MIN, f64::max);
     let is_current = visit.snapshot.region(region).is_some();
@@ -37,23 +37,23 @@ pub async fn section(visit: &Visit<'_>, region: &str, table: &str) -> Markup {
         .chain([""]);
     let rows = html! {
         @for partition in &view.partitions {
-            @let largest = partition.replicas.iter().filter_map(|node| load.get(&(partition.id, *node))).max_by_key(|one| one.bytes);
+            @let largest = partition.replicas.iter().filter_map(|node| load.get(&(partition.id, *node))).max_by_key(|replica| replica.bytes);
             tr.stale[!is_current] {
                 th scope="row" { (partition.id) }
                 td.value { @if partition.start.is_empty() { (UNKNOWN) } @else { (partition.start) } }
                 td { (state(partition)) }
                 td { (leader(partition)) }
-                td.number { (known(largest, |replica| count(replica.items as f64))) }
-                td.number { (known(largest, |replica| format::bytes(replica.bytes as f64))) }
+                td.number { (or_unknown(largest, |replica| count(replica.items as f64))) }
+                td.number { (or_unknown(largest, |replica| format::bytes(replica.bytes as f64))) }
                 @for node in &nodes { (cell(partition, *node, &load, hottest)) }
                 @let id = partition.id.to_string();
-                td.actions { @if !view.is_strong { (review_button("split", &[("region", region), ("table", table), ("partition", &id)], "Split", &format!("partition {id}"))) } }
+                td.actions { (review_button("split", &[("region", region), ("table", table), ("partition", &id)], "Split", &format!("partition {id}"))) }
             }
         }
     };
     html! {
         section.card {
-            h2 { "Partitions" (widgets::if_stale(visit, region)) }
+            h2 { "Partitions" (widgets::stale_badge(visit, region)) }
             p.dim { "Each cell shows a replica's requests per second, shaded relative to the busiest. ★ marks the leader." }
             (widgets::table("Partitions", &headings.collect::<Vec<_>>(), rows))
         }
@@ -62,8 +62,8 @@ pub async fn section(visit: &Visit<'_>, region: &str, table: &str) -> Markup {
 
 fn state(partition: &Partition) -> Markup {
     match (partition.is_splitting, partition.is_moving) {
-        (true, _) => badge(Tone::Doubtful, "Splitting"),
-        (false, true) => badge(Tone::Doubtful, "Moving"),
+        (true, _) => badge(Tone::Warning, "Splitting"),
+        (false, true) => badge(Tone::Warning, "Moving"),
         (false, false) => html! { "Active" },
     }
 }
@@ -72,7 +72,7 @@ fn leader(partition: &Partition) -> Markup {
     match partition.leader {
         _ if partition.lacks_leader => badge(Tone::Bad, "No leader"),
         _ if partition.is_asleep => badge(Tone::Neutral, "Asleep"),
-        leader => html! { (known(leader, |node| format!("node {node}"))) },
+        leader => html! { (or_unknown(leader, |node| format!("node {node}"))) },
     }
 }
 
@@ -81,7 +81,7 @@ fn cell(partition: &Partition, node: u64, load: &TableLoad, hottest: f64) -> Mar
     let shade = (rate.unwrap_or(0.0) / hottest * SHADES).ceil();
     html! {
         @if partition.replicas.contains(&node) {
-            td class={ "number heat heat" (shade) } { @if partition.leader == Some(node) { "★ " } (known(rate, count)) }
+            td class={ "number heat heat" (shade) } { @if partition.leader == Some(node) { "★ " } (or_unknown(rate, count)) }
         } @else {
             td {}
         }

@@ -2,50 +2,53 @@
 //!
 //! Tested by `tests/console`.
 
+pub mod condition;
 mod consistency;
 pub mod detail;
 mod heat_map;
+mod protection;
 mod triggers;
 
-use super::format::{self, UNKNOWN, count, known, plural};
+use super::format::{self, UNKNOWN, count, or_unknown, plural};
 use super::layout::{Page, Section};
 use super::listing;
-use super::widgets::{self, Tone, action_form, badge, paged, region_tabs, status_badge};
+use super::widgets::{self, Tone, action_form, badge, paginate, region_tabs};
 use crate::api::key_names;
 use crate::monitor::snapshot::TableView;
 use crate::parameters::link;
-use crate::visit::{Refusal, Visit};
+use crate::visit::{PageRequest, Refusal};
 use maud::{Markup, html};
 use meridian_client::dynamo::Operation;
 use meridian_client::json::{list, text};
 use serde_json::Value;
 
-pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
+pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
     let region = visit.chosen_region()?;
-    let names = listing::matching(visit, region).await;
-    let (shown, pages) = paged(visit, names.as_deref().unwrap_or_default());
-    let descriptions = listing::ask_each(visit, region, shown, Operation::DescribeTable).await;
+    let names = listing::matching_tables(visit, region).await;
+    let (shown, pages) = paginate(visit, names.as_deref().unwrap_or_default());
+    let descriptions = listing::call_for_each(visit, region, shown, Operation::DescribeTable).await;
     let rows = html! { @for (name, response) in shown.iter().zip(&descriptions) { (row(visit, region, name, response)) } };
     let body = html! {
+        div #down data-live { (condition::down_notice(visit)) }
         (region_tabs(visit, "/tables", region, &[]))
         section.card {
             (listing::filter_form(visit, region))
             @match &names {
                 Err(message) => (widgets::error(message)),
-                Ok(names) if names.is_empty() => (widgets::empty("No tables were found in this region.")),
+                Ok(names) if names.is_empty() => (widgets::empty_state("No tables were found in this region.")),
                 Ok(names) => {
-                    p.dim { (plural(names.len(), "table")) @if visit.may_read { (widgets::if_stale(visit, region)) } }
-                    (widgets::table("Tables", &["Name", "Status", "Key", "#Items", "#Size", "Other regions", "Write region", "#RPO limit", ""], rows))
+                    p.dim { (plural(names.len(), "table")) @if visit.may_read { (widgets::stale_badge(visit, region)) } }
+                    (widgets::table("Tables", &["Name", "Condition", "Status", "Key", "#Items", "#Size", "Other regions", "Write region", "#RPO limit", ""], rows))
                     (pages)
                 }
             }
         }
     };
     let create = html! { a.button.primary href=(link("/tables/new", &[("region", region)])) { "Create table" } };
-    Ok(Page::new(Section::Tables, "Tables", body).with_controls(create))
+    Ok(Page::new(Section::Tables, "Tables", body).with_controls(create).live(visit, 3, &[]))
 }
 
-fn row(visit: &Visit, region: &str, name: &str, response: &Result<Value, String>) -> Markup {
+fn row(visit: &PageRequest, region: &str, name: &str, response: &Result<Value, String>) -> Markup {
     let table = response.as_ref().map_or(&Value::Null, |response| &response["Table"]);
     let replicas = list(table, "Replicas").iter().map(|replica| text(replica, "RegionName"));
     let polled = visit.snapshot.latest_region(region).and_then(|view| view.tables.get(name));
@@ -58,18 +61,19 @@ fn row(visit: &Visit, region: &str, name: &str, response: &Result<Value, String>
     html! {
         tr.stale[table.is_null()] {
             th.value scope="row" { a href=(link("/table", &fields)) { (name) } }
+            td data-column="condition" { span id={ "condition-" (name) } data-live { (condition::table_badge(visit, name)) } }
             td {
                 @match response {
-                    Ok(_) => (status_badge(text(table, "TableStatus"))),
+                    Ok(_) => (condition::lifecycle(text(table, "TableStatus"))),
                     Err(message) => span title=(message) { (badge(Tone::Neutral, "Unknown")) },
                 }
             }
             td.value { (key_names(table).join(", ")) }
-            td.number { (known(table["ItemCount"].as_f64(), count)) }
-            td.number { (known(table["TableSizeBytes"].as_f64(), format::bytes)) }
+            td.number { (or_unknown(table["ItemCount"].as_f64(), count)) }
+            td.number { (or_unknown(table["TableSizeBytes"].as_f64(), format::bytes)) }
             td { @if replicas.is_empty() { (UNKNOWN) } @else { (replicas.join(", ")) } }
             td data-column="write-region" { @if let Some(polled) = polled { (write_region(visit, region, polled)) } @else { (UNKNOWN) } }
-            td.number data-column="rpo-limit" { (known(polled, rpo_limit)) }
+            td.number data-column="rpo-limit" { (or_unknown(polled, rpo_limit)) }
             td.actions {
                 @if visit.may_read { a.button href=(link("/table/history", &[("table", name)])) { "History" span.unseen { " of " (name) } } " " }
                 a.button href=(link("/items", &fields)) { "Items" span.unseen { " of " (name) } }
@@ -78,26 +82,28 @@ fn row(visit: &Visit, region: &str, name: &str, response: &Result<Value, String>
     }
 }
 
-fn write_region(visit: &Visit, region: &str, table: &TableView) -> Markup {
+fn write_region(visit: &PageRequest, region: &str, table: &TableView) -> Markup {
     let is_global = table.is_strong || table.replicas.len() > 1;
-    let only = table.route.write_region.as_deref().or((!is_global).then_some(region));
+    let write_region_name = table.route.write_region.as_deref().or((!is_global).then_some(region));
     html! {
-        (only.unwrap_or("Any"))
-        @if table.route.is_moving { " " (badge(Tone::Doubtful, "Moving")) }
-        @if only.is_some_and(|name| visit.snapshot.is_down(name)) { " " (badge(Tone::Bad, "Down")) }
+        (write_region_name.unwrap_or("Any"))
+        @if table.route.is_moving { " " (badge(Tone::Warning, "Moving")) }
+        @if write_region_name.is_some_and(|name| visit.snapshot.is_down(name)) { " " (badge(Tone::Bad, "Down")) }
     }
 }
 
 fn rpo_limit(table: &TableView) -> String {
     match table.rpo_limit_ms {
+        _ if table.is_changing_regions => "None (regions are changing)".to_owned(),
         _ if table.is_strong => "0 (strong)".to_owned(),
         Some(ms) => format::milliseconds(ms),
         None => "None".to_owned(),
     }
 }
 
-pub fn create_form(visit: &Visit) -> Result<Page, Refusal> {
-    let (region, form) = (visit.chosen_region()?, &visit.parameters);
+pub fn create_form(visit: &PageRequest) -> Result<Page, Refusal> {
+    let region = visit.chosen_region()?;
+    let form = &visit.parameters;
     let key = |field: &str, label: &str, is_required: bool| {
         let kind = format!("{field}_type");
         html! {

@@ -2,12 +2,12 @@
 
 use crate::pages::format;
 use crate::pages::widgets::{self, Tone, badge};
-use crate::visit::Visit;
+use crate::visit::PageRequest;
 use maud::{Markup, html};
 use meridian_admin::types::TriggerState;
 
-/// Empty for a table without any.
-pub fn section(visit: &Visit<'_>, region: &str, table: &str) -> Markup {
+/// Renders nothing for a table without triggers or a Kinesis destination.
+pub fn section(visit: &PageRequest<'_>, region: &str, table: &str) -> Markup {
     let all = visit.snapshot.region(region).map_or(&[][..], |view| &view.status.triggers);
     let shown = Vec::from_iter(all.iter().filter(|row| row.table == table));
     let tone =
@@ -30,7 +30,7 @@ pub fn section(visit: &Visit<'_>, region: &str, table: &str) -> Markup {
         @if !shown.is_empty() {
             section.card {
                 h2 { "Triggers" }
-                (widgets::if_stale(visit, region))
+                (widgets::stale_badge(visit, region))
                 (widgets::table("Triggers", &["Trigger", "State", "#Lag", "#Backlog", "#Discarded"], rows))
             }
         }

@@ -3,7 +3,7 @@
 use super::*;
 
 fn gaps(world: &World, region: usize) -> Vec<String> {
-    let gaps = world.planning(region).gaps(&world.global.state.backup_plans()["p"]);
+    let gaps = world.planning(region).coverage_problems(&world.global.state.backup_plans()["p"]);
     gaps.into_iter().map(|(gap, subject)| format!("{gap:?} {subject}")).collect()
 }
 
@@ -16,7 +16,8 @@ fn tags() -> BTreeMap<String, String> {
 }
 
 fn tag(world: &mut World, name: &str) {
-    let (name, change) = (name.to_owned(), LocalChange::Tag(tags()));
+    let name = name.to_owned();
+    let change = LocalChange::Tag(tags());
     world.regions[0].done(Command::ChangeOwn { name, change, at_ms: 1 });
 }
 
@@ -26,7 +27,8 @@ fn swap(world: &mut World, first: &str, second: &str) {
 
 #[test]
 fn a_selector_is_reported_while_it_matches_nothing() {
-    let (tables, exclude) = (names(&["prod-*", "later", "old"]), names(&["old", "*-tmp"]));
+    let tables = names(&["prod-*", "later", "old"]);
+    let exclude = names(&["old", "*-tmp"]);
     let mut world =
         world_with(PlanSettings { tables, exclude, tags: tags(), ..settings(daily(1)) });
     world.regions[0].active_table("old");

@@ -55,7 +55,8 @@ fn the_copies_of_a_deleted_table_expire_except_for_the_last_and_the_tested_one()
         world.regions[0].done(Command::Run(copied));
     }
     let tested = world.regions[0].state.all_backups()[&BackupId(1)].clone();
-    let (table, run) = (tested.table, tested.run.unwrap());
+    let table = tested.table;
+    let run = tested.run.unwrap();
     let result = TestResult { outlasts_table: true, ..passed(tested.id, world.now_ms) };
     world.regions[0].done(Command::Run(RunCommand::Tested { table, run, result }));
     world.delete("prod-orders");
@@ -105,9 +106,9 @@ fn a_deleted_table_keeps_its_last_backups_until_the_upgrade_is_finalized() {
 fn the_backups_of_one_day_displace_one_daily_backup_of_another_region() {
     let retention = Retention { hourly: 24, ..daily(7) };
     let times_ms = (0..7).map(|hour| 10 * DAY_MS + hour * 3_600_000);
-    let periods = retention.periods(times_ms);
-    let later = Holding { backups: 7, periods, has_copy: false, has_tested: false };
-    let remaining = retention.remaining(DAY_MS, 10 * DAY_MS, Some(later));
+    let periods = retention.period_counts(times_ms);
+    let later = BackupSummary { backups: 7, periods, has_copy: false, has_tested: false };
+    let remaining = retention.remaining_after(DAY_MS, 10 * DAY_MS, Some(later));
     assert_eq!(remaining, Retention { hourly: 17, ..daily(6) });
 }
 
@@ -123,7 +124,8 @@ fn the_backups_of_a_removed_plan_expire_once_they_are_adopted() {
     world.days(2, &[0]);
     assert_eq!(world.dates(0, "prod-orders").len(), 5);
     assert!(
-        adopting("p").keeps_less_than(None) && !adopting("p").keeps_less_than(Some(&adopting("p")))
+        adopting("p").retains_less_than(None)
+            && !adopting("p").retains_less_than(Some(&adopting("p")))
     );
     world.apply(adopting("p"));
     world.tick(0);
@@ -134,7 +136,8 @@ fn the_backups_of_a_removed_plan_expire_once_they_are_adopted() {
 fn an_adopted_backup_that_passed_a_test_is_kept_until_a_later_one_passes() {
     let pass = |world: &mut World, backup: BackupId| {
         let tested = world.regions[0].state.all_backups()[&backup].clone();
-        let (table, run) = (tested.table, tested.run.unwrap());
+        let table = tested.table;
+        let run = tested.run.unwrap();
         let result = passed(backup, world.now_ms);
         world.regions[0].done(Command::Run(RunCommand::Tested { table, run, result }));
     };

@@ -73,7 +73,9 @@ impl World {
 
     fn apply(&mut self, settings: PlanSettings) {
         let expected_version = self.global.state.backup_plans().get("p").map(|plan| plan.version);
-        let (name, settings, at_ms) = ("p".to_owned(), Box::new(settings), self.now_ms);
+        let name = "p".to_owned();
+        let settings = Box::new(settings);
+        let at_ms = self.now_ms;
         let command = PlanCommand::Apply { name, expected_version, settings, id: at_ms, at_ms };
         self.global.done(global::Command::BackupPlan(command));
     }
@@ -91,7 +93,9 @@ impl World {
         for region in &mut self.regions {
             region.done(Command::SetGlobal { table, global: global.clone() });
         }
-        let (table_name, name, region) = (name.to_owned(), name.to_owned(), "a".to_owned());
+        let table_name = name.to_owned();
+        let name = name.to_owned();
+        let region = "a".to_owned();
         let command = global::Command::CreateGlobalTable {
             name,
             table,
@@ -129,7 +133,8 @@ impl World {
     }
 
     fn complete(&mut self, region: usize, backup: BackupId) {
-        let (region, ms) = (&mut self.regions[region], self.now_ms);
+        let region = &mut self.regions[region];
+        let ms = self.now_ms;
         for partition in Vec::from_iter(region.state.all_backups()[&backup].parts.keys().copied()) {
             region.done(Command::Backup(BackupCommand::Based { backup, partition, based_ms: ms }));
             region.done(Command::Backup(BackupCommand::Covered {
@@ -175,7 +180,7 @@ impl World {
     }
 
     fn overdue(&self, region: usize) -> Vec<Overdue> {
-        self.planning(region).protection().into_iter().flat_map(|one| one.overdue).collect()
+        self.planning(region).table_protections().into_iter().flat_map(|one| one.overdue).collect()
     }
 }
 
@@ -195,8 +200,10 @@ fn three_years_leave_exactly_the_expected_backups_through_outages_and_leader_cha
         ..Retention::default()
     }));
     world.regions[0].active_table("other");
-    let (table, backup) = ("prod-orders".to_owned(), "by-hand".to_owned());
+    let table = "prod-orders".to_owned();
+    let backup = "by-hand".to_owned();
     world.regions[0].done(Command::Backup(BackupCommand::Create {
+        awaited_region: None,
         may_share: false,
         received_ms: None,
         table,
@@ -246,7 +253,8 @@ fn a_clock_that_is_years_ahead_expires_nothing_and_does_not_stop_later_runs() {
     world.days(5, &[0]);
     world.delete("prod-deleted");
     world.regions[0].active_table("prod-new");
-    let (right_ms, before) = (world.now_ms, world.dates(0, "prod-orders"));
+    let right_ms = world.now_ms;
+    let before = world.dates(0, "prod-orders");
     world.now_ms += 3_653 * DAY_MS;
     world.tick(0);
     assert_eq!(world.dates(0, "prod-orders")[..3], before);
@@ -297,7 +305,8 @@ fn a_run_that_two_regions_took_has_one_holder_and_its_tested_backup_stays() {
     world.global_table("prod-shared");
     world.apply(settings(daily(1)));
     world.now_ms += DAY_MS;
-    let (table, both) = (world.regions[0].state.tables()["prod-shared"].id, world.begin(0));
+    let table = world.regions[0].state.tables()["prod-shared"].id;
+    let both = world.begin(0);
     let Done::Backup(backup) = world.regions[1].done(both[0].clone()) else { panic!() };
     world.complete(1, backup);
     let run = world.regions[1].state.all_backups()[&backup].run.unwrap();
@@ -363,7 +372,8 @@ fn a_damaged_backup_displaces_no_other_and_expires_in_its_time() {
     let mut world = world_with(settings(daily(2)));
     world.days(1, &[0]);
     let table = world.regions[0].state.tables()["prod-orders"].clone();
-    let (recovery, name) = (LocalChange::Recovery(Some(1)), table.name.clone());
+    let recovery = LocalChange::Recovery(Some(1));
+    let name = table.name.clone();
     world.regions[0].done(Command::ChangeOwn { name, change: recovery, at_ms: world.now_ms });
     world.now_ms += DAY_MS;
     let begin = world.begin(0).remove(0);
@@ -377,7 +387,8 @@ fn a_damaged_backup_displaces_no_other_and_expires_in_its_time() {
         region.done(Command::Backup(BackupCommand::Manifest { backup, step }));
     }
     let finding = ScrubFinding::Checked { base_min: 1, errors: vec![(backup.0, "lost".into())] };
-    let (table, partition) = (table.id, table.partitions[0]);
+    let partition = table.partitions[0];
+    let table = table.id;
     region.done(Command::Backup(BackupCommand::Scrubbed { table, partition, finding }));
     world.days(1, &[0]);
     assert_eq!(world.dates(0, "prod-orders"), ["2027-01-01", "2027-01-02", "2027-01-03"]);
@@ -474,7 +485,8 @@ fn a_lost_copy_is_made_again_unless_a_lifecycle_rule_may_have_deleted_it() {
 
 #[test]
 fn an_aborted_copy_retains_no_backup_and_its_record_stays_until_it_is_cleaned() {
-    let (backup, vault) = (BackupId(1), || "v".to_owned());
+    let backup = BackupId(1);
+    let vault = || "v".to_owned();
     let plan = PlanSettings { vault: Some(vault()), expires_copies: false, ..settings(daily(1)) };
     let mut world = world_with(plan);
     world.days(2, &[0]);
@@ -487,7 +499,8 @@ fn an_aborted_copy_retains_no_backup_and_its_record_stays_until_it_is_cleaned() 
     let expire = Command::Run(RunCommand::Expire { backup, expires_copies: false });
     assert_eq!(world.planning(0).expiry_commands(), std::slice::from_ref(&expire));
 
-    let (region, gone) = (&mut world.regions[0], Command::Backup(BackupCommand::Gone { backup }));
+    let region = &mut world.regions[0];
+    let gone = Command::Backup(BackupCommand::Gone { backup });
     region.done(expire);
     assert_eq!(region.refused(gone.clone()), Refusal::BackupInUse);
     let quiet_ms = region.state.all_backups()[&backup].aborted_copies["v"];
@@ -527,7 +540,7 @@ fn the_test_of_another_plan_does_not_clear_a_failure() {
         let error = error.map(str::to_owned);
         let result = TestResult { error, ..passed(BackupId(1), 2) };
         world.regions[0].done(Command::Run(RunCommand::Tested { table, run, result }));
-        assert_eq!(world.planning(0).protection()[0].failed.is_some(), is_failed);
+        assert_eq!(world.planning(0).table_protections()[0].failed.is_some(), is_failed);
     }
 }
 

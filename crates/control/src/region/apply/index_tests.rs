@@ -57,11 +57,11 @@ fn an_index_is_updating_alone_until_the_planner_has_seen_to_its_table() {
     let table = indexed(&mut region);
     let settled = (TableStatus::Active, IndexStatus::Active);
     assert_eq!(statuses(&region), settled);
-    assert!(!region.state.tables()["t"].is_settling());
+    assert!(!region.state.tables()["t"].has_pending_change());
 
     region.done(changed(throughput(3), None));
     assert_eq!(statuses(&region), (TableStatus::Active, IndexStatus::Updating));
-    assert!(region.state.tables()["t"].is_settling());
+    assert!(region.state.tables()["t"].has_pending_change());
     assert_eq!(region.refused(changed(throughput(4), None)), Refusal::IndexUpdating);
     let indexes = vec![IndexChange::Delete("idx".to_owned())];
     let gone = update(TableSettings { indexes, ..TableSettings::default() });
@@ -129,7 +129,8 @@ fn a_region_that_missed_the_deletion_of_an_index_follows_its_new_definition() {
     indexed(&mut region);
     let with = |name: &str, kind, projection| {
         let mut definition = region.state.tables()["t"].definition.clone();
-        let (index, key) = (&mut definition.global_indexes[0].index, KeyAttribute::new("x", kind));
+        let index = &mut definition.global_indexes[0].index;
+        let key = KeyAttribute::new("x", kind);
         (index.name, index.keys.sort, index.projection) =
             (name.to_owned(), vec![key.clone()], projection);
         definition.attributes.push(key);
@@ -154,4 +155,21 @@ fn a_vector_index_matches_its_sample() {
     let definition: GlobalIndexDefinition = serde_json::from_str(sample).unwrap();
     assert!(definition.index.inline_filters().eq([&KeyAttribute::new("year", KeyKind::N)]));
     assert_eq!(serde_json::to_string(&definition).unwrap(), sample);
+}
+
+#[test]
+fn only_the_last_report_of_a_backfill_concerns_the_partitions_of_the_table() {
+    let mut region = Region::with_nodes(1);
+    let table = indexed(&mut region);
+    let unfilled = [1_001, 1_002].map(meridian_base::PartitionId);
+    let record = &mut region.state.table_mut(table).unwrap().indexes[0];
+    record.status = IndexStatus::Creating;
+    record.unfilled = unfilled.to_vec();
+    let index = record.id;
+    for (partition, is_last) in unfilled.into_iter().zip([false, true]) {
+        let before = region.state.clone();
+        region.done(Command::IndexFilled { index, partition });
+        let changed = region.state.changed_since(&before);
+        assert_eq!([changed.concerns(table), changed.concerns(index)], [is_last; 2]);
+    }
 }

@@ -11,16 +11,16 @@
 //!
 //! Tested by `region/tests.rs`.
 
-use crate::change_history::decreases_today;
+use crate::collections::shared::Shared;
 use crate::region::command::{CommandResult, Done, PartitionPlacement, Refusal};
 use crate::region::settings::{IndexChange, TableSettings};
 use crate::region::{IndexRecord, RegionState, TableRecord};
-use crate::shared::Shared;
 use crate::table::{GlobalIndexDefinition, IndexStatus, TableDefinition, TableStatus, Throughput};
+use crate::table_settings::change_history::decreases_today;
 use meridian_base::{PartitionId, TableId};
 use std::collections::BTreeMap;
 
-/// Refuses a change of an index that does not exist, or beside another one.
+/// Refuses a change of an index that does not exist, or a change that conflicts with one in progress.
 pub(crate) fn check_index_changes(
     table: &TableRecord,
     changes: &[IndexChange],
@@ -54,7 +54,7 @@ pub(crate) fn check_index_changes(
 }
 
 impl RegionState {
-    pub(crate) fn make_index(
+    pub(crate) fn create_index(
         &mut self,
         id: TableId,
         name: &str,
@@ -72,10 +72,10 @@ impl RegionState {
         if table.has_split_in_progress() {
             return Err(Refusal::SplitBusy);
         }
-        if !self.placement_fits(partitions) {
+        if !self.is_valid_placement(partitions) {
             return Err(Refusal::StalePlacement);
         }
-        let keeper = TableRecord {
+        let index_table = TableRecord {
             name: format!("{}/{name}", table.name),
             status: TableStatus::Creating,
             changing: None,
@@ -107,8 +107,8 @@ impl RegionState {
         };
         let index = self.claim_table_id(region, None)?;
         let partitions = partitions.iter().map(|p| self.add_partition(index, p)).collect();
-        let keeper = TableRecord { id: index, partitions, ..keeper };
-        self.tables.insert(keeper.name.clone(), Shared::new(keeper));
+        let index_table = TableRecord { id: index, partitions, ..index_table };
+        self.tables.insert(index_table.name.clone(), Shared::new(index_table));
         let table = self.table_mut(id)?;
         let unfilled = table.partitions.clone();
         table.indexes.push(IndexRecord {
@@ -124,8 +124,8 @@ impl RegionState {
         Ok(Done::Table(index))
     }
 
-    /// Every partition of an index has a leader.
-    pub(crate) fn index_made(&mut self, table: TableId, index: TableId) {
+    /// Records that every partition of an index has a leader.
+    pub(crate) fn record_index_created(&mut self, table: TableId, index: TableId) {
         let Ok(table) = self.table_mut(table) else { return };
         let serves = table.serves();
         let Some(record) = table.indexes.iter_mut().find(|one| one.id == index) else { return };
@@ -137,15 +137,19 @@ impl RegionState {
         }
     }
 
-    pub(crate) fn index_filled(&mut self, index: TableId, partition: PartitionId) -> CommandResult {
-        let keeper = self.table_by_id(index).ok_or(Refusal::TableNotFound)?;
-        let made = keeper.status == TableStatus::Active;
-        let of = keeper.index_of.ok_or(Refusal::IndexNotFound)?;
-        let table = self.table_mut(of)?;
+    pub(crate) fn record_index_filled(
+        &mut self,
+        index: TableId,
+        partition: PartitionId,
+    ) -> CommandResult {
+        let index_table = self.table_by_id(index).ok_or(Refusal::TableNotFound)?;
+        let is_created = index_table.status == TableStatus::Active;
+        let base_table = index_table.index_of.ok_or(Refusal::IndexNotFound)?;
+        let table = self.table_mut(base_table)?;
         let record = table.indexes.iter_mut().find(|one| one.id == index);
         let record = record.ok_or(Refusal::IndexNotFound)?;
         record.unfilled.retain(|one| *one != partition);
-        if made && record.unfilled.is_empty() && record.status == IndexStatus::Creating {
+        if is_created && record.unfilled.is_empty() && record.status == IndexStatus::Creating {
             record.status = IndexStatus::Active;
             record.backfilling = false;
         }
@@ -154,52 +158,52 @@ impl RegionState {
 
     pub(crate) fn abort_index(&mut self, id: TableId, index: TableId, at_ms: u64) -> CommandResult {
         let table = self.table_mut(id)?;
-        let is_meant = |one: &&IndexRecord| one.id == index && one.status == IndexStatus::Creating;
-        let record = table.indexes.iter().find(is_meant).filter(|_| !table.is_shared());
+        let is_target = |one: &&IndexRecord| one.id == index && one.status == IndexStatus::Creating;
+        let record = table.indexes.iter().find(is_target).filter(|_| !table.is_shared());
         let indexes = vec![IndexChange::Delete(record.ok_or(Refusal::Stale)?.name().to_owned())];
         table.definition =
             TableSettings { indexes, ..TableSettings::default() }.applied_to(&table.definition);
         let name = table.name.clone();
-        self.follow_index_definitions(&name, at_ms);
+        self.reconcile_indexes(&name, at_ms);
         Ok(Done::Table(id))
     }
 
-    /// Brings the records to what the definition says; those that it does not name begin to go.
-    pub(crate) fn follow_index_definitions(&mut self, name: &str, at_ms: u64) {
+    /// Updates the index records from the table's definition, and begins to delete the indexes that it no longer lists.
+    pub(crate) fn reconcile_indexes(&mut self, name: &str, at_ms: u64) {
         let Some(table) = self.tables.get_mut(name) else { return };
         let table: &mut TableRecord = table;
-        let mut going = Vec::new();
+        let mut deleting = Vec::new();
         for record in &mut table.indexes {
             match table.definition.global_index(&record.definition.index.name) {
                 Some(wanted) => record.follow(wanted, at_ms),
                 None => {
                     record.status = IndexStatus::Deleting;
                     record.backfilling = false;
-                    going.push(record.id);
+                    deleting.push(record.id);
                 }
             }
         }
-        self.delete_keepers(&going);
+        self.delete_index_tables(&deleting);
     }
 
-    /// All indexes of a table begin to go with it.
+    /// Begins to delete all indexes of a table.
     pub(crate) fn delete_indexes(&mut self, id: TableId) {
         let Ok(table) = self.table_mut(id) else { return };
         table.indexes.iter_mut().for_each(|index| index.status = IndexStatus::Deleting);
-        let going: Vec<TableId> = table.indexes.iter().map(|index| index.id).collect();
-        self.delete_keepers(&going);
+        let deleting: Vec<TableId> = table.indexes.iter().map(|index| index.id).collect();
+        self.delete_index_tables(&deleting);
     }
 
-    fn delete_keepers(&mut self, going: &[TableId]) {
-        for id in going {
-            if let Ok(keeper) = self.table_mut(*id) {
-                keeper.status = TableStatus::Deleting;
+    fn delete_index_tables(&mut self, deleting: &[TableId]) {
+        for id in deleting {
+            if let Ok(index_table) = self.table_mut(*id) {
+                index_table.status = TableStatus::Deleting;
             }
         }
     }
 
-    /// An index is gone.
-    pub(crate) fn index_gone(&mut self, table: TableId, index: TableId) {
+    /// Removes the record of a deleted index.
+    pub(crate) fn remove_index_record(&mut self, table: TableId, index: TableId) {
         if let Ok(table) = self.table_mut(table) {
             table.indexes.retain(|one| one.id != index);
             let TableRecord { indexes, own, .. } = table;
@@ -210,7 +214,8 @@ impl RegionState {
 
 impl IndexRecord {
     fn follow(&mut self, wanted: &GlobalIndexDefinition, at_ms: u64) {
-        let (is_raised, is_lowered) = moves(self.definition.throughput, wanted.throughput);
+        let (is_raised, is_lowered) =
+            throughput_changes(self.definition.throughput, wanted.throughput);
         self.throughput_raised_ms = is_raised.then_some(at_ms).or(self.throughput_raised_ms);
         if is_lowered {
             let count = self.throughput_decreases;
@@ -226,7 +231,10 @@ impl IndexRecord {
 }
 
 /// Whether provisioned throughput is raised, and whether it is lowered.
-pub(crate) fn moves(before: Option<Throughput>, after: Option<Throughput>) -> (bool, bool) {
+pub(crate) fn throughput_changes(
+    before: Option<Throughput>,
+    after: Option<Throughput>,
+) -> (bool, bool) {
     let (Some(old), Some(new)) = (before, after) else { return (false, false) };
     let is_raised = new.read_units > old.read_units || new.write_units > old.write_units;
     let is_lowered = new.read_units < old.read_units || new.write_units < old.write_units;

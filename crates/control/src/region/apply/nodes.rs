@@ -1,4 +1,4 @@
-//! Applies committed commands to the region's state: nodes, and who holds which partition.
+//! Applies committed commands to the region's state: nodes, and the placement of partitions on them.
 //!
 //! # Invariants
 //!
@@ -15,13 +15,18 @@ use meridian_base::{NodeId, PartitionId};
 use std::collections::BTreeSet;
 
 impl RegionState {
-    pub(crate) fn raise_floor(&mut self, id: PartitionId, floor: (u64, u64)) -> CommandResult {
+    pub(crate) fn raise_floor(
+        &mut self,
+        id: PartitionId,
+        term: u64,
+        log_index: u64,
+    ) -> CommandResult {
         let partition = self.partitions.get_mut(&id).ok_or(Refusal::PartitionNotFound)?;
-        partition.floor = partition.floor.max(Some(floor));
+        partition.floor = partition.floor.max(Some((term, log_index)));
         Ok(Done::Changed)
     }
 
-    pub(crate) fn partition_replicas(
+    pub(crate) fn set_partition_replicas(
         &mut self,
         id: PartitionId,
         expected_epoch: u64,
@@ -35,7 +40,7 @@ impl RegionState {
             return Err(Refusal::SplitBusy);
         }
         let has_voters = !replicas.voters.is_empty() || self.is_strong(id);
-        if !has_voters || !self.change_fits(&partition.replicas, replicas) {
+        if !has_voters || !self.is_valid_replica_change(&partition.replicas, replicas) {
             return Err(Refusal::StalePlacement);
         }
         let partition = self.partitions.get_mut(&id).ok_or(Refusal::PartitionNotFound)?;
@@ -46,7 +51,7 @@ impl RegionState {
         Ok(Done::Epoch(partition.epoch))
     }
 
-    fn change_fits(&self, before: &Replicas, after: &Replicas) -> bool {
+    fn is_valid_replica_change(&self, before: &Replicas, after: &Replicas) -> bool {
         let all: Vec<NodeId> = after.nodes().collect();
         let distinct: BTreeSet<NodeId> = all.iter().copied().collect();
         let replaced = |node: NodeId| after.voters.contains(&node);
@@ -70,7 +75,8 @@ impl RegionState {
         if state.is_removed() {
             return Err(Refusal::NodeRemoved);
         }
-        let (zone, addresses) = (zone.to_owned(), addresses.clone());
+        let zone = zone.to_owned();
+        let addresses = addresses.clone();
         let node = RegionNode { zone, addresses, state, returned, lifecycle };
         self.nodes.insert(id, node);
         Ok(Done::Changed)
@@ -100,50 +106,51 @@ impl RegionState {
         intent: Intent,
         at_ms: u64,
     ) -> CommandResult {
-        if self.present(id)?.is_removed() {
+        if self.node_state(id)?.is_removed() {
             return Err(Refusal::NodeRemoved);
         }
         if intent != Intent::Active {
-            self.another_takes_replicas(id)?;
+            self.check_another_takes_replicas(id)?;
         }
         let node = self.nodes.get_mut(&id).ok_or(Refusal::NodeNotFound)?;
         if node.lifecycle().version != expected_version {
             return Err(Refusal::Stale);
         }
         let lifecycle = Lifecycle { intent, version: expected_version + 1, since_ms: at_ms };
-        (node.state, node.lifecycle) = (lifecycle.applied_to(node.state), Some(lifecycle));
+        node.state = lifecycle.applied_to(node.state);
+        node.lifecycle = Some(lifecycle);
         Ok(Done::Changed)
     }
 
     pub(crate) fn drain_node(&mut self, id: NodeId) -> CommandResult {
-        self.member(id)?;
-        self.another_takes_replicas(id)?;
+        self.check_member(id)?;
+        self.check_another_takes_replicas(id)?;
         self.set_node_state(id, NodeState::Draining)
     }
 
     pub(crate) fn activate_node(&mut self, id: NodeId) -> CommandResult {
-        self.member(id)?;
+        self.check_member(id)?;
         self.set_node_state(id, NodeState::Active)
     }
 
     pub(crate) fn lose_node_log(&mut self, id: NodeId, loss: u64) -> CommandResult {
-        if self.present(id)?.is_removed() {
+        if self.node_state(id)?.is_removed() {
             return Err(Refusal::NodeRemoved);
         }
-        // A report that comes again after the return changes nothing.
+        // A duplicate report that arrives after the node has rejoined changes nothing.
         if self.nodes.get(&id).is_some_and(|node| node.returned == Some(loss)) {
             return Ok(Done::Changed);
         }
-        self.another_takes_replicas(id)?;
+        self.check_another_takes_replicas(id)?;
         self.set_node_state(id, NodeState::LostLog { loss })
     }
 
     pub(crate) fn return_node(&mut self, id: NodeId, loss: u64) -> CommandResult {
-        if self.present(id)?.is_removed() {
+        if self.node_state(id)?.is_removed() {
             return Err(Refusal::NodeRemoved);
         }
         let node = self.nodes.get_mut(&id).ok_or(Refusal::NodeNotFound)?;
-        if node.state.loss() == Some(loss) {
+        if node.state.log_loss_id() == Some(loss) {
             node.state = node.lifecycle().intent.state();
             node.returned = Some(loss);
         }
@@ -151,31 +158,31 @@ impl RegionState {
     }
 
     pub(crate) fn remove_node(&mut self, id: NodeId, replaced_by: Option<NodeId>) -> CommandResult {
-        if self.present(id)?.is_removed() {
+        if self.node_state(id)?.is_removed() {
             return Ok(Done::Changed);
         }
-        if let Some(heir) = replaced_by
-            && (heir == id || self.present(heir)?.is_removed())
+        if let Some(replacement) = replaced_by
+            && (replacement == id || self.node_state(replacement)?.is_removed())
         {
             return Err(Refusal::NodeNotFound);
         }
-        self.another_takes_replicas(id)?;
+        self.check_another_takes_replicas(id)?;
         self.set_node_state(id, NodeState::Removed { replaced_by })
     }
 
-    fn present(&self, id: NodeId) -> Result<NodeState, Refusal> {
+    fn node_state(&self, id: NodeId) -> Result<NodeState, Refusal> {
         self.nodes.get(&id).map(|node| node.state).ok_or(Refusal::NodeNotFound)
     }
 
-    fn member(&self, id: NodeId) -> Result<(), Refusal> {
-        match self.present(id)? {
+    fn check_member(&self, id: NodeId) -> Result<(), Refusal> {
+        match self.node_state(id)? {
             NodeState::Joining | NodeState::Active | NodeState::Draining => Ok(()),
             NodeState::LostLog { .. } => Err(Refusal::NodeLostLog),
             NodeState::Removed { .. } => Err(Refusal::NodeRemoved),
         }
     }
 
-    fn another_takes_replicas(&self, id: NodeId) -> Result<(), Refusal> {
+    fn check_another_takes_replicas(&self, id: NodeId) -> Result<(), Refusal> {
         let mut others = self.nodes.iter().filter(|(other, _)| **other != id);
         let found = others.any(|(_, node)| node.state.takes_replicas());
         if found { Ok(()) } else { Err(Refusal::LastNode) }

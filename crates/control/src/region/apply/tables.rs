@@ -3,12 +3,12 @@
 //! # Invariants
 //!
 //! - A rejected command changes nothing but the applied index.
-//! - `apply` reads nothing but the state and the command, and never panics.
+//! - `apply` reads nothing but the state and the command, and never panics in a release build.
 //!
 //! Tested by `region/tests.rs`.
 
-use super::indexes::{check_index_changes, moves};
-use crate::change_history;
+use super::indexes::{check_index_changes, throughput_changes};
+use crate::collections::shared::Shared;
 use crate::partition_count::FILLED_PARTITIONS_MAX;
 use crate::region::backup::backups::LastBackup;
 use crate::region::command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
@@ -18,21 +18,21 @@ use crate::region::{
     CreatedTable, PartitionRecord, RegionState, Replicas, Restore, RestoreSource, Sharing, Stage,
     TableRecord,
 };
-use crate::shared::Shared;
 use crate::table::{
     BillingMode, GlobalSnapshot, IndexStatus, ReplicaStatus, TableDefinition, TableStatus,
 };
+use crate::table_settings::change_history;
 use meridian_base::limits::TABLES_MAX;
 use meridian_base::{LogIndex, PartitionId, RegionId, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Bits of a table id that hold the table's number in the region that made it.
+/// The bits of a table id that hold the table's number in the region that created it.
 const TABLE_NUMBER_BITS: u32 = 48;
-/// Bits of the table numbers of one incarnation of a region.
+/// The low bits of a table number, which count the tables of one incarnation of a region.
 const INCARNATION_BITS: u32 = 32;
 
-/// True when a region gave the id out.
-pub(crate) fn made_by(id: TableId, region: RegionId) -> bool {
+/// Whether `region` assigned the id.
+pub(crate) fn is_assigned_by(id: TableId, region: RegionId) -> bool {
     id.0 >> TABLE_NUMBER_BITS == u64::from(region.number)
 }
 
@@ -41,12 +41,12 @@ pub fn origin_of(id: TableId) -> RegionId {
     RegionId::from_u32(u32::try_from(id.0 >> INCARNATION_BITS).unwrap_or(u32::MAX))
 }
 
-/// The number of a table in the region that made it.
+/// The number of a table in the region that created it.
 pub(crate) fn number_of(id: TableId) -> u64 {
     id.0 & ((1 << TABLE_NUMBER_BITS) - 1)
 }
 
-/// What CreateTable states, apart from the name.
+/// The parameters of `CreateTable`, apart from the name.
 pub(crate) struct NewTable<'a> {
     pub(crate) definition: &'a TableDefinition,
     pub(crate) partitions: &'a [PartitionPlacement],
@@ -68,23 +68,37 @@ impl RegionState {
             return Err(Refusal::NotInitialised);
         }
         self.check_unconditional(command)?;
-        self.execute(command)
+        let before = cfg!(debug_assertions).then(|| self.clone());
+        let result = self.execute(command);
+        if let Some(before) = before {
+            self.assert_transition(&before, &result);
+        }
+        result
     }
 
     pub(crate) fn execute(&mut self, command: &Command) -> CommandResult {
         match command {
-            Command::AtRevision { revision, command } => self.execute_at(*revision, command),
+            Command::AtRevision { revision, command } => {
+                self.execute_at_revision(*revision, command)
+            }
             Command::Fence => Ok(Done::Changed),
             Command::DeclineReplica { name, table, generation } => {
                 self.decline_replica(name, *table, *generation)
             }
             Command::IfTable { name, table, command } => {
-                self.tables.get(name).filter(|it| it.id == *table).ok_or(Refusal::TableNotFound)?;
+                if self.tables.get(name).is_none_or(|it| it.id != *table) {
+                    return Err(Refusal::TableNotFound);
+                }
                 self.execute(command)
             }
-            Command::Share { table, decided, commands } => self.share(*table, *decided, commands),
+            Command::Share { table, decided, commands } => {
+                self.share(&[*table], *decided, commands)
+            }
+            Command::ShareTogether { tables, decided, commands } => {
+                self.share(tables, *decided, commands)
+            }
             Command::ShareDecided { table, attempt, global } => {
-                self.share_decided(*table, *attempt, global.as_ref())
+                self.record_share_decision(*table, *attempt, global.as_ref())
             }
             Command::AddNode { node, zone, addresses, at_ms } => {
                 self.add_node(*node, zone, addresses, *at_ms)
@@ -103,19 +117,24 @@ impl RegionState {
                 restore,
                 created_ms,
             } => {
-                let (forced, created_ms) = (*forced, *created_ms);
-                let (global, restore) = (global.as_ref(), restore.as_deref());
-                let new =
-                    NewTable { definition, partitions, forced, global, own, restore, created_ms };
+                let new = NewTable {
+                    definition,
+                    partitions,
+                    forced: *forced,
+                    global: global.as_ref(),
+                    own,
+                    restore: restore.as_deref(),
+                    created_ms: *created_ms,
+                };
                 self.create_table(name, &new)
             }
             Command::LoadInBulk(command) => self.load_in_bulk(command),
-            Command::TableActive { table } => self.table_active(*table),
+            Command::TableActive { table } => self.activate_table(*table),
             Command::UpdateTable { name, settings, at_ms } => {
                 self.update_table(name, settings, *at_ms)
             }
             Command::MakeIndex { table, index, partitions } => {
-                self.make_index(*table, index, partitions)
+                self.create_index(*table, index, partitions)
             }
             Command::StreamStarted { table, partition } => {
                 let table = self.table_mut(*table)?;
@@ -123,17 +142,19 @@ impl RegionState {
                 Ok(Done::Table(table.id))
             }
             Command::PartitionRestored { table, partition, at_ms } => {
-                self.partition_restored(*table, *partition, *at_ms)
+                self.record_partition_restored(*table, *partition, *at_ms)
             }
             Command::RestoreProgress { table, partition, restored } => {
-                self.restore_progress(*table, *partition, *restored)
+                self.record_restore_progress(*table, *partition, *restored)
             }
             Command::RestoreFailed { table, partition, why, voter } => {
-                self.restore_failed(*table, *partition, why, *voter)
+                self.record_restore_failure(*table, *partition, why, *voter)
             }
             Command::DropRestoring { table } => self.drop_restoring(*table),
             Command::SwapTables { first, second } => self.swap_tables(first, second),
-            Command::Succeed { command, settings } => self.succeed(command, settings.as_deref()),
+            Command::Succeed { command, settings } => {
+                self.create_successor(command, settings.as_deref())
+            }
             Command::Swap(swap) => self.swap_with_consumers(swap),
             Command::CloseBacklog { table, end_ms, at_ms } => {
                 self.close_backlog(*table, *end_ms, *at_ms)
@@ -141,14 +162,18 @@ impl RegionState {
             Command::FinishBacklog { table, end_ms, trigger } => {
                 self.finish_backlog(*table, *end_ms, *trigger)
             }
-            Command::Export(command) => self.export(command),
-            Command::Import(command) => self.import(command),
+            Command::Export(command) => self.change_export(command),
+            Command::Import(command) => self.change_import(command),
             Command::BulkPut(command) => self.change_bulk_put(command),
             Command::Rewind(command) => self.change_rewind(command),
             Command::AbortIndex { table, index, at_ms } => self.abort_index(*table, *index, *at_ms),
             Command::Note(note) => self.note_operation(note),
-            Command::IndexFilled { index, partition } => self.index_filled(*index, *partition),
-            Command::ChangeOwn { name, change, at_ms } => self.change_own(name, change, *at_ms),
+            Command::IndexFilled { index, partition } => {
+                self.record_index_filled(*index, *partition)
+            }
+            Command::ChangeOwn { name, change, at_ms } => {
+                self.change_local_settings(name, change, *at_ms)
+            }
             Command::SetGlobal { table, global } => self.set_global(*table, global.as_ref()),
             Command::SetFailedSources { table, regions } => {
                 self.table_mut(*table)?.failed_sources.clone_from(regions);
@@ -168,11 +193,13 @@ impl RegionState {
                 self.delete_table(name, *force, *backup)
             }
             Command::TableGone { table } => {
-                self.table_gone(*table).inspect(|_| self.prune_runs(*table))
+                self.remove_deleted_table(*table).inspect(|_| self.prune_runs(*table))
             }
-            Command::PartitionFloor { partition, floor } => self.raise_floor(*partition, *floor),
+            Command::PartitionFloor { partition, floor: (term, log_index) } => {
+                self.raise_floor(*partition, *term, *log_index)
+            }
             Command::PartitionReplicas { partition, expected_epoch, replicas } => {
-                self.partition_replicas(*partition, *expected_epoch, replicas)
+                self.set_partition_replicas(*partition, *expected_epoch, replicas)
             }
             Command::FenceHandover { region, epoch } => {
                 let fence = self.handover_fences.entry(region.clone()).or_default();
@@ -191,18 +218,18 @@ impl RegionState {
     }
 
     fn init(&mut self, region: RegionId, name: &str) -> CommandResult {
-        let fits = self.region.is_none_or(|known| {
+        let is_allowed = self.region.is_none_or(|known| {
             known.number == region.number
                 && known.incarnation <= region.incarnation
                 && self.name == name
         });
-        if !fits {
+        if !is_allowed {
             return Err(Refusal::InitialisedOtherwise);
         }
         self.region = Some(region);
         self.name = name.to_owned();
-        // What the region had before is gone, but not from the other regions and from archives: its numbers are
-        // not given out again.
+        // The tables of earlier incarnations still exist in other regions and in archives, so their numbers must not
+        // be reused.
         let first = u64::from(region.incarnation) << INCARNATION_BITS;
         self.next_table = self.next_table.max(first);
         Ok(Done::Changed)
@@ -236,7 +263,7 @@ impl RegionState {
             self.check_restorable(backup)?;
         }
         let joined = new.global.and_then(|global| global.strong.as_ref());
-        if joined.is_none() && !self.placement_fits(new.partitions) {
+        if joined.is_none() && !self.is_valid_placement(new.partitions) {
             return Err(Refusal::StalePlacement);
         }
         let mut own = LocalSettings::default();
@@ -278,6 +305,7 @@ impl RegionState {
             is_closing: false,
             requested_split: None,
             retained: Default::default(),
+            predecessor: None,
             succeeded_ms: None,
             trigger_starts: Default::default(),
             failed_sources: Default::default(),
@@ -285,7 +313,7 @@ impl RegionState {
             archive_damage: Default::default(),
             sharing: Sharing { revision: new.global.map_or(0, |_| self.followed), request: None },
         };
-        record.follow_stream(new.created_ms, self.shard_interval_ms);
+        record.reconcile_stream(new.created_ms, self.shard_interval_ms);
         self.tables.insert(record.name.clone(), Shared::new(record));
         if let Some((job, source)) =
             job.and_then(|number| self.restore_jobs.get_mut(&number)).zip(new.restore)
@@ -295,18 +323,18 @@ impl RegionState {
         Ok(Done::Table(id))
     }
 
-    /// True when the ranges tile the key space and every replica goes to a node that takes it.
-    pub(crate) fn placement_fits(&self, partitions: &[PartitionPlacement]) -> bool {
+    /// Whether the ranges tile the key space, and every replica is placed on a node that accepts replicas.
+    pub(crate) fn is_valid_placement(&self, partitions: &[PartitionPlacement]) -> bool {
         let first = partitions.first().is_some_and(|p| p.range.start.is_empty());
         let last = partitions.last().is_some_and(|p| p.range.end.is_none());
         let adjacent = partitions.windows(2).all(|pair| match pair {
             [left, right] => left.range.end.as_ref() == Some(&right.range.start),
             _ => false,
         });
-        first && last && adjacent && partitions.iter().all(|p| self.replicas_fit(p))
+        first && last && adjacent && partitions.iter().all(|p| self.has_valid_voters(p))
     }
 
-    fn replicas_fit(&self, placement: &PartitionPlacement) -> bool {
+    fn has_valid_voters(&self, placement: &PartitionPlacement) -> bool {
         let distinct: BTreeSet<_> = placement.voters.iter().collect();
         let taken = |id| self.nodes.get(id).is_some_and(|node| node.state.takes_replicas());
         !placement.range.is_empty()
@@ -315,8 +343,8 @@ impl RegionState {
             && distinct.into_iter().all(taken)
     }
 
-    /// The forced id, or the next one of this region. A forced id that this region once made is
-    /// never made again.
+    /// Returns the forced id, or allocates the region's next id. A forced id from this region's range is never
+    /// allocated afterwards.
     pub(crate) fn claim_table_id(
         &mut self,
         region: RegionId,
@@ -324,7 +352,7 @@ impl RegionState {
     ) -> Result<TableId, Refusal> {
         let high = u64::from(region.number) << TABLE_NUMBER_BITS;
         let number = match forced {
-            Some(id) if !made_by(id, region) => return Ok(id),
+            Some(id) if !is_assigned_by(id, region) => return Ok(id),
             Some(id) => number_of(id),
             None => self.next_table,
         };
@@ -361,7 +389,7 @@ impl RegionState {
         self.tables.by_id_mut(id).map(|table| &mut **table).ok_or(Refusal::TableNotFound)
     }
 
-    fn table_active(&mut self, id: TableId) -> CommandResult {
+    fn activate_table(&mut self, id: TableId) -> CommandResult {
         let table = self.table_mut(id)?;
         match table.status {
             TableStatus::Creating | TableStatus::Updating | TableStatus::Active => {
@@ -372,8 +400,8 @@ impl RegionState {
                         index.status = IndexStatus::Active;
                     }
                 }
-                if let Some(of) = table.index_of {
-                    self.index_made(of, id);
+                if let Some(base_table) = table.index_of {
+                    self.record_index_created(base_table, id);
                 }
                 Ok(Done::Table(id))
             }
@@ -385,7 +413,7 @@ impl RegionState {
         let table = self.tables.get_mut(name).ok_or(Refusal::TableNotFound)?;
         match table.status {
             TableStatus::Active => {}
-            TableStatus::Updating if change.is_beside() => {}
+            TableStatus::Updating if change.is_allowed_while_updating() => {}
             TableStatus::Creating | TableStatus::Updating | TableStatus::Deleting => {
                 return Err(Refusal::InUse { status: table.status });
             }
@@ -397,18 +425,18 @@ impl RegionState {
         check_index_changes(table, &change.indexes)?;
         let definition = change.applied_to(&table.definition);
         definition.check().map_err(Refusal::Definition)?;
-        note_times(table, &definition, at_ms);
+        record_change_times(table, &definition, at_ms);
         if !change.encryption.is_keep() {
-            change_history::note_encryption(&mut table.encryption_changed_ms, at_ms);
+            change_history::record_encryption_change(&mut table.encryption_changed_ms, at_ms);
         }
         table.definition = definition;
-        table.follow_stream(at_ms, self.shard_interval_ms);
-        if !change.is_at_once() {
+        table.reconcile_stream(at_ms, self.shard_interval_ms);
+        if !change.keeps_table_active() {
             table.status = TableStatus::Updating;
             table.changing = change.changing();
         }
         let id = table.id;
-        self.follow_index_definitions(name, at_ms);
+        self.reconcile_indexes(name, at_ms);
         Ok(Done::Table(id))
     }
 
@@ -417,13 +445,14 @@ impl RegionState {
         id: TableId,
         global: Option<&GlobalSnapshot>,
     ) -> CommandResult {
-        let (own, followed) = (self.name.clone(), self.followed);
+        let own = self.name.clone();
+        let followed = self.followed;
         let table = self.table_mut(id)?;
-        table.check_mode(global, &own)?;
+        table.check_consistency_change(global, &own)?;
         table.global = global.cloned();
         table.sharing.revision = followed;
         if global.is_none() {
-            table.leave_replicas(&own);
+            table.become_regional(&own);
         } else if table.replica_status(&own).is_some() {
             table.retained = Default::default();
         }
@@ -440,10 +469,10 @@ impl RegionState {
         force: bool,
         backup: Option<LastBackup>,
     ) -> CommandResult {
-        let is_fenced = self.is_fenced();
+        let has_conditional_commands = self.has_conditional_commands();
         let table = self.tables.get_mut(name).ok_or(Refusal::TableNotFound)?;
         match table.status {
-            // DynamoDB answers a second DeleteTable as it did the first.
+            // DynamoDB returns the same response to a repeated DeleteTable.
             TableStatus::Deleting => return Ok(Done::Table(table.id)),
             TableStatus::Active => {}
             TableStatus::Creating | TableStatus::Updating if force => {}
@@ -457,11 +486,14 @@ impl RegionState {
         if table.definition.deletion_protection && !force {
             return Err(Refusal::DeletionProtected);
         }
-        // A request to share can precede the region's first fence.
-        if !force && (table.sharing.request.is_some() || is_fenced && table.is_shared()) {
+        // `sharing.request` can be set before the region has applied its first conditional command, so it is checked
+        // separately.
+        if !force
+            && (table.sharing.request.is_some() || has_conditional_commands && table.is_shared())
+        {
             return Err(Refusal::InUse { status: TableStatus::Updating });
         }
-        table.is_closing = is_fenced && table.serves();
+        table.is_closing = has_conditional_commands && table.serves();
         table.status = TableStatus::Deleting;
         let id = table.id;
         if let Some(backup) = backup {
@@ -471,7 +503,7 @@ impl RegionState {
         Ok(Done::Table(id))
     }
 
-    fn table_gone(&mut self, id: TableId) -> CommandResult {
+    fn remove_deleted_table(&mut self, id: TableId) -> CommandResult {
         let table = self.table_by_id(id).ok_or(Refusal::TableNotFound)?;
         match table.status {
             TableStatus::Deleting => {}
@@ -479,19 +511,21 @@ impl RegionState {
                 return Err(Refusal::InUse { status: table.status });
             }
         }
-        let (of, status) = (table.index_of, table.status);
-        if self.is_held(id) {
+        let base_table = table.index_of;
+        let status = table.status;
+        if self.has_backup_in_progress(id) {
             return Err(Refusal::InUse { status });
         }
-        let keepers = table.indexes.iter().filter_map(|index| self.table_by_id(index.id));
-        let gone =
-            keepers.chain([table]).map(|one| (one.name.clone(), Vec::from_iter(one.family())));
+        let index_tables = table.indexes.iter().filter_map(|index| self.table_by_id(index.id));
+        let gone = index_tables
+            .chain([table])
+            .map(|one| (one.name.clone(), Vec::from_iter(one.all_partitions())));
         for (name, partitions) in gone.collect::<Vec<_>>() {
             self.tables.remove(&name);
             partitions.iter().for_each(|id| drop(self.partitions.remove(id)));
         }
-        if let Some(of) = of {
-            self.index_gone(of, id);
+        if let Some(base_table) = base_table {
+            self.remove_index_record(base_table, id);
         }
         self.backlogs.remove(&id);
         Ok(Done::Table(id))
@@ -499,8 +533,8 @@ impl RegionState {
 }
 
 impl TableRecord {
-    /// It stays what it was in its region, and is nobody's replica any more.
-    fn leave_replicas(&mut self, region: &str) {
+    /// Turns a replica into a regional table, which keeps the settings that applied in its region.
+    fn become_regional(&mut self, region: &str) {
         let mut definition = self.definition.in_region(region);
         definition.overrides.clear();
         definition.scaling.clear();
@@ -513,8 +547,8 @@ impl TableRecord {
     }
 }
 
-/// Notes when settings became what they are now.
-pub(crate) fn note_times(table: &mut TableRecord, after: &TableDefinition, at_ms: u64) {
+/// Records the times of the settings that `after` changes.
+pub(crate) fn record_change_times(table: &mut TableRecord, after: &TableDefinition, at_ms: u64) {
     let before = &table.definition;
     if after.stream.is_some() && after.stream != before.stream {
         table.stream_ms = Some(at_ms);
@@ -525,12 +559,12 @@ pub(crate) fn note_times(table: &mut TableRecord, after: &TableDefinition, at_ms
     if after.billing != before.billing && after.billing == BillingMode::PayPerRequest {
         table.pay_per_request_ms = Some(at_ms);
     }
-    let (is_raised, is_lowered) = moves(before.throughput, after.throughput);
+    let (is_raised, is_lowered) = throughput_changes(before.throughput, after.throughput);
     if is_raised {
         table.throughput_raised_ms = Some(at_ms);
     }
     if after.class != before.class {
-        change_history::note_class(&mut table.class_changed_ms, at_ms);
+        change_history::record_class_change(&mut table.class_changed_ms, at_ms);
     }
     if is_lowered {
         let count = table.throughput_decreases;

@@ -21,8 +21,10 @@ fn with_table() -> (Region, TableId) {
 }
 
 fn ask(region: &mut Region, at_ms: u64) -> BackupId {
-    let (table, backup) = ("t".to_owned(), "b".to_owned());
+    let table = "t".to_owned();
+    let backup = "b".to_owned();
     match region.done(Command::Backup(BackupCommand::Create {
+        awaited_region: None,
         may_share: true,
         received_ms: None,
         table,
@@ -49,7 +51,7 @@ fn covered(region: &mut Region, backup: BackupId, partition: PartitionId, covere
 #[test]
 fn a_backup_is_available_when_all_of_it_is_there_as_of_one_moment() {
     let (mut region, _, backup) = with_backup();
-    let moment = |region: &Region| region.state.all_backups()[&backup].moment_ms();
+    let moment = |region: &Region| region.state.all_backups()[&backup].point_in_time_ms();
     based(&mut region, backup, FIRST, 12);
     assert_eq!(moment(&region), None);
     assert!(!covered(&mut region, backup, FIRST, 99));
@@ -95,6 +97,7 @@ fn a_table_waits_for_its_backups_and_they_outlive_it() {
     assert_eq!(left.len(), 1);
     assert_eq!((left[0].table, left[0].at_ms, left[0].table_name.as_str()), (table, 20, "t"));
     let other = Command::Backup(BackupCommand::Create {
+        awaited_region: None,
         may_share: true,
         received_ms: None,
         table: "t".to_owned(),
@@ -243,7 +246,7 @@ fn a_manifest_that_becomes_a_full_backup_ignores_its_delayed_steps() {
     verify(&mut region, backup);
     assert!(step(&mut region, backup, ManifestStep::CopyInFull));
     assert!(!step(&mut region, backup, ManifestStep::Stored));
-    assert_eq!(region.state.all_backups()[&backup].moment_ms(), None);
+    assert_eq!(region.state.all_backups()[&backup].point_in_time_ms(), None);
     assert!(!region.state.may_split(region.state.table_by_id(table).unwrap()));
 }
 
@@ -274,4 +277,36 @@ fn known_damage_names_its_backups_and_no_manifest_builds_on_it() {
     assert_eq!(region.state.all_backups()[&old].damage(), None);
     assert!(region.state.table_by_id(table).unwrap().archive_damage.is_empty());
     assert!(!step(&mut region, running, ManifestStep::Stored), "it predates the repair");
+}
+
+#[test]
+fn a_backup_remembers_a_write_region_whose_writes_did_not_arrive() {
+    let create = Command::Backup(BackupCommand::Create {
+        table: "t".to_owned(),
+        backup: "b".to_owned(),
+        items: 1,
+        bytes: 2,
+        at_ms: 10,
+        received_ms: None,
+        may_share: false,
+        awaited_region: Some("far".to_owned()),
+    });
+    let backup = BackupId(1);
+    let received = |received_ms| Command::Backup(BackupCommand::Received { backup, received_ms });
+    for received_ms in [10, 11] {
+        let mut region = with_table().0;
+        region.done(create.clone());
+        assert_eq!(region.state.all_backups()[&backup].waits_for(), Some("far"));
+        region.done(received(received_ms));
+        assert_eq!(region.refused(received(99)), Refusal::Stale);
+        let record = &region.state.all_backups()[&backup];
+        assert_eq!(record.waits_for(), None);
+        assert_eq!(record.received_ms, Some(received_ms));
+        assert_eq!(record.awaited_region.is_some(), received_ms == 10);
+    }
+    crate::tests::check(
+        "waiting-backup-commands-1",
+        include_bytes!("../../../samples/waiting-backup-commands-1.bin"),
+        &[create, received(11)],
+    );
 }

@@ -5,6 +5,8 @@
 //! partition then copies the changes committed between its view and that point. If a leader dies,
 //! its successor opens a new view, which moves the point in time.
 //!
+//! Outside its table's write region, no partition begins before that region's earlier writes have arrived.
+//!
 //! A backup of a table with point-in-time recovery copies nothing: see [`super::manifests`].
 //!
 //! When a table with point-in-time recovery is deleted, its archive becomes a backup, of the type
@@ -21,35 +23,35 @@
 //!
 //! Tested by `backup_tests.rs`.
 
+use crate::collections::shared_map::SharedMap;
 use crate::region::command::{CommandResult, Done, Refusal};
 use crate::region::{
     LATE_UPLOADS_MS, ManifestRecord, ManifestStep, RegionState, ScheduledRun, ScrubFinding,
     ScrubPass, TableRecord, VaultCopy,
 };
-use crate::shared_map::SharedMap;
 use crate::stored;
 use crate::table::{IndexStatus, TableDefinition, TableStatus};
 use meridian_base::{BackupId, PartitionId, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// How long a backup of a deleted table is kept, ms (AWS: 35 days).
+/// How long the backup of a deleted table is kept (AWS: 35 days).
 pub const SYSTEM_BACKUP_KEPT_MS: u64 = 35 * 24 * 3600 * 1000;
 
 /// `BackupType`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupKind {
     User,
-    /// SYSTEM: what is left of a deleted table.
+    /// SYSTEM: the archive of a deleted table.
     System,
 }
 
-/// How much of a partition is in a backup.
+/// The progress of one partition in a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct BackupPart {
-    /// As of when its items were taken, ms since the Unix epoch; none before.
+    /// The time of the view from which the items are copied, ms since the Unix epoch; `None` until copying begins.
     pub based_ms: Option<u64>,
-    /// Everything committed at or before this time is there, ms since the Unix epoch.
+    /// The backup has all changes committed at or before this time, ms since the Unix epoch.
     pub covered_ms: u64,
 }
 
@@ -58,37 +60,37 @@ pub struct BackupPart {
 pub struct BackupRecord {
     #[serde(with = "stored::id")]
     pub id: BackupId,
-    /// `BackupName`; several backups may have the same.
+    /// `BackupName`, which need not be unique.
     pub name: String,
     /// `BackupType`.
     pub kind: BackupKind,
-    /// When it was asked for, ms since the Unix epoch.
+    /// When the backup was requested, ms since the Unix epoch.
     pub created_ms: u64,
-    /// The moment that it holds, ms since the Unix epoch; may move until it is available.
+    /// The backup's point in time, ms since the Unix epoch. It may advance until the backup is available.
     pub at_ms: u64,
-    /// When it goes by itself, ms since the Unix epoch. The record of an aborted backup stays until then.
+    /// When the backup expires, ms since the Unix epoch. The record of an aborted backup stays until then.
     pub expires_ms: Option<u64>,
     #[serde(with = "stored::id")]
     pub table: TableId,
     pub table_name: String,
-    /// When the table was made, ms since the Unix epoch.
+    /// When the table was created, ms since the Unix epoch.
     pub table_created_ms: u64,
-    /// What the table was.
+    /// The table's definition at the time of the backup.
     pub definition: TableDefinition,
-    /// How many items the table had, about.
+    /// The approximate number of items.
     pub items: u64,
-    /// Their size, bytes.
+    /// The approximate size of the items.
     pub bytes: u64,
-    /// The table's partitions; none is listed any more once it is available.
+    /// The progress of the table's partitions; empty once the backup is available.
     #[serde(with = "stored::id_map")]
     pub parts: BTreeMap<PartitionId, BackupPart>,
-    /// It is being removed, and nobody is to see it any more.
+    /// The backup is being deleted, and is hidden from clients.
     #[serde(default)]
     pub deleting: bool,
-    /// The run of a plan that made it.
+    /// The run of a plan that created the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<ScheduledRun>,
-    /// The region did not make the plan's preceding run.
+    /// The region missed the plan's preceding run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follows_gap: bool,
     /// By vault. Once the backup is being deleted, these are the copies to delete with it.
@@ -98,56 +100,70 @@ pub struct BackupRecord {
     /// uploads can arrive. Another copy to that vault waits for the deletion. Requires `Feature::Cancellation`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub aborted_copies: BTreeMap<String, u64>,
-    /// If other regions write to the table, the time up to which it has their writes. Requires `Feature::BackupCurrency`.
+    /// If other regions write to the table, the time up to which the backup has their writes. Requires
+    /// `Feature::BackupCurrency`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received_ms: Option<u64>,
-    /// Set if it shares the objects of its table's archive. Requires `Feature::Manifests`.
+    /// The write region whose earlier writes have not arrived. The backup waits for them until `received_ms` is set, and
+    /// may lack them if this is still set then. Requires `Feature::Completeness`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited_region: Option<String>,
+    /// Set if the backup shares the objects of its table's archive. Requires `Feature::Manifests`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manifest: Option<ManifestRecord>,
 }
 
 impl BackupRecord {
-    /// True when it can be restored.
+    /// The longest wait for the writes of the write region, during which no plan backs up the table.
+    pub const WAIT_MS_MAX: u64 = 15 * 60 * 1000;
+
+    /// Whether the backup can be restored.
     pub fn is_available(&self) -> bool {
         self.parts.is_empty()
     }
 
-    /// Whether it was aborted so recently that uploads of its writers may still arrive.
+    /// The region whose writes must arrive before the partitions may begin.
+    pub fn waits_for(&self) -> Option<&str> {
+        let is_waiting = self.received_ms.is_none() && !self.is_available();
+        self.awaited_region.as_deref().filter(|_| is_waiting)
+    }
+
+    /// Whether the backup was aborted so recently that uploads of its writers may still arrive.
     pub fn awaits_late_uploads(&self, now_ms: u64) -> bool {
         let is_aborted = self.deleting && self.kind == BackupKind::User;
         is_aborted && self.expires_ms.is_some_and(|ms| now_ms < ms)
     }
 
-    /// It has every write that a region in service acknowledged up to this time.
+    /// The time up to which the backup has every write that a region in service acknowledged.
     pub fn complete_ms(&self) -> u64 {
         self.received_ms.map_or(self.at_ms, |ms| ms.min(self.at_ms))
     }
 
-    /// The moment up to which every partition is to be taken, ms; none while it can still move because
-    /// some partition has not begun.
-    pub fn moment_ms(&self) -> Option<u64> {
+    /// The point in time that every partition must reach; `None` while it can still advance because some partition has
+    /// not begun.
+    pub fn point_in_time_ms(&self) -> Option<u64> {
         let begun = self.parts.values().all(|part| part.based_ms.is_some());
         begun.then_some(self.at_ms)
     }
 
-    /// The last part of its ARN: when it was made and, of those of one millisecond, which.
+    /// The last part of the backup's ARN: its creation time, and a suffix that is derived from its id.
     pub fn label(&self) -> String {
-        // Any odd factor gives each id another number.
-        let which = (self.id.0 as u32).wrapping_mul(0x9e37_79b1);
-        format!("{:014}-{which:08x}", self.created_ms)
+        // Multiplying by an odd factor maps distinct ids to distinct suffixes.
+        let suffix = (self.id.0 as u32).wrapping_mul(0x9e37_79b1);
+        format!("{:014}-{suffix:08x}", self.created_ms)
     }
 }
 
-/// The backup that a table with recovery leaves when it is deleted.
+/// The system backup that is created when a table with point-in-time recovery is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastBackup {
-    /// When all that was written before is committed on any clock, ms since the Unix epoch: its moment.
+    /// The backup's point in time, ms since the Unix epoch. It follows all earlier commits on any node's clock.
     #[serde(rename = "backup_ms")]
     pub at_ms: u64,
-    /// How many items the table has, about.
+    /// The approximate number of items.
     #[serde(default)]
     pub items: u64,
-    /// Their size, bytes.
+    /// The approximate size of the items.
     #[serde(default)]
     pub bytes: u64,
 }
@@ -159,17 +175,26 @@ pub enum BackupCommand {
     Create {
         table: String,
         backup: String,
-        /// How many items the table has, about.
+        /// The approximate number of items.
         items: u64,
-        /// Their size, bytes.
+        /// The approximate size of the items.
         bytes: u64,
         at_ms: u64,
         /// See [`BackupRecord::received_ms`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         received_ms: Option<u64>,
-        /// It is a manifest if the table has point-in-time recovery. Requires `Feature::Manifests`.
+        /// The backup is a manifest if the table has point-in-time recovery. Requires `Feature::Manifests`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         may_share: bool,
+        /// See [`BackupRecord::awaited_region`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        awaited_region: Option<String>,
+    },
+    /// Ends the wait for a write region, whose writes have arrived up to `received_ms`. Requires `Feature::Completeness`.
+    Received {
+        #[serde(with = "stored::id")]
+        backup: BackupId,
+        received_ms: u64,
     },
     /// This and the next two commands require `Feature::Manifests`.
     Manifest {
@@ -185,22 +210,21 @@ pub enum BackupCommand {
         finding: ScrubFinding,
     },
     ScrubProgress(ScrubPass),
-    /// The items of a partition are being taken for a backup.
+    /// A partition has begun to copy its items into a backup.
     Based {
         #[serde(with = "stored::id")]
         backup: BackupId,
         #[serde(with = "stored::id")]
         partition: PartitionId,
-        /// As of when, ms since the Unix epoch.
+        /// The time of the view from which it copies them, ms since the Unix epoch.
         based_ms: u64,
     },
-    /// Everything that a partition had committed by a time is in a backup.
+    /// The backup has all changes that a partition committed up to `covered_ms`.
     Covered {
         #[serde(with = "stored::id")]
         backup: BackupId,
         #[serde(with = "stored::id")]
         partition: PartitionId,
-        /// That time, ms since the Unix epoch.
         covered_ms: u64,
     },
     /// Begins to remove a backup.
@@ -214,14 +238,14 @@ pub enum BackupCommand {
         backup: BackupId,
         at_ms: u64,
     },
-    /// The objects of a backup are removed.
+    /// The objects of a backup have been deleted.
     Gone {
         #[serde(with = "stored::id")]
         backup: BackupId,
     },
 }
 
-/// What CreateBackup states.
+/// The parameters of CreateBackup.
 pub(crate) struct NewBackup<'a> {
     pub table: &'a str,
     pub name: &'a str,
@@ -232,28 +256,27 @@ pub(crate) struct NewBackup<'a> {
 }
 
 impl RegionState {
-    /// The backups that can be seen, oldest first.
+    /// The backups that are not being deleted, oldest first.
     pub fn backups(&self) -> impl Iterator<Item = &BackupRecord> {
         self.backups.values().filter(|backup| !backup.deleting)
     }
 
-    /// Every backup, by id, also those that are being removed.
+    /// All backups by id, including those that are being deleted.
     pub fn all_backups(&self) -> &SharedMap<BackupId, BackupRecord> {
         &self.backups
     }
 
-    /// The backups of a table that are being taken.
-    pub fn backups_under_way(&self, table: TableId) -> impl Iterator<Item = &BackupRecord> {
+    pub fn backups_in_progress(&self, table: TableId) -> impl Iterator<Item = &BackupRecord> {
         self.backups.values().filter(move |one| one.table == table && !one.is_available())
     }
 
-    /// Whether no change of a table is under way that needs the leaders of its partitions.
+    /// Whether a table has no change in progress that needs the leaders of its partitions.
     pub fn may_sleep(&self, table: &TableRecord) -> bool {
         table.status == TableStatus::Active
             && table.streamless.is_empty()
             && table.indexes.iter().all(|index| index.status == IndexStatus::Active)
             && !table.is_being_filled()
-            && !self.is_held(table.id)
+            && !self.has_backup_in_progress(table.id)
             && !table.awaits_archive_repair()
     }
 
@@ -262,14 +285,16 @@ impl RegionState {
         BackupId(self.last_backup)
     }
 
-    /// True while a table that is being deleted has to wait for a backup of it.
-    pub fn is_held(&self, table: TableId) -> bool {
-        self.backups_under_way(table).next().is_some()
+    /// Whether a backup of the table is in progress, for which a deletion of the table must wait.
+    pub fn has_backup_in_progress(&self, table: TableId) -> bool {
+        self.backups_in_progress(table).next().is_some()
     }
 
     /// Whether a table is being deleted, and neither a backup nor a transaction needs its replicas.
     pub fn is_disposable(&self, table: &TableRecord) -> bool {
-        table.status == TableStatus::Deleting && !table.is_closing && !self.is_held(table.id)
+        table.status == TableStatus::Deleting
+            && !table.is_closing
+            && !self.has_backup_in_progress(table.id)
     }
 
     pub(crate) fn change_backups(&mut self, command: &BackupCommand) -> CommandResult {
@@ -282,29 +307,43 @@ impl RegionState {
                 at_ms,
                 received_ms,
                 may_share,
+                awaited_region,
             } => {
-                let (items, bytes, at_ms, may_share) = (*items, *bytes, *at_ms, *may_share);
-                let new = NewBackup { table, name: backup, items, bytes, at_ms, may_share };
+                let new = NewBackup {
+                    table,
+                    name: backup,
+                    items: *items,
+                    bytes: *bytes,
+                    at_ms: *at_ms,
+                    may_share: *may_share,
+                };
                 let backup = self.new_backup(&new)?;
-                Ok(self.add_backup(BackupRecord { received_ms: *received_ms, ..backup }))
+                Ok(self.add_backup(BackupRecord {
+                    received_ms: *received_ms,
+                    awaited_region: awaited_region.clone(),
+                    ..backup
+                }))
+            }
+            BackupCommand::Received { backup, received_ms } => {
+                self.end_backup_wait(*backup, *received_ms)
             }
             BackupCommand::Manifest { backup, step } => self.advance_manifest(*backup, step),
             BackupCommand::Scrubbed { table, partition, finding } => {
-                self.record_finding((*table, *partition), finding)
+                self.record_finding(*table, *partition, finding)
             }
             BackupCommand::ScrubProgress(pass) => {
                 self.scrub.pass = Some(*pass);
                 Ok(Done::Changed)
             }
             BackupCommand::Based { backup, partition, based_ms } => {
-                self.backup_based(*backup, *partition, *based_ms)
+                self.record_backup_base(*backup, *partition, *based_ms)
             }
             BackupCommand::Covered { backup, partition, covered_ms } => {
-                self.backup_covered(*backup, *partition, *covered_ms)
+                self.record_backup_progress(*backup, *partition, *covered_ms)
             }
             BackupCommand::Delete { backup } => self.delete_backup(*backup),
             BackupCommand::Abort { backup, at_ms } => self.abort_backup(*backup, *at_ms),
-            BackupCommand::Gone { backup } => self.backup_gone(*backup),
+            BackupCommand::Gone { backup } => self.remove_deleted_backup(*backup),
         }
     }
 
@@ -312,7 +351,7 @@ impl RegionState {
         let table = self.tables.get(new.table).ok_or(Refusal::TableNotFound)?;
         match table.status {
             TableStatus::Active | TableStatus::Updating => {}
-            // Its replicas may be gone already.
+            // The replicas of a table that is being deleted may no longer exist.
             TableStatus::Creating | TableStatus::Deleting => {
                 return Err(Refusal::InUse { status: table.status });
             }
@@ -339,11 +378,12 @@ impl RegionState {
             copies: BTreeMap::new(),
             aborted_copies: BTreeMap::new(),
             received_ms: None,
+            awaited_region: None,
             manifest: is_manifest.then(ManifestRecord::default),
         })
     }
 
-    /// Makes a backup of what the archive holds of a table that is being deleted.
+    /// Creates a system backup from the archive of a table that is being deleted.
     pub(crate) fn back_up_deleted(&mut self, name: &str, last: LastBackup) {
         let LastBackup { at_ms, items, bytes } = last;
         let Some(table) = self.tables.get(name).filter(|table| table.own.recovery.is_some()) else {
@@ -370,19 +410,24 @@ impl RegionState {
             copies: BTreeMap::new(),
             aborted_copies: BTreeMap::new(),
             received_ms: None,
+            awaited_region: None,
             manifest: None,
         };
         self.add_backup(backup);
     }
 
-    /// Lets go of the backup of a table that is being deleted: recovery was turned off meanwhile.
+    /// Discards the unfinished system backup of a table whose recovery was disabled during its deletion.
     pub(crate) fn drop_deleted_backup(&mut self, table: TableId) {
         self.abandon_backups(table, |one| one.kind == BackupKind::System);
     }
 
-    /// Removes the records of some of a table's unfinished backups.
-    pub(crate) fn abandon_backups(&mut self, table: TableId, is_meant: fn(&&BackupRecord) -> bool) {
-        let unfinished = self.backups_under_way(table).filter(is_meant);
+    /// Removes the records of a table's unfinished backups that match a predicate.
+    pub(crate) fn abandon_backups(
+        &mut self,
+        table: TableId,
+        is_target: fn(&&BackupRecord) -> bool,
+    ) {
+        let unfinished = self.backups_in_progress(table).filter(is_target);
         for id in Vec::from_iter(unfinished.map(|one| one.id)) {
             self.backups.remove(&id);
         }
@@ -399,7 +444,19 @@ impl RegionState {
         self.backups.get_mut(&id).ok_or(Refusal::BackupNotFound)
     }
 
-    fn backup_based(
+    fn end_backup_wait(&mut self, id: BackupId, received_ms: u64) -> CommandResult {
+        let backup = self.backup_mut(id)?;
+        if backup.waits_for().is_none() {
+            return Err(Refusal::Stale);
+        }
+        backup.received_ms = Some(received_ms);
+        if received_ms > backup.created_ms {
+            backup.awaited_region = None;
+        }
+        Ok(Done::Backup(id))
+    }
+
+    fn record_backup_base(
         &mut self,
         id: BackupId,
         partition: PartitionId,
@@ -407,14 +464,14 @@ impl RegionState {
     ) -> CommandResult {
         let backup = self.backup_mut(id)?;
         if let Some(part) = backup.parts.get_mut(&partition) {
-            // What was there may have been given up.
+            // The progress of an earlier attempt may have been discarded.
             *part = BackupPart { based_ms: Some(based_ms), covered_ms: 0 };
             backup.at_ms = backup.at_ms.max(based_ms);
         }
         Ok(Done::Backup(id))
     }
 
-    fn backup_covered(
+    fn record_backup_progress(
         &mut self,
         id: BackupId,
         partition: PartitionId,
@@ -424,7 +481,7 @@ impl RegionState {
         if let Some(part) = backup.parts.get_mut(&partition) {
             part.covered_ms = part.covered_ms.max(covered_ms);
         }
-        let at_ms = backup.moment_ms();
+        let at_ms = backup.point_in_time_ms();
         if at_ms.is_some_and(|at| backup.parts.values().all(|part| part.covered_ms >= at)) {
             backup.parts.clear();
         }
@@ -438,7 +495,7 @@ impl RegionState {
             return Err(Refusal::BackupInUse);
         }
         if !std::mem::replace(&mut backup.deleting, true) {
-            // A vault protects against deletions, so only the remains of unfinished copies go with the backup.
+            // A vault protects against deletions, so only unfinished copies are deleted with the backup.
             backup.copies.retain(|_, copy| !copy.is_complete);
         }
         Ok(Done::Backup(id))
@@ -452,11 +509,12 @@ impl RegionState {
         backup.parts.clear();
         // Copying begins only once a backup is available.
         backup.copies.clear();
-        (backup.deleting, backup.expires_ms) = (true, Some(at_ms.saturating_add(LATE_UPLOADS_MS)));
+        backup.deleting = true;
+        backup.expires_ms = Some(at_ms.saturating_add(LATE_UPLOADS_MS));
         Ok(Done::Backup(id))
     }
 
-    fn backup_gone(&mut self, id: BackupId) -> CommandResult {
+    fn remove_deleted_backup(&mut self, id: BackupId) -> CommandResult {
         let backup = self.backup_mut(id)?;
         if !backup.deleting || !backup.aborted_copies.is_empty() {
             return Err(Refusal::BackupInUse);
@@ -467,9 +525,9 @@ impl RegionState {
         Ok(Done::Changed)
     }
 
-    /// True while a table is being restored from a backup. A restore test yields to users instead.
+    /// Whether a table is being restored from a backup. Restore tests do not count, so that they never block users.
     fn restores_from(&self, id: BackupId) -> bool {
-        // The archive of a deleted table is restored from by the table's id as well.
+        // A restore can also name the archive of a deleted table by the table's id.
         let of_table = self.backups.get(&id).filter(|one| one.kind == BackupKind::System);
         let of_table = of_table.map(|backup| backup.table);
         let pending = |restore: &&crate::region::Restore| !restore.pending.is_empty();

@@ -9,11 +9,11 @@
 //! Tested by `tests/bulk_puts.rs`.
 
 use super::jobs::{
-    self, BucketPlace, Failure, ImportCompression, ImportFormat, Job, JobId, TOKEN_KEPT_MS,
+    self, BucketLocation, Failure, ImportCompression, ImportFormat, Job, JobId, TOKEN_KEPT_MS,
 };
+use crate::collections::shared::Shared;
 use crate::region::RegionState;
 use crate::region::command::{CommandResult, Done, Refusal};
-use crate::shared::Shared;
 use crate::stored;
 use crate::table::{IndexStatus, ReplicaStatus, TableStatus};
 use meridian_base::TableId;
@@ -31,7 +31,7 @@ pub type BulkPuts = BTreeMap<JobId, Shared<BulkRecord>>;
 pub struct BulkRequest {
     pub token: Option<String>,
     pub table_name: String,
-    pub input: BucketPlace,
+    pub input: BucketLocation,
     pub format: ImportFormat,
     pub compression: ImportCompression,
     pub output: BulkOutput,
@@ -43,7 +43,7 @@ pub struct BulkRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BulkOutput {
     /// Without a bucket, the operation writes no output.
-    pub place: Option<BucketPlace>,
+    pub place: Option<BucketLocation>,
     pub sse_algorithm: Option<String>,
     pub sse_key: Option<String>,
     pub reports_errors: bool,
@@ -83,7 +83,7 @@ pub struct BulkUsage {
 pub enum ObjectEnd {
     /// All of its rows were processed.
     Rows(u64),
-    /// It could not be read beyond the row with this index.
+    /// The object could not be read beyond the row with this index.
     MalformedAt(u64),
     /// It was deleted after it had been listed.
     Missing,
@@ -111,6 +111,7 @@ pub struct BulkProgress {
     pub uncounted_items_max: u64,
 }
 
+/// The request, progress and outcome of one bulk put.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BulkRecord {
     pub id: JobId,
@@ -125,7 +126,7 @@ pub struct BulkRecord {
     /// Takes precedence over `failure`.
     pub is_cancelled: bool,
     pub ended_ms: Option<u64>,
-    /// Before the end, the failure with which it was aborted.
+    /// The failure of the operation. If it is set before the end, the operation was aborted with it.
     pub failure: Option<Failure>,
 }
 
@@ -181,7 +182,7 @@ impl BulkRecord {
         }
     }
 
-    /// Whether it has been told to stop.
+    /// Whether the operation has been cancelled or aborted.
     pub fn is_stopping(&self) -> bool {
         self.is_cancelled || self.failure.is_some()
     }
@@ -207,12 +208,13 @@ impl RegionState {
         &self.bulk_puts
     }
 
-    /// The oldest is first.
+    /// The unfinished bulk puts, oldest first.
     pub fn unfinished_bulk_puts(&self) -> impl Iterator<Item = &Shared<BulkRecord>> {
         self.bulk_puts.values().filter(|record| record.ended_ms.is_none())
     }
 
-    /// A rewind counts as one, because all jobs of a table share its fence.
+    /// Refuses if the table has an unfinished bulk put or rewind. All jobs of a table share one job fence, so only one
+    /// can run.
     pub fn check_no_bulk_put(&self, table: TableId) -> Result<(), Refusal> {
         let is_running = self.unfinished_bulk_puts().any(|record| record.table == table)
             || self.unfinished_rewinds().any(|record| record.plan.table == table);
@@ -257,7 +259,9 @@ impl RegionState {
         request: &BulkRequest,
         caller: Option<BulkCaller>,
     ) -> CommandResult {
-        if let Some(known) = jobs::of_token(&self.bulk_puts, request.token.as_deref(), id.at_ms) {
+        if let Some(known) =
+            jobs::find_by_token(&self.bulk_puts, request.token.as_deref(), id.at_ms)
+        {
             let is_same = known.request == *request;
             return if is_same { Ok(Done::Job(known.id)) } else { Err(Refusal::OtherParameters) };
         }
@@ -266,7 +270,7 @@ impl RegionState {
         {
             return Err(Refusal::LimitExceeded);
         }
-        jobs::forget(&mut self.bulk_puts, id.at_ms);
+        jobs::prune(&mut self.bulk_puts, id.at_ms);
         self.bulk_puts.insert(id, Shared::new(BulkRecord::new(id, table, request.clone(), caller)));
         Ok(Done::Job(id))
     }
@@ -280,7 +284,7 @@ impl RegionState {
         }
         let mut replicas = table.global.iter().flat_map(|global| global.replicas.values());
         if table.sharing.request.is_some()
-            || table.global.as_ref().is_some_and(|global| global.is_changing_mode())
+            || table.global.as_ref().is_some_and(|global| global.is_changing_consistency())
             || replicas.any(|it| matches!(it, ReplicaStatus::Creating | ReplicaStatus::Deleting))
         {
             return Err(Refusal::InUse { status: TableStatus::Updating });

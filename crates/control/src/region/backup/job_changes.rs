@@ -5,7 +5,7 @@
 use super::jobs::{
     EXPORT_FILTERS_BYTES_MAX, EXPORTS_MAX, ExportCommand, ExportFiles, ExportOutcome, ExportRecord,
     ExportRequest, Failure, IMPORTS_MAX, ImportCommand, ImportRecord, ImportRequest, JobId, Jobs,
-    forget, of_token, under_way,
+    find_by_token, prune, running_count,
 };
 use crate::region::RegionState;
 use crate::region::apply::tables::NewTable;
@@ -16,11 +16,18 @@ use meridian_base::TableId;
 /// Replaces the filter of an ended export, which would otherwise appear to be unfiltered.
 pub(crate) const DISCARDED_FILTER: &str = r#"{"FilterExpression":"<no longer stored>"}"#;
 
+/// What happens to the record of an ended export when its filter is discarded to make room for another.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FilterEviction {
+    RemoveRecord,
+    KeepRecord,
+}
+
 fn filter_bytes(export: &ExportRecord) -> usize {
     export.request.filter.as_deref().filter(|it| *it != DISCARDED_FILTER).map_or(0, str::len)
 }
 
-/// Whether a request equals that of an export, as far as that is still stored.
+/// Whether a request equals that of an existing export, ignoring a filter that has been discarded.
 fn repeats(request: &ExportRequest, known: &ExportRequest) -> bool {
     if request.filter.is_some() && known.filter.as_deref() == Some(DISCARDED_FILTER) {
         return *request == ExportRequest { filter: request.filter.clone(), ..known.clone() };
@@ -29,12 +36,11 @@ fn repeats(request: &ExportRequest, known: &ExportRequest) -> bool {
 }
 
 impl Jobs {
-    /// Discards the filters of the oldest ended exports until a new one fits. Without `keeps_records`, their records go
-    /// too. A refusal discards none.
+    /// Discards the filters of the oldest ended exports until a new one fits. A refusal discards nothing.
     fn make_room_for_filter(
         &mut self,
         new_bytes: usize,
-        keeps_records: bool,
+        eviction: FilterEviction,
     ) -> Result<(), Refusal> {
         let running = self.exports.values().filter(|export| export.ended.is_none());
         if new_bytes + running.map(filter_bytes).sum::<usize>() > EXPORT_FILTERS_BYTES_MAX {
@@ -48,7 +54,7 @@ impl Jobs {
             }
             total -= bytes;
             export.request.filter = Some(DISCARDED_FILTER.to_owned());
-            keeps_records
+            eviction == FilterEviction::KeepRecord
         });
         Ok(())
     }
@@ -64,13 +70,13 @@ impl Jobs {
 }
 
 impl RegionState {
-    pub(crate) fn export(&mut self, command: &ExportCommand) -> CommandResult {
+    pub(crate) fn change_export(&mut self, command: &ExportCommand) -> CommandResult {
         match command {
             ExportCommand::Begin { id, table, request } => {
-                self.begin_export(*id, *table, request, false)
+                self.begin_export(*id, *table, request, FilterEviction::RemoveRecord)
             }
             ExportCommand::Start { id, table, request } => {
-                self.begin_export(*id, *table, request, true)
+                self.begin_export(*id, *table, request, FilterEviction::KeepRecord)
             }
             ExportCommand::Writing { id, partitions } => {
                 self.jobs.running_export(*id)?.files.partitions.extend(partitions);
@@ -90,8 +96,8 @@ impl RegionState {
             ExportCommand::End { id, at_ms, outcome } => {
                 let export = self.jobs.exports.get_mut(id).ok_or(Refusal::JobNotFound)?;
                 if export.ended.is_none() {
-                    (export.ended, export.files) =
-                        (Some((*at_ms, outcome.clone())), ExportFiles::default());
+                    export.ended = Some((*at_ms, outcome.clone()));
+                    export.files = ExportFiles::default();
                 }
                 Ok(Done::Job(*id))
             }
@@ -103,37 +109,39 @@ impl RegionState {
         id: JobId,
         table: TableId,
         request: &ExportRequest,
-        keeps_records: bool,
+        eviction: FilterEviction,
     ) -> CommandResult {
-        if let Some(known) = of_token(&self.jobs.exports, request.token.as_deref(), id.at_ms) {
+        if let Some(known) = find_by_token(&self.jobs.exports, request.token.as_deref(), id.at_ms) {
             let same = known.table == table && repeats(request, &known.request);
             return if same { Ok(Done::Job(known.id)) } else { Err(Refusal::OtherParameters) };
         }
         let table_name = self.table_by_id(table).ok_or(Refusal::TableNotFound)?.name.clone();
-        if under_way(&self.jobs.exports) >= EXPORTS_MAX || self.jobs.exports.contains_key(&id) {
+        if running_count(&self.jobs.exports) >= EXPORTS_MAX || self.jobs.exports.contains_key(&id) {
             return Err(Refusal::LimitExceeded);
         }
         if let Some(filter) = &request.filter {
-            self.jobs.make_room_for_filter(filter.len(), keeps_records)?;
+            self.jobs.make_room_for_filter(filter.len(), eviction)?;
         }
-        forget(&mut self.jobs.exports, id.at_ms);
-        let (request, files) = (request.clone(), ExportFiles::default());
+        prune(&mut self.jobs.exports, id.at_ms);
+        let request = request.clone();
+        let files = ExportFiles::default();
         self.jobs
             .exports
             .insert(id, ExportRecord { id, table, table_name, request, ended: None, files });
         Ok(Done::Job(id))
     }
 
-    pub(crate) fn import(&mut self, command: &ImportCommand) -> CommandResult {
+    pub(crate) fn change_import(&mut self, command: &ImportCommand) -> CommandResult {
         match command {
             ImportCommand::Begin { id, request } => self.begin_import(*id, request),
             ImportCommand::MakeTable { id, partitions, at_ms } => {
-                self.make_imported(*id, partitions, *at_ms)
+                self.create_imported_table(*id, partitions, *at_ms)
             }
             ImportCommand::Filled { id, counts, failure } => {
                 let import = self.jobs.imports.get_mut(id).ok_or(Refusal::JobNotFound)?;
                 if import.counts.is_none() {
-                    (import.counts, import.failure) = (Some(*counts), failure.clone());
+                    import.counts = Some(*counts);
+                    import.failure = failure.clone();
                     import.progress = None;
                 }
                 let table = import.table;
@@ -163,7 +171,8 @@ impl RegionState {
     fn abort_import(&mut self, id: JobId, failure: &Failure) -> CommandResult {
         let import = self.jobs.filling_import(id)?;
         import.counts = Some(import.progress.take().unwrap_or_default());
-        (import.failure, import.is_aborted) = (Some(failure.clone()), true);
+        import.failure = Some(failure.clone());
+        import.is_aborted = true;
         let table = import.table;
         if let Ok(record) = self.table_mut(table) {
             record.status = TableStatus::Deleting;
@@ -174,7 +183,7 @@ impl RegionState {
 
     fn begin_import(&mut self, id: JobId, request: &ImportRequest) -> CommandResult {
         let region = self.region.ok_or(Refusal::NotInitialised)?;
-        let known = of_token(&self.jobs.imports, request.token.as_deref(), id.at_ms);
+        let known = find_by_token(&self.jobs.imports, request.token.as_deref(), id.at_ms);
         if known.is_some_and(|known| known.request.table_name != request.table_name) {
             return Err(Refusal::OtherParameters);
         }
@@ -188,11 +197,11 @@ impl RegionState {
             return Ok(Done::Job(known.id));
         }
         request.definition.check().map_err(Refusal::Definition)?;
-        if under_way(&self.jobs.imports) >= IMPORTS_MAX || self.jobs.imports.contains_key(&id) {
+        if running_count(&self.jobs.imports) >= IMPORTS_MAX || self.jobs.imports.contains_key(&id) {
             return Err(Refusal::LimitExceeded);
         }
         let table = self.claim_table_id(region, None)?;
-        forget(&mut self.jobs.imports, id.at_ms);
+        prune(&mut self.jobs.imports, id.at_ms);
         let import = ImportRecord {
             id,
             table,
@@ -207,14 +216,15 @@ impl RegionState {
         Ok(Done::Job(id))
     }
 
-    fn make_imported(
+    fn create_imported_table(
         &mut self,
         id: JobId,
         partitions: &[PartitionPlacement],
         created_ms: u64,
     ) -> CommandResult {
         let import = self.jobs.imports.get(&id).ok_or(Refusal::JobNotFound)?;
-        let (table, name) = (import.table, import.request.table_name.clone());
+        let table = import.table;
+        let name = import.request.table_name.clone();
         if import.counts.is_some() || import.ended.is_some() {
             return Err(Refusal::JobNotFound);
         }
@@ -231,10 +241,10 @@ impl RegionState {
             restore: None,
             created_ms,
         };
-        let made = self.create_table(&name, &new)?;
+        let done = self.create_table(&name, &new)?;
         if let Some(record) = self.tables.get_mut(&name) {
             record.import = Some(id);
         }
-        Ok(made)
+        Ok(done)
     }
 }

@@ -20,25 +20,25 @@ use std::fmt;
 use std::ops::Bound;
 use std::str::FromStr;
 
-/// How long a job is kept after it ended, ms (AWS: ListExports and ListImports, 90 days).
+/// How long a job is kept after it has ended (AWS: ListExports and ListImports, 90 days).
 pub const JOBS_KEPT_MS: u64 = 90 * 24 * 3600 * 1000;
-/// How long a client's token counts after its job ended, ms (AWS: `ClientToken`, 8 hours).
+/// How long a client token stays valid after its job has ended (AWS: `ClientToken`, 8 hours).
 pub const TOKEN_KEPT_MS: u64 = 8 * 3600 * 1000;
-/// Most exports under way (AWS: service quotas).
+/// The most exports in progress (AWS: service quotas).
 pub const EXPORTS_MAX: usize = 300;
 /// The total size of the stored export filters, which every node keeps in memory.
 pub const EXPORT_FILTERS_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Most imports under way (AWS: service quotas).
+/// The most imports in progress (AWS: service quotas).
 pub const IMPORTS_MAX: usize = 50;
-/// Most jobs of a kind that are kept: the oldest that ended go before their time.
+/// The most jobs of one kind that are kept. Beyond this, the oldest ended jobs are removed early.
 pub const JOBS_KEPT_MAX: usize = 5_000;
 
 /// The id of an export or import: `01700000000123-0000beef`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobId {
-    /// When it was asked for, ms since the Unix epoch.
+    /// When the job was requested, ms since the Unix epoch.
     pub at_ms: u64,
-    /// Tells jobs of one moment apart.
+    /// Distinguishes the jobs of one millisecond.
     pub random: u32,
 }
 
@@ -92,31 +92,31 @@ impl Failure {
     }
 }
 
-/// Where files are.
+/// The location of files in a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BucketPlace {
+pub struct BucketLocation {
     pub bucket: String,
-    /// Its owner, where one is stated.
+    /// The owner of the bucket, if the request names one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// What all names begin with.
+    /// The common prefix of the object names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
 }
 
-/// What an export shows.
+/// The data that an export contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExportScope {
-    /// All items as they were.
+    /// All items at one point in time.
     Full {
-        /// When, ms since the Unix epoch; none for when it was asked for.
+        /// The point in time, ms since the Unix epoch; `None` for the time of the request.
         at_ms: Option<u64>,
     },
-    /// What was written in between.
+    /// The items that were written during a period.
     Incremental {
-        /// From this time on, ms since the Unix epoch.
+        /// The inclusive start, ms since the Unix epoch.
         from_ms: u64,
-        /// Up to this time, which is not in it; none for when it was asked for.
+        /// The exclusive end; `None` for the time of the request.
         to_ms: Option<u64>,
         /// NEW_AND_OLD_IMAGES, or else NEW_IMAGE.
         old_images: bool,
@@ -138,15 +138,15 @@ impl ExportFormat {
     }
 }
 
-/// What ExportTableToPointInTime states.
+/// The parameters of ExportTableToPointInTime.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportRequest {
     /// `ClientToken`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// Where the files go.
-    pub to: BucketPlace,
-    /// `S3SseAlgorithm`. Kept and shown: what encrypts a bucket is the operator's matter.
+    /// The destination of the files.
+    pub to: BucketLocation,
+    /// `S3SseAlgorithm`. It is only stored and returned, because the operator configures the bucket's encryption.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sse_algorithm: Option<String>,
     /// `S3SseKmsKeyId`.
@@ -160,7 +160,6 @@ pub struct ExportRequest {
     pub filter: Option<String>,
 }
 
-/// What became of an export.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExportOutcome {
     Completed {
@@ -168,9 +167,13 @@ pub enum ExportOutcome {
         items: u64,
         /// `BilledSizeBytes`.
         billed_bytes: u64,
-        /// The last moment of which it tells, ms since the Unix epoch; none in what older nodes ended.
+        /// The last point in time that the export covers, ms since the Unix epoch; `None` if an older node ended it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         last_ms: Option<u64>,
+        /// Set if the export may lack the writes that other regions acknowledged after this time. Requires
+        /// `Feature::Completeness`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        complete_ms: Option<u64>,
     },
     Failed(Failure),
 }
@@ -178,14 +181,12 @@ pub enum ExportOutcome {
 /// An export.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportRecord {
-    /// Its id; its time is when it was asked for.
     pub id: JobId,
     #[serde(with = "stored::id")]
     pub table: TableId,
     pub table_name: String,
-    /// What was asked for.
     pub request: ExportRequest,
-    /// When it ended, ms since the Unix epoch, and how; none while it is under way.
+    /// The end time, ms since the Unix epoch, and the outcome; `None` while the export is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<(u64, ExportOutcome)>,
     #[serde(default, skip_serializing_if = "stored::is_default")]
@@ -224,25 +225,24 @@ pub enum ImportCompression {
     Zstd,
 }
 
-/// What ImportTable states.
+/// The parameters of ImportTable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportRequest {
     /// `ClientToken`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// Where the files are.
-    pub from: BucketPlace,
+    /// The location of the files.
+    pub from: BucketLocation,
     pub format: ImportFormat,
-    /// How they are compressed.
     pub compression: ImportCompression,
-    /// The name of the table that is made.
+    /// The name of the table to create.
     pub table_name: String,
     pub definition: Box<TableDefinition>,
-    /// `TableCreationParameters` in JSON, as they were stated.
+    /// `TableCreationParameters` in JSON, as the client sent them.
     pub parameters: String,
 }
 
-/// How far an import is.
+/// The progress of an import.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ImportCounts {
     /// `ProcessedItemCount`.
@@ -258,26 +258,24 @@ pub struct ImportCounts {
 /// An import.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportRecord {
-    /// Its id; its time is when it was asked for.
     pub id: JobId,
-    /// The id of the table, which is made later.
+    /// The id that is reserved for the table, which is created later.
     #[serde(with = "stored::id")]
     pub table: TableId,
-    /// What was asked for.
     pub request: ImportRequest,
-    /// What was read and written, once all of it is.
+    /// The final counts, once all input has been processed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counts: Option<ImportCounts>,
-    /// Why it fails, known before it ends: its end waits for the table.
+    /// The failure, which is known before the import ends, because the end waits for the table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
-    /// When it ended, ms since the Unix epoch, and why it failed, if so; none while it is under way.
+    /// The end time, ms since the Unix epoch, and the failure, if any; `None` while the import is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<(u64, Option<Failure>)>,
     /// The counts so far, until `counts` is known. This and the next field require `Feature::Cancellation`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<ImportCounts>,
-    /// It ends with `failure` once its table is deleted.
+    /// The import ends with `failure` once its table is deleted.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub is_aborted: bool,
 }
@@ -285,13 +283,12 @@ pub struct ImportRecord {
 /// A change of the exports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExportCommand {
-    /// Begins one, or finds the one that the same token began.
+    /// Starts an export, or returns the export that the same token started.
     Begin {
-        /// Its id, with the time that is now.
+        /// The id of the export, which includes the current time.
         id: JobId,
         #[serde(with = "stored::id")]
         table: TableId,
-        /// What is asked for.
         request: ExportRequest,
     },
     End {
@@ -307,7 +304,7 @@ pub enum ExportCommand {
         table: TableId,
         request: ExportRequest,
     },
-    /// Precedes the data files of these partitions. Refused once the export has ended.
+    /// Records these partitions before their data files are written. Refused once the export has ended.
     Writing {
         id: JobId,
         partitions: BTreeSet<u64>,
@@ -327,39 +324,41 @@ pub enum ExportCommand {
 /// A change of the imports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportCommand {
-    /// Begins one, or finds the one that the same token began.
+    /// Starts an import, or returns the import that the same token started.
     Begin {
-        /// Its id, with the time that is now.
+        /// The id of the import, which includes the current time.
         id: JobId,
-        /// What is asked for.
         request: ImportRequest,
     },
-    /// Makes its table, CREATING; once made it is found again.
+    /// Creates the import's table with the status CREATING, or returns it if it exists.
     MakeTable {
         id: JobId,
         /// The table's partitions, in the order of their ranges.
         partitions: Vec<PartitionPlacement>,
         at_ms: u64,
     },
-    /// All that can be read is in the table.
+    /// All readable input has been written to the table.
     Filled {
         id: JobId,
-        /// What was read and written.
         counts: ImportCounts,
-        /// Why it fails, if so.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         failure: Option<Failure>,
     },
     End {
         id: JobId,
         at_ms: u64,
-        /// Why it failed, if so.
         failure: Option<Failure>,
     },
     /// This and the next command require `Feature::Cancellation`.
-    Progress { id: JobId, counts: ImportCounts },
-    /// Begins to delete its table. Refused after `Filled`, because the table may then serve.
-    Abort { id: JobId, failure: Failure },
+    Progress {
+        id: JobId,
+        counts: ImportCounts,
+    },
+    /// Begins to delete the import's table. Refused after `Filled`, because the table may then serve.
+    Abort {
+        id: JobId,
+        failure: Failure,
+    },
 }
 
 /// The exports and imports of a region.
@@ -371,12 +370,12 @@ pub struct Jobs {
     pub imports: BTreeMap<JobId, ImportRecord>,
 }
 
-/// What all kinds of jobs have.
+/// The properties that all kinds of jobs share.
 pub(crate) trait Job {
     fn token(&self) -> Option<&str>;
     fn ended_ms(&self) -> Option<u64>;
 
-    /// True when its token still counts and is this one.
+    /// Whether the job has this token, and the token has not expired at `at_ms`.
     fn has_token(&self, token: &str, at_ms: u64) -> bool {
         let counts = |ended: u64| at_ms <= ended.saturating_add(TOKEN_KEPT_MS);
         self.token() == Some(token) && self.ended_ms().is_none_or(counts)
@@ -403,8 +402,8 @@ impl Job for ImportRecord {
     }
 }
 
-/// The job that a token began, the newest of several.
-pub(crate) fn of_token<'a, J: Job>(
+/// The newest job that was started with a token that is still valid.
+pub(crate) fn find_by_token<'a, J: Job>(
     jobs: &'a BTreeMap<JobId, J>,
     token: Option<&str>,
     at_ms: u64,
@@ -413,8 +412,8 @@ pub(crate) fn of_token<'a, J: Job>(
     jobs.values().rev().find(|job| job.has_token(token, at_ms))
 }
 
-/// Lets jobs go whose time is over, and the oldest that ended where there are too many.
-pub(crate) fn forget<J: Job>(jobs: &mut BTreeMap<JobId, J>, at_ms: u64) {
+/// Removes the expired jobs, and the oldest ended jobs if there is no room for another job.
+pub(crate) fn prune<J: Job>(jobs: &mut BTreeMap<JobId, J>, at_ms: u64) {
     jobs.retain(|_, job| {
         job.ended_ms().is_none_or(|ended| ended.saturating_add(JOBS_KEPT_MS) > at_ms)
     });
@@ -429,17 +428,16 @@ fn before<J>(jobs: &BTreeMap<JobId, J>, after: Option<JobId>) -> impl Iterator<I
     jobs.range((Bound::Unbounded, upto)).rev().map(|(_, job)| job)
 }
 
-pub(super) fn under_way<J: Job>(jobs: &BTreeMap<JobId, J>) -> usize {
+pub(super) fn running_count<J: Job>(jobs: &BTreeMap<JobId, J>) -> usize {
     jobs.values().filter(|job| job.ended_ms().is_none()).count()
 }
 
 impl Jobs {
-    /// True when there are none.
     pub fn is_empty(&self) -> bool {
         self.exports.is_empty() && self.imports.is_empty()
     }
 
-    /// Up to `limit` exports, of one table or of all, the newest first, those before `after`.
+    /// Up to `limit` exports that are older than `after`, newest first, optionally of one table only.
     pub fn exports_before(
         &self,
         of: Option<TableId>,
@@ -450,7 +448,7 @@ impl Jobs {
         before(&self.exports, after).filter(wanted).take(limit).cloned().collect()
     }
 
-    /// Up to `limit` imports, into one name or all, the newest first, those before `after`.
+    /// Up to `limit` imports that are older than `after`, newest first, optionally into one table name only.
     pub fn imports_before(
         &self,
         into: Option<&str>,

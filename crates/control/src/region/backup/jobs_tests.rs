@@ -36,7 +36,8 @@ fn make(at_ms: u64) -> Command {
 }
 
 fn end_export(at_ms: u64, ended_ms: u64) -> Command {
-    let outcome = ExportOutcome::Completed { items: 1, billed_bytes: 2, last_ms: None };
+    let outcome =
+        ExportOutcome::Completed { items: 1, billed_bytes: 2, last_ms: None, complete_ms: None };
     Command::Export(ExportCommand::End { id: id(at_ms), at_ms: ended_ms, outcome })
 }
 
@@ -58,7 +59,8 @@ fn ids_are_read_as_they_are_shown() {
 #[test]
 fn a_token_finds_its_export_for_eight_hours() {
     let mut region = Region::with_nodes(3);
-    let (table, other) = (region.active_table("t"), region.active_table("u"));
+    let table = region.active_table("t");
+    let other = region.active_table("u");
     let begun = Done::Job(id(1));
     assert_eq!(region.done(export(table, 1, export_request(Some("a")))), begun);
     assert_eq!(region.done(export(table, 2, export_request(Some("a")))), begun);
@@ -84,7 +86,8 @@ fn an_export_ends_once_and_outlives_its_table_for_ninety_days() {
     region.done(end_export(1, 10));
     let failed = ExportOutcome::Failed(Failure { code: "x".into(), message: "y".into() });
     region.done(Command::Export(ExportCommand::End { id: id(1), at_ms: 11, outcome: failed }));
-    let completed = ExportOutcome::Completed { items: 1, billed_bytes: 2, last_ms: None };
+    let completed =
+        ExportOutcome::Completed { items: 1, billed_bytes: 2, last_ms: None, complete_ms: None };
     assert_eq!(region.state.jobs().exports[&id(1)].ended, Some((10, completed)));
     region.done(Command::DeleteTable { name: "t".to_owned(), force: false, backup: None });
     region.done(Command::TableGone { table });

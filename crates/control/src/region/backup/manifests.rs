@@ -7,7 +7,7 @@
 //! # Invariants
 //!
 //! - Once every partition has reported its time, the point in time changes only if the backup becomes a full one.
-//! - No manifest becomes available that was in progress while its table had damage that awaited a new base backup.
+//! - A manifest never becomes available if it was in progress while its table's archive had unrepaired damage.
 //!
 //! Tested by `backup_tests.rs`.
 
@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What a partition's archiver has read back, as positions of its change log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerifiedHistory {
-    /// Its newest base backup.
+    /// The position of the partition's newest base backup.
     pub base: u64,
     /// No later change was committed at or before the backup's point in time.
     pub position: u64,
@@ -32,7 +32,7 @@ pub struct ManifestRecord {
     /// Empty once the backup is available.
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub verified: BTreeMap<PartitionId, VerifiedHistory>,
-    /// For each partition with a damaged or missing object, the first error. [`MANIFEST_ITSELF`] is no partition.
+    /// The first error of each partition with a damaged or missing object. The key may also be [`MANIFEST_ITSELF`].
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub damage: BTreeMap<PartitionId, String>,
     /// The table's history was found damaged while the backup was in progress.
@@ -40,7 +40,7 @@ pub struct ManifestRecord {
     pub has_met_damage: bool,
 }
 
-/// Takes the place of a partition in a check of the manifests' own objects.
+/// The placeholder partition id under which damage to a manifest's own objects is recorded.
 pub const MANIFEST_ITSELF: PartitionId = PartitionId(0);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,20 +74,20 @@ pub struct ArchiveDamage {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scrub {
     pub pass: Option<ScrubPass>,
-    /// The ids of tables and their partitions that are checked out of turn.
+    /// Pairs of table and partition ids that are checked ahead of the regular pass.
     pub suspects: BTreeSet<(u64, u64)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubPass {
     pub began_ms: u64,
-    /// The ids of the table and the partition from which it continues; none once it has ended.
+    /// The ids of the table and the partition from which the pass continues; `None` once it has ended.
     pub next: Option<(u64, u64)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScrubFinding {
-    /// A reader has met damage. See [`ArchiveDamage::base_min`].
+    /// A reader has encountered damage. See [`ArchiveDamage::base_min`].
     Suspected { base_min: u64 },
     /// The result of a check, with an error for the id of each backup that is affected.
     Checked { base_min: u64, errors: Vec<(u64, String)> },
@@ -111,11 +111,11 @@ impl BackupRecord {
     }
 
     /// Whether a manifest must become a full backup.
-    pub fn has_met_damage(&self) -> bool {
+    pub fn was_damaged_in_progress(&self) -> bool {
         self.manifest.as_ref().is_some_and(|manifest| manifest.has_met_damage)
     }
 
-    /// What is wrong with an object that it needs.
+    /// The first error of an object that the backup needs.
     pub fn damage(&self) -> Option<&String> {
         self.manifest.as_ref()?.damage.values().next()
     }
@@ -149,7 +149,7 @@ impl RegionState {
             return Err(Refusal::Stale);
         }
         let table = self.table_by_id(backup.table).ok_or(Refusal::TableNotFound)?;
-        let is_complete = backup.is_verified() && !backup.has_met_damage();
+        let is_complete = backup.is_verified() && !backup.was_damaged_in_progress();
         let partitions = matches!(step, ManifestStep::CopyInFull).then(|| table.partitions.clone());
         let backup = self.backup_mut(id)?;
         match *step {
@@ -161,7 +161,7 @@ impl RegionState {
                 }
             }
             ManifestStep::Verified { partition, history } => {
-                let at_ms = backup.moment_ms().ok_or(Refusal::Stale)?;
+                let at_ms = backup.point_in_time_ms().ok_or(Refusal::Stale)?;
                 if let Some(part) = backup.parts.get_mut(&partition) {
                     part.covered_ms = at_ms;
                     backup.manifest.get_or_insert_default().verified.insert(partition, history);
@@ -183,11 +183,13 @@ impl RegionState {
 
     pub(crate) fn record_finding(
         &mut self,
-        (table, partition): (TableId, PartitionId),
+        table: TableId,
+        partition: PartitionId,
         finding: &ScrubFinding,
     ) -> CommandResult {
         let known = self.table_by_id(table).and_then(|it| it.archive_damage.get(&partition));
-        let (known, suspect) = (known.copied(), (table.0, partition.0));
+        let known = known.copied();
+        let suspect = (table.0, partition.0);
         let worse = |base_min: u64| match known {
             Some(known) if known.base_min >= base_min => Some(known),
             _ => (base_min > 0).then_some(ArchiveDamage { base_min, is_repaired: false }),
@@ -198,8 +200,8 @@ impl RegionState {
                 worse(*base_min)
             }
             ScrubFinding::Repaired { base_min } => {
-                let is_meant = |it: &ArchiveDamage| it.base_min == *base_min && !it.is_repaired;
-                let known = known.filter(is_meant).ok_or(Refusal::Stale)?;
+                let is_target = |it: &ArchiveDamage| it.base_min == *base_min && !it.is_repaired;
+                let known = known.filter(is_target).ok_or(Refusal::Stale)?;
                 // A base backup at the same position replaces the damaged chunks.
                 self.scrub.suspects.insert(suspect);
                 Some(ArchiveDamage { is_repaired: true, ..known })
@@ -224,7 +226,7 @@ impl RegionState {
         if damage != known
             && let Ok(table) = self.table_mut(table)
         {
-            let family = BTreeSet::from_iter(table.family());
+            let family = BTreeSet::from_iter(table.all_partitions());
             table.archive_damage.remove(&partition);
             table.archive_damage.extend(damage.map(|damage| (partition, damage)));
             table.archive_damage.retain(|partition, _| family.contains(partition));

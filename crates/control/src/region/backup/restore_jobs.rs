@@ -8,10 +8,10 @@
 //!
 //! Tested by `tests/restore_jobs.rs`.
 
+use crate::collections::shared::Shared;
 use crate::global::operations::{Outcome, REPEATABLE_MS};
 use crate::region::command::{CommandResult, Done, Refusal};
 use crate::region::{RegionState, TableRecord};
-use crate::shared::Shared;
 use crate::stored;
 use crate::table::TableStatus;
 use meridian_base::TableId;
@@ -38,6 +38,7 @@ pub struct RestorePlan {
     pub sources: BTreeMap<String, String>,
     /// The sources are all tables that the archive had, and were not named by the operator.
     pub is_whole_region: bool,
+    /// Whether the sources are backups instead of points in time of the archive.
     pub is_backup: bool,
     pub cluster: Option<String>,
     pub region: Option<String>,
@@ -58,7 +59,7 @@ pub struct RestoreJob {
     pub failures: BTreeMap<String, String>,
     pub verification: Option<Verification>,
     pub ended: Option<(u64, Outcome)>,
-    /// A command has received the outcome.
+    /// An operator's command has received the outcome.
     pub is_acknowledged: bool,
 }
 
@@ -66,7 +67,7 @@ pub struct RestoreJob {
 pub struct CreatedTable {
     #[serde(with = "stored::id")]
     pub id: TableId,
-    /// The time that it restores.
+    /// The point in time to which the table is restored.
     pub at_ms: u64,
 }
 
@@ -120,7 +121,7 @@ pub enum RestoreStep<'a> {
 }
 
 impl RestorePlan {
-    /// Whether both come from the same command. A rebuild selects its sources from an archive that can change.
+    /// Whether both plans come from the same command. A rebuild selects its sources from an archive that can change.
     fn repeats(&self, other: &RestorePlan) -> bool {
         let have_same_tables = match self.purpose {
             RestorePurpose::Rebuild => {
@@ -141,11 +142,11 @@ impl RestoreJob {
         self.plan.purpose == RestorePurpose::Verify
     }
 
-    pub fn compared(&self) -> usize {
+    pub fn compared_partitions(&self) -> usize {
         self.verification.as_ref().map_or(0, |it| it.compared)
     }
 
-    pub fn is_compared(&self) -> bool {
+    pub fn is_comparison_complete(&self) -> bool {
         self.verification.as_ref().is_some_and(|it| it.compared >= it.partitions)
     }
 
@@ -153,9 +154,10 @@ impl RestoreJob {
         self.ended.as_ref().is_none_or(|(at_ms, _)| now_ms.saturating_sub(*at_ms) < age_ms_max)
     }
 
-    /// Whether a repeated command waits for this job or reports it, instead of starting another.
+    /// Whether a repeated admin command waits for this job or reports it, instead of starting another.
     pub fn is_current(&self, now_ms: u64) -> bool {
-        let has_result = self.is_compared() && self.is_recent(now_ms, VERIFICATION_REPEATABLE_MS);
+        let has_result =
+            self.is_comparison_complete() && self.is_recent(now_ms, VERIFICATION_REPEATABLE_MS);
         self.is_running() || has_result && !self.is_acknowledged
     }
 
@@ -163,7 +165,7 @@ impl RestoreJob {
         self.is_running() && !self.created.contains_key(name) && !self.failures.contains_key(name)
     }
 
-    /// The tables that it has created, unless they have been deleted or renamed since.
+    /// The tables that the job has created, unless they have been deleted or renamed since.
     pub fn tables<'a>(&'a self, state: &'a RegionState) -> impl Iterator<Item = &'a TableRecord> {
         let tables = self.created.iter().filter_map(|(name, created)| {
             state.table_by_id(created.id).filter(|table| table.name == *name)
@@ -171,8 +173,12 @@ impl RestoreJob {
         tables.filter(|table| table.status != TableStatus::Deleting)
     }
 
-    /// The tables that a repetition takes over: the incomplete ones, and those that no command has reported.
-    pub fn inheritance(&self, state: &RegionState, now_ms: u64) -> BTreeMap<String, CreatedTable> {
+    /// The tables that a repeated job adopts: the incomplete ones, and those that no command has reported.
+    pub fn adoptable_tables(
+        &self,
+        state: &RegionState,
+        now_ms: u64,
+    ) -> BTreeMap<String, CreatedTable> {
         let is_unreported = !self.is_acknowledged && self.is_recent(now_ms, REPEATABLE_MS);
         self.tables(state)
             .filter(|table| !self.is_verification() && (is_unreported || !table.serves()))
@@ -186,7 +192,9 @@ impl RestoreJob {
         }
         let tables = self.created.values().filter_map(|it| state.table_by_id(it.id));
         let mut healthy = tables.filter(|table| failure_of(&table.name, Some(table)).is_none());
-        match healthy.find(|it| !it.serves() || self.is_verification() && !self.is_compared()) {
+        match healthy
+            .find(|it| !it.serves() || self.is_verification() && !self.is_comparison_complete())
+        {
             Some(table) if table.serves() => RestoreStep::Compare(table),
             Some(_) => RestoreStep::Wait,
             None => RestoreStep::Finish,
@@ -213,8 +221,8 @@ fn failure_of(name: &str, table: Option<&TableRecord>) -> Option<String> {
     };
     let reason = table.restore.as_ref()?.failures.values().next()?;
     let retried = ". The restore is retried until the table is dropped (`admin table drop`)";
-    let sequel = if table.is_scratch() { "" } else { retried };
-    Some(format!("table {name} cannot be restored now: {reason}{sequel}"))
+    let advice = if table.is_scratch() { "" } else { retried };
+    Some(format!("table {name} cannot be restored now: {reason}{advice}"))
 }
 
 impl RegionState {
@@ -251,7 +259,7 @@ impl RegionState {
             Refuse { table, reason } if job.is_pending(table) => {
                 job.failures.insert(table.clone(), reason.clone());
             }
-            Compared(totals) if totals.compared == job.compared() + 1 => {
+            Compared(totals) if totals.compared == job.compared_partitions() + 1 => {
                 job.verification = Some((**totals).clone());
             }
             Finish { now_ms } if job.next_step(self) == RestoreStep::Finish => {
@@ -265,7 +273,8 @@ impl RegionState {
                 }
             }
             Abort { now_ms, outcome } => {
-                (job.ended, job.verification) = (Some((*now_ms, outcome.clone())), None);
+                job.ended = Some((*now_ms, outcome.clone()));
+                job.verification = None;
                 self.delete_leftovers(&job);
             }
             _ => return Err(Refusal::Stale),
@@ -285,8 +294,8 @@ impl RegionState {
         if number != self.next_restore_job() || previous.is_some_and(|it| it.is_current(now_ms)) {
             return Err(Refusal::Stale);
         }
-        let created = previous.map(|it| it.inheritance(self, now_ms)).unwrap_or_default();
-        // The time of a rebuild from backups has only selected them: each has a time of its own.
+        let created = previous.map(|it| it.adoptable_tables(self, now_ms)).unwrap_or_default();
+        // In a rebuild from backups, the time only selects the backups, each of which has its own point in time.
         let has_one_time = plan.purpose != RestorePurpose::Rebuild || !plan.is_backup;
         let at_ms = plan.at_ms.or(default_at_ms).filter(|_| has_one_time);
         // Transactions stay atomic only if the remaining tables are restored to the same time.

@@ -31,7 +31,8 @@ fn a_restored_table_knows_which_partitions_are_still_to_be_filled() {
     assert_eq!(fill(SECOND, 7), (Vec::new(), Some(6)));
     let creating = Refusal::InUse { status: TableStatus::Creating };
     assert_eq!(region.refused(delete("t")), creating);
-    let (name, force) = ("t".to_owned(), true);
+    let name = "t".to_owned();
+    let force = true;
     region.done(Command::DeleteTable { name, force, backup: None });
     region.done(Command::TableGone { table });
     let late = Command::PartitionRestored { table, partition: SECOND, at_ms: 8 };
@@ -57,9 +58,11 @@ fn recovery_knows_since_when_it_is_on() {
 fn what_would_act_on_the_filling_begins_after_it() {
     let mut region = Region::with_nodes(3);
     let mut command = create("t", placed(2, &[1, 2, 3]));
-    let (stream, ttl) = (Some(crate::table::StreamView::NewImage), Some("expires".to_owned()));
-    let later = LaterSettings {
+    let stream = Some(crate::table::StreamView::NewImage);
+    let ttl = Some("expires".to_owned());
+    let later = DeferredSettings {
         inherits_from_replicas: false,
+        notes: Vec::new(),
         kinesis: None,
         stream,
         ttl: ttl.clone(),
@@ -108,7 +111,7 @@ fn progress_is_shown_once_all_have_begun_and_until_all_are_filled() {
     let mut tell = |partition, bytes| {
         let restored = Restored { items: 1, bytes, bytes_total: 100 };
         region.done(Command::RestoreProgress { table, partition, restored });
-        region.state.tables()["t"].restore.clone().unwrap().restored()
+        region.state.tables()["t"].restore.clone().unwrap().total_progress()
     };
     assert_eq!(tell(FIRST, 10), None);
     assert_eq!(tell(SECOND, 5), Some(Restored { items: 2, bytes: 15, bytes_total: 200 }));
@@ -117,7 +120,7 @@ fn progress_is_shown_once_all_have_begun_and_until_all_are_filled() {
     let late = Restored { items: 9, bytes: 9, bytes_total: 9 };
     region.done(Command::RestoreProgress { table, partition: FIRST, restored: late });
     let restore = region.state.tables()["t"].restore.clone().unwrap();
-    assert_eq!(restore.restored(), Some(Restored { items: 2, bytes: 25, bytes_total: 200 }));
+    assert_eq!(restore.total_progress(), Some(Restored { items: 2, bytes: 25, bytes_total: 200 }));
     region.done(Command::PartitionRestored { table, partition: SECOND, at_ms: 8 });
     let restore = region.state.tables()["t"].restore.clone().unwrap();
     assert!(restore.progress.is_empty() && restore.done_ms == Some(8));
@@ -158,7 +161,8 @@ fn a_bulk_load_fails_only_if_no_majority_can_load() {
     let mut region = Region::with_nodes(3);
     let table = restoring(&mut region, 1);
     for (node, has_failed) in [(1, false), (1, false), (3, true)] {
-        let (why, voter) = ("damaged".to_owned(), Some(node));
+        let why = "damaged".to_owned();
+        let voter = Some(node);
         region.done(Command::RestoreFailed { table, partition: FIRST, why, voter });
         let restore = region.state.tables()["t"].restore.clone().unwrap();
         assert_eq!(!restore.failures.is_empty(), has_failed, "node {node}");

@@ -10,7 +10,7 @@
 //! Tested by `restore_tests.rs`.
 
 use super::jobs::{ExportRecord, ExportScope};
-use crate::region::apply::tables::note_times;
+use crate::region::apply::tables::record_change_times;
 use crate::region::command::{Command, CommandResult, Done, Refusal};
 use crate::region::local_settings::{LocalChange, LocalSettings};
 use crate::region::{PartitionRecord, RegionState, TableRecord};
@@ -20,14 +20,14 @@ use meridian_base::{BackupId, PartitionId, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Whose archive it is.
+/// The cluster and region to which an archive belongs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ArchiveOwner {
     /// The id of the cluster.
     pub cluster: String,
-    /// The name of its region.
+    /// The name of its region, and after a dot the incarnation of a rebuilt one.
     pub region: String,
-    /// The vault with copies of its backups, if that is meant instead of the archive. Requires `Feature::BackupPlans`.
+    /// Set if the source is a copy in this vault instead of the archive. Requires `Feature::BackupPlans`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vault: Option<String>,
 }
@@ -37,12 +37,49 @@ impl ArchiveOwner {
     pub fn region_name(stored: &str) -> &str {
         stored.split_once('.').map_or(stored, |(name, _)| name)
     }
+
+    /// The incarnation after the dot. A store omits it for the first one, and an operator to mean all.
+    pub fn stated_incarnation(&self) -> Option<u16> {
+        self.region.split_once('.')?.1.parse().ok()
+    }
+
+    pub fn incarnation(&self) -> u16 {
+        self.stated_incarnation().unwrap_or(0)
+    }
+
+    /// The owner that is a given incarnation of the same region, as a store names it.
+    pub fn in_incarnation(&self, incarnation: u16) -> ArchiveOwner {
+        let name = Self::region_name(&self.region);
+        let region = match incarnation {
+            0 => name.to_owned(),
+            rebuilt => format!("{name}.{rebuilt}"),
+        };
+        ArchiveOwner { region, ..self.clone() }
+    }
+
+    /// The name by which an operator selects only this incarnation.
+    pub fn qualified_region(&self) -> String {
+        format!("{}.{}", Self::region_name(&self.region), self.incarnation())
+    }
+}
+
+/// Identifies a backup. Its number alone does not, because each incarnation of each region counts from 1.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BackupAddress {
+    pub owner: ArchiveOwner,
+    pub id: BackupId,
+}
+
+impl std::fmt::Display for BackupAddress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "backup {} of region {}", self.id.0, self.owner.qualified_region())
+    }
 }
 
 /// What a table is restored from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreSource {
-    /// Whose archive holds it; none for this region's own.
+    /// The owner of the archive; `None` for this region's own archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<ArchiveOwner>,
     /// The id of the source table.
@@ -50,86 +87,94 @@ pub struct RestoreSource {
     pub table: TableId,
     pub table_name: String,
     pub table_arn: String,
-    /// The ARN of the backup; none where it is a moment that is restored.
+    /// The ARN of the backup; `None` for a point-in-time restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_arn: Option<String>,
     #[serde(with = "stored::id_option", default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupId>,
-    /// The moment of the source's history, ms since the Unix epoch.
+    /// The point in time to restore, ms since the Unix epoch.
     pub at_ms: u64,
-    /// What the table gets when it is filled.
-    #[serde(default, skip_serializing_if = "LaterSettings::is_none")]
-    pub later: LaterSettings,
-    /// It is for a comparison only.
+    /// The settings that are applied once the restore is complete.
+    #[serde(default, skip_serializing_if = "DeferredSettings::is_none")]
+    pub later: DeferredSettings,
+    /// The table is restored only to be verified.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_scratch: bool,
     /// The number of the job that creates the table. Requires `Feature::Fencing`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<u64>,
-    /// The restore test that it is for, which hides it from clients. Requires `Feature::BackupPlans`.
+    /// The restore test that created the table, which is then hidden from clients. Requires `Feature::BackupPlans`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub test: Option<crate::region::ScheduledRun>,
+    /// Set if the source may lack the writes that other regions acknowledged after this time. Requires
+    /// `Feature::Completeness`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_ms: Option<u64>,
 }
 
-/// What makes a restored table all that its source was.
+/// The settings with which a restored table matches its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AllSettings {
-    /// What it is while it is filled.
+    /// The table's definition during the restore.
     pub definition: TableDefinition,
-    /// What it has of its own from the beginning.
+    /// The regional settings that are applied when the table is created.
     pub own: Vec<LocalChange>,
-    /// What it gets when it is filled.
-    pub later: LaterSettings,
+    /// The settings that are applied once the restore is complete.
+    pub later: DeferredSettings,
 }
 
 impl AllSettings {
-    /// Every setting of a table, but its replicas in other regions and what these have of their own.
+    /// Collects every setting of a table except its replicas in other regions and their overrides.
     pub fn of(table: &TableDefinition, own: &LocalSettings) -> Self {
         let mut definition = table.clone();
         definition.overrides.clear();
         definition.scaling.clear();
-        let (stream, ttl) = (definition.stream.take(), definition.ttl.take());
+        let stream = definition.stream.take();
+        let ttl = definition.ttl.take();
         let recovery_days = own.recovery.map(|recovery| recovery.days);
-        let later = LaterSettings { stream, ttl, recovery_days, ..LaterSettings::default() };
+        let later = DeferredSettings { stream, ttl, recovery_days, ..DeferredSettings::default() };
         AllSettings { definition, own: own.changes(), later }
     }
 }
 
-/// Settings that a restored table gets when it is filled.
+/// The settings that are applied to a restored table once the restore is complete.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct LaterSettings {
+pub struct DeferredSettings {
     /// The view type of its stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<StreamView>,
     /// The attribute of its time to live.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
-    /// How many days recovery keeps.
+    /// The window of point-in-time recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_days: Option<u32>,
-    /// Whether its future replicas get the settings of its source's. Requires `Feature::Succession`.
+    /// Whether the table's future replicas inherit the settings of the source's replicas. Requires `Feature::Succession`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inherits_from_replicas: bool,
-    /// The destination of the source, if the table takes its name. Requires `Feature::Succession`.
+    /// The source's Kinesis destination, if the table has the source's name. Requires `Feature::Succession`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kinesis: Option<(String, Option<crate::region::Precision>)>,
+    /// What the restore reports about settings that it changed or omitted. Requires `Feature::RestoreProvenance`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
-impl LaterSettings {
-    /// True when there are none.
+impl DeferredSettings {
+    /// Whether no setting is deferred.
     pub fn is_none(&self) -> bool {
-        *self == LaterSettings::default()
+        *self == DeferredSettings::default()
     }
 }
 
-/// How much of something is restored.
+/// The progress of restoring a partition or a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Restored {
-    /// Items that are written.
+    /// The items written so far.
     pub items: u64,
     /// Bytes of their keys and images.
     pub bytes: u64,
-    /// Bytes that there are to write, about.
+    /// The estimated total of `bytes`.
     pub bytes_total: u64,
 }
 
@@ -146,7 +191,7 @@ impl std::ops::Add for Restored {
 }
 
 impl Restored {
-    /// How long the rest takes, s, about: as fast as what took `since_ms`; none before there is any.
+    /// Estimates the remaining time from the progress during the elapsed `since_ms`; `None` before any progress.
     pub fn seconds_left(&self, since_ms: u64) -> Option<u64> {
         let left = u128::from(self.bytes_total.saturating_sub(self.bytes));
         let left_ms = (left * u128::from(since_ms)).checked_div(u128::from(self.bytes))?;
@@ -154,24 +199,23 @@ impl Restored {
     }
 }
 
-/// How far a table is restored.
+/// The state of a table's restore.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
-    /// From what.
     pub source: RestoreSource,
     /// The partitions of this table that are not filled yet.
     #[serde(with = "stored::id_list")]
     pub pending: Vec<PartitionId>,
-    /// How far its partitions said to be, as long as any is pending.
+    /// The progress that each partition has reported; cleared once no partition is pending.
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub progress: BTreeMap<PartitionId, Restored>,
-    /// Why partitions cannot be filled for now, as far as that is for what the archive lacks.
+    /// The errors of the partitions that cannot be restored at present, because the archive lacks objects.
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failures: BTreeMap<PartitionId, String>,
-    /// The nodes that cannot load their replica of a partition. A minority of them is no failure.
+    /// The nodes that cannot load their replica of a partition. The partition does not fail if they are a minority.
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failed_voters: BTreeMap<PartitionId, BTreeSet<u64>>,
-    /// When the last one was filled, ms since the Unix epoch.
+    /// When the last partition was filled, ms since the Unix epoch.
     pub done_ms: Option<u64>,
     /// The replicas load their items before their groups start. Requires `Feature::BulkLoads`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -179,38 +223,36 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// Nothing is filled yet.
+    /// Creates a restore in which all partitions are pending.
     pub(crate) fn begin(source: RestoreSource, partitions: &[PartitionId]) -> Self {
-        let (progress, failures) = (BTreeMap::new(), BTreeMap::new());
-        let pending = partitions.to_vec();
         Restore {
             source,
-            pending,
-            progress,
-            failures,
+            pending: partitions.to_vec(),
+            progress: BTreeMap::new(),
+            failures: BTreeMap::new(),
             failed_voters: BTreeMap::new(),
             done_ms: None,
             is_bulk: false,
         }
     }
 
-    /// How far it is, all partitions together; none as long as one has not begun.
-    pub fn restored(&self) -> Option<Restored> {
+    /// The total progress of all partitions; `None` until every partition has reported.
+    pub fn total_progress(&self) -> Option<Restored> {
         let known = self.pending.iter().all(|partition| self.progress.contains_key(partition));
         known.then(|| self.progress.values().fold(Restored::default(), |sum, one| sum + *one))
     }
 }
 
-/// A restore or an export under way.
+/// An operation in progress that reads a table's archived history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HistoryRead {
-    /// The first moment that it needs, ms since the Unix epoch.
+    /// The earliest time that the operation needs, ms since the Unix epoch.
     pub from_ms: u64,
-    /// As far as the restore has checked, the archive has what it needs.
-    pub gets_on: bool,
+    /// False for a restore that has found objects missing from the archive, and for a backup.
+    pub is_progressing: bool,
 }
 
-/// The first moment that an export needs, ms since the Unix epoch.
+/// The earliest time that an export needs, ms since the Unix epoch.
 fn exported_from_ms(export: &ExportRecord) -> u64 {
     match export.request.scope {
         ExportScope::Full { at_ms } => at_ms.unwrap_or(export.id.at_ms),
@@ -238,24 +280,27 @@ impl TableRecord {
 }
 
 impl RegionState {
-    /// The restores, exports, rewinds and backups under way that read a table's history.
+    /// The restores, exports, rewinds and backups in progress that read a table's history.
     pub fn history_reads(&self, table: TableId) -> impl Iterator<Item = HistoryRead> {
         let restores = self.tables.values().filter_map(|table| table.restore.as_ref());
         let restores = restores
             .filter(move |one| one.source.table == table && !one.pending.is_empty())
-            .map(|one| HistoryRead { from_ms: one.source.at_ms, gets_on: one.failures.is_empty() });
+            .map(|one| HistoryRead {
+                from_ms: one.source.at_ms,
+                is_progressing: one.failures.is_empty(),
+            });
         let exports = self.jobs.exports.values();
         let exports = exports
             .filter(move |one| one.table == table && one.ended.is_none())
-            .map(|one| HistoryRead { from_ms: exported_from_ms(one), gets_on: true });
+            .map(|one| HistoryRead { from_ms: exported_from_ms(one), is_progressing: true });
         let rewinds = self
             .unfinished_rewinds()
             .filter(move |one| one.plan.table == table)
-            .map(|one| HistoryRead { from_ms: one.plan.to_ms, gets_on: true });
+            .map(|one| HistoryRead { from_ms: one.plan.to_ms, is_progressing: true });
         let backups = self
             .manifests_of(table)
             .filter(|one| !one.is_available())
-            .map(|one| HistoryRead { from_ms: one.created_ms, gets_on: false });
+            .map(|one| HistoryRead { from_ms: one.created_ms, is_progressing: false });
         restores.chain(exports).chain(rewinds).chain(backups)
     }
 
@@ -269,13 +314,14 @@ impl RegionState {
         Ok(done)
     }
 
-    pub(crate) fn partition_restored(
+    pub(crate) fn record_partition_restored(
         &mut self,
         id: TableId,
         partition: PartitionId,
         at_ms: u64,
     ) -> CommandResult {
-        let (shard_interval_ms, applied) = (self.shard_interval_ms, self.applied.0);
+        let shard_interval_ms = self.shard_interval_ms;
+        let applied = self.applied.0;
         let table = self.table_mut(id)?;
         let Some(restore) = &mut table.restore else { return Ok(Done::Table(id)) };
         restore.pending.retain(|one| *one != partition);
@@ -290,10 +336,12 @@ impl RegionState {
         let mut definition = table.definition.clone();
         definition.stream = definition.stream.or(later.stream);
         definition.ttl = definition.ttl.or(later.ttl);
-        note_times(table, &definition, at_ms);
+        record_change_times(table, &definition, at_ms);
         table.definition = definition;
-        table.follow_stream(at_ms, shard_interval_ms);
-        later.kinesis.into_iter().for_each(|kinesis| table.resume_kinesis(kinesis, applied, at_ms));
+        table.reconcile_stream(at_ms, shard_interval_ms);
+        if let Some((stream_arn, precision)) = later.kinesis {
+            table.resume_kinesis(stream_arn, precision, applied, at_ms);
+        }
         if later.recovery_days.is_some() {
             table.own.change(&LocalChange::Recovery(later.recovery_days), at_ms)?;
         }
@@ -312,7 +360,7 @@ impl RegionState {
         Ok(Done::Table(id))
     }
 
-    pub(crate) fn restore_progress(
+    pub(crate) fn record_restore_progress(
         &mut self,
         id: TableId,
         partition: PartitionId,
@@ -321,7 +369,7 @@ impl RegionState {
         let table = self.table_mut(id)?;
         let restore = table.restore.as_mut().filter(|restore| restore.pending.contains(&partition));
         if let Some(restore) = restore {
-            // Every replica of a bulk load reports, and the furthest counts.
+            // Every replica of a bulk load reports its progress, and the greatest progress is kept.
             let known = restore.progress.get(&partition).filter(|_| restore.is_bulk);
             if known.is_none_or(|known| known.bytes <= restored.bytes) {
                 restore.progress.insert(partition, restored);
@@ -332,11 +380,11 @@ impl RegionState {
         Ok(Done::Table(id))
     }
 
-    pub(crate) fn restore_failed(
+    pub(crate) fn record_restore_failure(
         &mut self,
         id: TableId,
         partition: PartitionId,
-        why: &str,
+        error: &str,
         voter: Option<u64>,
     ) -> CommandResult {
         let voters = self.partitions().get(&partition).map_or(0, |it| it.replicas.voters.len());
@@ -349,7 +397,7 @@ impl RegionState {
                 2 * failed.len() >= voters
             });
             if lacks_majority {
-                restore.failures.insert(partition, why.to_owned());
+                restore.failures.insert(partition, error.to_owned());
             }
         }
         Ok(Done::Table(id))

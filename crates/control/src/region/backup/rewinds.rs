@@ -10,10 +10,10 @@
 
 use super::bulk_puts::BulkCaller;
 use super::jobs::{self, Failure, Job, JobId};
+use crate::collections::shared::Shared;
 use crate::global::operations::Outcome;
 use crate::region::RegionState;
 use crate::region::command::{CommandResult, Done, Refusal};
-use crate::shared::Shared;
 use crate::stored;
 use meridian_base::TableId;
 use serde::{Deserialize, Serialize};
@@ -50,9 +50,9 @@ pub struct RewindCounts {
 /// A position in the archived history, and the results before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RewindProgress {
-    /// The partitions that are done.
+    /// The number of partitions that are done.
     pub parts: usize,
-    /// The selected keys of the next partition that are done.
+    /// The number of selected keys that are done in the next partition.
     pub keys: usize,
     pub counts: RewindCounts,
 }
@@ -65,7 +65,7 @@ pub struct RewindRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_ms: Option<u64>,
     pub progress: RewindProgress,
-    /// Before the end, the failure with which it was aborted.
+    /// The failure of the rewind. If it is set before the end, the rewind was aborted with it.
     pub failure: Option<Failure>,
     pub ended_ms: Option<u64>,
 }
@@ -134,7 +134,7 @@ impl Job for Shared<RewindRecord> {
 }
 
 impl RegionState {
-    /// The oldest is first.
+    /// All rewinds, oldest first.
     pub fn rewinds(&self) -> impl Iterator<Item = &RewindRecord> {
         self.rewinds.values().map(|record| &**record)
     }
@@ -172,7 +172,8 @@ impl RegionState {
             }
             RewindCommand::End { id, at_ms, progress, failure } => {
                 let record = self.unfinished_rewind(*id)?;
-                (record.progress, record.ended_ms) = (*progress, Some(*at_ms));
+                record.progress = *progress;
+                record.ended_ms = Some(*at_ms);
                 record.failure = record.failure.take().or_else(|| failure.clone());
                 record.plan.sealed_filter = None;
             }
@@ -198,8 +199,9 @@ impl RegionState {
         if self.unfinished_rewinds().count() >= REWINDS_MAX {
             return Err(Refusal::LimitExceeded);
         }
-        jobs::forget(&mut self.rewinds, id.at_ms);
-        let (plan, progress) = (plan.clone(), RewindProgress::default());
+        jobs::prune(&mut self.rewinds, id.at_ms);
+        let plan = plan.clone();
+        let progress = RewindProgress::default();
         let record =
             RewindRecord { id, plan, read_ms: None, progress, failure: None, ended_ms: None };
         self.rewinds.insert(id, Shared::new(record));

@@ -27,7 +27,7 @@ pub struct ScheduledRun {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct VaultCopy {
     pub is_complete: bool,
-    /// Whether it is deleted when its backup expires.
+    /// Whether the copy is deleted when its backup expires.
     pub expires: bool,
     /// Why the last attempt failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -39,7 +39,7 @@ pub struct TestResult {
     #[serde(with = "stored::id")]
     pub backup: BackupId,
     pub ended_ms: u64,
-    /// From the creation of the scratch table until it was filled.
+    /// The time from the creation of the scratch table until it was filled.
     pub restore_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -86,7 +86,7 @@ pub struct NewRun {
     /// See [`BackupRecord::received_ms`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received_ms: Option<u64>,
-    /// It is a manifest if the table has point-in-time recovery. Requires `Feature::Manifests`.
+    /// The backup is a manifest if the table has point-in-time recovery. Requires `Feature::Manifests`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_share: bool,
 }
@@ -151,7 +151,7 @@ impl BackupRecord {
 }
 
 impl TableRecord {
-    /// Whether it was restored only to be checked.
+    /// Whether the table was restored only to be verified.
     pub fn is_scratch(&self) -> bool {
         self.restore.as_ref().is_some_and(|restore| restore.source.is_scratch)
     }
@@ -167,7 +167,7 @@ impl RegionState {
         self.runs.get(&table)
     }
 
-    /// The history of restore tests, and each table's last results that it lacks; the oldest first.
+    /// The history of restore tests, plus each table's last results if the history lacks them; oldest first.
     pub fn restore_tests(&self) -> Vec<RecordedTest> {
         let mut tests = self.test_history.tests.clone();
         for table in self.tables.values() {
@@ -175,7 +175,8 @@ impl RegionState {
             let last = runs.passed.values().chain(runs.failed.values());
             tests.extend(last.map(|result| result.recorded(&table.name)));
         }
-        // The history comes first, and has the name from before a swap. Tests run one at a time.
+        // The sort is stable, so the history's entry, which has the table's name from before any swap, survives the
+        // deduplication. The key is unique because tests run one at a time.
         tests.sort_by_key(|test| (test.ended_ms, test.restore_ms));
         tests.dedup_by_key(|test| (test.ended_ms, test.restore_ms));
         tests
@@ -186,7 +187,7 @@ impl RegionState {
     }
 
     /// Whether a restore, a restore test or a requested copy still reads a backup.
-    pub fn is_backup_read(&self, backup: &BackupRecord) -> bool {
+    pub fn is_backup_in_use(&self, backup: &BackupRecord) -> bool {
         let reads = |table: &TableRecord| {
             (table.is_being_restored() || table.restore_test().is_some())
                 && table.restore.as_ref().is_some_and(|it| it.source.backup == Some(backup.id))
@@ -221,7 +222,7 @@ impl RegionState {
             RunCommand::Begin(new) => return self.begin_run(new),
             RunCommand::Expire { backup, expires_copies } => {
                 let record = self.backups.get(backup).ok_or(Refusal::BackupNotFound)?;
-                if record.run.is_none() || !record.is_available() || self.is_backup_read(record) {
+                if record.run.is_none() || !record.is_available() || self.is_backup_in_use(record) {
                     return Err(Refusal::BackupInUse);
                 }
                 let record = self.visible_backup_mut(*backup)?;
@@ -234,7 +235,8 @@ impl RegionState {
                     return Err(Refusal::BackupNotFound);
                 }
                 let copy = record.copies.entry(vault.clone()).or_default();
-                (copy.expires, copy.error) = (false, None);
+                copy.expires = false;
+                copy.error = None;
             }
             RunCommand::Copied { backup, vault, error } => {
                 let record = self.visible_backup_mut(*backup)?;
@@ -243,7 +245,8 @@ impl RegionState {
                 }
                 let copy = record.copies.get_mut(vault);
                 let copy = copy.filter(|copy| !copy.is_complete).ok_or(Refusal::Stale)?;
-                (copy.is_complete, copy.error) = (error.is_none(), error.clone());
+                copy.is_complete = error.is_none();
+                copy.error = error.clone();
             }
             RunCommand::CopyLost { backup, vault } => self.lose_copy(*backup, vault)?,
             RunCommand::AbortCopy { backup, vault, at_ms } => {
@@ -275,8 +278,8 @@ impl RegionState {
         Ok(Done::Changed)
     }
 
-    /// A copy is made again if its plan decides when it expires, or if it is a plan's newest copy of its table. Any
-    /// other is forgotten, because a lifecycle rule or an operator may have deleted it on purpose.
+    /// A lost copy is recreated if its plan decides when it expires, or if it is a plan's newest copy of its table. Any
+    /// other copy is forgotten, because a lifecycle rule or an operator may have deleted it on purpose.
     fn lose_copy(&mut self, id: BackupId, vault: &str) -> Result<(), Refusal> {
         let lost = self.backups.get(&id).ok_or(Refusal::BackupNotFound)?;
         let is_later = |it: &BackupRecord| {
@@ -306,7 +309,8 @@ impl RegionState {
         let NewRun { items, bytes, at_ms, may_share, .. } = *new;
         let mut backup =
             self.new_backup(&NewBackup { table, name: &new.name, items, bytes, at_ms, may_share })?;
-        (backup.run, backup.follows_gap) = (Some(new.run), new.follows_gap);
+        backup.run = Some(new.run);
+        backup.follows_gap = new.follows_gap;
         backup.received_ms = new.received_ms;
         let copy = VaultCopy { expires: new.expires_copy, ..VaultCopy::default() };
         backup.copies.extend(new.vault.clone().map(|vault| (vault, copy)));

@@ -53,7 +53,8 @@ mod tests {
     use super::*;
 
     fn test(ended_ms: usize, error: Option<&str>) -> RecordedTest {
-        let (ended_ms, error) = (ended_ms as u64, error.map(str::to_owned));
+        let ended_ms = ended_ms as u64;
+        let error = error.map(str::to_owned);
         RecordedTest { table: "t".to_owned(), ended_ms, restore_ms: 1, error }
     }
 

@@ -9,21 +9,21 @@
 //!
 //! Tested by `tests.rs`.
 
+use super::strong::StrongBegin;
 use crate::region::command::{CommandResult, Done, Refusal};
 use crate::region::{
     BackupPart, BackupRecord, PartitionRecord, RegionState, STREAM_KEPT_MS, TableRecord,
 };
-use crate::shared::Shared;
 use crate::stored;
 use crate::table::IndexStatus;
 use meridian_base::{NodeId, PartitionId};
-use meridian_model::KeyRange;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// How long a retired parent is kept for its conflicts and stranded writes, ms.
 pub const FINDINGS_KEPT_MS: u64 = 35 * 24 * 3600 * 1000;
 
+/// The role of a partition in a split, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Stage {
     #[default]
@@ -32,7 +32,7 @@ pub enum Stage {
     Splitting,
     /// A child of a `Splitting` parent.
     Pending,
-    /// A sealed parent, which is kept for its change log, decisions and findings.
+    /// A sealed parent, which is kept for its change log, transaction decisions, conflicts and stranded writes.
     Retired,
 }
 
@@ -55,9 +55,34 @@ pub struct Split {
     pub children: [PartitionId; 2],
     /// None until the split is finished.
     pub sealed: Option<Sealed>,
+    /// The conversion in which the parent's group spans regions; `None` if it was split within this region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversion_ms: Option<u64>,
+    /// Set once this region no longer needs a parent that spans regions. Contains the region's discards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drained: Option<Discards>,
 }
 
-/// The end of a parent.
+impl Split {
+    pub(super) fn begun(children: [PartitionId; 2]) -> Split {
+        Split { children, sealed: None, conversion_ms: None, drained: None }
+    }
+
+    /// Returns `None` until the split is finished.
+    pub fn outcome(&self) -> Option<SplitOutcome> {
+        Some(SplitOutcome { children: self.children, sealed: self.sealed? })
+    }
+}
+
+/// The seal of a parent whose children are each durable on a majority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SplitOutcome {
+    #[serde(with = "stored::id_pair")]
+    pub children: [PartitionId; 2],
+    pub sealed: Sealed,
+}
+
+/// The final state of a sealed parent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sealed {
     /// The commit time of the seal.
@@ -88,7 +113,7 @@ impl Discards {
     }
 }
 
-/// The steps of a split. The leader of the parent proposes all of them.
+/// The steps of a split.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SplitCommand {
     /// Creates two pending children; the second begins at `key`.
@@ -100,11 +125,12 @@ pub enum SplitCommand {
         key: Vec<u8>,
         #[serde(with = "stored::id")]
         leader: NodeId,
-        /// In a table that is becoming strong: the children keep regional ids, because they must split again. Requires
-        /// feature level 3.
+        /// In a table that is becoming strong: the children keep regional ids. Only releases up to 0.5.0 set it.
         #[serde(default, skip_serializing_if = "stored::is_default")]
         is_intermediate: bool,
     },
+    /// [`SplitCommand::Begin`] for a parent that spans regions. Requires `Feature::StrongSplits`.
+    BeginStrong(StrongBegin),
     /// Deletes the pending children of a parent that can no longer be sealed for them.
     Abort {
         #[serde(with = "stored::id")]
@@ -118,7 +144,13 @@ pub enum SplitCommand {
         expected_epoch: u64,
         sealed: Sealed,
     },
-    /// Deletes a retired parent that nothing reads any more.
+    /// Records that this region no longer needs a retired parent that spans regions. Requires `Feature::StrongSplits`.
+    MarkDrained {
+        #[serde(with = "stored::id")]
+        parent: PartitionId,
+        discards: Discards,
+    },
+    /// Deletes a retired parent that no consumer reads any longer.
     Remove {
         #[serde(with = "stored::id")]
         parent: PartitionId,
@@ -132,8 +164,8 @@ pub enum SplitCommand {
 }
 
 impl TableRecord {
-    /// Its partitions of every stage.
-    pub fn family(&self) -> impl Iterator<Item = PartitionId> + '_ {
+    /// The table's partitions in every stage, including pending children and retired parents.
+    pub fn all_partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
         let unrouted = self.splits.iter().flat_map(|(parent, split)| match split.sealed {
             Some(_) => [Some(*parent), None],
             None => split.children.map(Some),
@@ -141,7 +173,7 @@ impl TableRecord {
         self.partitions.iter().copied().chain(unrouted.flatten())
     }
 
-    pub fn retired(&self) -> impl Iterator<Item = PartitionId> + '_ {
+    pub fn retired_partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
         self.splits.iter().filter(|(_, split)| split.sealed.is_some()).map(|(parent, _)| *parent)
     }
 
@@ -162,11 +194,12 @@ impl RegionState {
             && base.serves()
             && !base.is_being_filled()
             && base.definition.global_indexes.iter().all(|one| is_filled(&one.index.name))
-            && self.backups_under_way(table.id).all(BackupRecord::is_manifest)
+            && self.backups_in_progress(table.id).all(BackupRecord::is_manifest)
     }
 
-    /// Whether a partition with a cluster-wide id cannot split. It can once the reversal is complete.
-    pub fn is_fixed_by_conversion(&self, record: &PartitionRecord) -> bool {
+    /// Whether this catalog cannot split a partition alone, because its table is strong or other regions are still leaving
+    /// it.
+    pub fn is_split_blocked_by_conversion(&self, record: &PartitionRecord) -> bool {
         let global = self.table_by_id(record.table).and_then(|table| table.global.as_ref());
         record.id.is_cluster_wide() && global.is_some_and(|it| it.strong.is_some())
     }
@@ -196,14 +229,34 @@ impl RegionState {
         !is_read && self.ancestors(record).next().is_none()
     }
 
+    /// The command that ends the split of a `Splitting` parent. Without an outcome, the parent must be known never to
+    /// be sealed for this split.
+    pub fn conclude_split(
+        &self,
+        record: &PartitionRecord,
+        outcome: Option<SplitOutcome>,
+    ) -> SplitCommand {
+        let parent = record.id;
+        let expected_epoch = record.epoch;
+        let children = self.split_of(record).map(|split| split.children);
+        match outcome.filter(|outcome| Some(outcome.children) == children) {
+            Some(outcome) => {
+                SplitCommand::Finish { parent, expected_epoch, sealed: outcome.sealed }
+            }
+            None => SplitCommand::Abort { parent, expected_epoch },
+        }
+    }
+
     pub(crate) fn split(&mut self, command: &SplitCommand) -> CommandResult {
         match command {
             SplitCommand::Begin { parent, expected_epoch, key, leader, is_intermediate } => {
-                let parent = self.at_epoch(*parent, *expected_epoch, Stage::Active)?;
+                let parent = self.partition_at_epoch(*parent, *expected_epoch, Stage::Active)?;
                 self.begin_split(&parent, key, *leader, *is_intermediate)
             }
+            SplitCommand::BeginStrong(begin) => self.begin_strong_split(begin),
+            SplitCommand::MarkDrained { parent, discards } => self.mark_drained(*parent, discards),
             SplitCommand::Abort { parent, expected_epoch } => {
-                let parent = self.at_epoch(*parent, *expected_epoch, Stage::Splitting)?;
+                let parent = self.partition_at_epoch(*parent, *expected_epoch, Stage::Splitting)?;
                 let split = self.table_mut(parent.table)?.splits.remove(&parent.id);
                 for child in split.into_iter().flat_map(|split| split.children) {
                     self.partitions.remove(&child);
@@ -211,7 +264,7 @@ impl RegionState {
                 self.set_stage(parent.id, Stage::Active)
             }
             SplitCommand::Finish { parent, expected_epoch, sealed } => {
-                let parent = self.at_epoch(*parent, *expected_epoch, Stage::Splitting)?;
+                let parent = self.partition_at_epoch(*parent, *expected_epoch, Stage::Splitting)?;
                 self.finish_split(&parent, *sealed)
             }
             SplitCommand::Remove { parent } => self.remove_parent(*parent, &Discards::default()),
@@ -221,7 +274,7 @@ impl RegionState {
         }
     }
 
-    fn at_epoch(
+    pub(super) fn partition_at_epoch(
         &self,
         id: PartitionId,
         epoch: u64,
@@ -231,7 +284,10 @@ impl RegionState {
         if record.epoch != epoch {
             return Err(Refusal::StaleEpoch { current: record.epoch });
         }
-        (record.stage == stage).then(|| PartitionRecord::clone(record)).ok_or(Refusal::SplitBusy)
+        if record.stage != stage {
+            return Err(Refusal::SplitBusy);
+        }
+        Ok(PartitionRecord::clone(record))
     }
 
     fn set_stage(&mut self, id: PartitionId, stage: Stage) -> CommandResult {
@@ -251,42 +307,42 @@ impl RegionState {
         let table = self.table_by_id(parent.table).ok_or(Refusal::TableNotFound)?;
         if !self.may_split(table)
             || !parent.replicas.learners.is_empty()
-            || self.is_fixed_by_conversion(parent)
+            || self.is_split_blocked_by_conversion(parent)
         {
             return Err(Refusal::SplitBusy);
         }
         let is_cluster_wide =
             parent.id.is_cluster_wide() || table.strong().is_some() && !is_intermediate;
-        let ranges = parent.range.split_at(key).ok_or(Refusal::StalePlacement)?;
-        let children = ranges.map(|range| self.add_child(parent, range, leader, is_cluster_wide));
-        self.table_mut(parent.table)?.splits.insert(parent.id, Split { children, sealed: None });
-        self.set_stage(parent.id, Stage::Splitting)
+        let region = self.region.filter(|_| is_cluster_wide);
+        let children = [self.next_partition, self.next_partition + 1].map(|counter| {
+            region.map_or(PartitionId(counter), |region| PartitionId::cluster_wide(region, counter))
+        });
+        self.record_split(parent, key, Split::begun(children), Some(leader))
     }
 
-    fn add_child(
+    /// Creates the pending children, and marks the parent `Splitting`.
+    pub(super) fn record_split(
         &mut self,
         parent: &PartitionRecord,
-        range: KeyRange,
-        leader: NodeId,
-        is_cluster_wide: bool,
-    ) -> PartitionId {
-        let id = match self.region.filter(|_| is_cluster_wide) {
-            Some(region) => PartitionId::cluster_wide(region, self.next_partition),
-            None => PartitionId(self.next_partition),
-        };
-        self.next_partition += 1;
-        let child = PartitionRecord {
-            id,
-            range,
-            epoch: 1,
-            first_leader: Some(leader),
-            stage: Stage::Pending,
-            parent: Some(parent.id),
-            floor: None,
-            ..parent.clone()
-        };
-        self.partitions.insert(id, Shared::new(child));
-        id
+        key: &[u8],
+        split: Split,
+        first_leader: Option<NodeId>,
+    ) -> CommandResult {
+        let ranges = parent.range.split_at(key).ok_or(Refusal::StalePlacement)?;
+        for (id, range) in split.children.into_iter().zip(ranges) {
+            self.insert_partition(PartitionRecord {
+                id,
+                range,
+                epoch: 1,
+                first_leader,
+                stage: Stage::Pending,
+                parent: Some(parent.id),
+                floor: None,
+                ..parent.clone()
+            });
+        }
+        self.table_mut(parent.table)?.splits.insert(parent.id, split);
+        self.set_stage(parent.id, Stage::Splitting)
     }
 
     fn finish_split(&mut self, parent: &PartitionRecord, sealed: Sealed) -> CommandResult {
@@ -301,11 +357,11 @@ impl RegionState {
             table.births_ms.extend(children.map(|child| (child, sealed.at_ms.saturating_add(1))));
         }
         for list in [&mut table.partitions, &mut table.streamless] {
-            if let Some(at) = list.iter().position(|id| *id == parent.id) {
-                list.splice(at..=at, children);
+            if let Some(index) = list.iter().position(|id| *id == parent.id) {
+                list.splice(index..=index, children);
             }
         }
-        for id in Vec::from_iter(self.backups_under_way(parent.table).map(|backup| backup.id)) {
+        for id in Vec::from_iter(self.backups_in_progress(parent.table).map(|backup| backup.id)) {
             let backup = self.backup_mut(id)?;
             if let Some(part) = backup.parts.remove(&parent.id) {
                 // The time of a manifest is fixed, so the parent's verified history remains valid.

@@ -23,7 +23,7 @@ pub struct TableSplit {
     pub pending: Vec<PartitionId>,
     pub done: Vec<SplitParent>,
     pub ended: Option<(u64, Outcome)>,
-    /// A command has received the outcome.
+    /// An operator's command has received the outcome.
     pub is_acknowledged: bool,
 }
 
@@ -37,7 +37,8 @@ pub struct SplitParent {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TableSplitChange {
-    /// After an unreported failure or cancellation, the new request covers only the partitions that remain.
+    /// Starts a request. If the previous one failed or was cancelled without being reported, the new request splits
+    /// only the remaining partitions.
     Start {
         at_ms: u64,
     },
@@ -59,7 +60,7 @@ impl TableSplit {
         (!self.is_acknowledged && now_ms.saturating_sub(*at_ms) < REPEATABLE_MS).then_some(outcome)
     }
 
-    /// Whether a new command waits for this request or reports it, instead of splitting the table again.
+    /// Whether a repeated admin command waits for this request or reports it, instead of splitting the table again.
     pub fn is_current(&self, now_ms: u64) -> bool {
         self.is_running() || self.unreported_outcome(now_ms) == Some(&Outcome::Completed)
     }

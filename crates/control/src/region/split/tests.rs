@@ -47,7 +47,7 @@ fn children_replace_their_parent_only_when_the_split_is_finished() {
     assert_eq!(region.refused(region.begin(FIRST, 0x90)), Refusal::StalePlacement);
     region.done(region.begin(FIRST, 0x40));
     assert_eq!(
-        (region.t().partitions.clone(), region.t().family().count()),
+        (region.t().partitions.clone(), region.t().all_partitions().count()),
         (vec![FIRST, SECOND], 4)
     );
     assert_eq!(RegionState::decode(&region.state.encode()).unwrap(), region.state);
@@ -71,8 +71,8 @@ fn replicas_stay_during_a_split_and_a_stale_abort_is_refused() {
     let mut region = with_table();
     region.done(region.begin(FIRST, 0x40));
     for partition in [FIRST, region.t().splits[&FIRST].children[0]] {
-        let (expected_epoch, replicas) =
-            (region.record(partition).epoch, Replicas::of([1, 2, 4].map(NodeId)));
+        let expected_epoch = region.record(partition).epoch;
+        let replicas = Replicas::of([1, 2, 4].map(NodeId));
         let moved = Command::PartitionReplicas { partition, expected_epoch, replicas };
         assert_eq!(region.refused(moved), Refusal::SplitBusy);
     }
@@ -133,7 +133,8 @@ fn a_failed_table_split_resumes_and_ignores_delayed_changes() {
         assert_eq!(RegionState::decode(&region.state.encode()).unwrap(), region.state);
         region.t().requested_split.clone().unwrap()
     };
-    let (start, end) = (|| Start { at_ms: 1 }, |outcome| End { at_ms: 1, outcome });
+    let start = || Start { at_ms: 1 };
+    let end = |outcome| End { at_ms: 1, outcome };
     assert_eq!(change(&mut region, 1, start()).pending, [FIRST, SECOND]);
     region.done(region.begin(FIRST, 0x40));
     region.finish(FIRST);
@@ -141,7 +142,8 @@ fn a_failed_table_split_resumes_and_ignores_delayed_changes() {
     let resumed = change(&mut region, 2, start());
     assert_eq!((resumed.pending.as_slice(), resumed.done.len()), (&[SECOND][..], 1));
     let cancel = |region: &mut Region, number| {
-        let (table, change) = (region.t().id, end(Outcome::Cancelled));
+        let table = region.t().id;
+        let change = end(Outcome::Cancelled);
         region.refused(Command::TableSplit { table, number, change })
     };
     assert_eq!(cancel(&mut region, 1), Refusal::Stale);

@@ -93,7 +93,8 @@ impl Data {
         shown: &[Record; 3],
         removed: Option<Fence>,
     ) -> Option<Data> {
-        let (sender, cursor) = (&shown[from], self.cursors[from][to]);
+        let sender = &shown[from];
+        let cursor = self.cursors[from][to];
         let drains = sender.is_deleting(from) && sender.stays(to) && cursor != Cursor::Drained;
         let backfills = sender.is_creating(to)
             && cursor == Cursor::None
@@ -133,7 +134,9 @@ impl Data {
 
     /// Whether each Active replica has every write of the table, except those that their origin can still send.
     pub fn is_complete(&self, record: &Record, shown: &[Record; 3]) -> bool {
-        let (mut anywhere, mut everywhere, mut pending) = (0, u64::MAX, 0);
+        let mut anywhere = 0;
+        let mut everywhere = u64::MAX;
+        let mut pending = 0;
         for (region, shown) in shown.iter().enumerate() {
             if record.status[region].is_none() || shown.table != record.table {
                 continue;

@@ -223,7 +223,8 @@ impl Groups {
         if let Some(next) = self.moved.get(&(global, region, kept)) {
             return *next;
         }
-        let (before, name) = (self.globals[kept.unwrap_or(global)].clone(), REGIONS[region]);
+        let before = self.globals[kept.unwrap_or(global)].clone();
+        let name = REGIONS[region];
         let mut cluster = Cluster { state: before.state.clone() };
         if kept.is_some() {
             cluster.state = before.state.for_successor();

@@ -6,7 +6,7 @@
 use super::groups::{Catalog, Command, GLOBAL, Global, Groups, Proposal};
 use super::sets::{Past, Sets, pair};
 use super::{Fence, NAME, REGIONS, Request};
-use crate::planner::{Proofs, ReplicaStep, Ripe, replica_steps};
+use crate::planner::{Proofs, ReadyReplicas, ReplicaStep, replica_steps};
 use crate::region::tests::{create, definition, placed};
 use crate::table::TableStatus;
 use crate::{global, region};
@@ -132,19 +132,21 @@ impl Node {
     }
 
     fn change_record(&mut self, request: Option<Request>, command: global::Command) {
-        self.propose_globally(request, self.view.state.if_unchanged(NAME, command));
+        self.propose_globally(request, self.view.state.if_table_unchanged(NAME, command));
     }
 
     fn lead(&mut self, is_proven: bool) {
-        let (view, catalog) = (self.view.clone(), self.catalog.clone());
+        let view = self.view.clone();
+        let catalog = self.catalog.clone();
         let local = catalog.state.tables().get(NAME);
         if let Some(local) = local.filter(|it| it.status == TableStatus::Deleting) {
             self.propose(None, region::Command::TableGone { table: local.id });
         }
         let proven = view.state.tables().values().filter(|_| is_proven);
         let proofs: Proofs = proven.map(|it| (it.table, it.version)).collect();
-        let ripe = Ripe { filled: proofs.clone(), drained: proofs, ..Ripe::default() };
-        for step in replica_steps(&view.state, &catalog.state, &ripe, 0) {
+        let ready_replicas =
+            ReadyReplicas { filled: proofs.clone(), drained: proofs, ..ReadyReplicas::default() };
+        for step in replica_steps(&view.state, &catalog.state, &ready_replicas, 0) {
             let command = match step {
                 ReplicaStep::Global(command) => {
                     self.propose_globally(None, command);
@@ -177,7 +179,8 @@ impl Node {
     }
 
     fn handle_requests(&mut self, taken: usize) {
-        let (view, catalog) = (self.view.clone(), self.catalog.clone());
+        let view = self.view.clone();
+        let catalog = self.catalog.clone();
         if !view.serves[self.own] && !view.is_retired[self.own] {
             self.retire();
         }
@@ -196,7 +199,8 @@ impl Node {
                 self.add_replica(local, other);
             }
             if view.record.table == Some(local.id) && view.record.status[other].is_some() {
-                let (name, region) = (NAME.to_owned(), region.to_owned());
+                let name = NAME.to_owned();
+                let region = region.to_owned();
                 let remove = global::Command::RemoveReplica { name, region, at_ms: 0 };
                 self.change_record(Some(Request::Remove(other)), remove);
             }
@@ -204,8 +208,10 @@ impl Node {
     }
 
     fn add_replica(&mut self, local: &region::TableRecord, other: usize) {
-        let (request, own) = (Some(Request::Add(other)), REGIONS[self.own]);
-        let (name, region) = (NAME.to_owned(), REGIONS[other].to_owned());
+        let request = Some(Request::Add(other));
+        let own = REGIONS[self.own];
+        let name = NAME.to_owned();
+        let region = REGIONS[other].to_owned();
         let add = global::Command::AddReplica { name: name.clone(), region, at_ms: 0 };
         if self.view.record.table == Some(local.id) {
             return self.change_record(request, add);
@@ -213,7 +219,9 @@ impl Node {
         if self.view.record.table.is_some() {
             return;
         }
-        let (table, definition, region) = (local.id, definition(), own.to_owned());
+        let table = local.id;
+        let definition = definition();
+        let region = own.to_owned();
         let commands = vec![
             global::Command::CreateGlobalTable { name, table, definition, region, at_ms: 0 },
             add,
@@ -222,13 +230,15 @@ impl Node {
             return self
                 .propose_globally(request, global::Command::If { expected: vec![], commands });
         }
-        let decided = self.view.state.decided_share(own);
+        let decided = self.view.state.last_decided_share(own);
         self.propose(request, region::Command::Share { table, decided, commands }.only_for(local));
     }
 
     /// While other replicas stay, `DeleteTable` is the removal of this one.
     fn delete_table(&mut self, local: &region::TableRecord) {
-        let (record, own, name) = (self.view.record, self.own, NAME.to_owned());
+        let record = self.view.record;
+        let own = self.own;
+        let name = NAME.to_owned();
         let is_awaited = |it: usize| it != own && record.is_deleting(it) && self.view.serves[it];
         if record.table != Some(local.id) || record.status[own].is_none() {
             let delete = region::Command::DeleteTable { name, force: false, backup: None };
@@ -241,8 +251,10 @@ impl Node {
 
     /// What `region remove` proposes for this region.
     fn retire(&mut self) {
-        let (state, region) = (&self.view.state, REGIONS[self.own].to_owned());
-        let expected = state.tables_of(&region).map(|it| state.table_unchanged(it.0)).collect();
+        let state = &self.view.state;
+        let region = REGIONS[self.own].to_owned();
+        let expected =
+            state.tables_of(&region).map(|it| state.table_version_precondition(it.0)).collect();
         let expected_epoch = state.regions()[&region].epoch;
         let commands = vec![global::Command::RetireRegion { region, expected_epoch, at_ms: 0 }];
         self.propose_globally(None, global::Command::If { expected, commands });

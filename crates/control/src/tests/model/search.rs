@@ -33,7 +33,8 @@ impl Search {
     pub fn new(start: Start, removed: Option<Fence>) -> Search {
         let mut model = Model::default();
         model.groups.removed = removed;
-        let (mut world, mut past) = (model.first_world(), Past::default());
+        let mut world = model.first_world();
+        let mut past = Past::default();
         let bounds = Bounds::new(3, 3, u8::MAX, Fault::None);
         for wanted in [None].into_iter().chain(start.script()) {
             loop {
@@ -88,7 +89,8 @@ impl Search {
                 };
                 let next = *ids.entry(world).or_insert(self.visits.len());
                 if next == self.visits.len() {
-                    let (past, reached_by) = (Past::default(), Some((id, transition.action)));
+                    let past = Past::default();
+                    let reached_by = Some((id, transition.action));
                     self.visits.push(Visit { world, past, reached_by, progress: Vec::new() });
                 }
                 let known = self.visits[next].past;

@@ -56,13 +56,15 @@ impl Model {
     fn propose(&mut self, world: &World, shown: &[Record; 3], past: &mut Past) -> Past {
         let taken = (0..3).map(|it| usize::from(shown[it].table.is_some()) << it).sum();
         self.sets.insert(&mut past.views[GLOBAL], world.global);
-        let (views, mut current) = (self.sets.members[past.views[GLOBAL]].clone(), Past::default());
+        let views = self.sets.members[past.views[GLOBAL]].clone();
+        let mut current = Past::default();
         for (region, &catalog) in world.catalogs.iter().enumerate() {
             self.sets.insert(&mut past.views[region], catalog);
             let unproven = self.unproven(region, past.views[GLOBAL], past.views[region], taken);
             self.sets.merge(past, unproven);
             for &view in views.iter() {
-                let (global, removed) = (&self.groups.globals[view], self.groups.removed);
+                let global = &self.groups.globals[view];
+                let removed = self.groups.removed;
                 let is_proven = world.data.proves(region, global, shown, removed);
                 if is_proven || view == world.global {
                     let steps = self.steps(region, view, catalog, is_proven);
@@ -81,7 +83,8 @@ impl Model {
         past: &mut Past,
         bounds: Bounds,
     ) -> Vec<Transition> {
-        let (shown, mut found) = (self.shown(world), Vec::<Transition>::new());
+        let shown = self.shown(world);
+        let mut found = Vec::<Transition>::new();
         let current = self.propose(world, &shown, past);
         let mut lagging = 0;
         for group in (0..bounds.regions).chain([GLOBAL]) {
@@ -110,7 +113,8 @@ impl Model {
         }
         for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
             if let Some(data) = world.data.send(from, to, &shown, self.groups.removed) {
-                let (action, next) = (Action::Send { from, to }, Ok(World { data, ..*world }));
+                let action = Action::Send { from, to };
+                let next = Ok(World { data, ..*world });
                 found.push(Transition { action, next, is_progress: true });
             }
         }
@@ -124,9 +128,10 @@ impl Model {
 
     /// A new group begins with the newest state of the survivors, so none of them has seen a forgotten revision.
     fn is_unseen(&self, world: &World, group: usize, proposal: &Proposal) -> bool {
-        let (Some(kept), Some(revision)) = (world.kept, proposal.revision()) else { return false };
+        let Some(kept) = world.kept else { return false };
+        let Some(revision) = proposal.revision() else { return false };
         let global = &self.groups.globals[world.global].state;
-        world.lost != Some(group) && revision > kept && !global.is_own_revision(revision)
+        world.lost != Some(group) && revision > kept && !global.has_assigned_revision(revision)
     }
 
     fn lose(
@@ -160,7 +165,7 @@ impl Model {
     fn bring_back(&mut self, world: &World, region: usize) -> Option<Transition> {
         let global = &self.groups.globals[world.global];
         let catalog = &self.groups.catalogs[world.catalogs[region]];
-        let follows = global.state.is_own_revision(catalog.state.followed);
+        let follows = global.state.has_assigned_revision(catalog.state.followed);
         let is_ready = (follows || self.groups.removed == Some(Fence::Failback))
             && (!global.record.is_active(region) || global.record.table == catalog.record.table);
         if global.serves[region] || !(is_ready || global.is_retired[region]) {
@@ -177,9 +182,11 @@ impl Model {
         next: usize,
         proposal: &Proposal,
     ) -> Result<World, Violation> {
-        let (shown, is_release) = (self.shown(&world), proposal.request == Some(Request::Release));
+        let shown = self.shown(&world);
+        let is_release = proposal.request == Some(Request::Release);
         let [before, after] = [world.global, next].map(|id| self.groups.globals[id].clone());
-        let (old, new) = (&before.record, &after.record);
+        let old = &before.record;
+        let new = &after.record;
         world.global = next;
         if let Some(lost) = world.lost {
             if after.is_retired[lost] && !before.is_retired[lost] {

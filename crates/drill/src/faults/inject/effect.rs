@@ -3,8 +3,8 @@
 //!
 //! # Invariants
 //!
-//! - A fault is effective on a node only if a probe saw its symptom. Only where faults overlap, and one can spoil the
-//!   probes of another, is a probe that cannot tell given the benefit of the doubt.
+//! - A fault counts as effective on a node only if a probe observed its symptom. An inconclusive probe also counts,
+//!   but only in a scenario with several faults, where one fault can disturb the probes of another.
 //!
 //! Tested by `rehearsal.rs`, and for each kind by `tests/operations/drills/test_scenarios.py`.
 
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::cluster::admin::{Admin, MemberView};
 use crate::scenario::{Action, Step};
-use crate::trials::stage::Stage;
+use crate::trials::context::TrialContext;
 use meridian_client::dynamo::{Client, Operation, Outcome};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,25 +29,26 @@ const REPLICATION_TIME: Duration = Duration::from_millis(1500);
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A sync that has been pending for this long is hung.
 const HUNG_SYNC_MS_MIN: u64 = 1_000;
-/// Nodes tolerate smaller clock offsets, so that they have no symptom.
+/// Nodes tolerate smaller clock offsets, which therefore have no symptom.
 const CLOCK_OFFSET_MS_MIN: u64 = 1_000;
 /// Even an idle link carries a keepalive within this time.
 const KEEPALIVE_TIME: Duration = Duration::from_millis(700);
 const LIMITED_BYTES_METRIC: &str = "meridian_fault_limited_bytes_total";
 
 /// Probes the nodes until each shows the symptom of the fault, for at most `timeout`. Returns those that never did.
-pub(super) async fn unaffected(
-    stage: &Stage,
+pub(super) async fn unaffected_nodes(
+    context: &TrialContext,
     kind: &FaultKind,
     nodes: &[u64],
     timeout: Duration,
 ) -> anyhow::Result<Vec<u64>> {
-    let (cluster, deadline) = (stage.cluster()?, Instant::now() + timeout);
+    let cluster = context.cluster()?;
+    let deadline = Instant::now() + timeout;
     let is_fault = |step: &&Step| matches!(step.action, Action::Fault { .. });
     let may_overlap =
-        stage.scenario.variants.iter().any(|steps| steps.iter().filter(is_fault).count() > 1);
+        context.scenario.variants.iter().any(|steps| steps.iter().filter(is_fault).count() > 1);
     let watch = async |node: &u64| {
-        let probe = Probe { cluster: &cluster, table: &stage.table, node: *node, targets: nodes };
+        let probe = Probe { cluster: &cluster, table: &context.table, node: *node, targets: nodes };
         let mut last = None;
         while last != Some(true) {
             let Ok(seen) = tokio::time::timeout_at(deadline, probe.symptom(kind)).await else {
@@ -77,7 +78,7 @@ struct Probe<'a> {
 }
 
 impl Probe<'_> {
-    /// Whether the node shows the symptom; `None` if the probe cannot tell.
+    /// Whether the node shows the symptom, or `None` if the probe is inconclusive.
     async fn symptom(&self, kind: &FaultKind) -> anyhow::Result<Option<bool>> {
         let endpoint = &self.cluster.node(self.node)?.endpoint;
         let describe = json!({ "TableName": self.table });
@@ -98,7 +99,7 @@ impl Probe<'_> {
                 // The admin port is never delayed.
                 let (delayed, usual) = join(
                     round_trip(describe),
-                    round_trip(async || admin.answers("/health/live").await),
+                    round_trip(async || admin.get_succeeds("/health/live").await),
                 )
                 .await;
                 delayed.zip(usual).map(|(delayed, usual)| delayed >= usual + delay / 2)
@@ -108,7 +109,7 @@ impl Probe<'_> {
                 Some(true)
             }
             FaultKind::Isolate { traffic: Traffic::Control } => {
-                // A change that changes nothing, and still needs a control group.
+                // This update has no effect, but must still be committed by a control group.
                 let update = json!({ "TableName": self.table, "DeletionProtectionEnabled": false });
                 let outcome = Client::with_timeout(endpoint, CONTROL_TIMEOUT)?
                     .call(Operation::UpdateTable, &update)
@@ -127,19 +128,25 @@ impl Probe<'_> {
                 Some(true)
             }
             FaultKind::Clock { .. } => {
-                self.member(self.node, self.node).await.map(|own| own.wrong_clock)
+                self.member(self.node, self.node).await.map(|node_status| node_status.wrong_clock)
             }
             FaultKind::SlowDisk { delay_ms, hang } => {
                 let status = Admin::of_node(self.cluster, self.node)?.status().await.ok();
-                let own = status
-                    .and_then(|status| status.health.into_iter().find(|one| one.node == self.node));
-                own.map(|own| own.sync_ms >= if *hang { HUNG_SYNC_MS_MIN } else { *delay_ms })
+                let node_status = status.and_then(|status| {
+                    status.health.into_iter().find(|health| health.node == self.node)
+                });
+                node_status.map(|node_status| {
+                    node_status.sync_ms >= if *hang { HUNG_SYNC_MS_MIN } else { *delay_ms }
+                })
             }
             FaultKind::FullDisk => {
                 let is_ready =
-                    Admin::of_node(self.cluster, self.node)?.answers("/health/ready").await;
-                let own = self.member(self.node, self.node).await;
-                Some(!is_ready || own.is_none_or(|own| own.problem.is_some()))
+                    Admin::of_node(self.cluster, self.node)?.get_succeeds("/health/ready").await;
+                let node_status = self.member(self.node, self.node).await;
+                Some(
+                    !is_ready
+                        || node_status.is_none_or(|node_status| node_status.problem.is_some()),
+                )
             }
         })
     }
@@ -164,8 +171,8 @@ impl Probe<'_> {
         Some(values.find_map(|value| value.trim().parse::<f64>().ok()).unwrap_or(0.0))
     }
 
-    /// Whether the node and one outside the target, of `region` if that is given, have stopped hearing each other, in
-    /// either direction.
+    /// Whether the node has lost contact, in either direction, with a node outside the fault's target. If `region` is
+    /// given, the other node is chosen from that region.
     async fn is_cut_off(&self, region: Option<&str>) -> Option<bool> {
         let (_, outside) = self.cluster.nodes().find(|(name, other)| {
             !self.targets.contains(&other.id) && region.is_none_or(|region| region == *name)

@@ -1,7 +1,7 @@
 //! An older copy of a node's data directory, as after a restore from a disk snapshot.
 //!
-//! The data directory, `log` and `engine` may each be a mount point with entries of others in it. So only the node's
-//! own entries are copied and replaced, each within its directory.
+//! The data directory, `log` and `engine` may each be a mount point that also contains unrelated files. Therefore
+//! only the node's own entries are copied and replaced, each within its directory.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
@@ -13,7 +13,7 @@ use meridian_storage::Store;
 use tempfile::TempDir;
 
 use crate::cluster::process::Process;
-use crate::trials::stage::Stage;
+use crate::trials::context::TrialContext;
 
 /// Time for a killed process to release its files.
 const EXIT_TIME: Duration = Duration::from_millis(500);
@@ -25,40 +25,40 @@ const FILES: [&str; 3] = ["starts.json", "node.json", "members.json"];
 
 pub(super) struct OldDisk {
     node: u64,
-    copies: Vec<Saved>,
+    copies: Vec<DirectoryCopy>,
 }
 
 impl OldDisk {
     /// Copies the data of a node that was just killed, restarts the node, and lets the copy age.
-    pub(super) async fn copy(stage: &Stage, node: u64) -> anyhow::Result<OldDisk> {
-        let data = PathBuf::from(&stage.cluster()?.node(node)?.data_dir);
+    pub(super) async fn copy(context: &TrialContext, node: u64) -> anyhow::Result<OldDisk> {
+        let data = PathBuf::from(&context.cluster()?.node(node)?.data_dir);
         tokio::time::sleep(EXIT_TIME).await;
-        let copies = tokio::task::spawn_blocking(move || Saved::of_node(&data)).await??;
-        ensure_down(stage, node).await?;
-        stage.operator.start_nodes(&[node]).await?;
-        stage.operator.await_ready(&[node]).await?;
+        let copies = tokio::task::spawn_blocking(move || DirectoryCopy::of_node(&data)).await??;
+        ensure_down(context, node).await?;
+        context.operator.start_nodes(&[node]).await?;
+        context.operator.await_ready(&[node]).await?;
         tokio::time::sleep(COPY_AGE).await;
         Ok(OldDisk { node, copies })
     }
 
     /// Refuses a node whose data directory is not on this host.
-    pub(super) fn check(stage: &Stage, node: u64) -> anyhow::Result<()> {
-        let cluster = stage.cluster()?;
-        let is_here =
-            stage.survey.local.contains(&node) && Path::new(&cluster.node(node)?.data_dir).is_dir();
+    pub(super) fn check(context: &TrialContext, node: u64) -> anyhow::Result<()> {
+        let cluster = context.cluster()?;
+        let is_here = context.survey.local.contains(&node)
+            && Path::new(&cluster.node(node)?.data_dir).is_dir();
         ensure!(is_here, "the data directory of node {node} is not on this host");
         Ok(())
     }
 
-    /// Puts the copy in the place of the data.
-    pub(super) async fn roll_back(&self, stage: &Stage) -> anyhow::Result<()> {
-        ensure_down(stage, self.node).await?;
-        self.copies.iter().try_for_each(Saved::restore)
+    /// Replaces the node's data with the copy.
+    pub(super) async fn roll_back(&self, context: &TrialContext) -> anyhow::Result<()> {
+        ensure_down(context, self.node).await?;
+        self.copies.iter().try_for_each(DirectoryCopy::restore)
     }
 }
 
-async fn ensure_down(stage: &Stage, node: u64) -> anyhow::Result<()> {
-    let is_running = Process::find(stage.cluster()?.node(node)?).await.is_some();
+async fn ensure_down(context: &TrialContext, node: u64) -> anyhow::Result<()> {
+    let is_running = Process::find(context.cluster()?.node(node)?).await.is_some();
     ensure!(
         !is_running,
         "something restarted node {node}, so its data is left alone; turn automatic restarts off for this drill"
@@ -67,35 +67,36 @@ async fn ensure_down(stage: &Stage, node: u64) -> anyhow::Result<()> {
 }
 
 /// A copy of the node's entries in one directory.
-struct Saved {
+struct DirectoryCopy {
     data: PathBuf,
     /// None for the data directory itself.
     store: Option<Store>,
     folder: TempDir,
 }
 
-impl Saved {
-    /// The start counter comes first: once it is restored, the node notices even a rollback that was interrupted.
-    fn of_node(data: &Path) -> anyhow::Result<Vec<Saved>> {
+impl DirectoryCopy {
+    /// Copies a node's data. The start counter is restored first, so that the node detects even an interrupted
+    /// rollback.
+    fn of_node(data: &Path) -> anyhow::Result<Vec<DirectoryCopy>> {
         [None, Some(Store::Engine), Some(Store::Log)]
             .into_iter()
-            .map(|store| Saved::of(data, store))
+            .map(|store| DirectoryCopy::of(data, store))
             .collect()
     }
 
-    fn of(data: &Path, store: Option<Store>) -> anyhow::Result<Saved> {
+    fn of(data: &Path, store: Option<Store>) -> anyhow::Result<DirectoryCopy> {
         let (dir, names) = entries(data, store)?;
         let folder = tempfile::Builder::new().prefix(".drill-old-disk-").tempdir_in(&dir)?;
         for name in names {
             copy(&dir.join(&name), &folder.path().join(&name))?;
         }
-        Ok(Saved { data: data.to_owned(), store, folder })
+        Ok(DirectoryCopy { data: data.to_owned(), store, folder })
     }
 
     fn restore(&self) -> anyhow::Result<()> {
         let (dir, names) = entries(&self.data, self.store)?;
         let old = fs::read_dir(&self.folder)?.collect::<Result<Vec<_>, _>>()?;
-        // A restored file replaces its successor atomically, but a store must first be emptied.
+        // A rename replaces a single file atomically, but the directory of a store must first be emptied.
         for name in names.iter().filter(|_| self.store.is_some()) {
             fs::rename(dir.join(name), self.folder.path().join(format!("replaced-{name}")))?;
         }
@@ -151,15 +152,15 @@ mod tests {
         let read = |name: &str| fs::read_to_string(data.path().join(name)).ok();
         let own = ["node.json", "starts.json", "log/0000000000000001.log", "engine/tree/table-1"];
         let later = ["log/0000000000000002.log", "engine/tree/table-2"];
-        let foreign = ["notes.txt", "lost+found/#12", "log/lost+found/#13", "engine/.keep"];
+        let unverified_node = ["notes.txt", "lost+found/#12", "log/lost+found/#13", "engine/.keep"];
         write(&own, "old");
-        write(&foreign, "old");
-        let copies = Saved::of_node(data.path()).unwrap();
-        write(&[&own[..], &later[..], &foreign[..]].concat(), "new");
-        copies.iter().try_for_each(Saved::restore).unwrap();
+        write(&unverified_node, "old");
+        let copies = DirectoryCopy::of_node(data.path()).unwrap();
+        write(&[&own[..], &later[..], &unverified_node[..]].concat(), "new");
+        copies.iter().try_for_each(DirectoryCopy::restore).unwrap();
         assert!(own.iter().all(|name| read(name).as_deref() == Some("old")));
         assert!(later.iter().all(|name| read(name).is_none()));
-        assert!(foreign.iter().all(|name| read(name).as_deref() == Some("new")));
+        assert!(unverified_node.iter().all(|name| read(name).as_deref() == Some("new")));
         assert!(copies.iter().all(|copy| !copy.folder.path().exists()));
     }
 }

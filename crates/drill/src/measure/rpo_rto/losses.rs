@@ -1,4 +1,4 @@
-//! The RPO, and what became of every acknowledged write.
+//! Computes the RPO, and the outcome of every acknowledged write.
 //!
 //! # Invariants
 //!
@@ -10,26 +10,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_checker::{Operation, check_durable};
 
-use crate::workload::record::{Fate, Key, Nanos, Record, Seen, Write};
+use crate::workload::record::{CallStatus, Key, Nanos, Record, ReportedContent, Write};
 
-/// What the keys of a drill hold somewhere; absent keys are there with `None`.
+/// The write that each key holds in one region. A key without an item maps to `None`.
 pub type Contents = BTreeMap<Key, Option<Write>>;
 
-/// What the trials that are over leave to the next one, which writes some of their keys again.
+/// The results of the completed trials, which the next trial needs because it writes some of the same keys.
 #[derive(Debug, Clone, Default)]
-pub struct Past {
-    /// What each key showed when the last trial that wrote it was over.
+pub struct PastTrials {
+    /// The content of each key at the end of the last trial that wrote it.
     pub contents: Contents,
     /// Writes that ended as unknown: they may still take effect.
     pub unknown: BTreeMap<Key, Vec<Record>>,
 }
 
-impl Past {
-    /// Adds a trial that is over.
-    pub fn add(&mut self, records: &[Record], finally: &Contents) {
-        self.contents.extend(finally);
+impl PastTrials {
+    /// Adds a completed trial.
+    pub fn add(&mut self, records: &[Record], last_content: &Contents) {
+        self.contents.extend(last_content);
         let writes = records.iter().filter(|record| record.write().is_some());
-        for record in writes.filter(|record| record.fate == Fate::Unknown) {
+        for record in writes.filter(|record| record.status == CallStatus::Unknown) {
             self.unknown.entry(record.key).or_default().push(*record);
         }
     }
@@ -37,52 +37,53 @@ impl Past {
 
 /// What another region showed of a region's writes, when clients left that region or while it could not replicate.
 #[derive(Debug, Clone, Default)]
-pub struct Exposure {
-    /// Position of the region in the cluster file.
+pub struct ReplicationCheck {
+    /// The index of the region in the cluster file.
     pub region: u8,
     /// T0 of the fault.
     pub began: Nanos,
-    /// From when until when the region acknowledged the writes that were read.
+    /// The start and end of the period in which the region acknowledged the writes that were read.
     pub acknowledged: (Nanos, Nanos),
-    pub shown: Contents,
+    /// The content that the other region returned for each key.
+    pub visible: Contents,
     /// Whether the clients moved to another region.
     pub failed_over: bool,
 }
 
-impl Exposure {
+impl ReplicationCheck {
     /// Whether the region acknowledged this write in the period. Where responses name no region, those that began
     /// in the period count.
-    pub fn covers(&self, call: &Record) -> bool {
+    pub fn includes_write(&self, call: &Record) -> bool {
         let (from, until) = self.acknowledged;
         let is_of_region = match call.region {
             Some(region) => region == self.region && call.ended <= until,
             None => call.started < until,
         };
-        call.acknowledged().is_some() && call.ended >= from && is_of_region
+        call.acknowledged_write().is_some() && call.ended >= from && is_of_region
     }
 }
 
-/// What is known when a trial is over.
+/// The observations from which the losses of a trial are computed.
 pub struct Evidence<'a> {
     /// The calls of the trial.
     pub records: &'a [Record],
-    /// What came before it.
-    pub past: &'a Past,
+    /// The results of the earlier trials.
+    pub past: &'a PastTrials,
     /// One for each failover and each interruption of replication.
-    pub exposures: &'a [Exposure],
+    pub exposures: &'a [ReplicationCheck],
     /// What each region shows in the end.
     pub finals: &'a [Contents],
     /// Keys whose stranded or conflicting writes the cluster itself listed.
     pub listed: &'a BTreeSet<Key>,
 }
 
-/// What the fault cost in writes.
+/// The writes that a fault delayed, overwrote or lost.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Losses {
-    /// Acknowledged before the takeover and not shown by the survivors at the takeover.
+    /// The number of writes that were acknowledged before the failover, and that the survivors lacked at that time.
     pub missing: u64,
-    /// From the acknowledgement of the oldest of them to that of the newest, or to T0 if that is later. Of several
-    /// exposures the longest.
+    /// The time from the acknowledgement of the oldest missing write to that of the newest, or to T0 if that is
+    /// later. With several exposures, it is the longest such time.
     pub rpo: Nanos,
     /// The region of that exposure.
     pub region: Option<u8>,
@@ -90,34 +91,37 @@ pub struct Losses {
     pub stranded: u64,
     /// Missing writes that are visible in the end, or were replaced by a later write of the same region.
     pub merged: u64,
-    /// Missing writes, and others of the same keys, that a concurrent write has beaten.
+    /// Missing writes, and other writes of the same keys, that lost a conflict with a concurrent write.
     pub overwritten: u64,
     /// Acknowledged writes that are neither visible nor superseded.
     pub lost: Vec<(Key, Write)>,
-    /// Missing or beaten writes that the cluster did not list.
+    /// Missing or overwritten writes that the cluster did not list.
     pub unlisted: Vec<(Key, Write)>,
-    /// Keys that show what nobody can have written.
+    /// Keys with a content that no client wrote.
     pub foreign: Vec<Key>,
 }
 
 /// The missing writes of one key, each with whether the clients left its region.
-type Missing = BTreeMap<Write, bool>;
+type MissingWrites = BTreeMap<Write, bool>;
 
-/// Follows every acknowledged write of the trial to its end.
+/// Classifies every acknowledged write of the trial.
 pub fn losses(evidence: &Evidence<'_>) -> Losses {
-    let by_key = by_key(evidence.records);
+    let by_key = writes_by_key(evidence.records);
     let mut result = Losses::default();
-    let mut missing: BTreeMap<Key, Missing> = BTreeMap::new();
+    let mut missing: BTreeMap<Key, MissingWrites> = BTreeMap::new();
     for exposure in evidence.exposures {
-        let (mut oldest, mut newest) = (Nanos::MAX, exposure.began);
+        let mut oldest = Nanos::MAX;
+        let mut newest = exposure.began;
         for (key, calls) in &by_key {
-            for (write, acknowledged) in missing_of(*key, calls, exposure) {
-                (oldest, newest) = (oldest.min(acknowledged), newest.max(acknowledged));
+            for (write, acknowledged) in missing_writes(*key, calls, exposure) {
+                oldest = oldest.min(acknowledged);
+                newest = newest.max(acknowledged);
                 *missing.entry(*key).or_default().entry(write).or_default() |= exposure.failed_over;
             }
         }
         if newest.checked_sub(oldest).is_some_and(|rpo| rpo >= result.rpo) {
-            (result.rpo, result.region) = (newest - oldest, Some(exposure.region));
+            result.rpo = newest - oldest;
+            result.region = Some(exposure.region);
         }
     }
     for (key, calls) in &by_key {
@@ -127,7 +131,7 @@ pub fn losses(evidence: &Evidence<'_>) -> Losses {
             let left_behind = missing.iter().filter(|(_, failed_over)| **failed_over);
             result.unlisted.extend(left_behind.map(|(write, _)| (*key, *write)));
         }
-        settle(*key, calls, &missing, evidence, &mut result);
+        classify_key_writes(*key, calls, &missing, evidence, &mut result);
     }
     let lost: BTreeSet<(Key, Write)> = result.lost.iter().copied().collect();
     result.unlisted.retain(|write| !lost.contains(write));
@@ -135,33 +139,35 @@ pub fn losses(evidence: &Evidence<'_>) -> Losses {
 }
 
 /// Compares the writes of one key with what every region shows in the end.
-fn settle(
+fn classify_key_writes(
     key: Key,
     calls: &[&Record],
-    missing: &Missing,
+    missing: &MissingWrites,
     evidence: &Evidence<'_>,
     result: &mut Losses,
 ) {
     let past = evidence.past;
     let initial = past.contents.get(&key).copied().flatten().map(Write::value);
     let late = past.unknown.get(&key).into_iter().flatten();
-    // Only acknowledged writes are found lost, so positions are those of `calls`.
+    // Only acknowledged writes can be reported as lost, so the reported indexes refer to `calls`.
     let operations: Vec<Operation> =
         calls.iter().copied().chain(late).map(Record::operation).collect();
     let mut lost = BTreeSet::new();
-    let mut beaten = BTreeSet::new();
+    let mut overwritten = BTreeSet::new();
     let mut visible = BTreeSet::new();
     for contents in evidence.finals {
-        let finally = contents.get(&key).copied().flatten();
-        visible.extend(finally);
-        let verdict = check_durable(initial, &operations, finally.map(Write::value));
-        if verdict.foreign && !result.foreign.contains(&key) {
+        let last_content = contents.get(&key).copied().flatten();
+        visible.extend(last_content);
+        let durability = check_durable(initial, &operations, last_content.map(Write::value));
+        if durability.foreign && !result.foreign.contains(&key) {
             result.foreign.push(key);
         }
-        for write in verdict.lost.iter().filter_map(|position| calls[*position].acknowledged()) {
+        for write in
+            durability.lost.iter().filter_map(|position| calls[*position].acknowledged_write())
+        {
             // A stranded write that wins over a later one of the survivors was concurrent with it.
-            if finally.is_some_and(|winner| missing.get(&winner) == Some(&true)) {
-                beaten.insert(write);
+            if last_content.is_some_and(|winner| missing.get(&winner) == Some(&true)) {
+                overwritten.insert(write);
             } else {
                 lost.insert(write);
             }
@@ -173,42 +179,46 @@ fn settle(
         if !failed_over || visible.iter().any(is_successor) {
             result.merged += 1;
         } else {
-            beaten.insert(*write);
+            overwritten.insert(*write);
         }
     }
-    result.overwritten += u64::try_from(beaten.len()).unwrap_or(u64::MAX);
-    let silent = beaten
+    result.overwritten += u64::try_from(overwritten.len()).unwrap_or(u64::MAX);
+    let unlisted_overwrites = overwritten
         .iter()
         .filter(|write| !missing.contains_key(write) && !evidence.listed.contains(&key));
-    result.unlisted.extend(silent.map(|write| (key, *write)));
+    result.unlisted.extend(unlisted_overwrites.map(|write| (key, *write)));
     result.lost.extend(lost.into_iter().map(|write| (key, write)));
 }
 
 /// The writes of one key that the other region did not show, with the times of their acknowledgement.
-fn missing_of(key: Key, calls: &[&Record], exposure: &Exposure) -> BTreeMap<Write, Nanos> {
+fn missing_writes(
+    key: Key,
+    calls: &[&Record],
+    exposure: &ReplicationCheck,
+) -> BTreeMap<Write, Nanos> {
     let covered: Vec<&Record> =
-        calls.iter().copied().filter(|call| exposure.covers(call)).collect();
+        calls.iter().copied().filter(|call| exposure.includes_write(call)).collect();
     let mut missing = BTreeMap::new();
     let mut not_shown = |content: Option<Write>, seen_from: Nanos| {
         // A write that began before the shown one completed may have been replaced by it.
-        let shown = calls.iter().find(|call| content.is_some() && call.write() == content);
+        let visible = calls.iter().find(|call| content.is_some() && call.write() == content);
         for call in covered.iter().filter(|call| call.ended <= seen_from) {
-            if shown.is_none_or(|shown| shown.ended < call.started) {
+            if visible.is_none_or(|visible| visible.ended < call.started) {
                 missing.extend(call.write().map(|write| (write, call.ended)));
             }
         }
     };
-    if let Some(content) = exposure.shown.get(&key) {
+    if let Some(content) = exposure.visible.get(&key) {
         not_shown(*content, Nanos::MAX);
     }
-    // The first write in the new region returns what it found there.
+    // The first write in the new region returns the previous content of the key there.
     let moved = |call: &&&Record| match call.region {
         Some(region) => region != exposure.region && call.ended >= exposure.began,
         None => call.started >= exposure.acknowledged.1,
     };
-    let first = calls.iter().filter(moved).find(|call| call.acknowledged().is_some());
+    let first = calls.iter().filter(moved).find(|call| call.acknowledged_write().is_some());
     if let Some(call) = first.filter(|_| exposure.failed_over)
-        && let Seen::Content(content) = call.seen
+        && let ReportedContent::Content(content) = call.seen
     {
         not_shown(content, call.started);
     }
@@ -216,7 +226,7 @@ fn missing_of(key: Key, calls: &[&Record], exposure: &Exposure) -> BTreeMap<Writ
 }
 
 /// The writes among the calls, by key, in order of their start.
-fn by_key(records: &[Record]) -> BTreeMap<Key, Vec<&Record>> {
+fn writes_by_key(records: &[Record]) -> BTreeMap<Key, Vec<&Record>> {
     let mut by_key: BTreeMap<Key, Vec<&Record>> = BTreeMap::new();
     for record in records.iter().filter(|record| record.write().is_some()) {
         by_key.entry(record.key).or_default().push(record);

@@ -1,24 +1,24 @@
 //! Histories written by hand, with the answers that a person would give.
 
 use super::*;
-use crate::faults::timeline::{Course, Event, EventKind};
+use crate::faults::timeline::{Event, EventKind, TrialLog};
 use crate::scenario::Operation;
-use crate::workload::record::{Asked, Key, Seen, Write};
+use crate::workload::record::{ItemRequest, Key, ReportedContent, Write};
 use std::collections::BTreeSet;
 
-const RULE: Rule = Rule { window: 10 * SECOND, latency_max: 500 * MS, calls: 100 };
+const RULE: RecoveryRule = RecoveryRule { window: 10 * SECOND, latency_max: 500 * MS, calls: 100 };
 
 fn write(client: u16, sequence: u32) -> Write {
     Write { client, sequence }
 }
 
-fn record(at_ms: u64, took_ms: u64, fate: Fate) -> Record {
+fn record(at_ms: u64, took_ms: u64, status: CallStatus) -> Record {
     Record {
         client: 0,
         key: Key::Cold(write(0, at_ms as u32)),
-        asked: Asked::Put(write(0, at_ms as u32)),
-        fate,
-        seen: Seen::Unreported,
+        request: ItemRequest::Put(write(0, at_ms as u32)),
+        status,
+        seen: ReportedContent::Unreported,
         intended: at_ms * MS,
         started: at_ms * MS,
         ended: (at_ms + took_ms) * MS,
@@ -32,9 +32,9 @@ fn load(until_ms: u64, bad: &[(u64, u64)]) -> Vec<Record> {
         .step_by(100)
         .map(|at| {
             if bad.iter().any(|(from, to)| (*from..*to).contains(&at)) {
-                record(at, 1000, Fate::Unknown)
+                record(at, 1000, CallStatus::Unknown)
             } else {
-                record(at, 5, Fate::Ok)
+                record(at, 5, CallStatus::Ok)
             }
         })
         .collect()
@@ -66,10 +66,11 @@ fn the_catch_up_of_a_failback_is_no_outage() {
             is_outage: false,
             cuts_replication: false,
         };
-        let course = Course { events: vec![event], ..Course::default() };
-        course.rto(&load(30_000, bad), 30 * SECOND, &RULE).unwrap() / MS
+        let log = TrialLog { events: vec![event], ..TrialLog::default() };
+        log.rto(&load(30_000, bad), 30 * SECOND, &RULE).unwrap() / MS
     };
-    let (failback, handover) = (EventKind::Operation(Operation::Failback), (8_000, 8_700));
+    let failback = EventKind::Operation(Operation::Failback);
+    let handover = (8_000, 8_700);
     assert_eq!(rto_ms(failback, &[handover]), 705);
     assert_eq!(rto_ms(failback, &[(6_000, 6_100), handover]), 2_705);
     assert_eq!(rto_ms(EventKind::Fault, &[handover]), 3_705);
@@ -110,14 +111,14 @@ fn a_load_below_its_intended_rate_proves_nothing() {
 #[test]
 fn a_refused_condition_is_service() {
     let mut records = load(30_000, &[]);
-    records.iter_mut().for_each(|one| one.fate = Fate::Refused);
+    records.iter_mut().for_each(|one| one.status = CallStatus::Refused);
     assert_eq!(rto_ms(&records, 5_000, 30_000), Some(100));
 }
 
 #[test]
 fn the_longest_gap_is_between_served_calls() {
     let records = load(20_000, &[(5_000, 7_000)]);
-    let gap = longest_gap(&records, (5_000 * MS, 20_000 * MS), |one| Some(one.client));
+    let gap = longest_gap(&records, 5_000 * MS..=20_000 * MS, |one| Some(one.client));
     // From the end of the call of 4,900 to that of 7,000.
     assert_eq!(gap / MS, 2_100);
 }
@@ -125,17 +126,17 @@ fn the_longest_gap_is_between_served_calls() {
 #[test]
 fn a_gap_at_the_end_and_a_group_without_any_answer_count() {
     let mut records = load(20_000, &[(15_000, 20_000)]);
-    assert_eq!(longest_gap(&records, (0, 20_000 * MS), |one| Some(one.client)) / MS, 5_095);
-    let mut silent = record(1_000, 1_000, Fate::Unknown);
+    assert_eq!(longest_gap(&records, 0..=20_000 * MS, |one| Some(one.client)) / MS, 5_095);
+    let mut silent = record(1_000, 1_000, CallStatus::Unknown);
     silent.client = 9;
     records.push(silent);
-    assert_eq!(longest_gap(&records, (0, 20_000 * MS), |one| Some(one.client)) / MS, 20_000);
+    assert_eq!(longest_gap(&records, 0..=20_000 * MS, |one| Some(one.client)) / MS, 20_000);
 }
 
 #[test]
 fn gaps_outside_the_span_do_not_count() {
     let records = load(20_000, &[(1_000, 4_000)]);
-    assert_eq!(longest_gap(&records, (5_000 * MS, 20_000 * MS), |one| Some(one.client)) / MS, 100);
+    assert_eq!(longest_gap(&records, 5_000 * MS..=20_000 * MS, |one| Some(one.client)) / MS, 100);
 }
 
 #[test]
@@ -169,27 +170,31 @@ fn an_outage_is_charged_to_the_event_that_caused_it() {
 }
 
 /// A fault at 10 s; the clients have left at 10.1 s.
-fn failover(shown: Contents) -> Exposure {
+fn failover(visible: Contents) -> ReplicationCheck {
     let acknowledged = (0, 10_100 * MS);
-    Exposure { region: 0, began: 10 * SECOND, acknowledged, shown, failed_over: true }
+    ReplicationCheck { region: 0, began: 10 * SECOND, acknowledged, visible, failed_over: true }
 }
 
 #[test]
 fn a_region_that_is_isolated_for_a_minute_has_an_rpo_of_a_minute() {
     let of = |region, record| Record { region: Some(region), ..record };
     let records = [
-        of(0, cold(1, 9_000, Fate::Ok)),
+        of(0, cold(1, 9_000, CallStatus::Ok)),
         of(0, hot(2, 10_000, None)),
         of(0, hot(3, 70_000, Some(2))),
-        of(1, cold(4, 70_050, Fate::Ok)),
+        of(1, cold(4, 70_050, CallStatus::Ok)),
     ];
-    let shown = contents(&[(key(1), Some(1)), (HOT, None), (key(4), None)]);
+    let visible = contents(&[(key(1), Some(1)), (HOT, None), (key(4), None)]);
     for failed_over in [true, false] {
         let acknowledged = (0, 70_100 * MS);
         let losses = losses(&Evidence {
             records: &records,
-            past: &Past::default(),
-            exposures: &[Exposure { acknowledged, failed_over, ..failover(shown.clone()) }],
+            past: &PastTrials::default(),
+            exposures: &[ReplicationCheck {
+                acknowledged,
+                failed_over,
+                ..failover(visible.clone())
+            }],
             finals: &[contents(&[(key(1), Some(1)), (HOT, Some(3)), (key(4), Some(4))])],
             listed: &BTreeSet::new(),
         });
@@ -200,17 +205,24 @@ fn a_region_that_is_isolated_for_a_minute_has_an_rpo_of_a_minute() {
 
 #[test]
 fn of_two_overlapping_writes_either_may_be_the_last() {
-    let slow = put(HOT, write(1, 1), (9_000, 9_500), Fate::Ok, Seen::Unreported);
+    let slow = put(HOT, write(1, 1), 9_000, 9_500, CallStatus::Ok, ReportedContent::Unreported);
     let losses = check(&[slow, hot(2, 9_200, None)], &[(HOT, Some(1))], &[(HOT, Some(1))], &[]);
     assert_eq!(losses, Losses::default());
 }
 
-fn put(key: Key, new: Write, (from_ms, to_ms): (u64, u64), fate: Fate, seen: Seen) -> Record {
+fn put(
+    key: Key,
+    new: Write,
+    from_ms: u64,
+    to_ms: u64,
+    status: CallStatus,
+    seen: ReportedContent,
+) -> Record {
     Record {
         client: new.client,
         key,
-        asked: Asked::Put(new),
-        fate,
+        request: ItemRequest::Put(new),
+        status,
         seen,
         intended: from_ms * MS,
         started: from_ms * MS,
@@ -219,16 +231,23 @@ fn put(key: Key, new: Write, (from_ms, to_ms): (u64, u64), fate: Fate, seen: See
     }
 }
 
-fn cold(sequence: u32, at_ms: u64, fate: Fate) -> Record {
+fn cold(sequence: u32, at_ms: u64, status: CallStatus) -> Record {
     let new = write(1, sequence);
-    put(Key::Cold(new), new, (at_ms, at_ms + 5), fate, Seen::Unreported)
+    put(Key::Cold(new), new, at_ms, at_ms + 5, status, ReportedContent::Unreported)
 }
 
 const HOT: Key = Key::Hot { client: 1, slot: 0 };
 
 fn hot(sequence: u32, at_ms: u64, before: Option<u32>) -> Record {
     let content = before.map(|sequence| write(1, sequence));
-    put(HOT, write(1, sequence), (at_ms, at_ms + 5), Fate::Ok, Seen::Content(content))
+    put(
+        HOT,
+        write(1, sequence),
+        at_ms,
+        at_ms + 5,
+        CallStatus::Ok,
+        ReportedContent::Content(content),
+    )
 }
 
 fn contents(entries: &[(Key, Option<u32>)]) -> Contents {
@@ -241,15 +260,16 @@ fn check(
     finals: &[(Key, Option<u32>)],
     listed: &[Key],
 ) -> Losses {
-    check_after(&Past::default(), records, (takeover, finals), listed)
+    check_after(&PastTrials::default(), records, takeover, finals, listed)
 }
 
 type Shown<'a> = &'a [(Key, Option<u32>)];
 
 fn check_after(
-    past: &Past,
+    past: &PastTrials,
     records: &[Record],
-    (takeover, finals): (Shown<'_>, Shown<'_>),
+    takeover: Shown<'_>,
+    finals: Shown<'_>,
     listed: &[Key],
 ) -> Losses {
     losses(&Evidence {
@@ -267,7 +287,11 @@ fn key(sequence: u32) -> Key {
 
 #[test]
 fn a_write_that_returns_with_its_region_was_stranded() {
-    let records = [cold(1, 5_000, Fate::Ok), cold(2, 9_900, Fate::Ok), cold(3, 9_950, Fate::Ok)];
+    let records = [
+        cold(1, 5_000, CallStatus::Ok),
+        cold(2, 9_900, CallStatus::Ok),
+        cold(3, 9_950, CallStatus::Ok),
+    ];
     let losses = check(
         &records,
         &[(key(1), Some(1)), (key(2), None), (key(3), None)],
@@ -282,7 +306,7 @@ fn a_write_that_returns_with_its_region_was_stranded() {
 
 #[test]
 fn a_write_that_never_returns_is_lost() {
-    let records = [cold(1, 9_900, Fate::Ok)];
+    let records = [cold(1, 9_900, CallStatus::Ok)];
     let losses = check(&records, &[(key(1), None)], &[(key(1), None)], &[]);
     assert_eq!(losses.lost, vec![(key(1), write(1, 1))]);
     assert_eq!((losses.stranded, losses.merged, losses.overwritten), (0, 0, 0));
@@ -291,35 +315,36 @@ fn a_write_that_never_returns_is_lost() {
 
 #[test]
 fn a_write_that_was_there_at_the_takeover_and_then_vanished_is_lost_too() {
-    let records = [cold(1, 5_000, Fate::Ok)];
+    let records = [cold(1, 5_000, CallStatus::Ok)];
     let losses = check(&records, &[(key(1), Some(1))], &[(key(1), None)], &[]);
     assert_eq!((losses.missing, losses.lost.len()), (0, 1));
 }
 
 #[test]
 fn a_returned_write_that_nobody_listed_is_named() {
-    let records = [cold(1, 9_900, Fate::Ok)];
+    let records = [cold(1, 9_900, CallStatus::Ok)];
     let losses = check(&records, &[(key(1), None)], &[(key(1), Some(1))], &[]);
     assert_eq!(losses.unlisted, vec![(key(1), write(1, 1))]);
 }
 
 #[test]
 fn unknown_and_failed_writes_are_never_missing() {
-    let records = [cold(1, 9_900, Fate::Unknown), cold(2, 9_900, Fate::Failed)];
+    let records = [cold(1, 9_900, CallStatus::Unknown), cold(2, 9_900, CallStatus::Failed)];
     let losses = check(&records, &[(key(1), None), (key(2), None)], &[(key(1), Some(1))], &[]);
     assert_eq!(losses, Losses::default());
 }
 
 #[test]
 fn a_failed_write_that_is_visible_is_foreign() {
-    let losses = check(&[cold(2, 9_900, Fate::Failed)], &[], &[(key(2), Some(2))], &[]);
+    let losses = check(&[cold(2, 9_900, CallStatus::Failed)], &[], &[(key(2), Some(2))], &[]);
     assert_eq!(losses.foreign, vec![key(2)]);
 }
 
 #[test]
 fn a_write_after_the_fault_is_no_recovery_point_matter() {
     // Acknowledged by the survivor, but the survey of another moment may not show it.
-    let losses = check(&[cold(1, 12_000, Fate::Ok)], &[(key(1), None)], &[(key(1), Some(1))], &[]);
+    let losses =
+        check(&[cold(1, 12_000, CallStatus::Ok)], &[(key(1), None)], &[(key(1), Some(1))], &[]);
     assert_eq!(losses.missing, 0);
 }
 
@@ -356,37 +381,39 @@ fn an_old_value_that_was_never_stranded_may_not_win() {
 }
 
 /// A trial in which the hot key was written with 1, and 2 was never answered.
-fn past() -> Past {
-    let unknown = put(HOT, write(1, 2), (2_000, 3_000), Fate::Unknown, Seen::Unreported);
-    let mut past = Past::default();
+fn past() -> PastTrials {
+    let unknown =
+        put(HOT, write(1, 2), 2_000, 3_000, CallStatus::Unknown, ReportedContent::Unreported);
+    let mut past = PastTrials::default();
     past.add(&[hot(1, 1_000, None), unknown], &contents(&[(HOT, Some(1))]));
     past
 }
 
 #[test]
 fn what_an_earlier_trial_left_behind_is_not_foreign() {
-    let unknown = put(HOT, write(1, 3), (9_900, 10_900), Fate::Unknown, Seen::Unreported);
-    for shown in [1, 2, 3] {
-        let losses = check_after(&past(), &[unknown], (&[], &[(HOT, Some(shown))]), &[]);
-        assert_eq!(losses, Losses::default(), "{shown}");
+    let unknown =
+        put(HOT, write(1, 3), 9_900, 10_900, CallStatus::Unknown, ReportedContent::Unreported);
+    for visible in [1, 2, 3] {
+        let losses = check_after(&past(), &[unknown], &[], &[(HOT, Some(visible))], &[]);
+        assert_eq!(losses, Losses::default(), "{visible}");
     }
-    let nobodys = check_after(&past(), &[unknown], (&[], &[(HOT, Some(4))]), &[]);
+    let nobodys = check_after(&past(), &[unknown], &[], &[(HOT, Some(4))], &[]);
     assert_eq!(nobodys.foreign, vec![HOT]);
 }
 
 #[test]
 fn what_an_earlier_trial_left_behind_may_not_outlive_a_new_write() {
-    let losses = check_after(&past(), &[hot(3, 5_000, Some(1))], (&[], &[(HOT, Some(1))]), &[]);
+    let losses = check_after(&past(), &[hot(3, 5_000, Some(1))], &[], &[(HOT, Some(1))], &[]);
     assert_eq!(losses.lost, vec![(HOT, write(1, 3))]);
     assert!(losses.foreign.is_empty());
 }
 
 #[test]
 fn every_region_is_held_to_it() {
-    let records = [cold(1, 5_000, Fate::Ok)];
+    let records = [cold(1, 5_000, CallStatus::Ok)];
     let losses = losses(&Evidence {
         records: &records,
-        past: &Past::default(),
+        past: &PastTrials::default(),
         exposures: &[],
         finals: &[contents(&[(key(1), Some(1))]), contents(&[(key(1), None)])],
         listed: &BTreeSet::new(),
@@ -397,8 +424,8 @@ fn every_region_is_held_to_it() {
 #[test]
 fn calls_are_counted_by_intended_start() {
     let records = load(10_000, &[(5_000, 6_000)]);
-    assert_eq!(count(&records, Fate::Unknown, (0, 10_000 * MS)), 10);
-    assert_eq!(count(&records, Fate::Unknown, (0, 5_500 * MS)), 5);
+    assert_eq!(count(&records, CallStatus::Unknown, 0..10_000 * MS), 10);
+    assert_eq!(count(&records, CallStatus::Unknown, 0..5_500 * MS), 5);
 }
 
 #[test]

@@ -8,9 +8,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::workload::record::{Asked, Fate, Nanos, Record, Seen};
+use crate::workload::record::{CallStatus, ItemRequest, Nanos, Record, ReportedContent};
 
-const MOMENT: Moment = Moment { earliest: 1_000, latest: 1_000 };
+const MOMENT: Cutoff = Cutoff { earliest: 1_000, latest: 1_000 };
 /// The client of the faulty application.
 const BAD: u16 = 9;
 
@@ -22,8 +22,8 @@ fn event(content: Option<Write>, started: Nanos, ended: Nanos) -> Event {
     Event { content, started, ended }
 }
 
-fn shown(write: Write) -> Option<Shown> {
-    Some(Shown { write: Some(write), whole: true })
+fn scanned(write: Write) -> Option<ScannedItem> {
+    Some(ScannedItem { write: Some(write), is_complete: true })
 }
 
 /// Written twice, deleted by the faulty application after the restore point.
@@ -39,113 +39,137 @@ fn damaged() -> Vec<Event> {
 #[test]
 fn the_last_write_before_the_moment_is_right_and_nothing_else() {
     let events = damaged();
-    assert_eq!(allowed(&events, MOMENT), [Some(write(2, 1))]);
-    assert_eq!(judge(&events, MOMENT, shown(write(2, 1))), None);
-    assert_eq!(judge(&events, MOMENT, None), Some(Wrong::Lost));
-    assert_eq!(judge(&events, MOMENT, shown(write(1, 1))), Some(Wrong::Lost));
-    assert_eq!(judge(&events, MOMENT, shown(write(BAD, 1))), Some(Wrong::Other));
-    assert_eq!(judge(&events, MOMENT, shown(write(7, 7))), Some(Wrong::Other));
-    let cut = Some(Shown { write: Some(write(2, 1)), whole: false });
-    assert_eq!(judge(&events, MOMENT, cut), Some(Wrong::Other));
-    let strange = Some(Shown { write: None, whole: true });
-    assert_eq!(judge(&events, MOMENT, strange), Some(Wrong::Other));
+    assert_eq!(allowed_contents(&events, MOMENT), [Some(write(2, 1))]);
+    assert_eq!(judge(&events, MOMENT, scanned(write(2, 1))), None);
+    assert_eq!(judge(&events, MOMENT, None), Some(Defect::Lost));
+    assert_eq!(judge(&events, MOMENT, scanned(write(1, 1))), Some(Defect::Lost));
+    assert_eq!(judge(&events, MOMENT, scanned(write(BAD, 1))), Some(Defect::Other));
+    assert_eq!(judge(&events, MOMENT, scanned(write(7, 7))), Some(Defect::Other));
+    let cut = Some(ScannedItem { write: Some(write(2, 1)), is_complete: false });
+    assert_eq!(judge(&events, MOMENT, cut), Some(Defect::Other));
+    let strange = Some(ScannedItem { write: None, is_complete: true });
+    assert_eq!(judge(&events, MOMENT, strange), Some(Defect::Other));
 }
 
 #[test]
 fn clock_skew_excuses_only_the_writes_near_the_moment() {
     const MS: Nanos = 1_000_000;
-    let moment = Moment { earliest: 1_000 * MS, latest: 1_000 * MS }.with_clock_skew();
+    let cutoff = Cutoff { earliest: 1_000 * MS, latest: 1_000 * MS }.with_clock_skew();
     let at = |sequence, ms| event(Some(write(1, sequence)), ms * MS, (ms + 3) * MS);
     let events = [at(1, 100), at(2, 700), at(3, 995), at(4, 1_005), at(5, 1_300)];
-    assert_eq!(allowed(&events, moment), [2, 3, 4].map(|sequence| Some(write(1, sequence))));
+    assert_eq!(
+        allowed_contents(&events, cutoff),
+        [2, 3, 4].map(|sequence| Some(write(1, sequence)))
+    );
 }
 
 #[test]
 fn a_deleted_item_stays_away() {
     let events = [event(Some(write(1, 1)), 10, 20), event(None, 500, 600)];
     assert_eq!(judge(&events, MOMENT, None), None);
-    assert_eq!(judge(&events, MOMENT, shown(write(1, 1))), Some(Wrong::Extra));
+    assert_eq!(judge(&events, MOMENT, scanned(write(1, 1))), Some(Defect::Extra));
     assert_eq!(judge(&[], MOMENT, None), None);
-    assert_eq!(judge(&[], MOMENT, shown(write(1, 1))), Some(Wrong::Extra));
+    assert_eq!(judge(&[], MOMENT, scanned(write(1, 1))), Some(Defect::Extra));
 }
 
 #[test]
 fn of_a_call_under_way_both_are_right() {
     for ended in [1_000, 1_001, Nanos::MAX] {
         let events = [event(Some(write(1, 1)), 10, 20), event(Some(write(2, 1)), 990, ended)];
-        assert_eq!(judge(&events, MOMENT, shown(write(1, 1))), None);
-        assert_eq!(judge(&events, MOMENT, shown(write(2, 1))), None);
-        assert_eq!(judge(&events, MOMENT, None), Some(Wrong::Lost));
+        assert_eq!(judge(&events, MOMENT, scanned(write(1, 1))), None);
+        assert_eq!(judge(&events, MOMENT, scanned(write(2, 1))), None);
+        assert_eq!(judge(&events, MOMENT, None), Some(Defect::Lost));
     }
     let done = [event(Some(write(1, 1)), 10, 20), event(Some(write(2, 1)), 990, 999)];
-    assert_eq!(judge(&done, MOMENT, shown(write(1, 1))), Some(Wrong::Lost));
+    assert_eq!(judge(&done, MOMENT, scanned(write(1, 1))), Some(Defect::Lost));
     let later = [event(Some(write(1, 1)), 10, 20), event(Some(write(2, 1)), 1_000, 1_001)];
-    assert_eq!(judge(&later, MOMENT, shown(write(2, 1))), Some(Wrong::Other));
+    assert_eq!(judge(&later, MOMENT, scanned(write(2, 1))), Some(Defect::Other));
 }
 
 #[test]
 fn an_unknown_delete_may_have_happened_and_a_later_write_ends_the_doubt() {
     let mut events = vec![event(Some(write(1, 1)), 10, 20), event(None, 500, Nanos::MAX)];
     assert_eq!(judge(&events, MOMENT, None), None);
-    assert_eq!(judge(&events, MOMENT, shown(write(1, 1))), None);
+    assert_eq!(judge(&events, MOMENT, scanned(write(1, 1))), None);
     events.push(event(Some(write(1, 2)), 700, 800));
-    assert_eq!(judge(&events, MOMENT, shown(write(1, 2))), None);
-    assert_eq!(judge(&events, MOMENT, shown(write(1, 1))), Some(Wrong::Lost));
+    assert_eq!(judge(&events, MOMENT, scanned(write(1, 2))), None);
+    assert_eq!(judge(&events, MOMENT, scanned(write(1, 1))), Some(Defect::Lost));
     // It may still take effect after the write.
     assert_eq!(judge(&events, MOMENT, None), None);
 }
 
 #[test]
 fn what_the_clocks_leave_open_is_open() {
-    let wide = Moment { earliest: 1_000, latest: 1_010 };
+    let wide = Cutoff { earliest: 1_000, latest: 1_010 };
     let events = [event(Some(write(1, 1)), 10, 20), event(Some(write(2, 1)), 1_004, 1_006)];
-    assert_eq!(judge(&events, wide, shown(write(1, 1))), None);
-    assert_eq!(judge(&events, wide, shown(write(2, 1))), None);
+    assert_eq!(judge(&events, wide, scanned(write(1, 1))), None);
+    assert_eq!(judge(&events, wide, scanned(write(2, 1))), None);
 }
 
-fn record(key: u32, asked: Asked, fate: Fate, (started, ended): (Nanos, Nanos)) -> Record {
-    let (key, seen, intended) = (Key::Pool(key), Seen::Unreported, started);
-    Record { client: 0, key, asked, fate, seen, intended, started, ended, region: None }
+fn record(
+    key: u32,
+    request: ItemRequest,
+    status: CallStatus,
+    started: Nanos,
+    ended: Nanos,
+) -> Record {
+    let key = Key::Pool(key);
+    let seen = ReportedContent::Unreported;
+    let intended = started;
+    Record { client: 0, key, request, status, seen, intended, started, ended, region: None }
 }
 
 /// Four items: one damaged, one deleted, one under way, one never written.
 fn ledger() -> Ledger {
     let mut ledger = Ledger::new(4);
     for number in 0..3 {
-        let seed = Asked::Put(write(1, number + 1));
-        ledger.note(&record(number, seed, Fate::Ok, (10, 20)));
+        let seed = ItemRequest::Put(write(1, number + 1));
+        ledger.record(&record(number, seed, CallStatus::Ok, 10, 20));
     }
-    ledger.note(&record(0, Asked::Put(write(BAD, 1)), Fate::Ok, (1_100, 1_200)));
-    ledger.note(&record(1, Asked::Delete, Fate::Ok, (30, 40)));
-    ledger.note(&record(2, Asked::Put(write(2, 1)), Fate::Ok, (900, 1_100)));
-    ledger.note(&record(2, Asked::Put(write(2, 2)), Fate::Failed, (950, 960)));
-    ledger.note(&record(2, Asked::Get, Fate::Ok, (950, 960)));
+    ledger.record(&record(0, ItemRequest::Put(write(BAD, 1)), CallStatus::Ok, 1_100, 1_200));
+    ledger.record(&record(1, ItemRequest::Delete, CallStatus::Ok, 30, 40));
+    ledger.record(&record(2, ItemRequest::Put(write(2, 1)), CallStatus::Ok, 900, 1_100));
+    ledger.record(&record(2, ItemRequest::Put(write(2, 2)), CallStatus::Failed, 950, 960));
+    ledger.record(&record(2, ItemRequest::Get, CallStatus::Ok, 950, 960));
     ledger
 }
 
-fn table(items: &[(&str, Write)]) -> BTreeMap<String, Shown> {
-    let whole = |write: Write| Shown { write: Some(write), whole: true };
-    items.iter().map(|(key, write)| ((*key).to_owned(), whole(*write))).collect()
+fn table(items: &[(&str, Write)]) -> BTreeMap<String, ScannedItem> {
+    let is_complete = |write: Write| ScannedItem { write: Some(write), is_complete: true };
+    items.iter().map(|(key, write)| ((*key).to_owned(), is_complete(*write))).collect()
 }
 
 fn counts(items: &[(&str, Write)]) -> (u64, u64, u64) {
-    let verdict = compare(&ledger(), MOMENT, &table(items));
-    assert_eq!(verdict.findings.is_empty(), verdict.faults() == 0);
-    assert_eq!((verdict.open, verdict.shown), (1, items.len() as u64));
-    (verdict.lost, verdict.wrong, verdict.extra)
+    let comparison = compare(&ledger(), MOMENT, &table(items));
+    assert_eq!(comparison.findings.is_empty(), comparison.defect_count() == 0);
+    assert_eq!((comparison.ambiguous, comparison.scanned), (1, items.len() as u64));
+    (comparison.lost, comparison.wrong, comparison.extra)
 }
 
 #[test]
 fn a_whole_table_is_compared_both_ways() {
-    let (damaged, open) = (("p0", write(1, 1)), ("p2", write(1, 3)));
-    assert_eq!(counts(&[damaged, open]), (0, 0, 0));
+    let damaged = ("p0", write(1, 1));
+    let ambiguous = ("p2", write(1, 3));
+    assert_eq!(counts(&[damaged, ambiguous]), (0, 0, 0));
     assert_eq!(counts(&[damaged, ("p2", write(2, 1))]), (0, 0, 0));
-    assert_eq!(counts(&[open]), (1, 0, 0), "a lost write");
-    assert_eq!(counts(&[("p0", write(BAD, 1)), open]), (0, 1, 0), "a later write");
-    assert_eq!(counts(&[damaged, open, ("p1", write(1, 2))]), (0, 0, 1), "a resurrected delete");
-    assert_eq!(counts(&[damaged, open, ("p3", write(1, 9))]), (0, 0, 1), "never written");
-    assert_eq!(counts(&[damaged, open, ("p4", write(1, 9))]), (0, 0, 1), "a key beyond the pool");
-    assert_eq!(counts(&[damaged, open, ("p00", write(1, 1))]), (0, 0, 1), "a key spelt otherwise");
+    assert_eq!(counts(&[ambiguous]), (1, 0, 0), "a lost write");
+    assert_eq!(counts(&[("p0", write(BAD, 1)), ambiguous]), (0, 1, 0), "a later write");
+    assert_eq!(
+        counts(&[damaged, ambiguous, ("p1", write(1, 2))]),
+        (0, 0, 1),
+        "a resurrected delete"
+    );
+    assert_eq!(counts(&[damaged, ambiguous, ("p3", write(1, 9))]), (0, 0, 1), "never written");
+    assert_eq!(
+        counts(&[damaged, ambiguous, ("p4", write(1, 9))]),
+        (0, 0, 1),
+        "a key beyond the pool"
+    );
+    assert_eq!(
+        counts(&[damaged, ambiguous, ("p00", write(1, 1))]),
+        (0, 0, 1),
+        "a key spelt otherwise"
+    );
     assert_eq!(counts(&[damaged, ("p2", write(2, 2))]), (0, 1, 0), "a write that certainly failed");
     assert_eq!(counts(&[]), (2, 0, 0));
 }
@@ -174,7 +198,8 @@ fn explained(events: &[Event], content: State) -> bool {
             Operation { client: 0, call, reply, invoked: event.started, completed: event.ended }
         })
         .collect();
-    let (invoked, completed) = (MOMENT.latest, MOMENT.latest + 1);
+    let invoked = MOMENT.latest;
+    let completed = MOMENT.latest + 1;
     let reply = Reply::Got(content);
     history.push(Operation { client: 1, call: Call::Get, reply, invoked, completed });
     check_register(None, &history, 1_000_000) == Linear::Linearizable
@@ -188,7 +213,7 @@ fn the_verdict_is_the_checkers() {
         let events = random_history(&mut random);
         let written = events.iter().filter_map(|event| event.content);
         for content in written.map(Some).chain([None, Some(write(5, 5))]) {
-            let seen = content.map(|write| Shown { write: Some(write), whole: true });
+            let seen = content.map(|write| ScannedItem { write: Some(write), is_complete: true });
             let wrong = judge(&events, MOMENT, seen);
             let expected = explained(&events, content.map(Write::value));
             assert_eq!(wrong.is_none(), expected, "{content:?} of {events:?}");
@@ -201,19 +226,19 @@ fn the_verdict_is_the_checkers() {
 #[test]
 fn what_is_forgotten_decides_nothing_later() {
     let mut random = StdRng::seed_from_u64(8);
-    let later = Moment { earliest: 100_000, latest: 100_000 };
+    let later = Cutoff { earliest: 100_000, latest: 100_000 };
     for _ in 0..1_000 {
         let events = random_history(&mut random);
         let mut ledger = Ledger::new(1);
         for one in &events {
-            let asked = one.content.map_or(Asked::Delete, Asked::Put);
-            let fate = if one.is_acknowledged() { Fate::Ok } else { Fate::Unknown };
-            ledger.note(&record(0, asked, fate, (one.started, one.ended)));
+            let request = one.content.map_or(ItemRequest::Delete, ItemRequest::Put);
+            let status = if one.is_acknowledged() { CallStatus::Ok } else { CallStatus::Unknown };
+            ledger.record(&record(0, request, status, one.started, one.ended));
         }
         assert_eq!(ledger.events(Key::Pool(0)), Some(events.as_slice()));
-        ledger.settle();
+        ledger.discard_superseded();
         let kept = ledger.events(Key::Pool(0)).unwrap();
-        assert_eq!(allowed(kept, later), allowed(&events, later), "{events:?}");
+        assert_eq!(allowed_contents(kept, later), allowed_contents(&events, later), "{events:?}");
         assert!(kept.len() <= events.len());
     }
 }

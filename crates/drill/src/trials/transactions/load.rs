@@ -1,4 +1,4 @@
-//! The clients of a drill of transactions, and what they saw.
+//! The clients of the transaction drill, and their history.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,21 +12,22 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use crate::trials::context::TrialContext;
 use crate::trials::node_loss::LEADER_TIMEOUT;
-use crate::trials::stage::Stage;
 use crate::workload::load::retry;
+use crate::workload::pacer::Pacer;
 use crate::workload::record::Clock;
 use meridian_client::dynamo::{Client, Operation, Outcome};
 
-/// Accounts, and what each holds in the beginning.
+/// The number of accounts, and the initial balance of each.
 pub const ACCOUNTS: u64 = 16;
-pub const EACH: u64 = 1_000;
-/// Lists to which is appended.
+pub const INITIAL_BALANCE: u64 = 1_000;
+/// The number of lists that the clients append to.
 const LISTS: ListId = 8;
-/// Clients at most: each waits for its answer before it goes on.
+/// The maximum number of clients. Each waits for a response before it sends its next request.
 const CLIENTS_MAX: u16 = 16;
 
-/// What all clients of all trials saw.
+/// The observations of all clients in all trials.
 #[derive(Debug, Default)]
 pub struct History {
     transactions: Vec<Transaction>,
@@ -36,8 +37,8 @@ pub struct History {
 
 impl History {
     /// Adds a transaction over lists.
-    pub fn push(&mut self, one: Transaction) {
-        self.transactions.push(one);
+    pub fn push(&mut self, transaction: Transaction) {
+        self.transactions.push(transaction);
     }
 
     /// The transactions over lists.
@@ -45,14 +46,14 @@ impl History {
         &self.transactions
     }
 
-    /// An element that was not appended yet, nor any above it.
+    /// The next unused list element. All greater elements are also unused.
     pub fn next_element(&self) -> Element {
         self.next
     }
 
-    /// Totals of the accounts that were read and are wrong.
+    /// The incorrect total balances that the clients have read.
     pub fn wrong_totals(&self) -> impl Iterator<Item = u64> + '_ {
-        self.totals.iter().copied().filter(|total| *total != ACCOUNTS * EACH)
+        self.totals.iter().copied().filter(|total| *total != ACCOUNTS * INITIAL_BALANCE)
     }
 }
 
@@ -60,9 +61,9 @@ impl History {
 #[derive(Debug, Default)]
 pub struct Tally {
     pub done: u64,
-    /// Cancelled: met another one, or its condition did not hold.
+    /// Cancelled by a conflict with another transaction, or by a failed condition.
     pub cancelled: u64,
-    /// Certainly not done for another reason.
+    /// Certainly not applied, for any other reason.
     pub failed: u64,
     pub unknown: u64,
     /// When transactions were acknowledged.
@@ -70,7 +71,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// The longest time without an acknowledged transaction that touches the span.
+    /// The longest gap between acknowledged transactions that overlaps the period from `from` to `to`.
     pub fn longest_gap(&self, from: u64, to: u64) -> u64 {
         let mut times: Vec<u64> = self.served.clone();
         times.sort_unstable();
@@ -79,13 +80,13 @@ impl Tally {
     }
 }
 
-/// Gives every account its first content.
-pub async fn seed(stage: &Stage) -> anyhow::Result<()> {
-    let client = Client::with_timeout(&stage.cluster()?.router, Duration::from_secs(5))?;
+/// Creates every account with its initial balance.
+pub async fn seed(context: &TrialContext) -> anyhow::Result<()> {
+    let client = Client::with_timeout(&context.cluster()?.router, Duration::from_secs(5))?;
     for account in 0..ACCOUNTS {
         let put = json!({
-            "TableName": stage.table,
-            "Item": { "pk": account_key(account), "balance": { "N": EACH.to_string() } },
+            "TableName": context.table,
+            "Item": { "pk": account_key(account), "balance": { "N": INITIAL_BALANCE.to_string() } },
             // An attempt that timed out must not reset the balance later.
             "ConditionExpression": "attribute_not_exists(pk)",
         });
@@ -111,51 +112,53 @@ fn list_key(list: ListId) -> Value {
     json!({ "S": format!("list-{list}") })
 }
 
-/// Clients that are at work.
+/// The running clients.
 pub struct Load {
-    ends: Arc<AtomicBool>,
+    is_stopped: Arc<AtomicBool>,
     clients: JoinSet<(Vec<Transaction>, Vec<u64>, Tally)>,
     next: Arc<AtomicU64>,
 }
 
 impl Load {
-    /// Starts them, each at an endpoint of its own as far as there are so many.
+    /// Starts the clients, and distributes them over the endpoints.
     pub fn start(
-        stage: &Stage,
+        context: &TrialContext,
         endpoints: &[String],
         seed: u64,
         first: Element,
     ) -> anyhow::Result<Load> {
         anyhow::ensure!(!endpoints.is_empty(), "the region has no endpoint");
-        let (ends, next) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(first)));
-        let count = stage.load.clients.min(CLIENTS_MAX);
-        let interval = Duration::from_secs_f64(f64::from(count) / stage.load.rate);
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let next = Arc::new(AtomicU64::new(first));
+        let count = context.load.clients.min(CLIENTS_MAX);
+        let client_rate = context.load.rate / f64::from(count);
         let mut clients = JoinSet::new();
         for number in 0..count {
             let all: Result<Vec<Client>, _> =
                 endpoints.iter().map(|url| Client::new(url)).collect();
             let worker = Worker {
-                table: stage.table.clone(),
-                clock: stage.clock,
+                table: context.table.clone(),
+                clock: context.clock,
                 endpoints: all?,
-                at: usize::from(number) % endpoints.len(),
+                endpoint_index: usize::from(number) % endpoints.len(),
                 random: StdRng::seed_from_u64(seed.wrapping_add(u64::from(number))),
                 next: Arc::clone(&next),
                 transactions: Vec::new(),
                 totals: Vec::new(),
                 tally: Tally::default(),
             };
-            clients.spawn(worker.run(Arc::clone(&ends), interval));
+            clients
+                .spawn(worker.run(Arc::clone(&is_stopped), Pacer::new(context.clock, client_rate)));
         }
-        Ok(Load { ends, clients, next })
+        Ok(Load { is_stopped, clients, next })
     }
 
-    /// Lets every client end what it does.
+    /// Stops the clients, waits for their requests in flight, and adds their observations to the history.
     pub async fn finish(mut self, history: &mut History) -> Tally {
-        self.ends.store(true, Ordering::Relaxed);
+        self.is_stopped.store(true, Ordering::Relaxed);
         let mut all = Tally::default();
-        while let Some(one) = self.clients.join_next().await {
-            let Ok((transactions, totals, tally)) = one else { continue };
+        while let Some(joined) = self.clients.join_next().await {
+            let Ok((transactions, totals, tally)) = joined else { continue };
             history.transactions.extend(transactions);
             history.totals.extend(totals);
             all.done += tally.done;
@@ -173,7 +176,7 @@ struct Worker {
     table: String,
     clock: Clock,
     endpoints: Vec<Client>,
-    at: usize,
+    endpoint_index: usize,
     random: StdRng,
     next: Arc<AtomicU64>,
     transactions: Vec<Transaction>,
@@ -184,26 +187,28 @@ struct Worker {
 impl Worker {
     async fn run(
         mut self,
-        ends: Arc<AtomicBool>,
-        interval: Duration,
+        is_stopped: Arc<AtomicBool>,
+        mut pacer: Pacer,
     ) -> (Vec<Transaction>, Vec<u64>, Tally) {
-        while !ends.load(Ordering::Relaxed) {
-            let due = tokio::time::Instant::now() + interval;
+        while !is_stopped.load(Ordering::Relaxed) {
+            // The loop is closed: a client does not make up for the time that a slow transaction took.
+            pacer.restart(self.clock.now());
             match self.random.random_range(0..10u32) {
                 0..4 => self.transfer().await,
                 4..8 => self.append().await,
                 8 => self.read_total().await,
                 _ => self.read_lists().await,
             }
-            tokio::time::sleep_until(due).await;
+            pacer.tick().await;
         }
         (self.transactions, self.totals, self.tally)
     }
 
     async fn write(&mut self, updates: Vec<Value>) -> Ending {
-        let items: Vec<Value> = updates.into_iter().map(|one| json!({ "Update": one })).collect();
+        let items: Vec<Value> =
+            updates.into_iter().map(|update| json!({ "Update": update })).collect();
         let body = json!({ "TransactItems": items });
-        match self.endpoints[self.at].call(Operation::TransactWriteItems, &body).await {
+        match self.endpoints[self.endpoint_index].call(Operation::TransactWriteItems, &body).await {
             Outcome::Ok(_) => {
                 self.tally.done += 1;
                 self.tally.served.push(self.clock.now());
@@ -215,40 +220,40 @@ impl Worker {
             }
             Outcome::NotSent(_) | Outcome::Failed { .. } => {
                 self.tally.failed += 1;
-                self.turn();
+                self.switch_endpoint();
                 Ending::Failed
             }
             Outcome::Unknown(_) => {
                 self.tally.unknown += 1;
-                self.turn();
+                self.switch_endpoint();
                 Ending::Unknown
             }
         }
     }
 
-    /// Turns to another endpoint.
-    fn turn(&mut self) {
-        self.at = (self.at + 1) % self.endpoints.len();
+    /// Switches to the next endpoint.
+    fn switch_endpoint(&mut self) {
+        self.endpoint_index = (self.endpoint_index + 1) % self.endpoints.len();
     }
 
     async fn transfer(&mut self) {
         let from = self.random.random_range(0..ACCOUNTS);
         let to = (from + self.random.random_range(1..ACCOUNTS)) % ACCOUNTS;
         let amount = json!({ ":x": { "N": self.random.random_range(1..20u32).to_string() } });
-        let take = json!({
+        let debit = json!({
             "TableName": self.table,
             "Key": { "pk": account_key(from) },
             "UpdateExpression": "SET balance = balance - :x",
             "ConditionExpression": "balance >= :x",
             "ExpressionAttributeValues": amount,
         });
-        let give = json!({
+        let credit = json!({
             "TableName": self.table,
             "Key": { "pk": account_key(to) },
             "UpdateExpression": "SET balance = balance + :x",
             "ExpressionAttributeValues": amount,
         });
-        self.write(vec![take, give]).await;
+        self.write(vec![debit, credit]).await;
     }
 
     fn some_lists(&mut self) -> Vec<ListId> {
@@ -283,27 +288,29 @@ impl Worker {
     }
 
     async fn read_total(&mut self) {
-        match read_total(&self.endpoints[self.at], &self.table).await {
+        match read_total(&self.endpoints[self.endpoint_index], &self.table).await {
             Some(total) => self.totals.push(total),
-            None => self.turn(),
+            None => self.switch_endpoint(),
         }
     }
 
     async fn read_lists(&mut self) {
         let lists = self.some_lists();
-        match read_lists(self.clock, &self.endpoints[self.at], &self.table, &lists).await {
+        match read_lists(self.clock, &self.endpoints[self.endpoint_index], &self.table, &lists)
+            .await
+        {
             Some(read) => self.transactions.push(read),
-            None => self.turn(),
+            None => self.switch_endpoint(),
         }
     }
 }
 
-/// Reads items in one transaction; none when it is cancelled or not answered.
+/// Reads items in one transaction. Returns `None` if the transaction is cancelled or gets no response.
 async fn read(client: &Client, table: &str, keys: Vec<Value>) -> Option<Vec<Value>> {
     let get = |key: Value| json!({ "Get": { "TableName": table, "Key": { "pk": key } } });
     let items: Vec<Value> = keys.into_iter().map(get).collect();
     match client.call(Operation::TransactGetItems, &json!({ "TransactItems": items })).await {
-        Outcome::Ok(answer) => answer["Responses"].as_array().cloned(),
+        Outcome::Ok(response) => response["Responses"].as_array().cloned(),
         Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => None,
     }
 }
@@ -311,11 +318,11 @@ async fn read(client: &Client, table: &str, keys: Vec<Value>) -> Option<Vec<Valu
 /// The total of all accounts.
 pub async fn read_total(client: &Client, table: &str) -> Option<u64> {
     let found = read(client, table, (0..ACCOUNTS).map(account_key).collect()).await?;
-    let balance = |one: &Value| one["Item"]["balance"]["N"].as_str()?.parse::<u64>().ok();
+    let balance = |response: &Value| response["Item"]["balance"]["N"].as_str()?.parse::<u64>().ok();
     found.iter().map(balance).sum()
 }
 
-/// Lists of one moment.
+/// Reads the lists in one transaction.
 pub async fn read_lists(
     clock: Clock,
     client: &Client,
@@ -324,12 +331,17 @@ pub async fn read_lists(
 ) -> Option<Transaction> {
     let invoked = clock.now();
     let found = read(client, table, lists.iter().copied().map(list_key).collect()).await?;
-    let elements = |one: &Value| {
-        let elements = one["Item"]["l"]["L"].as_array().into_iter().flatten();
-        elements.map(|one| one["N"].as_str()?.parse().ok()).collect::<Option<Vec<Element>>>()
+    let elements = |response: &Value| {
+        let elements = response["Item"]["l"]["L"].as_array().into_iter().flatten();
+        elements
+            .map(|element| element["N"].as_str()?.parse().ok())
+            .collect::<Option<Vec<Element>>>()
     };
-    let read: Option<Vec<(ListId, Vec<Element>)>> =
-        lists.iter().zip(&found).map(|(list, one)| Some((*list, elements(one)?))).collect();
+    let read: Option<Vec<(ListId, Vec<Element>)>> = lists
+        .iter()
+        .zip(&found)
+        .map(|(list, response)| Some((*list, elements(response)?)))
+        .collect();
     let action = Action::Read(read.context("the list has unexpected elements").ok()?);
     Some(Transaction { action, invoked, completed: clock.now() })
 }

@@ -9,25 +9,25 @@ use crate::ast::Comparator;
 use crate::error::Problem;
 use crate::grammar::syntax::{WrittenCondition, WrittenOperand};
 
-/// What stands between two connectives. An operand becomes a condition by what follows it, or, if
-/// it is a function, by itself.
+/// The syntax between two logical operators. An operand becomes a condition if a comparison follows it, or if it is a
+/// function call.
 enum Term {
     Condition(Parenthesized<WrittenCondition>),
     Operand(Parenthesized<WrittenOperand>),
 }
 
-/// What is read since an opening parenthesis, or since the start.
+/// The state of parsing since an opening parenthesis, or since the start of the text.
 #[derive(Default)]
-struct Open {
+struct Group {
     alternatives: Vec<WrittenCondition>,
     conjuncts: Vec<WrittenCondition>,
-    /// `NOT`s before the next term.
+    /// The number of `NOT`s before the next term.
     negations: usize,
 }
 
-impl Open {
-    /// Tells whether nothing stands before the next term.
-    fn is_fresh(&self) -> bool {
+impl Group {
+    /// Whether nothing precedes the next term.
+    fn is_empty(&self) -> bool {
         self.alternatives.is_empty() && self.conjuncts.is_empty() && self.negations == 0
     }
 
@@ -40,16 +40,16 @@ impl Open {
     fn or(&mut self, condition: WrittenCondition) {
         self.and(condition);
         let conjuncts = std::mem::take(&mut self.conjuncts);
-        self.alternatives.push(joined(conjuncts, WrittenCondition::And));
+        self.alternatives.push(join_parts(conjuncts, WrittenCondition::And));
     }
 
     fn finish(mut self, condition: WrittenCondition) -> WrittenCondition {
         self.or(condition);
-        joined(self.alternatives, WrittenCondition::Or)
+        join_parts(self.alternatives, WrittenCondition::Or)
     }
 }
 
-fn joined(
+fn join_parts(
     mut parts: Vec<WrittenCondition>,
     join: fn(Vec<WrittenCondition>) -> WrittenCondition,
 ) -> WrittenCondition {
@@ -64,61 +64,61 @@ fn joined(
 
 impl Parser<'_> {
     pub(super) fn whole_condition(&mut self) -> Result<WrittenCondition, Problem> {
-        let mut outer: Vec<Open> = Vec::new();
-        let mut open = Open::default();
+        let mut outer: Vec<Group> = Vec::new();
+        let mut group = Group::default();
         let mut depth = 0;
         loop {
             if self.take("NOT") {
-                open.negations += 1;
-                deeper(&mut depth)?;
+                group.negations += 1;
+                increase_depth(&mut depth)?;
                 continue;
             }
             if self.take("(") {
-                outer.push(std::mem::take(&mut open));
-                deeper(&mut depth)?;
+                outer.push(std::mem::take(&mut group));
+                increase_depth(&mut depth)?;
                 continue;
             }
             let inner = self.bare_operand()?;
-            let mut term = self.comparison(Parenthesized { inner, parentheses: false })?;
-            while self.is(")")
+            let mut term = self.comparison(Parenthesized { inner, has_parentheses: false })?;
+            while self.is_at(")")
                 && let Some(outside) = outer.pop()
             {
-                depth -= 1 + open.negations;
-                term = self.close_term(std::mem::replace(&mut open, outside), term)?;
+                depth -= 1 + group.negations;
+                term = self.close_term(std::mem::replace(&mut group, outside), term)?;
             }
-            depth -= open.negations;
+            depth -= group.negations;
             let condition = self.condition_of(term)?;
             if self.take("AND") {
-                open.and(condition);
+                group.and(condition);
             } else if self.take("OR") {
-                open.or(condition);
+                group.or(condition);
             } else if outer.is_empty() {
-                return Ok(open.finish(condition));
+                return Ok(group.finish(condition));
             } else {
                 return self.fail();
             }
         }
     }
 
-    /// Ends a pair of parentheses around what `open` and `term` hold.
-    fn close_term(&mut self, open: Open, term: Term) -> Result<Term, Problem> {
+    /// Consumes the closing parenthesis of `group`, whose last term is `term`.
+    fn close_term(&mut self, group: Group, term: Term) -> Result<Term, Problem> {
         match term {
-            Term::Operand(operand) if open.is_fresh() => {
+            Term::Operand(operand) if group.is_empty() => {
                 let operand = self.close(operand)?;
                 self.comparison(operand)
             }
-            Term::Condition(condition) if open.is_fresh() && condition.parentheses => {
+            Term::Condition(condition) if group.is_empty() && condition.has_parentheses => {
                 Err(Problem::RedundantParentheses)
             }
             term => {
-                let inner = open.finish(self.condition_of(term)?);
+                let inner = group.finish(self.condition_of(term)?);
                 self.expect(")")?;
-                Ok(Term::Condition(Parenthesized { inner, parentheses: true }))
+                Ok(Term::Condition(Parenthesized { inner, has_parentheses: true }))
             }
         }
     }
 
-    /// Reads on from the first operand of a comparison.
+    /// Parses the rest of a comparison after its first operand, or returns the operand if no comparison follows.
     fn comparison(&mut self, operand: Parenthesized<WrittenOperand>) -> Result<Term, Problem> {
         let inner = if let Some(comparator) = self.comparator() {
             let right = self.operand()?.inner;
@@ -136,17 +136,17 @@ impl Parser<'_> {
         } else {
             return Ok(Term::Operand(operand));
         };
-        Ok(Term::Condition(Parenthesized { inner, parentheses: false }))
+        Ok(Term::Condition(Parenthesized { inner, has_parentheses: false }))
     }
 
     fn comparator(&mut self) -> Option<Comparator> {
-        let comparator = Comparator::ALL.into_iter().find(|c| self.is(c.sign()))?;
-        self.at += 1;
+        let comparator = Comparator::ALL.into_iter().find(|c| self.is_at(c.sign()))?;
+        self.position += 1;
         Some(comparator)
     }
 
-    /// Takes what was read as a condition; anything but a function is a syntax error here, where
-    /// its comparator is missing.
+    /// Converts a term to a condition. An operand other than a function call is a syntax error at the current token,
+    /// where a comparator is missing.
     fn condition_of(&self, term: Term) -> Result<WrittenCondition, Problem> {
         match term {
             Term::Condition(condition) => Ok(condition.inner),
@@ -158,7 +158,7 @@ impl Parser<'_> {
     }
 }
 
-fn deeper(depth: &mut usize) -> Result<(), Problem> {
+fn increase_depth(depth: &mut usize) -> Result<(), Problem> {
     *depth += 1;
     if *depth > DEPTH_MAX { Err(Problem::TooDeep(*depth)) } else { Ok(()) }
 }

@@ -53,17 +53,18 @@ impl<'a> Parser<'a> {
     /// Reads `operand`, `operand + operand` or `operand - operand`, in parentheses or not.
     fn set_value(&mut self) -> Result<Parenthesized<WrittenSet>, Problem> {
         let left = if self.take("(") {
-            let inner = self.deeper(Self::set_value)?;
+            let inner = self.parse_nested(Self::set_value)?;
             match inner.inner {
-                WrittenSet::Operand(operand) => {
-                    self.close(Parenthesized { inner: operand, parentheses: inner.parentheses })?
-                }
+                WrittenSet::Operand(operand) => self.close(Parenthesized {
+                    inner: operand,
+                    has_parentheses: inner.has_parentheses,
+                })?,
                 arithmetic @ (WrittenSet::Plus(..) | WrittenSet::Minus(..)) => {
                     self.expect(")")?;
-                    if inner.parentheses {
+                    if inner.has_parentheses {
                         return Err(Problem::RedundantParentheses);
                     }
-                    return Ok(Parenthesized { inner: arithmetic, parentheses: true });
+                    return Ok(Parenthesized { inner: arithmetic, has_parentheses: true });
                 }
             }
         } else {
@@ -74,10 +75,10 @@ impl<'a> Parser<'a> {
         } else if self.take("-") {
             WrittenSet::Minus
         } else {
-            let parentheses = left.parentheses;
-            return Ok(Parenthesized { inner: WrittenSet::Operand(left.inner), parentheses });
+            let has_parentheses = left.has_parentheses;
+            return Ok(Parenthesized { inner: WrittenSet::Operand(left.inner), has_parentheses });
         };
         let right = self.operand()?.inner;
-        Ok(Parenthesized { inner: join(left.inner, right), parentheses: false })
+        Ok(Parenthesized { inner: join(left.inner, right), has_parentheses: false })
     }
 }

@@ -100,7 +100,8 @@ fn number(value: AttributeValue) -> Option<i64> {
 /// What an action writes: the outer option is failure, the inner one removal.
 fn written(item: &Item, action: &UpdateAction) -> Option<Option<AttributeValue>> {
     let sum = |left, right, sign: i64| {
-        let (left, right) = (number(operand(item, left)?)?, number(operand(item, right)?)?);
+        let left = number(operand(item, left)?)?;
+        let right = number(operand(item, right)?)?;
         Some(n(&(left + sign * right).to_string()))
     };
     match action {
@@ -111,7 +112,8 @@ fn written(item: &Item, action: &UpdateAction) -> Option<Option<AttributeValue>>
         UpdateAction::Add(path, value) => match (read(item, path), &**value) {
             (None, value) => Some(Some(value.clone())),
             (Some(AttributeValue::N(a)), AttributeValue::N(b)) => {
-                let (a, b) = (a.to_i64()?, b.to_i64()?);
+                let a = a.to_i64()?;
+                let b = b.to_i64()?;
                 Some(Some(n(&(a + b).to_string())))
             }
             (Some(AttributeValue::Ns(mut a)), AttributeValue::Ns(b)) => {
@@ -236,11 +238,13 @@ fn any_action(item: &Item) -> BoxedStrategy<UpdateAction> {
         6 => (path(), any_operand(path()))
             .prop_map(|(path, value)| UpdateAction::Set(path, SetValue::Operand(value))),
         1 => (path(), path(), amount()).prop_map(|(path, left, right)| {
-            let (left, right) = (SetOperand::Path(left), SetOperand::from(right));
+            let left = SetOperand::Path(left);
+            let right = SetOperand::from(right);
             UpdateAction::Set(path, SetValue::Plus(left, right))
         }),
         1 => (path(), amount(), path()).prop_map(|(path, left, right)| {
-            let (left, right) = (SetOperand::from(left), SetOperand::Path(right));
+            let left = SetOperand::from(left);
+            let right = SetOperand::Path(right);
             UpdateAction::Set(path, SetValue::Minus(left, right))
         }),
         8 => path().prop_map(UpdateAction::Remove),

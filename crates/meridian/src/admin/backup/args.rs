@@ -1,8 +1,8 @@
 //! The arguments of `meridian admin archive`, `backup` and `restore`.
 
 use clap::{Args, Subcommand};
-use meridian_drill::cli::durations::span;
-use meridian_drill::cli::times::moment;
+use meridian_drill::cli::durations::parse_duration;
+use meridian_drill::cli::times::parse_time_ms;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ pub struct SourceArgs {
     /// SOURCE is a backup.
     #[arg(long, conflicts_with = "at")]
     pub backup: bool,
-    /// As of this time: 2026-11-28T07:30:59Z (Z is UTC), 2026-11-28T08:30:59+01:00, or whole
-    /// seconds since 1970; by default the latest.
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    /// As of this time: an age such as 10m, or a time such as 2026-11-28T07:30:59Z; by default the
+    /// latest.
+    #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
     pub at: Option<u64>,
     /// From the archive of this cluster, by its id.
     #[arg(long, value_name = "CLUSTER", requires = "from_region")]
     pub from_cluster: Option<String>,
-    /// From the archive of this region.
+    /// From the archive of this region; REGION.0 selects only the time before its first rebuild.
     #[arg(long, value_name = "REGION")]
     pub from_region: Option<String>,
     /// From the backup's copy in this vault.
@@ -63,6 +63,8 @@ pub enum ArchiveCommand {
         #[arg(long, value_name = "NAME")]
         vault: Option<String>,
     },
+    /// Fail unless the old keys of the archive and of all vaults can be removed from every node.
+    CheckKeys,
     /// Delete the history of a table, or a backup, of a region that no longer exists.
     Delete {
         /// The number that `archive list` shows.
@@ -118,13 +120,6 @@ pub struct RecoverArgs {
     pub dry_run: bool,
 }
 
-impl RecoverArgs {
-    pub fn selects(&self, table: &str) -> bool {
-        let is_in = |names: &[String]| names.iter().any(|name| name == table);
-        (self.table.is_empty() || is_in(&self.table)) && !is_in(&self.exclude)
-    }
-}
-
 fn pair(text: &str) -> Result<(String, String), String> {
     let both = text.split_once('=').filter(|(left, right)| !left.is_empty() && !right.is_empty());
     let (left, right) = both.ok_or("write two names with `=` between them")?;
@@ -142,11 +137,14 @@ pub struct RebuildArgs {
     pub from_region: String,
     /// As of this time, in the format of `admin restore`; by default the latest time that all its
     /// tables have.
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
     pub at: Option<u64>,
-    /// Restore only these tables, even if their archive ends earlier than that of the others.
-    #[arg(long, value_name = "NAME")]
+    /// Restore only these tables, even if they were deleted, or their archive ends earlier than that of the others.
+    #[arg(long, value_name = "NAME", conflicts_with = "exclude")]
     pub table: Vec<String>,
+    /// Leave out these tables.
+    #[arg(long, value_name = "NAME")]
+    pub exclude: Vec<String>,
     /// Restore the newest copy of each table in this vault, or with --at the newest until then.
     #[arg(long, value_name = "NAME")]
     pub vault: Option<String>,
@@ -168,8 +166,16 @@ pub enum BackupCommand {
     Plan(PlanCommand),
     /// List the backups, with their plans and their copies in vaults.
     List,
-    /// Show for each table the age of its last backup, copy and restore test.
+    /// Show each table's restorable times, the age of its last backup, and when each plan runs next.
     Status,
+    /// Back a table up now, and wait for the backup. It is kept until it is deleted.
+    Create {
+        /// Name of the table.
+        table: String,
+        /// Name of the backup [default: `manual-` and the time].
+        #[arg(long)]
+        name: Option<String>,
+    },
     /// Copy a backup to a vault, and wait for the copy. It is kept when the backup is deleted or expires.
     Copy {
         /// Number of the backup, as `backup list` shows it.
@@ -196,6 +202,11 @@ pub enum PlanCommand {
     },
     /// List the plans.
     List,
+    /// Take a plan's backups now, and wait for them. Its vault and its retention apply to them.
+    Run {
+        /// Name of the plan.
+        name: String,
+    },
     /// Remove a plan. Its backups and copies stay until they are deleted, or a plan lists it in `adopt`.
     Remove {
         /// Name of the plan.
@@ -209,6 +220,6 @@ pub struct VerifyArgs {
     #[command(flatten)]
     pub from: SourceArgs,
     /// Repeat at this interval until interrupted.
-    #[arg(long, value_name = "SPAN", value_parser = span)]
+    #[arg(long, value_name = "SPAN", value_parser = parse_duration)]
     pub every: Option<Duration>,
 }

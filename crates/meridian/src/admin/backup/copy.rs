@@ -18,38 +18,41 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(cluster: &Cluster, number: u64, vault: &str) -> anyhow::Result<Value> {
     let request = CopyBackupRequest { backup: number, vault: vault.to_owned(), check_only: false };
-    // A node of an earlier release takes this for the request, but its cluster cannot cancel a copy.
+    // A node of an earlier release ignores `check_only` and requests the copy again. That is harmless, because its
+    // cluster cannot cancel a copy.
     let check = calls::copy_backup(&CopyBackupRequest { check_only: true, ..request.clone() });
     loop {
-        // Only the response to this request is evidence, because the node checks a complete copy in the vault.
-        let backup = cluster.change(&calls::copy_backup(&request), None).await?;
-        if names(&backup.vaults, vault) {
-            let (table, at) = (backup.table, backup.at);
+        // Only the response to this request proves completion, because the node then verifies the copy in the vault.
+        let backup = cluster.send_change(&calls::copy_backup(&request), None).await?;
+        if includes_vault(&backup.vaults, vault) {
+            let table = backup.table;
+            let at = backup.at;
             return Ok(json!({"backup": number, "table": table, "at": at, "vault": vault}));
         }
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             // The copy continues while no node responds.
-            let Ok(all) = cluster.first(&calls::backups()).await else { continue };
-            let listed = all.backups.into_iter().find(|one| one.number == number);
-            if may_repeat(&request, listed, cluster.slowly(&check)).await? {
+            let Ok(listing) = cluster.read_any(&calls::backups()).await else { continue };
+            let listed = listing.backups.into_iter().find(|one| one.number == number);
+            if may_repeat(&request, listed, cluster.read_slow(&check)).await? {
                 break;
             }
         }
     }
 }
 
-fn names(vaults: &[String], vault: &str) -> bool {
+fn includes_vault(vaults: &[String], vault: &str) -> bool {
     vaults.iter().any(|name| name == vault)
 }
 
-/// False while the copy is pending, or its state is unknown. Fails if it was withdrawn or its last attempt failed.
+/// Whether the copy is complete, so that the request may be repeated. Returns false while the copy is pending or its
+/// state is unknown, and fails if the copy was cancelled or its last attempt failed.
 async fn may_repeat(
     CopyBackupRequest { backup: number, vault, .. }: &CopyBackupRequest,
     listed: Option<Backup>,
     confirmed: impl Future<Output = anyhow::Result<Backup>>,
 ) -> anyhow::Result<bool> {
-    let backup = match listed.filter(|it| names(&it.copying_to, vault)) {
+    let backup = match listed.filter(|it| includes_vault(&it.copying_to, vault)) {
         Some(pending) => pending,
         None => match confirmed.await {
             Ok(backup) => backup,
@@ -60,16 +63,16 @@ async fn may_repeat(
             Err(_) => return Ok(false),
         },
     };
-    if names(&backup.vaults, vault) {
+    if includes_vault(&backup.vaults, vault) {
         return Ok(true);
     }
-    if !names(&backup.copying_to, vault) {
+    if !includes_vault(&backup.copying_to, vault) {
         bail!(
             "the copy of backup {number} was cancelled or given up; see `meridian admin operations`"
         );
     }
     // A node of an earlier release does not name the failing vaults.
-    let is_failing = names(&backup.failing_vaults, vault) || backup.copying_to.len() == 1;
+    let is_failing = includes_vault(&backup.failing_vaults, vault) || backup.copying_to.len() == 1;
     if let Some(error) = backup.copy_error.filter(|_| is_failing) {
         bail!(
             "backup {number} is not copied yet: {error}. The cluster keeps trying; see `meridian admin operations`"

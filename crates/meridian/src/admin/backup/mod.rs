@@ -1,13 +1,15 @@
-//! `admin backup`: plans, and copies in vaults. The submodules restore from backups and from the archive.
+//! `admin backup`: manages backup plans and vault copies. The submodules restore from backups and from the archive.
 //!
 //! Tested by `tests/operations/backup/test_plans.py`.
 
 pub(super) mod args;
+mod check_keys;
 mod copy;
-mod rebuild;
-mod recover;
+mod on_request;
+mod recovery;
 pub(super) mod restore;
 mod restore_jobs;
+mod status;
 mod verify;
 
 use super::ask::Cluster;
@@ -21,7 +23,7 @@ use meridian_admin::types::{
 };
 use meridian_admin::{Body, calls};
 use meridian_control::feature_level::Feature;
-use meridian_drill::Shell;
+use meridian_drill::GlobalOptions;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,37 +31,46 @@ use std::path::Path;
 pub(super) async fn run(
     cluster: &Cluster,
     command: &BackupCommand,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
     let response = match command {
-        BackupCommand::Verify(args) => return verify::run(cluster, args, shell).await,
+        BackupCommand::Verify(args) => return verify::run(cluster, args, globals).await,
         BackupCommand::List => cluster.listing(calls::backups()).await?,
         BackupCommand::Status => {
-            let status = merged(cluster.everywhere(&calls::status()).await?);
+            let found = merged(cluster.read_all_regions(&calls::status()).await?);
             let mut report = Report::default();
-            plans::find(&status, &mut report);
+            plans::find(&found, &mut report);
             let mut shown =
-                json!({"backups": status.backups, "plan_findings": finding_rows(&report)});
-            if !status.stopped_plans.is_empty() {
-                shown["stopped_plans"] = json!(status.stopped_plans);
+                json!({"backups": found.backups, "plan_findings": finding_rows(&report)});
+            if !found.stopped_plans.is_empty() {
+                shown["stopped_plans"] = json!(found.stopped_plans);
             }
+            status::add_tables_and_plans(cluster, &found.backups, &mut shown).await;
             shown
         }
-        BackupCommand::Copy { number, vault } => copy::run(cluster.only()?, *number, vault).await?,
+        BackupCommand::Create { table, name } => {
+            on_request::create(cluster, table, name.as_deref()).await?
+        }
+        BackupCommand::Plan(PlanCommand::Run { name }) => {
+            on_request::run_plan(cluster, name).await?
+        }
+        BackupCommand::Copy { number, vault } => {
+            copy::run(cluster.single_region()?, *number, vault).await?
+        }
         BackupCommand::Plan(PlanCommand::Apply { file, yes, dry_run }) => {
-            apply(cluster, read_plan(file)?, (*yes, *dry_run), shell).await?
+            apply(cluster, read_plan(file)?, *yes, *dry_run, globals).await?
         }
         BackupCommand::Plan(PlanCommand::List) => {
-            let plans = cluster.first(&calls::backup_plans().verbatim()).await?;
-            output::result(shell.output, &plans, plan_files);
+            let plans = cluster.read_any(&calls::backup_plans().verbatim()).await?;
+            output::print_result(globals.output, &plans, plan_files);
             return Ok(());
         }
         BackupCommand::Plan(PlanCommand::Remove { name }) => {
             let request = RemovePlanRequest { name: name.clone() };
-            cluster.change(&calls::remove_backup_plan(&request), None).await?.to_json()
+            cluster.send_change(&calls::remove_backup_plan(&request), None).await?.to_json()
         }
     };
-    output::result(shell.output, &response, show::text);
+    output::print_result(globals.output, &response, show::text);
     Ok(())
 }
 
@@ -78,7 +89,7 @@ fn read_plan(file: &Path) -> anyhow::Result<BackupPlan> {
     BackupPlan::from_json(&json).with_context(|| format!("{name} is not a backup plan"))
 }
 
-/// The plans in the form in which they can be applied again.
+/// Formats the plans as TOML files that `admin backup plan apply` accepts.
 fn plan_files(response: &Value) -> String {
     let file = |plan: &Value| {
         let mut fields = plan.as_object().cloned().unwrap_or_default();
@@ -96,15 +107,17 @@ fn plan_files(response: &Value) -> String {
 async fn apply(
     cluster: &Cluster,
     plan: BackupPlan,
-    (is_confirmed, is_dry_run): (bool, bool),
-    shell: &Shell,
+    is_confirmed: bool,
+    is_dry_run: bool,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<Value> {
     // A node of an earlier release would ignore the setting.
     if !plan.adopt.is_empty() {
         cluster.feature_level().await?.require(Feature::PlanAdoption)?;
     }
-    let (mut previews, mut failure): (BTreeMap<String, PlanPreview>, _) = (BTreeMap::new(), None);
-    for (_, preview) in cluster.each_region(&calls::preview_backup_plan(&plan)).await {
+    let mut previews: BTreeMap<String, PlanPreview> = BTreeMap::new();
+    let mut failure = None;
+    for (_, preview) in cluster.query_each_region(&calls::preview_backup_plan(&plan)).await {
         match preview {
             Ok(preview) => drop(previews.insert(preview.region.clone(), preview)),
             Err(error) => failure = Some(error),
@@ -138,7 +151,7 @@ async fn apply(
         return Ok(result);
     }
     if needs_confirmation && !is_confirmed {
-        output::result(shell.output, &result, show::text);
+        output::print_result(globals.output, &result, show::text);
         let elsewhere = match unchecked.is_empty() {
             true => String::new(),
             false => format!(", and possibly more in {}", unchecked.join(", ")),
@@ -150,6 +163,6 @@ async fn apply(
     }
     let request = ApplyPlanRequest { plan, confirm: is_confirmed || is_shorter };
     result["change"] =
-        json!(cluster.change(&calls::apply_backup_plan(&request), None).await?.change);
+        json!(cluster.send_change(&calls::apply_backup_plan(&request), None).await?.change);
     Ok(result)
 }

@@ -1,27 +1,28 @@
-//! `admin restore` and `admin archive`: tables that are filled from an archive.
+//! `admin restore` and `admin archive`: restores tables from an archive, and manages the archive.
 
 use super::args::{ArchiveCommand, RestoreArgs, SourceArgs};
-use super::{rebuild, recover, restore_jobs};
+use super::{check_keys, recovery, restore_jobs};
 use crate::admin::ask::{self, Cluster};
 use crate::output;
 use anyhow::{bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use meridian_admin::client::CallError;
 use meridian_admin::types::{
-    ArchiveQuery, DeleteArchivedRequest, OperationState, RestorePurpose, RestoreRequest,
-    RestoreStarted, RewrapRequest, TableState,
+    ArchiveQuery, DeleteArchivedRequest, OperationState, RestoreCompleteness, RestorePurpose,
+    RestoreRequest, RestoreStarted, RewrapRequest, TableState,
 };
 use meridian_admin::{Body, ErrorCode, calls};
 use meridian_control::feature_level::Feature;
 use meridian_control::time::iso_label;
-use meridian_drill::Shell;
+use meridian_drill::GlobalOptions;
+use meridian_drill::errln;
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Interval between polls of a restore's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The table counts as deleted after this many consecutive polls miss it. A node that has just
-/// started may not know it yet.
+/// The table counts as deleted after this many consecutive polls do not find it. One poll is not enough, because a
+/// node that has just started may not know the table yet.
 const MISSING_POLLS_MAX: u32 = 6;
 
 pub(super) fn request(from: &SourceArgs, to: &str) -> RestoreRequest {
@@ -44,7 +45,11 @@ pub(super) async fn begin(
     if request.vault.is_some() {
         require_vaults(cluster).await?;
     }
-    cluster.change(&calls::restore(request), None).await.map_err(with_hint)
+    let started = cluster.send_change(&calls::restore(request), None).await.map_err(with_hint)?;
+    for note in &started.notes {
+        errln!("note: table {}: {note}", started.table);
+    }
+    Ok(started)
 }
 
 /// A node of an earlier release would ignore the vault in a request, and read the archive instead.
@@ -53,15 +58,16 @@ async fn require_vaults(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// Whether a restore with all settings leaves time to live disabled.
-pub(super) async fn omits_ttl(cluster: &Cluster, vault: Option<&String>) -> anyhow::Result<bool> {
+async fn omits_ttl(cluster: &Cluster, vault: Option<&String>) -> anyhow::Result<bool> {
     Ok(vault.is_some() && cluster.feature_level().await?.allows(Feature::VaultRecovery))
 }
 
-pub(super) async fn list(cluster: &Cluster, vault: Option<&String>) -> anyhow::Result<Value> {
+async fn list(cluster: &Cluster, vault: Option<&String>) -> anyhow::Result<Value> {
     if vault.is_some() {
         require_vaults(cluster).await?;
     }
-    cluster.slowly(&calls::archive(&ArchiveQuery { vault: vault.cloned() }).verbatim()).await
+    let query = ArchiveQuery { vault: vault.cloned(), at_ms: None };
+    cluster.read_slow(&calls::archive(&query).verbatim()).await
 }
 
 /// Adds a hint to the error if the archive lacks the source or the requested time.
@@ -73,9 +79,7 @@ pub(super) fn with_hint(error: anyhow::Error) -> anyhow::Error {
     if !ask::is_not_found(&error) && !lacks_time {
         return error;
     }
-    anyhow::anyhow!(
-        "{error:#}; see `admin archive list`: a `table swap` leaves each history under the other name"
-    )
+    anyhow::anyhow!("{error:#}; `admin archive list` shows every table and backup with its times")
 }
 
 pub(super) fn progress_bar() -> ProgressBar {
@@ -89,31 +93,31 @@ pub(super) fn progress_bar() -> ProgressBar {
     bar
 }
 
-/// Waits until a table serves; shows how far it is. Error: it is gone, or the
-/// archive lacks what it needs, or has that damaged.
+/// Waits until the table serves requests, and shows the progress. Fails if the table is deleted, or if the archived
+/// data is missing or damaged.
 pub(super) async fn wait(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
     let bar = progress_bar();
     bar.set_message(table.to_owned());
     let call = calls::restore_progress(table);
-    let mut unknown = 0;
+    let mut missing_polls = 0;
     loop {
-        let now = cluster.first(&call).await;
-        let is_unknown = now.as_ref().is_err_and(ask::is_not_found);
-        unknown = if is_unknown { unknown + 1 } else { 0 };
-        if unknown >= MISSING_POLLS_MAX {
+        let progress = cluster.read_any(&call).await;
+        let is_missing = progress.as_ref().is_err_and(ask::is_not_found);
+        missing_polls = if is_missing { missing_polls + 1 } else { 0 };
+        if missing_polls >= MISSING_POLLS_MAX {
             bail!("table {table} was deleted meanwhile");
         }
-        // While no node answers it may still go on.
-        if let Ok(now) = now {
-            if let (Some(bytes), Some(total)) = (now.bytes, now.bytes_total) {
+        // The restore may continue while no node responds, so other errors are ignored.
+        if let Ok(progress) = progress {
+            if let (Some(bytes), Some(total)) = (progress.bytes, progress.bytes_total) {
                 bar.set_length(total.max(bytes));
                 bar.set_position(bytes);
             }
-            match now.status {
+            match progress.status {
                 TableState::Creating => {
-                    if let Some(why) = now.failure {
+                    if let Some(reason) = progress.failure {
                         bail!(
-                            "table {table} cannot be restored now: {why}. The restore is retried until \
+                            "table {table} cannot be restored now: {reason}. The restore is retried until \
                              the table is dropped (`admin table drop`)"
                         );
                     }
@@ -134,14 +138,14 @@ pub(in crate::admin) async fn restore(
     cluster: &Cluster,
     args: &RestoreArgs,
 ) -> anyhow::Result<Value> {
-    let cluster = cluster.only()?;
+    let cluster = cluster.single_region()?;
     if args.all_settings && omits_ttl(cluster, args.from.vault.as_ref()).await? {
-        eprintln!(
+        errln!(
             "note: a table from a vault is restored with time to live disabled; `admin archive list --vault` \
              shows its attribute, and UpdateTimeToLive enables it"
         );
     } else if args.all_settings {
-        eprintln!(
+        errln!(
             "note: if the source had time to live, the new table deletes the items that have expired since; \
              restore without --all-settings to keep them"
         );
@@ -151,26 +155,45 @@ pub(in crate::admin) async fn restore(
         request.all_settings = args.all_settings;
         let job = restore_jobs::run(cluster, &request).await?;
         ensure!(job.state == OperationState::Completed, job.progress);
-        return Ok(
-            json!({"table": args.to, "at": restore_jobs::restored_time(&job), "status": "Active"}),
-        );
+        let at = restore_jobs::restored_time(&job);
+        return Ok(restored(&args.to, &at, job.completeness.get(&args.to)));
     }
     let request =
         RestoreRequest { all_settings: args.all_settings, ..request(&args.from, &args.to) };
-    let begun = begin(cluster, &request).await?;
-    wait(cluster, &begun.table).await?;
-    Ok(json!({"table": begun.table, "at": begun.at, "status": "Active"}))
+    let started = begin(cluster, &request).await?;
+    wait(cluster, &started.table).await?;
+    Ok(restored(&started.table, &started.at, started.completeness.as_ref()))
+}
+
+/// Returns the result of `admin restore`, and prints where the items came from and what they may lack.
+fn restored(table: &str, at: &str, completeness: Option<&RestoreCompleteness>) -> Value {
+    let mut result = json!({"table": table, "at": at, "status": "Active"});
+    if let Some(region) = completeness.and_then(|it| it.from_region.as_ref()) {
+        errln!(
+            "note: this region may have lacked writes of other regions at {at}, so the items come from the \
+             archive of {region}"
+        );
+        result["from_region"] = json!(region);
+    }
+    if let Some(complete_at) = completeness.and_then(|it| it.complete_at.as_ref()) {
+        errln!(
+            "warning: table {table} may lack the writes that other regions acknowledged between {complete_at} \
+             and {at}; to get those, restore from such a region with --from-region, or choose a later time"
+        );
+        result["complete_at"] = json!(complete_at);
+    }
+    result
 }
 
 /// `admin archive`.
 pub(in crate::admin) async fn archive(
     cluster: &Cluster,
     command: &ArchiveCommand,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<Value> {
     match command {
         ArchiveCommand::List { vault } => {
-            let mut listed = list(cluster.only()?, vault.as_ref()).await?;
+            let mut listed = list(cluster.single_region()?, vault.as_ref()).await?;
             for row in
                 crate::admin::show::rows(&mut listed, "archived").filter_map(Value::as_object_mut)
             {
@@ -182,7 +205,7 @@ pub(in crate::admin) async fn archive(
             Ok(listed)
         }
         ArchiveCommand::Rewrap { from_cluster, from_region, vault } => {
-            let cluster = cluster.only()?;
+            let cluster = cluster.single_region()?;
             if vault.is_some() {
                 cluster.feature_level().await?.require(Feature::VaultRewrap)?;
             }
@@ -191,16 +214,18 @@ pub(in crate::admin) async fn archive(
                 region: from_region.clone(),
                 vault: vault.clone(),
             };
-            let answer = cluster.change(&calls::rewrap(&body), None).await?;
-            let (failed, answer) = (answer.failed.len(), answer.to_json());
+            let response = cluster.send_change(&calls::rewrap(&body), None).await?;
+            let failed = response.failed.len();
+            let response = response.to_json();
             if failed > 0 {
-                output::result(shell.output, &answer, crate::admin::show::text);
+                output::print_result(globals.output, &response, crate::admin::show::text);
                 bail!("the data keys of {failed} tables or backups were not rewrapped");
             }
-            Ok(answer)
+            Ok(response)
         }
+        ArchiveCommand::CheckKeys => check_keys::run(cluster, globals).await,
         ArchiveCommand::Delete { number, backup, from_cluster, from_region, vault, yes } => {
-            let cluster = cluster.only()?;
+            let cluster = cluster.single_region()?;
             cluster.feature_level().await?.require(Feature::Manifests)?;
             let kind = if *backup || vault.is_some() { "backup" } else { "table" };
             let subject =
@@ -216,10 +241,14 @@ pub(in crate::admin) async fn archive(
                 backup: *backup,
                 vault: vault.clone(),
             };
-            cluster.change(&calls::delete_archived(&body), None).await?;
+            cluster.send_change(&calls::delete_archived(&body), None).await?;
             Ok(json!({"deleted": subject}))
         }
-        ArchiveCommand::Rebuild(args) => rebuild::run(cluster.only()?, args, shell).await,
-        ArchiveCommand::Recover(args) => recover::run(cluster, args, shell).await,
+        ArchiveCommand::Rebuild(args) => {
+            recovery::run(cluster.single_region()?, &recovery::rebuild_request(args), globals).await
+        }
+        ArchiveCommand::Recover(args) => {
+            recovery::run(cluster, &recovery::recover_request(args), globals).await
+        }
     }
 }

@@ -1,20 +1,22 @@
-//! Has a region execute a restore job, and waits for its outcome.
+//! Starts a restore job in a region, and waits for its outcome.
 
 use super::args::SourceArgs;
-use super::restore::{progress_bar, with_hint};
+use super::restore::{self, progress_bar, with_hint};
 use crate::admin::ask::{self, Cluster};
 use crate::admin::receipts::Receipt;
 use anyhow::bail;
 use meridian_admin::calls;
 use meridian_admin::types::{
-    OperationState, RestoreJob, RestoreJobRequest, RestorePurpose, RestoredTable, TableState,
+    OperationState, RestoreJob, RestoreJobRequest, RestorePurpose, RestoreRequest, RestoredTable,
+    TableState,
 };
 use meridian_control::feature_level::Feature;
+use meridian_drill::errln;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Without jobs, the command executes each step itself.
+/// Whether the cluster can run restore jobs. If it cannot, the command executes each step itself.
 pub(super) async fn are_supported(cluster: &Cluster) -> anyhow::Result<bool> {
     Ok(cluster.feature_level().await?.allows(Feature::Fencing))
 }
@@ -37,9 +39,10 @@ pub(super) async fn run(
     cluster: &Cluster,
     request: &RestoreJobRequest,
 ) -> anyhow::Result<RestoreJob> {
-    let job = cluster.change(&calls::start_restore_job(request), None).await.map_err(with_hint)?;
+    let job =
+        cluster.send_change(&calls::start_restore_job(request), None).await.map_err(with_hint)?;
     if job.continued {
-        eprintln!("an earlier command has started this operation; its outcome follows");
+        errln!("an earlier command has started this operation; its outcome follows");
     }
     wait(cluster, job, request.purpose).await
 }
@@ -56,7 +59,7 @@ pub(super) async fn wait(
     };
     while job.state == OperationState::Running || job.tables.iter().any(is_deleting_scratch) {
         tokio::time::sleep(POLL_INTERVAL).await;
-        match cluster.first(&calls::restore_job(&job.id)).await {
+        match cluster.read_any(&calls::restore_job(&job.id)).await {
             Ok(latest) => {
                 job = latest;
                 bar.set_message(job.progress.clone());
@@ -68,6 +71,9 @@ pub(super) async fn wait(
         }
     }
     bar.finish_and_clear();
+    for note in &job.notes {
+        errln!("note: {note}");
+    }
     cluster.receipts.add(Receipt::RestoreJob(job.id.clone()));
     if job.state == OperationState::Cancelled {
         bail!("the operation was cancelled: {}", job.progress);
@@ -75,41 +81,35 @@ pub(super) async fn wait(
     Ok(job)
 }
 
-/// Runs jobs until one returns an error. If earlier ones have tables to report, the error is returned beside them.
-pub(super) async fn in_turn(
-    jobs: Vec<impl Future<Output = anyhow::Result<Vec<RestoredTable>>>>,
-) -> anyhow::Result<(Vec<RestoredTable>, Option<anyhow::Error>)> {
-    let mut restored = Vec::new();
-    for job in jobs {
-        match job.await {
-            Ok(tables) => restored.extend(tables),
-            Err(error) if restored.is_empty() => return Err(error),
-            Err(error) => return Ok((restored, Some(error))),
-        }
+/// Executes the request in a cluster without restore jobs.
+pub(super) async fn restore_each(cluster: &Cluster, job: &RestoreJobRequest) -> Vec<RestoredTable> {
+    let mut tables = Vec::new();
+    for (name, source) in &job.sources {
+        let request = RestoreRequest {
+            source: source.clone(),
+            cluster: job.cluster.clone(),
+            region: job.region.clone(),
+            backup: job.backup,
+            vault: job.vault.clone(),
+            at_ms: job.at_ms.or(job.default_at_ms).filter(|_| !job.backup),
+            to: name.clone(),
+            all_settings: job.all_settings,
+            scratch: false,
+        };
+        let (at, failure) = match restore::begin(cluster, &request).await {
+            Ok(started) => (Some(started.at), None),
+            Err(error) => (None, Some(format!("{error:#}"))),
+        };
+        tables.push(RestoredTable { table: name.clone(), at, status: None, failure });
     }
-    Ok((restored, None))
+    for table in tables.iter_mut().filter(|it| it.failure.is_none()) {
+        table.failure =
+            restore::wait(cluster, &table.table).await.err().map(|error| format!("{error:#}"));
+    }
+    tables
 }
 
-/// The time that the only table of a job restores.
+/// The point in time to which a job restores its only table.
 pub(super) fn restored_time(job: &RestoreJob) -> String {
     job.tables.first().and_then(|table| table.at.clone()).unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    async fn job(name: Option<&'static str>) -> anyhow::Result<Vec<RestoredTable>> {
-        let Some(name) = name else { bail!("refused") };
-        Ok(vec![RestoredTable { table: name.to_owned(), at: None, status: None, failure: None }])
-    }
-
-    #[tokio::test]
-    async fn the_error_of_a_job_keeps_the_tables_of_the_earlier_ones() {
-        let jobs = vec![job(Some("music")), job(None), job(Some("films"))];
-        let (tables, error) = in_turn(jobs).await.unwrap();
-        assert!(matches!(&tables[..], [it] if it.table == "music"));
-        assert_eq!(error.unwrap().to_string(), "refused");
-        assert!(in_turn(vec![job(None), job(Some("films"))]).await.is_err());
-    }
 }

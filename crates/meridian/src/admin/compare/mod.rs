@@ -13,7 +13,7 @@ use meridian_admin::types::{
     Comparisons, ComparisonsQuery, ReplaceReplicaRequest, StartComparisonsRequest,
 };
 use meridian_admin::{Body, calls};
-use meridian_drill::Shell;
+use meridian_drill::GlobalOptions;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -21,26 +21,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn run(
     cluster: &Cluster,
     command: &CompareCommand,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
     let response = match *command {
-        CompareCommand::Show { keys } => results(cluster, keys).await?.to_json(),
+        CompareCommand::Show { keys } => fetch_results(cluster, keys).await?.to_json(),
         CompareCommand::Run { ref table } => {
-            return compare_now(cluster, table.as_deref(), shell).await;
+            return compare_now(cluster, table.as_deref(), globals).await;
         }
         CompareCommand::Replace { partition, node, from } => {
             let call = calls::replace_replica(&ReplaceReplicaRequest { partition, node, from });
-            cluster.change_where_known(&call.verbatim()).await?
+            cluster.send_change_where_known(&call.verbatim()).await?
         }
     };
-    output::result(shell.output, &response, show::text);
+    output::print_result(globals.output, &response, show::text);
     Ok(())
 }
 
 /// Fails unless every region responds, because a missing region would look like one without differences.
-async fn results(cluster: &Cluster, keys: bool) -> anyhow::Result<Comparisons> {
+async fn fetch_results(cluster: &Cluster, keys: bool) -> anyhow::Result<Comparisons> {
     let mut all = Comparisons::default();
-    for (_, response) in cluster.each_region(&calls::comparisons(&ComparisonsQuery { keys })).await
+    for (_, response) in
+        cluster.query_each_region(&calls::comparisons(&ComparisonsQuery { keys })).await
     {
         let Comparisons { regions, differing_replicas, differing_items } = response?;
         if !all.regions.iter().any(|known| regions.iter().any(|new| new.region == known.region)) {
@@ -55,26 +56,30 @@ async fn results(cluster: &Cluster, keys: bool) -> anyhow::Result<Comparisons> {
 async fn start(cluster: &Cluster, table: Option<&str>) -> anyhow::Result<()> {
     let call =
         calls::start_comparisons(&StartComparisonsRequest { table: table.map(str::to_owned) });
-    let responses = cluster.each_region(&call).await;
+    let responses = cluster.query_each_region(&call).await;
     let is_started = responses.iter().any(|(_, response)| response.is_ok());
     let mut errors = responses.into_iter().filter_map(|(_, response)| response.err());
     // A table need not exist in every region.
     errors.find(|error| !(is_started && is_not_found(error))).map_or(Ok(()), Err)
 }
 
-async fn compare_now(cluster: &Cluster, table: Option<&str>, shell: &Shell) -> anyhow::Result<()> {
+async fn compare_now(
+    cluster: &Cluster,
+    table: Option<&str>,
+    globals: &GlobalOptions,
+) -> anyhow::Result<()> {
     start(cluster, table).await?;
     let began = Instant::now();
     let (all, is_complete) = loop {
-        let all = results(cluster, false).await?;
+        let all = fetch_results(cluster, false).await?;
         let is_complete =
             all.regions.iter().all(|it| it.pending == 0 && it.silent_nodes.is_empty());
-        if is_complete || began.elapsed() >= cluster.time() {
+        if is_complete || began.elapsed() >= cluster.timeout() {
             break (all, is_complete);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    output::result(shell.output, &all.to_json(), show::text);
+    output::print_result(globals.output, &all.to_json(), show::text);
     ensure!(
         is_complete,
         "the comparisons have not completed, and continue; see `meridian admin compare show`"

@@ -46,9 +46,9 @@ const ROUTER_ROUTES: &[Route] = &[("status.json", "/admin/router/status"), CONFI
 /// The text fields of `/admin/tasks` that are names.
 const TASK_NAMES: [&str; 3] = ["task", "about", "table"];
 
-/// What a node or router returned.
+/// The responses of one node or router.
 pub(super) struct Server {
-    /// Its directory in the bundle.
+    /// The name of the server's directory in the bundle.
     name: String,
     admin: String,
     /// The content of each file, or the reason why it is missing. The metrics are one string.
@@ -56,14 +56,14 @@ pub(super) struct Server {
 }
 
 impl Server {
-    async fn ask(cluster: &Cluster, admin: &str, routes: &[Route]) -> Server {
+    async fn query(cluster: &Cluster, admin: &str, routes: &[Route]) -> Server {
         let client = cluster.client(admin, REQUEST_TIMEOUT);
         let files = routes.iter().map(async |route| (*route, fetch(&client, *route).await));
         Server { name: String::new(), admin: client.url(), files: join_all(files).await }
     }
 
     fn file(&self, route: Route) -> &Value {
-        let found = self.files.iter().find(|(asked, _)| *asked == route);
+        let found = self.files.iter().find(|(queried, _)| *queried == route);
         found.and_then(|(_, content)| content.as_ref().ok()).unwrap_or(&Value::Null)
     }
 
@@ -71,7 +71,7 @@ impl Server {
         ClusterStatus::from_json(self.file(STATUS)).ok()
     }
 
-    /// Whether it returned more than the metrics, which need no credentials.
+    /// Whether the server returned more than the metrics, which need no credentials.
     pub fn has_admin_response(&self) -> bool {
         self.files.iter().any(|(route, content)| *route != METRICS && content.is_ok())
     }
@@ -99,35 +99,36 @@ impl Server {
         self.files.into_iter().filter_map(move |((file, _), content)| {
             let bytes = match content.ok()? {
                 Value::String(text) => text.into_bytes(),
-                value => pretty(&value),
+                value => pretty_json(&value),
             };
             Some((format!("{}/{file}", self.name), bytes))
         })
     }
 }
 
-pub(super) fn pretty(value: &Value) -> Vec<u8> {
+pub(super) fn pretty_json(value: &Value) -> Vec<u8> {
     format!("{value:#}\n").into_bytes()
 }
 
-/// The nodes, and then the routers.
-pub(super) async fn servers(cluster: &Cluster) -> Vec<Server> {
+/// Collects the files of all servers. The result lists the nodes before the routers.
+pub(super) async fn query_servers(cluster: &Cluster) -> Vec<Server> {
     let routers = (1..).zip(cluster.routers()).map(async |(number, admin)| Server {
         name: format!("router-{number}"),
-        ..Server::ask(cluster, admin, ROUTER_ROUTES).await
+        ..Server::query(cluster, admin, ROUTER_ROUTES).await
     });
-    let (mut servers, routers) = tokio::join!(nodes(cluster), join_all(routers));
+    let (mut servers, routers) = tokio::join!(query_nodes(cluster), join_all(routers));
     servers.extend(routers);
     servers
 }
 
 /// The nodes that the command line names, and the other members that those nodes know.
-async fn nodes(cluster: &Cluster) -> Vec<Server> {
+async fn query_nodes(cluster: &Cluster) -> Vec<Server> {
     let named = cluster.named_nodes();
-    let asked = join_all(named.iter().map(|(_, url)| Server::ask(cluster, url, NODE_ROUTES))).await;
-    let mut others = members(cluster, &asked);
+    let queried =
+        join_all(named.iter().map(|(_, url)| Server::query(cluster, url, NODE_ROUTES))).await;
+    let mut others = members(cluster, &queried);
     let mut nodes: Vec<Server> = Vec::new();
-    for (number, ((listed, _), server)) in (1..).zip(named.into_iter().zip(asked)) {
+    for (number, ((listed, _), server)) in (1..).zip(named.into_iter().zip(queried)) {
         let by_address = others.iter().find(|(_, url)| **url == server.admin).map(|(id, _)| *id);
         let id = server.status().map(|status| status.node).or(listed).or(by_address);
         others.retain(|other, _| Some(*other) != id);
@@ -138,7 +139,7 @@ async fn nodes(cluster: &Cluster) -> Vec<Server> {
     let others = others.into_iter().map(async |(id, admin)| {
         let name = format!("node-{id}");
         if cluster.protects_secret(&admin) {
-            return Server { name, ..Server::ask(cluster, &admin, NODE_ROUTES).await };
+            return Server { name, ..Server::query(cluster, &admin, NODE_ROUTES).await };
         }
         let reason = "not queried without TLS or an access key; name it with --endpoint";
         let files = NODE_ROUTES.iter().map(|route| (*route, Err(reason.to_owned()))).collect();

@@ -14,10 +14,10 @@ use super::show;
 use super::status::Status;
 use crate::output;
 use anyhow::{Context, anyhow, ensure};
-use collect::{Server, pretty};
+use collect::{Server, pretty_json};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use meridian_drill::Shell;
+use meridian_drill::GlobalOptions;
 use serde_json::{Value, json};
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -36,7 +36,7 @@ type Entry = (String, Vec<u8>);
 pub(super) async fn run(
     cluster: &Cluster,
     out: Option<&Path>,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
     let now = SystemTime::now();
     let time = humantime::format_rfc3339_seconds(now).to_string();
@@ -51,7 +51,7 @@ pub(super) async fn run(
         SUMMARY_TIMEOUT,
         Status::collect_with(cluster, collect::without_error_texts),
     );
-    let (summary, servers) = tokio::join!(summary, collect::servers(cluster));
+    let (summary, servers) = tokio::join!(summary, collect::query_servers(cluster));
     let summary = summary.unwrap_or_else(|_| Err(anyhow!("timed out after {SUMMARY_TIMEOUT:?}")));
     if !servers.iter().any(Server::has_admin_response) {
         let cause = summary.err().unwrap_or_else(|| anyhow!("no node or router responds"));
@@ -62,7 +62,7 @@ pub(super) async fn run(
     match summary {
         Ok(status) => {
             entries.push(("status.txt".to_owned(), format!("{}\n", status.text()).into_bytes()));
-            entries.push(("status.json".to_owned(), pretty(&status.json())));
+            entries.push(("status.json".to_owned(), pretty_json(&status.json())));
         }
         Err(error) => missing.push(
             json!({"server": "cluster", "files": ["status.txt", "status.json"], "reason": format!("{error:#}")}),
@@ -73,12 +73,12 @@ pub(super) async fn run(
         "format": 1, "time": time, "collected_by": env!("MERIDIAN_LONG_VERSION"),
         "servers": listed, "missing": missing,
     });
-    entries.insert(0, ("manifest.json".to_owned(), pretty(&manifest)));
+    entries.insert(0, ("manifest.json".to_owned(), pretty_json(&manifest)));
     entries.extend(servers.into_iter().flat_map(Server::into_entries));
     create(&path, |file| pack(file, &name, now, &entries))
         .with_context(|| format!("cannot write {}", path.display()))?;
     let result = json!({"file": path.display().to_string(), "servers": listed, "missing": missing});
-    output::result(shell.output, &result, show::text);
+    output::print_result(globals.output, &result, show::text);
     Ok(())
 }
 

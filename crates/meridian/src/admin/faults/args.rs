@@ -5,7 +5,7 @@
 use anyhow::{Context, bail, ensure};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use meridian_admin::fault::{FaultKind, Target, Traffic};
-use meridian_drill::cli::durations::span;
+use meridian_drill::cli::durations::parse_duration;
 use std::time::Duration;
 
 /// Injected faults.
@@ -38,13 +38,13 @@ pub struct StartArgs {
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
     /// How long the fault lasts, such as 30s; at most 12h.
-    #[arg(long = "for", value_name = "SPAN", value_parser = span)]
+    #[arg(long = "for", value_name = "SPAN", value_parser = parse_duration)]
     pub duration: Duration,
     /// For isolate: which peer traffic is dropped [default: both].
     #[arg(long, value_name = "both|inbound|outbound|control", value_parser = traffic)]
     traffic: Option<Traffic>,
     /// For delay and slow-disk: the time added to each round trip or sync, such as 200ms.
-    #[arg(long, value_name = "SPAN", value_parser = span)]
+    #[arg(long, value_name = "SPAN", value_parser = parse_duration)]
     delay: Option<Duration>,
     /// For slow-disk: syncs block until the fault ends.
     #[arg(long, conflicts_with = "delay")]
@@ -93,7 +93,7 @@ fn traffic(text: &str) -> Result<Traffic, String> {
 }
 
 fn offset_ms(text: &str) -> Result<i64, String> {
-    let size = span(text.strip_prefix(['-', '+']).unwrap_or(text))?;
+    let size = parse_duration(text.strip_prefix(['-', '+']).unwrap_or(text))?;
     let ms = i64::try_from(size.as_millis()).map_err(|_| format!("{text} is too large"))?;
     Ok(if text.starts_with('-') { -ms } else { ms })
 }

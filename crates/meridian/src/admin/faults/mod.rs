@@ -20,9 +20,9 @@ use args::StartArgs;
 use meridian_admin::calls;
 use meridian_admin::client::{FaultClient, Responses};
 use meridian_admin::fault::{ActiveFault, Fault, FaultKind, Location, StartFault, StopFault};
-use meridian_admin::health::problems::remaining;
+use meridian_admin::health::problems::format_remaining_time;
 use meridian_admin::types::BlackholeRequest;
-use meridian_drill::Shell;
+use meridian_drill::GlobalOptions;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -34,106 +34,121 @@ const REOPEN_BACKOFF: Duration = Duration::from_millis(50);
 pub(super) async fn run(
     cluster: &Cluster,
     command: &FaultCommand,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
     match command {
-        FaultCommand::Start(args) => start(cluster, args, shell).await,
+        FaultCommand::Start(args) => start(cluster, args, globals).await,
         FaultCommand::List => {
             let survey = survey(cluster).await?;
-            print(shell, "faults", &survey.faults(), survey.unreached_json());
+            print(globals, "faults", &survey.faults(), survey.unreached_json());
             Ok(())
         }
-        FaultCommand::Stop { id } => stop(cluster, id.as_deref(), shell).await,
+        FaultCommand::Stop { id } => stop(cluster, id.as_deref(), globals).await,
     }
 }
 
 /// A fault as JSON: the object of the admin API, and the nodes that have it.
-pub(super) fn to_json((active, nodes): &(ActiveFault, Vec<u64>)) -> Value {
+pub(super) fn to_json(active: &ActiveFault, nodes: &[u64]) -> Value {
     let mut value = json!(active);
     value["nodes"] = json!(nodes);
     value
 }
 
 /// A fault as a table row.
-pub(super) fn to_row((active, nodes): &(ActiveFault, Vec<u64>)) -> Value {
+pub(super) fn to_row(active: &ActiveFault, nodes: &[u64]) -> Value {
     let Fault { id, kind, target } = &active.fault;
     json!({
         "id": id,
         "kind": kind.to_string(),
         "target": target.to_string(),
         "nodes": nodes,
-        "remaining": remaining(active).unwrap_or_else(|| "no deadline".to_owned()),
+        "remaining": format_remaining_time(active).unwrap_or_else(|| "no deadline".to_owned()),
     })
 }
 
-fn print(shell: &Shell, name: &str, faults: &[(ActiveFault, Vec<u64>)], unreached: Vec<Value>) {
-    let mut text = json!({name: faults.iter().map(to_row).collect::<Vec<_>>()});
+fn print(
+    globals: &GlobalOptions,
+    name: &str,
+    faults: &[(ActiveFault, Vec<u64>)],
+    unreached: Vec<Value>,
+) {
+    let mut text =
+        json!({name: faults.iter().map(|(fault, nodes)| to_row(fault, nodes)).collect::<Vec<_>>()});
     if !unreached.is_empty() {
         text["unreachable"] = json!(unreached);
     }
-    let faults: Vec<Value> = faults.iter().map(to_json).collect();
+    let faults: Vec<Value> = faults.iter().map(|(fault, nodes)| to_json(fault, nodes)).collect();
     let value = json!({name: faults, "unreachable": unreached});
-    output::result(shell.output, &value, |_| show::text(&text));
+    output::print_result(globals.output, &value, |_| show::text(&text));
 }
 
 async fn survey(cluster: &Cluster) -> anyhow::Result<Survey> {
-    reaching_any(Survey::take(cluster).await)
+    require_reached_node(Survey::take(cluster).await)
 }
 
-fn reaching_any(survey: Survey) -> anyhow::Result<Survey> {
-    let reasons: Vec<String> = survey.unreached.iter().map(|one| one.describe()).collect();
+fn require_reached_node(survey: Survey) -> anyhow::Result<Survey> {
+    let reasons: Vec<String> =
+        survey.unreached.iter().map(|unreached_node| unreached_node.describe()).collect();
     ensure!(!survey.reached.is_empty(), "no node reports its faults: {}", reasons.join("; "));
     Ok(survey)
 }
 
-async fn start(cluster: &Cluster, args: &StartArgs, shell: &Shell) -> anyhow::Result<()> {
-    let (kind, target) = (args.kind()?, args.target()?);
+async fn start(cluster: &Cluster, args: &StartArgs, globals: &GlobalOptions) -> anyhow::Result<()> {
+    let kind = args.kind()?;
+    let target = args.target()?;
     let id = format!("{}-{:08x}", kind.name(), rand::random::<u32>());
     let fault = Fault { id, kind, target };
     let survey = survey(cluster).await?;
-    let (nodes, client) = (involved(&survey, &fault)?, survey.client());
+    let nodes = involved_nodes(&survey, &fault)?;
+    let client = survey.client();
     let duration_ms = u64::try_from(args.duration.as_millis()).unwrap_or(u64::MAX);
     let mut request = StartFault { fault, duration_ms, dry_run: true };
-    if let Some(errors) = errors(&client.send_start(&nodes, &request).await) {
+    if let Some(errors) = describe_errors(&client.send_start(&nodes, &request).await) {
         bail!("the fault was not started: {errors}");
     }
     request.dry_run = false;
-    if let Some(failed) = errors(&client.send_start(&nodes, &request).await) {
+    if let Some(failed) = describe_errors(&client.send_start(&nodes, &request).await) {
         let id = request.fault.id;
-        match errors(&send_stop(&client, &nodes, Some(&id)).await) {
+        match describe_errors(&send_stop(&client, &nodes, Some(&id)).await) {
             None => bail!("the fault could not be started, and was stopped on all nodes: {failed}"),
-            Some(left) => bail!(
+            Some(stop_errors) => bail!(
                 "the fault could not be started: {failed}. It may be active until its deadline or `meridian admin \
-                 fault stop {id}` on {left}"
+                 fault stop {id}` on {stop_errors}"
             ),
         }
     }
     if request.fault.kind == FaultKind::Crash {
-        // So that the next command reaches these nodes.
-        until_reopened(async || client.list().await).await;
+        // Wait for the admin ports to reopen, so that the next command reaches these nodes.
+        retry_until_reopened(async || client.list().await).await;
     }
     let active = ActiveFault { fault: request.fault, remaining_ms: Some(duration_ms) };
-    let started = (active, nodes);
-    let text = |_: &Value| show::text(&json!({"started": [to_row(&started)]}));
-    output::result(shell.output, &to_json(&started), text);
+    let text = |_: &Value| show::text(&json!({"started": [to_row(&active, &nodes)]}));
+    output::print_result(globals.output, &to_json(&active, &nodes), text);
     Ok(())
 }
 
 /// The nodes that must be sent a fault. All of them must have been reached.
-fn involved(survey: &Survey, fault: &Fault) -> anyhow::Result<Vec<u64>> {
+fn involved_nodes(survey: &Survey, fault: &Fault) -> anyhow::Result<Vec<u64>> {
     let listed = survey.members.iter().map(|member| &member.location);
     let all: Vec<_> = listed.chain(survey.reached.values().map(|node| &node.location)).collect();
-    if !all.iter().any(|at| fault.target.contains(at)) {
-        let place =
-            |at: &&Location| (at.node, format!("{} ({}, zone {})", at.node, at.region, at.zone));
+    if !all.iter().any(|location| fault.target.contains(location)) {
+        let place = |location: &&Location| {
+            (
+                location.node,
+                format!("{} ({}, zone {})", location.node, location.region, location.zone),
+            )
+        };
         let places: Vec<String> =
             all.iter().map(place).collect::<BTreeMap<_, _>>().into_values().collect();
         bail!("no node matches {}; the nodes are {}", fault.target, places.join(", "));
     }
-    let nodes: BTreeSet<u64> =
-        all.iter().filter(|at| fault.involves(at)).map(|at| at.node).collect();
+    let nodes: BTreeSet<u64> = all
+        .iter()
+        .filter(|location| fault.involves(location))
+        .map(|location| location.node)
+        .collect();
     if let Some(node) = nodes.iter().find(|node| !survey.reached.contains_key(node)) {
-        match survey.unreached.iter().find(|one| one.node == Some(*node)) {
+        match survey.unreached.iter().find(|unreached_node| unreached_node.node == Some(*node)) {
             Some(unreached) => bail!("the fault was not started: {}", unreached.describe()),
             None => bail!("the fault involves node {node}, which --in excludes"),
         }
@@ -141,12 +156,12 @@ fn involved(survey: &Survey, fault: &Fault) -> anyhow::Result<Vec<u64>> {
     Ok(nodes.into_iter().collect())
 }
 
-async fn stop(cluster: &Cluster, id: Option<&str>, shell: &Shell) -> anyhow::Result<()> {
+async fn stop(cluster: &Cluster, id: Option<&str>, globals: &GlobalOptions) -> anyhow::Result<()> {
     let mut survey = Survey::take(cluster).await;
     survey.retry_closed(cluster).await;
     let old_errors =
         if id.is_none() { end_old_black_holes(cluster, &survey).await } else { Vec::new() };
-    let survey = reaching_any(survey)?;
+    let survey = require_reached_node(survey)?;
     let nodes: Vec<u64> = survey.reached.keys().copied().collect();
     let responses = send_stop(&survey.client(), &nodes, id).await;
     let mut stopped = survey.faults();
@@ -154,10 +169,13 @@ async fn stop(cluster: &Cluster, id: Option<&str>, shell: &Shell) -> anyhow::Res
         nodes.retain(|node| responses.iter().any(|(id, result)| id == node && result.is_ok()));
         !nodes.is_empty() && id.is_none_or(|id| id == active.fault.id)
     });
-    print(shell, "stopped", &stopped, survey.unreached_json());
-    let unreached = survey.unreached.iter().filter(|one| !one.is_too_old);
-    let failed: Vec<String> =
-        unreached.map(|one| one.describe()).chain(errors(&responses)).chain(old_errors).collect();
+    print(globals, "stopped", &stopped, survey.unreached_json());
+    let unreached = survey.unreached.iter().filter(|unreached_node| !unreached_node.is_too_old);
+    let failed: Vec<String> = unreached
+        .map(|unreached_node| unreached_node.describe())
+        .chain(describe_errors(&responses))
+        .chain(old_errors)
+        .collect();
     ensure!(
         failed.is_empty(),
         "faults may remain active until their deadlines on {}",
@@ -166,10 +184,10 @@ async fn stop(cluster: &Cluster, id: Option<&str>, shell: &Shell) -> anyhow::Res
     Ok(())
 }
 
-/// Turns off the black hole of the nodes that have no fault routes. Returns the errors.
+/// Turns off the black hole on the nodes whose release predates the fault API. Returns the errors.
 async fn end_old_black_holes(cluster: &Cluster, survey: &Survey) -> Vec<String> {
     let mut errors = Vec::new();
-    for old in survey.unreached.iter().filter(|one| one.is_too_old) {
+    for old in survey.unreached.iter().filter(|unreached_node| unreached_node.is_too_old) {
         let client = cluster.client(&old.admin, survey::TIMEOUT);
         if let Err(error) =
             client.send(&calls::set_blackhole(&BlackholeRequest { on: false })).await
@@ -182,11 +200,11 @@ async fn end_old_black_holes(cluster: &Cluster, survey: &Survey) -> Vec<String> 
 
 async fn send_stop(client: &FaultClient, nodes: &[u64], id: Option<&str>) -> Responses {
     let request = StopFault { id: id.map(str::to_owned) };
-    until_reopened(async || client.send_stop(nodes, &request).await).await
+    retry_until_reopened(async || client.send_stop(nodes, &request).await).await
 }
 
 /// Repeats an idempotent request while a node's admin port is closed, as it is for a moment during a crash.
-async fn until_reopened(send: impl AsyncFn() -> Responses) -> Responses {
+async fn retry_until_reopened(send: impl AsyncFn() -> Responses) -> Responses {
     let deadline = Instant::now() + REOPEN_TIMEOUT;
     loop {
         let responses = send().await;
@@ -198,8 +216,8 @@ async fn until_reopened(send: impl AsyncFn() -> Responses) -> Responses {
     }
 }
 
-/// The errors among the responses, each once with its nodes.
-fn errors(responses: &Responses) -> Option<String> {
+/// Formats each distinct error among the responses, with the nodes that returned it.
+fn describe_errors(responses: &Responses) -> Option<String> {
     let mut nodes: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (node, response) in responses {
         if let Err(error) = response {

@@ -26,7 +26,7 @@ const CLOSED_TIMEOUT: Duration = Duration::from_secs(2);
 /// The faults of all nodes at one moment.
 #[derive(Default)]
 pub struct Survey {
-    /// Every node, as the cluster lists them; empty if no node could say.
+    /// The members of the cluster; empty if no node returned them.
     pub members: Vec<Member>,
     pub reached: BTreeMap<u64, NodeFaults>,
     pub unreached: Vec<Unreached>,
@@ -39,9 +39,9 @@ pub struct Unreached {
     pub node: Option<u64>,
     pub admin: String,
     pub reason: String,
-    /// Its version has no fault routes.
+    /// Whether the node's version lacks the fault routes.
     pub is_too_old: bool,
-    /// It refused or dropped the connection.
+    /// Whether the node refused or dropped the connection.
     is_closed: bool,
 }
 
@@ -62,26 +62,27 @@ pub(super) fn is_closed(response: &Result<NodeFaults, CallError>) -> bool {
 }
 
 impl Survey {
-    /// Asks the nodes that the command line names, and then the others that they know.
+    /// Queries the nodes that the command line names, and then the other members that those nodes list.
     pub async fn take(cluster: &Cluster) -> Survey {
         let mut survey = Survey::default();
-        survey.ask(cluster, cluster.named_nodes(), TIMEOUT).await;
+        survey.query(cluster, cluster.named_nodes(), TIMEOUT).await;
         let others = survey.discover(cluster).await;
-        survey.ask(cluster, others, TIMEOUT).await;
+        survey.query(cluster, others, TIMEOUT).await;
         survey
     }
 
-    /// The same for `admin status`, which must be quick, and must not send the cluster secret in clear text to an
-    /// address that the user did not name.
+    /// Like [`Survey::take`], for `admin status`, which must be quick, and must not send the cluster secret in clear
+    /// text to an address that the user did not name.
     pub async fn for_status(cluster: &Cluster) -> Survey {
-        let (mut survey, named) = (Survey::default(), cluster.named_nodes());
+        let mut survey = Survey::default();
+        let named = cluster.named_nodes();
         // The command waits for its only endpoint anyway.
         let timeout = if named.len() == 1 { TIMEOUT } else { STATUS_TIMEOUT };
-        survey.ask(cluster, named, timeout).await;
+        survey.query(cluster, named, timeout).await;
         let others = survey.discover(cluster).await.into_iter();
         let (safe, exposed): (Vec<_>, Vec<_>) =
             others.partition(|(_, url)| cluster.protects_secret(url));
-        survey.ask(cluster, safe, STATUS_TIMEOUT).await;
+        survey.query(cluster, safe, STATUS_TIMEOUT).await;
         for (node, admin) in exposed {
             let reason =
                 "not queried without TLS or an access key; name it with --endpoint".to_owned();
@@ -96,22 +97,29 @@ impl Survey {
         survey
     }
 
-    /// Asks the nodes whose admin ports were closed again for a short time: they may be re-executing for a crash.
+    /// Queries those of the nodes at these URLs that were not reached, with the full timeout.
+    pub async fn retry(&mut self, cluster: &Cluster, admin: &[String]) {
+        let missed = self.unreached.extract_if(.., |one| admin.contains(&one.admin));
+        let missed = missed.map(|one| (one.node, one.admin)).collect();
+        self.query(cluster, missed, TIMEOUT).await;
+    }
+
+    /// Briefly retries the nodes whose admin ports were closed, because they may be re-executing for an injected crash.
     pub async fn retry_closed(&mut self, cluster: &Cluster) {
         let deadline = Instant::now() + CLOSED_TIMEOUT;
         while self.unreached.iter().any(|one| one.is_closed) && Instant::now() < deadline {
             tokio::time::sleep(REOPEN_BACKOFF).await;
             let closed = self.unreached.extract_if(.., |one| one.is_closed);
             let closed = closed.map(|one| (one.node, one.admin)).collect();
-            self.ask(cluster, closed, TIMEOUT).await;
+            self.query(cluster, closed, TIMEOUT).await;
             if self.members.is_empty() {
                 let others = self.discover(cluster).await;
-                self.ask(cluster, others, TIMEOUT).await;
+                self.query(cluster, others, TIMEOUT).await;
             }
         }
     }
 
-    /// Reads the members, and returns those that have not been asked.
+    /// Reads the members, and returns those that have not been queried.
     async fn discover(&mut self, cluster: &Cluster) -> Vec<(Option<u64>, String)> {
         let Some((members, scheme)) = self.read_members().await else { return Vec::new() };
         self.members = members;
@@ -157,7 +165,7 @@ impl Survey {
         self.unreached.iter().map(row).collect()
     }
 
-    async fn ask(
+    async fn query(
         &mut self,
         cluster: &Cluster,
         nodes: Vec<(Option<u64>, String)>,

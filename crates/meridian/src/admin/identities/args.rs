@@ -1,9 +1,9 @@
 //! The command line of `meridian admin user`, `group`, `role`, `policy` and `key`.
 
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use meridian_control::identities::AdminPermission;
-use meridian_drill::cli::durations::span;
+use meridian_drill::cli::durations::parse_duration;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -29,12 +29,16 @@ pub enum HolderCommand {
     },
 }
 
-/// Permissions on the admin listener.
-const PERMISSIONS: [&str; 4] = ["read", "look", "operate", "identities"];
-
-/// Replaces `read` by its stored name, which nodes of every release accept.
+/// Parses a permission on the admin listener. Replaces `read` by its stored name, which nodes of every release accept.
 fn permission_parser() -> impl TypedValueParser<Value = String> {
-    PossibleValuesParser::new(PERMISSIONS).map(|name: String| {
+    let permissions = [
+        PossibleValue::new("read")
+            .alias("look")
+            .help("Read the cluster's status; listed under its old name, look"),
+        PossibleValue::new("operate").help("Change nodes, regions and tables, and read items"),
+        PossibleValue::new("identities").help("Change users, groups, roles, policies and keys"),
+    ];
+    PossibleValuesParser::new(permissions).map(|name: String| {
         AdminPermission::from_name(&name).map_or(name, |permission| permission.name().to_owned())
     })
 }
@@ -59,7 +63,7 @@ pub enum RoleCommand {
     Issue {
         role: String,
         /// How long the key is valid; at most a week.
-        #[arg(long = "for", value_name = "SPAN", default_value = "1h", value_parser = span)]
+        #[arg(long = "for", value_name = "SPAN", default_value = "1h", value_parser = parse_duration)]
         span: Duration,
         /// The session name, used in denials and conditions; by default the id of the key.
         #[arg(long, value_name = "NAME")]
@@ -74,7 +78,7 @@ pub enum KeyCommand {
     Add {
         user: String,
         /// Create a temporary key that expires after this time; at most a week.
-        #[arg(long = "for", value_name = "SPAN", value_parser = span)]
+        #[arg(long = "for", value_name = "SPAN", value_parser = parse_duration)]
         span: Option<Duration>,
     },
     /// List the access keys, without their secrets.
@@ -102,7 +106,7 @@ pub enum PolicyCommand {
         /// The file of the document.
         file: PathBuf,
         #[command(flatten)]
-        of: Of,
+        holder: PolicyHolderArgs,
     },
     /// List all policies and who has them.
     List,
@@ -110,32 +114,32 @@ pub enum PolicyCommand {
     Show {
         name: String,
         #[command(flatten)]
-        of: Of,
+        holder: PolicyHolderArgs,
     },
     /// Attach a shared policy to a user, group or role.
     Attach {
         name: String,
         #[command(flatten)]
-        of: Of,
+        holder: PolicyHolderArgs,
     },
     /// Detach a shared policy.
     Detach {
         name: String,
         #[command(flatten)]
-        of: Of,
+        holder: PolicyHolderArgs,
     },
     /// Remove a policy that nobody has attached, or an inline one.
     Remove {
         name: String,
         #[command(flatten)]
-        of: Of,
+        holder: PolicyHolderArgs,
     },
 }
 
 /// Whose policy.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
-pub struct Of {
+pub struct PolicyHolderArgs {
     #[arg(long)]
     pub user: Option<String>,
     #[arg(long)]

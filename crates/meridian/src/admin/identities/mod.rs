@@ -1,4 +1,4 @@
-//! `admin user`, `group`, `role`, `policy` and `key`: the identities that the cluster keeps.
+//! `admin user`, `group`, `role`, `policy` and `key`: manages the identities that the cluster stores.
 
 pub(super) mod args;
 
@@ -6,36 +6,43 @@ use super::ask::Cluster;
 use super::show;
 use crate::output;
 use anyhow::{Context, bail, ensure};
-use args::{GroupCommand, HolderCommand, KeyCommand, Of, PolicyCommand, RoleCommand};
+use args::{GroupCommand, HolderCommand, KeyCommand, PolicyCommand, PolicyHolderArgs, RoleCommand};
 use meridian_admin::calls;
+use meridian_admin::client::CallError;
 use meridian_admin::types::{
     AddKeyRequest, HolderName, MemberRequest, PermissionsRequest, PutPolicyRequest, StoredPolicy,
 };
-use meridian_drill::Shell;
+use meridian_drill::GlobalOptions;
+use meridian_drill::errln;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 
-pub(super) async fn holder(
+pub(super) async fn run_holder_command(
     cluster: &Cluster,
     kind: &str,
     command: &HolderCommand,
 ) -> anyhow::Result<Value> {
     let permissions = |admin: &[String]| PermissionsRequest { admin: admin.to_vec() };
     let call = match command {
-        HolderCommand::List => return section(cluster, &format!("{kind}s")).await,
+        HolderCommand::List => return fetch_section(cluster, &format!("{kind}s")).await,
         HolderCommand::Add { name, admin } => calls::add_holder(kind, name, &permissions(admin)),
         HolderCommand::Remove { name } => calls::remove_holder(kind, name),
         HolderCommand::Rights { name, admin } => {
             calls::set_holder_permissions(kind, name, &permissions(admin))
         }
     };
-    cluster.change(&call.verbatim(), None).await
+    cluster.send_change(&call.verbatim(), None).await
 }
 
-pub(super) async fn group(cluster: &Cluster, command: &GroupCommand) -> anyhow::Result<Value> {
+pub(super) async fn run_group_command(
+    cluster: &Cluster,
+    command: &GroupCommand,
+) -> anyhow::Result<Value> {
     let call = match command {
-        GroupCommand::Holder(command) => return holder(cluster, "group", command).await,
+        GroupCommand::Holder(command) => {
+            return run_holder_command(cluster, "group", command).await;
+        }
         GroupCommand::Join { group, user } => {
             calls::join_group(group, &MemberRequest { user: user.clone() })
         }
@@ -43,48 +50,54 @@ pub(super) async fn group(cluster: &Cluster, command: &GroupCommand) -> anyhow::
             calls::leave_group(group, &MemberRequest { user: user.clone() })
         }
     };
-    cluster.change(&call.verbatim(), None).await
+    cluster.send_change(&call.verbatim(), None).await
 }
 
-/// One list of what the cluster keeps.
-async fn section(cluster: &Cluster, name: &str) -> anyhow::Result<Value> {
-    let all = cluster.first(&calls::identities().verbatim()).await?;
+/// Fetches one list of the identities document, such as `users` or `keys`.
+async fn fetch_section(cluster: &Cluster, name: &str) -> anyhow::Result<Value> {
+    let all = cluster.read_any(&calls::identities().verbatim()).await?;
     Ok(json!({ name: all[name] }))
 }
 
-pub(super) async fn role(
+pub(super) async fn run_role_command(
     cluster: &Cluster,
     command: &RoleCommand,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
     match command {
         RoleCommand::Holder(command) => {
-            let answer = holder(cluster, "role", command).await?;
-            output::result(shell.output, &answer, show::text);
+            let response = run_holder_command(cluster, "role", command).await?;
+            output::print_result(globals.output, &response, show::text);
             Ok(())
         }
         RoleCommand::Issue { role, span, session } => {
             let owner = HolderName { role: Some(role.clone()), ..HolderName::default() };
             let body =
                 AddKeyRequest { owner, session: session.clone(), seconds: Some(seconds(*span)?) };
-            new_key(cluster, &body, shell).await
+            new_key(cluster, &body, globals).await
         }
     }
 }
 
-pub(super) async fn key(
+pub(super) async fn run_key_command(
     cluster: &Cluster,
     command: &KeyCommand,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
     let call = match command {
         KeyCommand::Add { user, span } => {
             let seconds = span.map(seconds).transpose()?;
             let owner = HolderName { user: Some(user.clone()), ..HolderName::default() };
-            return new_key(cluster, &AddKeyRequest { owner, session: None, seconds }, shell).await;
+            new_key(cluster, &AddKeyRequest { owner, session: None, seconds }, globals).await?;
+            warn_if_without_access(cluster, user).await;
+            return Ok(());
         }
         KeyCommand::List => {
-            output::result(shell.output, &section(cluster, "keys").await?, show::text);
+            output::print_result(
+                globals.output,
+                &fetch_section(cluster, "keys").await?,
+                show::text,
+            );
             return Ok(());
         }
         KeyCommand::Reset { yes } => {
@@ -92,16 +105,16 @@ pub(super) async fn key(
                 *yes,
                 "nothing was changed: a reset permanently removes all access keys; repeat with --yes"
             );
-            let answer = cluster.change(&calls::reset_keys().verbatim(), None).await?;
-            output::result(shell.output, &answer, show::text);
+            let response = cluster.send_change(&calls::reset_keys().verbatim(), None).await?;
+            output::print_result(globals.output, &response, show::text);
             return Ok(());
         }
         KeyCommand::Off { id } => calls::disable_key(id),
         KeyCommand::On { id } => calls::enable_key(id),
         KeyCommand::Remove { id } => calls::remove_key(id),
     };
-    let answer = cluster.change(&call.verbatim(), None).await?;
-    output::result(shell.output, &answer, show::text);
+    let response = cluster.send_change(&call.verbatim(), None).await?;
+    output::print_result(globals.output, &response, show::text);
     Ok(())
 }
 
@@ -110,53 +123,80 @@ fn seconds(span: Duration) -> anyhow::Result<u64> {
     Ok(span.as_secs())
 }
 
-async fn new_key(cluster: &Cluster, body: &AddKeyRequest, shell: &Shell) -> anyhow::Result<()> {
-    let made = cluster.change(&calls::add_key(body).verbatim(), None).await;
-    let made =
-        made.context("no secret can be shown; `admin key list` shows whether the key was created")?;
-    output::result(shell.output, &made, |made: &Value| {
-        format!("{}\n\nThe secret is shown only now.", show::text(made))
+async fn new_key(
+    cluster: &Cluster,
+    body: &AddKeyRequest,
+    globals: &GlobalOptions,
+) -> anyhow::Result<()> {
+    let created = cluster.send_change(&calls::add_key(body).verbatim(), None).await;
+    let created = created.map_err(explain_key_error)?;
+    output::print_result(globals.output, &created, |created: &Value| {
+        format!("{}\n\nThe secret is shown only now.", show::text(created))
     });
     Ok(())
 }
 
-/// Whose policy a command is about.
-fn holder_name(of: &Of) -> HolderName {
-    HolderName { user: of.user.clone(), group: of.group.clone(), role: of.role.clone() }
+/// Adds advice to the error of a request for a key, unless the key was certainly not created.
+pub fn explain_key_error(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref() {
+        Some(CallError::Refused { status: ..500, .. } | CallError::Unreachable { .. }) => error,
+        _ => error.context(
+            "no secret can be shown; `meridian admin key list` shows whether the key was created",
+        ),
+    }
 }
 
-pub(super) async fn policy(
+async fn warn_if_without_access(cluster: &Cluster, name: &str) {
+    let Ok(identities) = cluster.read_any(&calls::identities()).await else { return };
+    let Some(user) = identities.users.iter().find(|it| it.name == name) else { return };
+    let grants = [&user.policies, &user.inline_policies, &user.admin];
+    if grants.into_iter().chain(&user.groups).all(Vec::is_empty) {
+        errln!(
+            "warning: user {name} has no policy, so this key can use only tables whose resource policies\n\
+             name it. `meridian key create NAME --tables TABLE` creates a user, a policy and a key at once."
+        );
+    }
+}
+
+/// The user, group or role that a policy command names.
+fn holder_name(holder: &PolicyHolderArgs) -> HolderName {
+    HolderName { user: holder.user.clone(), group: holder.group.clone(), role: holder.role.clone() }
+}
+
+pub(super) async fn run_policy_command(
     cluster: &Cluster,
     command: &PolicyCommand,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
     let call = match command {
         PolicyCommand::List => {
-            let mut answer = section(cluster, "policies").await?;
-            for policy in show::rows(&mut answer, "policies") {
+            let mut response = fetch_section(cluster, "policies").await?;
+            for policy in show::rows(&mut response, "policies") {
                 policy.as_object_mut().and_then(|fields| fields.remove("document"));
             }
-            output::result(shell.output, &answer, show::text);
+            output::print_result(globals.output, &response, show::text);
             return Ok(());
         }
-        PolicyCommand::Show { name, of } => {
-            let policies = cluster.first(&calls::identities()).await?.policies;
-            let document = document(&policies, name, of)?;
-            output::result(shell.output, &json!({ "policy": name, "document": document }), |_| {
-                document.to_owned()
-            });
+        PolicyCommand::Show { name, holder } => {
+            let policies = cluster.read_any(&calls::identities()).await?.policies;
+            let document = find_policy_document(&policies, name, holder)?;
+            output::print_result(
+                globals.output,
+                &json!({ "policy": name, "document": document }),
+                |_| document.to_owned(),
+            );
             return Ok(());
         }
-        PolicyCommand::Put { name, file, of } => calls::put_policy(
+        PolicyCommand::Put { name, file, holder } => calls::put_policy(
             name,
-            &PutPolicyRequest { holder: holder_name(of), document: text(file)? },
+            &PutPolicyRequest { holder: holder_name(holder), document: text(file)? },
         ),
-        PolicyCommand::Attach { name, of } => calls::attach_policy(name, &holder_name(of)),
-        PolicyCommand::Detach { name, of } => calls::detach_policy(name, &holder_name(of)),
-        PolicyCommand::Remove { name, of } => calls::remove_policy(name, &holder_name(of)),
+        PolicyCommand::Attach { name, holder } => calls::attach_policy(name, &holder_name(holder)),
+        PolicyCommand::Detach { name, holder } => calls::detach_policy(name, &holder_name(holder)),
+        PolicyCommand::Remove { name, holder } => calls::remove_policy(name, &holder_name(holder)),
     };
-    let answer = cluster.change(&call.verbatim(), None).await?;
-    output::result(shell.output, &answer, show::text);
+    let response = cluster.send_change(&call.verbatim(), None).await?;
+    output::print_result(globals.output, &response, show::text);
     Ok(())
 }
 
@@ -165,17 +205,21 @@ fn text(file: &Path) -> anyhow::Result<String> {
         .with_context(|| format!("cannot read {}", file.display()))
 }
 
-/// The document of a shared policy, or of an inline one of somebody.
-fn document<'a>(policies: &'a [StoredPolicy], name: &str, of: &Of) -> anyhow::Result<&'a str> {
-    let named = [("user", &of.user), ("group", &of.group), ("role", &of.role)];
+/// Finds the document of a shared policy, or of the inline policy of a user, group or role.
+fn find_policy_document<'a>(
+    policies: &'a [StoredPolicy],
+    name: &str,
+    holder: &PolicyHolderArgs,
+) -> anyhow::Result<&'a str> {
+    let named = [("user", &holder.user), ("group", &holder.group), ("role", &holder.role)];
     let owner = named.iter().find_map(|(kind, name)| Some(format!("{kind} {}", name.as_ref()?)));
-    let is_it = |policy: &&StoredPolicy| {
+    let is_match = |policy: &&StoredPolicy| {
         let is_owner = |owner: &String| policy.of.first() == Some(owner);
         policy.name == name
             && policy.inline == owner.is_some()
             && owner.as_ref().is_none_or(is_owner)
     };
-    match policies.iter().find(is_it) {
+    match policies.iter().find(is_match) {
         Some(policy) => Ok(&policy.document),
         None => bail!("there is no such policy {name}; see `meridian admin policy list`"),
     }
@@ -193,19 +237,22 @@ mod tests {
             inline,
             document: document.into(),
         };
-        let answer = [
+        let response = [
             policy("user a", false, "shared"),
             policy("user a", true, "of a"),
             policy("role a", true, "of role a"),
         ];
-        let of = |user: Option<&str>, role: Option<&str>| Of {
+        let of = |user: Option<&str>, role: Option<&str>| PolicyHolderArgs {
             user: user.map(str::to_owned),
             group: None,
             role: role.map(str::to_owned),
         };
-        assert_eq!(document(&answer, "p", &of(None, None)).unwrap(), "shared");
-        assert_eq!(document(&answer, "p", &of(Some("a"), None)).unwrap(), "of a");
-        assert_eq!(document(&answer, "p", &of(None, Some("a"))).unwrap(), "of role a");
-        assert!(document(&answer, "p", &of(Some("b"), None)).is_err());
+        assert_eq!(find_policy_document(&response, "p", &of(None, None)).unwrap(), "shared");
+        assert_eq!(find_policy_document(&response, "p", &of(Some("a"), None)).unwrap(), "of a");
+        assert_eq!(
+            find_policy_document(&response, "p", &of(None, Some("a"))).unwrap(),
+            "of role a"
+        );
+        assert!(find_policy_document(&response, "p", &of(Some("b"), None)).is_err());
     }
 }

@@ -34,10 +34,10 @@ pub enum ClusterCommand {
 }
 
 pub(in crate::admin) async fn run(cluster: &Cluster, nodes: Option<u64>) -> anyhow::Result<Value> {
-    cluster.change(&calls::init_cluster(&InitRequest { nodes }).verbatim(), None).await
+    cluster.send_change(&calls::init_cluster(&InitRequest { nodes }).verbatim(), None).await
 }
 
-/// Retries until the cluster is bootstrapped. That is safe, because an attempt completes an earlier one.
+/// Retries until the cluster is bootstrapped. Retrying is safe, because each attempt continues the previous one.
 pub(in crate::admin) async fn if_needed(
     cluster: &Cluster,
     nodes: Option<u64>,
@@ -69,9 +69,9 @@ pub(in crate::admin) async fn if_needed(
             tokio::time::sleep(RETRY_BACKOFF).await;
         }
     };
-    let result = tokio::time::timeout(cluster.time(), attempts).await;
+    let result = tokio::time::timeout(cluster.timeout(), attempts).await;
     result.unwrap_or_else(|_| {
-        let timeout = humantime::format_duration(cluster.time());
+        let timeout = humantime::format_duration(cluster.timeout());
         Err(anyhow!("the bootstrap is not confirmed after {timeout}: {last_reason}"))
     })
 }
@@ -85,7 +85,7 @@ pub(in crate::admin) async fn declare_witness(
     while let Err(error) = set_role(cluster, region, Role::Witness).await {
         let is_final =
             matches!(error.downcast_ref(), Some(CallError::Refused { status: 400..500, .. }));
-        if is_final || began.elapsed() >= cluster.time() {
+        if is_final || began.elapsed() >= cluster.timeout() {
             return Err(error).with_context(|| {
                 format!("the cluster is bootstrapped, but {region} is not a witness: see `region set-role`")
             });

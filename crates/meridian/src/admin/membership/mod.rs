@@ -2,5 +2,5 @@
 
 pub(super) mod init;
 pub(super) mod nodes;
-pub(super) mod regions;
-mod write_regions;
+pub mod regions;
+pub mod write_regions;

@@ -7,7 +7,7 @@ use anyhow::bail;
 use clap::Subcommand;
 use meridian_admin::types::{ClusterStatus, NodeRequest, NodeState, RemoveNodeRequest};
 use meridian_admin::{Body, calls};
-use meridian_drill::Shell;
+use meridian_drill::GlobalOptions;
 use serde_json::Value;
 
 /// One node.
@@ -47,7 +47,7 @@ pub enum NodeCommand {
 pub(in crate::admin) async fn run(
     cluster: &Cluster,
     command: &NodeCommand,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<Value> {
     let call = match *command {
         NodeCommand::Start { node } => return Ok(cluster.start_node(node).await?.to_json()),
@@ -59,17 +59,18 @@ pub(in crate::admin) async fn run(
             calls::drain_node(&NodeRequest { node }).verbatim()
         }
         NodeCommand::Remove { node, force, any_order } => {
-            let extras = shell.cluster.as_deref().map(ClusterExtras::read).transpose()?;
+            let extras = globals.cluster.as_deref().map(ClusterExtras::read).transpose()?;
             if !any_order && extras.is_some_and(|it| it.consecutive_ids) {
-                check_is_lowest(&cluster.first(&calls::status()).await?, node)?;
+                check_is_lowest(&cluster.read_any(&calls::status()).await?, node)?;
             }
             calls::remove_node(&RemoveNodeRequest { node, force }).verbatim()
         }
     };
-    cluster.change_where_known(&call).await
+    cluster.send_change_where_known(&call).await
 }
 
-/// A StatefulSet keeps the pod of a removed node until it is the lowest, and that pod stops every rolling update.
+/// Fails unless the node has the lowest id in its region. A StatefulSet keeps the pod of a removed node while a lower
+/// id remains, and that pod blocks every rolling update.
 fn check_is_lowest(status: &ClusterStatus, id: u64) -> anyhow::Result<()> {
     let Some(node) = status.nodes.iter().find(|it| it.id == id && it.is_member()) else {
         return Ok(());

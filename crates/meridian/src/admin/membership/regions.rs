@@ -2,16 +2,18 @@
 
 use super::write_regions::{self, WriteRegionArgs};
 use crate::admin::ask::{Cluster, is_denied};
-use crate::admin::operations;
+use crate::admin::{operations, show};
 use anyhow::{Context, bail};
 use clap::{Subcommand, ValueEnum};
 use meridian_admin::fill_progress::FillProgress;
+use meridian_admin::readiness::plan_evacuation;
 use meridian_admin::types::{
     AddRegionRequest, EvacuateRequest, FailRequest, FailbackRequest, FillRequest, RegionAdded,
     RegionsQuery, RemoveRegionRequest, RoleRequest, RoleSet,
 };
 use meridian_admin::{Body, calls};
 use meridian_control::feature_level::Feature;
+use meridian_drill::errln;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -39,7 +41,8 @@ pub enum RegionCommand {
         /// recreated.
         #[arg(long)]
         without_majority: bool,
-        /// Proceed even if the region responds, or the one to reactivate is Lost or not current.
+        /// Proceed even if the region responds, or the one to reactivate is Lost or not current. With
+        /// --without-majority, also proceed if a second region is silent, which must then be lost too.
         #[arg(long)]
         force: bool,
     },
@@ -105,10 +108,12 @@ pub enum RegionCommand {
         /// region's nodes must keep running.
         #[arg(long, conflicts_with = "abort")]
         keep_regional: bool,
+        /// Show the target, the tables and the obstacles, and change nothing.
+        #[arg(long, conflicts_with = "abort")]
+        dry_run: bool,
     },
 }
 
-/// Does what is asked of a region.
 pub(in crate::admin) async fn run(
     cluster: &Cluster,
     command: &RegionCommand,
@@ -120,111 +125,136 @@ pub(in crate::admin) async fn run(
                 without_majority: *without_majority,
                 force: *force,
             };
-            let answer = cluster.change(&calls::fail_region(region, &body), Some(region)).await?;
-            print_warnings(&answer.warnings);
+            let response =
+                cluster.send_change(&calls::fail_region(region, &body), Some(region)).await?;
+            print_warnings(&response.warnings);
             if *without_majority {
-                await_votes(cluster).await?;
+                await_voter_redistribution(cluster).await?;
             }
-            Ok(answer.to_json())
+            errln!(
+                "{region} is marked Lost, and takes no traffic until its failback.\n\
+                 `meridian status` shows what is served where, and the next step."
+            );
+            Ok(response.to_json())
         }
-        RegionCommand::Evacuate { region, to, abort, keep_regional } => {
+        RegionCommand::Evacuate { region, to, abort, keep_regional, dry_run } => {
             let body = EvacuateRequest {
                 target: to.clone(),
                 abort: *abort,
                 keep_regional: *keep_regional,
             };
-            let answer =
-                cluster.change(&calls::evacuate_region(region, &body), Some(region)).await?;
-            print_warnings(&answer.warnings);
-            if !answer.moved_tables.is_empty() {
-                eprintln!(
+            if *dry_run {
+                let plan = plan_evacuation(&cluster.evidence().await?, region, &body)?;
+                let mut document = json!(plan);
+                for (row, obstacle) in show::rows(&mut document, "obstacles").zip(&plan.obstacles) {
+                    row["next"] = json!(obstacle.next.to_string());
+                }
+                return Ok(document);
+            }
+            let response =
+                cluster.send_change(&calls::evacuate_region(region, &body), Some(region)).await?;
+            print_warnings(&response.warnings);
+            if !response.moved_tables.is_empty() {
+                errln!(
                     "these tables have a new write region. To return them after the failback: admin table move {} --to {region}",
-                    answer.moved_tables.join(",")
+                    response.moved_tables.join(",")
                 );
             }
-            Ok(answer.to_json())
+            Ok(response.to_json())
         }
         RegionCommand::SetRole { region, role } => {
             Ok(set_role(cluster, region, *role).await?.to_json())
         }
         RegionCommand::Add { region, witness: true, .. } => {
             cluster.feature_level().await?.require(Feature::WitnessRole)?;
-            let answer = add(cluster, region, false, None).await?;
+            let response = add(cluster, region, false, None).await?;
             set_role(cluster, region, Role::Witness).await.with_context(|| {
                 format!("{region} was added, but is not a witness yet: run `region set-role {region} witness`")
             })?;
-            added(&answer, &json!([]))
+            added_output(&response, &json!([]))
         }
         RegionCommand::Add { region, tables, witness: false } => {
-            let answer = add(cluster, region, false, tables.as_deref()).await?;
+            let response = add(cluster, region, false, tables.as_deref()).await?;
             let tables = match tables {
                 Some(tables) => {
-                    fill(cluster, region, wanted(tables), answer.operation.is_none()).await?
+                    backfill_tables(
+                        cluster,
+                        region,
+                        parse_tables(tables),
+                        response.operation.is_none(),
+                    )
+                    .await?
                 }
                 None => json!([]),
             };
-            added(&answer, &tables)
+            added_output(&response, &tables)
         }
         RegionCommand::Rebuild { region, tables } => {
-            let answer = add(cluster, region, true, tables.as_deref()).await?;
-            let must_exist = tables.is_some() && answer.operation.is_none();
-            let tables = match (tables, answer.tables.clone()) {
-                (Some(tables), _) => wanted(tables),
-                (None, Some(had)) => {
-                    if had.is_empty() && answer.operation.is_none() {
-                        eprintln!(
+            let response = add(cluster, region, true, tables.as_deref()).await?;
+            let must_exist = tables.is_some() && response.operation.is_none();
+            let tables = match (tables, response.tables.clone()) {
+                (Some(tables), _) => parse_tables(tables),
+                (None, Some(former)) => {
+                    if former.is_empty() && response.operation.is_none() {
+                        errln!(
                             "warning: {region} had no replicas, so it gets none. If an earlier rebuild was \
                              interrupted, repeat this command with --tables"
                         );
                     }
-                    Some(had)
+                    Some(former)
                 }
                 (None, None) => bail!(
                     "{region} was given up before, and its list of tables with it: name them by --tables \
                      music,orders. A node's log has them: \"a lost region is being given up\""
                 ),
             };
-            let tables = fill(cluster, region, tables, must_exist).await?;
-            match cluster.return_at_router(region).await {
-                // Routers accept no access keys, and see the completed operation themselves.
+            let tables = backfill_tables(cluster, region, tables, must_exist).await?;
+            match cluster.readmit_at_routers(region).await {
+                // Routers do not accept access keys, but they detect the completed operation without a notification.
                 Err(error)
-                    if answer.operation.is_some()
+                    if response.operation.is_some()
                         && cluster.uses_access_key()
                         && is_denied(&error) => {}
-                told => told.with_context(|| {
+                result => result.with_context(|| {
                     format!("{region} is rebuilt, but the router was not notified to return to it")
                 })?,
             }
-            added(&answer, &tables)
+            added_output(&response, &tables)
         }
         RegionCommand::Remove { region, force } => {
             let body = RemoveRegionRequest { force: *force };
-            cluster.change(&calls::remove_region(region, &body).verbatim(), Some(region)).await
+            cluster.send_change(&calls::remove_region(region, &body).verbatim(), Some(region)).await
         }
         RegionCommand::Failback { region, force, write_regions } => {
             let body = FailbackRequest { force: *force };
-            let answer =
-                cluster.change(&calls::fail_back_region(region, &body), Some(region)).await?;
-            print_warnings(&answer.warnings);
-            match cluster.return_at_router(region).await {
-                Err(error) if cluster.uses_access_key() && is_denied(&error) => eprintln!(
-                    "routers do not accept access keys, so they return to {region} when they see that it is Active"
-                ),
-                told => told.with_context(|| {
-                    format!("{region} is restored, but the router was not notified to return to it")
-                })?,
-            }
-            let made = &answer.made_meanwhile;
-            if !made.is_empty() {
-                eprintln!(
+            let response =
+                cluster.send_change(&calls::fail_back_region(region, &body), Some(region)).await?;
+            print_warnings(&response.warnings);
+            readmit(cluster, region).await?;
+            let created = &response.made_meanwhile;
+            if !created.is_empty() {
+                errln!(
                     "tables were created while {region} was out of service. To replicate them there: admin region add \
                      {region} --tables {}",
-                    made.join(",")
+                    created.join(",")
                 );
             }
-            write_regions::offer_return(cluster, answer, write_regions).await
+            write_regions::offer_return(cluster, response, write_regions).await
         }
     }
+}
+
+/// Tells the routers that a region has been failed back.
+pub async fn readmit(cluster: &Cluster, region: &str) -> anyhow::Result<()> {
+    match cluster.readmit_at_routers(region).await {
+        Err(error) if cluster.uses_access_key() && is_denied(&error) => errln!(
+            "routers do not accept access keys, so they return to {region} when they see that it is Active"
+        ),
+        result => result.with_context(|| {
+            format!("{region} is restored, but the router was not notified to return to it")
+        })?,
+    }
+    Ok(())
 }
 
 pub(super) async fn set_role(
@@ -233,39 +263,39 @@ pub(super) async fn set_role(
     role: Role,
 ) -> anyhow::Result<RoleSet> {
     let request = RoleRequest { is_witness: role == Role::Witness };
-    cluster.change(&calls::set_region_role(region, &request), Some(region)).await
+    cluster.send_change(&calls::set_region_role(region, &request), Some(region)).await
 }
 
 fn print_warnings(warnings: &[String]) {
-    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    warnings.iter().for_each(|warning| errln!("warning: {warning}"));
 }
 
-/// Which tables `--tables` names; none for all.
-fn wanted(tables: &str) -> Option<Vec<String>> {
+/// Parses the value of `--tables`. `None` means all tables.
+fn parse_tables(tables: &str) -> Option<Vec<String>> {
     let names = || tables.split(',').map(|name| name.trim().to_owned());
     (tables != "all").then(|| names().filter(|name| !name.is_empty()).collect())
 }
 
-/// Also waits for the tables, if the cluster copies them by itself.
+/// Adds or rebuilds a region. If the cluster starts an operation that copies the tables, waits for that operation.
 async fn add(
     cluster: &Cluster,
     region: &str,
     rebuild: bool,
     tables: Option<&str>,
 ) -> anyhow::Result<RegionAdded> {
-    let fill = tables.map(|tables| FillRequest { tables: wanted(tables) });
+    let fill = tables.map(|tables| FillRequest { tables: parse_tables(tables) });
     let request = AddRegionRequest { rebuild, fill_former: rebuild && fill.is_none(), fill };
-    let answer = cluster.change_where_known(&calls::add_region(region, &request)).await?;
-    print_warnings(&answer.warnings);
-    await_votes(cluster).await?;
-    if let Some(id) = &answer.operation {
+    let response = cluster.send_change_where_known(&calls::add_region(region, &request)).await?;
+    print_warnings(&response.warnings);
+    await_voter_redistribution(cluster).await?;
+    if let Some(id) = &response.operation {
         operations::follow(cluster, id).await?;
     }
-    Ok(answer)
+    Ok(response)
 }
 
-fn added(answer: &RegionAdded, tables: &Value) -> anyhow::Result<Value> {
-    let RegionAdded { region, nodes, used_node_ids, .. } = answer;
+fn added_output(response: &RegionAdded, tables: &Value) -> anyhow::Result<Value> {
+    let RegionAdded { region, nodes, used_node_ids, .. } = response;
     if !used_node_ids.is_empty() {
         bail!(
             "{region} has the nodes {nodes:?}, but {used_node_ids:?} did not join: see the warnings above"
@@ -274,52 +304,55 @@ fn added(answer: &RegionAdded, tables: &Value) -> anyhow::Result<Value> {
     Ok(json!({"region": region, "nodes": nodes, "tables": tables}))
 }
 
-/// Waits until the votes of the global group are spread over the regions as they should be: before that, the loss of
-/// one may cost the majority.
-async fn await_votes(cluster: &Cluster) -> anyhow::Result<()> {
-    let (began, mut told) = (Instant::now(), String::new());
+/// Waits until the voters of the global group are redistributed over the regions. Until then, the loss of one region
+/// may cost the group its majority.
+async fn await_voter_redistribution(cluster: &Cluster) -> anyhow::Result<()> {
+    let began = Instant::now();
+    let mut last_printed = String::new();
     loop {
-        let answer = cluster.regions(&RegionsQuery::default()).await?;
-        // Nodes of earlier releases do not say it.
-        if answer.votes_settled != Some(false) {
+        let response = cluster.regions(&RegionsQuery::default()).await?;
+        // Nodes of earlier releases omit this field.
+        if response.votes_settled != Some(false) {
             return Ok(());
         }
         let votes =
-            answer.regions.iter().map(|one| format!("{} {}", one.name, one.votes.unwrap_or(0)));
+            response.regions.iter().map(|one| format!("{} {}", one.name, one.votes.unwrap_or(0)));
         let votes = votes.collect::<Vec<_>>().join(", ");
-        if told != votes {
-            eprintln!("redistributing the votes of the global group: {votes}");
+        if last_printed != votes {
+            errln!("redistributing the votes of the global group: {votes}");
         }
-        if began.elapsed() >= cluster.time() {
+        if began.elapsed() >= cluster.timeout() {
             bail!(
                 "the votes of the global group are not yet redistributed ({votes}): the loss of one region may \
                  cost its majority. `admin status` shows which nodes do not respond; repeat the command to wait again"
             );
         }
-        told = votes;
+        last_printed = votes;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Has the other regions give a region replicas of these tables, and waits until all are filled. Unless
-/// `must_exist`, those that were deleted, or that only regions outside the cluster file have, are skipped.
-async fn fill(
+/// Requests replicas of the `wanted` tables in a region, and waits until all are backfilled. Unless `must_exist` is
+/// set, tables that were deleted, or that exist only in regions outside the cluster file, are skipped.
+async fn backfill_tables(
     cluster: &Cluster,
     region: &str,
     wanted: Option<Vec<String>>,
     must_exist: bool,
 ) -> anyhow::Result<Value> {
     let call = calls::fill_region(region, &FillRequest { tables: wanted.clone() });
-    let (began, mut told, mut warned) = (Instant::now(), None, BTreeSet::new());
+    let began = Instant::now();
+    let mut last_printed = None;
+    let mut warned = BTreeSet::new();
     loop {
         let (responses, unreachable) = cluster.fill_everywhere(&call, region).await?;
         for other in unreachable.into_iter().filter(|other| warned.insert(*other)) {
-            eprintln!(
+            errln!(
                 "warning: {other} is unreachable, so tables that exist only there are not copied"
             );
         }
         let mut progress = FillProgress::of(&responses, wanted.as_deref());
-        // A table of an unreachable region is missing too.
+        // A table also appears to be missing if its region is unreachable.
         progress.missing.retain(|_| must_exist || !warned.is_empty());
         if let Some(failure) =
             progress.failure().filter(|_| progress.is_complete() || !progress.missing.is_empty())
@@ -329,14 +362,15 @@ async fn fill(
         if progress.is_complete() {
             return Ok(progress.tables.into_values().map(Body::to_json).collect());
         }
-        let (finished, total) = (progress.finished(), progress.tables.len());
-        if told.replace(finished) != Some(finished) {
-            eprintln!("{finished} of {total} tables are filled in {region}");
+        let finished = progress.finished();
+        let total = progress.tables.len();
+        if last_printed.replace(finished) != Some(finished) {
+            errln!("{finished} of {total} tables are filled in {region}");
         }
-        if began.elapsed() >= cluster.time() {
-            if let Some(why) = progress.incomplete_list {
+        if began.elapsed() >= cluster.timeout() {
+            if let Some(reason) = progress.incomplete_list {
                 bail!(
-                    "{region} has {finished} of {total} known tables, but the list may be incomplete because {why}. \
+                    "{region} has {finished} of {total} known tables, but the list may be incomplete because {reason}. \
                      Check `admin status` and run the command again, or name only reachable tables with --tables"
                 );
             }

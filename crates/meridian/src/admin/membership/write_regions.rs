@@ -6,11 +6,12 @@ use crate::admin::ask::Cluster;
 use anyhow::Context;
 use meridian_admin::types::{Failback, MoveRequest};
 use meridian_admin::{Body, calls};
+use meridian_drill::errln;
 use serde_json::{Value, json};
-use std::io::{IsTerminal, stderr, stdin, stdout};
+use std::io::{IsTerminal, Write, stderr, stdin, stdout};
 use std::time::Duration;
 
-/// A script can inherit a terminal that nobody watches.
+/// Timeout for the prompt, because a script can inherit a terminal that nobody watches.
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
@@ -36,26 +37,37 @@ pub(super) async fn offer_return(
     let region = failback.region.clone();
     let names = failback.displaced_tables.join(",");
     let command = format!("meridian admin table move {names} --to {region}");
-    eprintln!("{region} was the write region of these tables before it left service: {names}");
-    if !is_wanted(args).await? {
-        eprintln!(
+    errln!("{region} was the write region of these tables before it left service: {names}");
+    if !should_return(args).await? {
+        errln!(
             "until they return, transactions with other tables can be refused. To return them: {command}"
         );
         return Ok(failback.to_json());
     }
+    let returned = move_back(cluster, &mut failback).await?;
+    let mut output = failback.to_json();
+    output["returned_tables"] = json!(returned);
+    Ok(output)
+}
+
+/// Makes the region the write region of its displaced tables again, and returns their names.
+pub async fn move_back(cluster: &Cluster, failback: &mut Failback) -> anyhow::Result<Vec<String>> {
     let tables = std::mem::take(&mut failback.displaced_tables);
+    if tables.is_empty() {
+        return Ok(tables);
+    }
+    let region = &failback.region;
+    let command = format!("meridian admin table move {} --to {region}", tables.join(","));
     let request = MoveRequest { tables, write_region: Some(region.clone()) };
-    let moved = cluster.change_where_known(&calls::move_tables(&request)).await.with_context(|| {
+    let moved = cluster.send_change_where_known(&calls::move_tables(&request)).await.with_context(|| {
         format!(
             "{region} is in service, but its write regions were not returned. Repeat this command, or run `{command}`"
         )
     })?;
-    let mut output = failback.to_json();
-    output["returned_tables"] = json!(moved.tables);
-    Ok(output)
+    Ok(moved.tables)
 }
 
-async fn is_wanted(args: &WriteRegionArgs) -> anyhow::Result<bool> {
+async fn should_return(args: &WriteRegionArgs) -> anyhow::Result<bool> {
     if args.return_write_regions {
         return Ok(true);
     }
@@ -64,14 +76,15 @@ async fn is_wanted(args: &WriteRegionArgs) -> anyhow::Result<bool> {
         return Ok(false);
     }
     let limit = PROMPT_TIMEOUT.as_secs();
-    eprint!(
+    let _ = write!(
+        stderr(),
         "Return them now? That holds their writes briefly. The default applies after {limit} s. [y/N] "
     );
-    // The runtime would wait for a blocking task before the program exits.
+    // Use a thread, because the runtime would wait for a blocking task before the program exits.
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(stdin().lines().next().transpose()));
     let Ok(reply) = tokio::time::timeout(PROMPT_TIMEOUT, receiver).await else {
-        eprintln!();
+        errln!("");
         return Ok(false);
     };
     let reply = reply??;

@@ -2,6 +2,7 @@
 //!
 //! Tested below, with injected faults by `tests/faults.rs`, and with routers by `tests/operations/cluster/test_status.py`.
 
+mod nodes;
 mod views;
 pub(super) mod watch;
 
@@ -10,26 +11,33 @@ use super::faults::{self, Survey};
 use super::show;
 use crate::output;
 use meridian_admin::Body;
-use meridian_admin::health::routers::RouterRow;
+use meridian_admin::health::routers::{RouterCheck, RouterRow};
+use meridian_admin::health::summary::{ClusterSummary, SummaryInputs, summarize};
 use meridian_admin::health::{
-    Evidence, Finding, NextStep, Report, Runbook, degradation, outage, problems, replicas,
-    replication, routers,
+    Finding, NextStep, Observations, Report, Runbook, assessments, format_table_names, judge,
+    outage, problems, replicas,
 };
-use meridian_admin::types::ClusterStatus;
-use meridian_drill::Shell;
+use meridian_admin::types::{ClusterStatus, Region, TableAssessment};
+use meridian_drill::GlobalOptions;
 use serde_json::{Map, Value, json};
 use views::Views;
 
 /// `--check`, and whether it is `--strict`.
 #[derive(Clone, Copy)]
-pub(super) struct Check {
+pub struct Check {
     pub is_strict: bool,
 }
 
 impl Check {
     fn passes(self, status: &Status) -> bool {
-        let Report { problems, concerns, .. } = &status.summary.report;
-        problems.is_empty() && (!self.is_strict || concerns.is_empty())
+        let report = &status.summary.report;
+        if self.is_strict { report.passes_strictly() } else { report.passes() }
+    }
+
+    /// Fails unless the status passes.
+    pub fn enforce(self, status: &Status) -> anyhow::Result<()> {
+        anyhow::ensure!(self.passes(status), self.failure());
+        Ok(())
     }
 
     fn failure(self) -> &'static str {
@@ -44,25 +52,22 @@ impl Check {
 pub(super) async fn run(
     cluster: &Cluster,
     check: Option<Check>,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
     let status = Status::collect(cluster).await?;
-    output::result(shell.output, &status.json(), |_| status.text());
-    match check {
-        Some(check) if !check.passes(&status) => anyhow::bail!(check.failure()),
-        Some(_) | None => Ok(()),
-    }
+    output::print_result(globals.output, &status.json(), |_| status.text());
+    check.map_or(Ok(()), |check| check.enforce(&status))
 }
 
 /// The state of the cluster at one moment.
-pub(super) struct Status {
+pub struct Status {
     survey: Survey,
     summary: Summary,
 }
 
 impl Status {
     /// Fails if no node responds.
-    pub(super) async fn collect(cluster: &Cluster) -> anyhow::Result<Status> {
+    pub async fn collect(cluster: &Cluster) -> anyhow::Result<Status> {
         Status::collect_with(cluster, Ok).await
     }
 
@@ -71,142 +76,208 @@ impl Status {
         cluster: &Cluster,
         edit: fn(ClusterStatus) -> anyhow::Result<ClusterStatus>,
     ) -> anyhow::Result<Status> {
-        let (views, survey, routers, unready) = tokio::join!(
+        let (views, mut survey, routers, mut nodes, assessed) = tokio::join!(
             Views::collect(cluster),
             Survey::for_status(cluster),
-            cluster.router_statuses(),
-            cluster.unready_nodes()
+            cluster.router_checks(),
+            nodes::query(cluster),
+            cluster.assess_tables()
         );
-        let active = survey.faults();
-        let mut report = Report::default();
-        active.iter().for_each(|(fault, _)| problems::injected_fault(fault, &mut report));
-        let (answer, evidence) = match views {
-            Ok(Views { status: answer, silent, without_lag, lags, evidence }) => {
-                let mut answer = edit(answer)?;
-                for router in routers.iter().filter_map(|(_, status)| status.as_ref().ok()) {
-                    outage::add_regional_tables(&mut answer, router);
-                }
-                silent
-                    .iter()
-                    .for_each(|region| problems::silent_region(region, &evidence, &mut report));
-                replication::find(&answer, &lags, &evidence, &mut report);
-                without_lag.iter().for_each(|region| replication::unchecked(region, &mut report));
-                let is_wanted = |region: &str| {
-                    cluster.includes(region) && !silent.iter().any(|one| one == region)
-                };
-                problems::unchecked_regions(&answer, is_wanted, &mut report);
-                problems::unready_nodes(&answer, &unready, &mut report);
-                (Some(answer), evidence)
-            }
+        let rows = routers.iter().map(RouterCheck::row).collect();
+        let views = match views {
+            Ok(views) => views,
             // Crashed nodes report their faults and nothing else.
-            Err(error) if !active.is_empty() => {
-                let what = format!("no node reports the cluster's status: {error}");
-                report.problem(
-                    Runbook::Drills,
-                    what,
-                    NextStep::admin("to end all faults", "fault stop"),
-                );
-                (None, Evidence::default())
+            Err(error) if !survey.faults().is_empty() => {
+                let report = report_of_crashed_nodes(&survey, &error);
+                let summary = Summary { report, routers: rows, ..Summary::default() };
+                return Ok(Status { survey, summary });
             }
             Err(error) => return Err(error),
         };
-        let responses =
-            routers.iter().filter_map(|(url, it)| Some((url.as_str(), it.as_ref().ok()?)));
-        routers::find_splits(responses, &mut report);
-        let unknown = ClusterStatus::default();
-        let known = answer.as_ref().unwrap_or(&unknown);
-        let routers = routers
-            .iter()
-            .map(|(url, status)| routers::row(url, status, known, &mut report))
-            .collect();
-        Ok(Status { survey, summary: Summary::new(answer, &evidence, report, routers) })
+        let mut status = edit(views.status)?;
+        for router in routers.iter().filter_map(|check| check.status.as_ref().ok()) {
+            outage::add_regional_tables(&mut status, router);
+        }
+        nodes::complete(cluster, &status, &mut survey, &mut nodes).await;
+        let regions = status.regions.iter().map(|region| region.name.clone());
+        let skipped_regions = regions.filter(|name| !cluster.includes(name)).collect();
+        let assessment_error = assessed.as_ref().err().map(|error| format!("{error:#}"));
+        let assessments = assessed.unwrap_or_default();
+        let observed = Observations {
+            status,
+            evidence: views.evidence,
+            silent_regions: views.silent,
+            skipped_regions,
+            lags: views.lags,
+            regions_without_lag: views.without_lag,
+            nodes,
+            routers,
+            faults: survey.faults().into_iter().map(|found| found.0).collect(),
+            assessments: &assessments,
+            assessment_error: assessment_error.clone(),
+        };
+        let report = judge(&observed, Report::default());
+        let status = Some(observed.status);
+        let summary = Summary { status, report, routers: rows, assessments, assessment_error };
+        Ok(Status { survey, summary })
     }
 
-    pub(super) fn json(&self) -> Value {
-        let mut whole = Map::new();
-        whole.insert(
+    /// `records` are the regions of `/admin/regions`.
+    pub fn summarize(&self, records: &[Region], is_playground: bool) -> ClusterSummary {
+        let Summary { status, report, routers, assessments, assessment_error } = &self.summary;
+        let traffic_to = Vec::from_iter(routers.iter().filter_map(|it| it.traffic_to.clone()));
+        summarize(&SummaryInputs {
+            status: status.as_ref().unwrap_or(&ClusterStatus::default()),
+            report,
+            assessments: assessment_error.is_none().then_some(assessments.as_slice()),
+            records,
+            traffic_to: &traffic_to,
+            is_playground,
+            now_ms: meridian_client::now_ms(),
+        })
+    }
+
+    pub fn json(&self) -> Value {
+        let mut object = Map::new();
+        object.insert(
             "faults".to_owned(),
-            self.survey.faults().iter().map(faults::to_json).collect(),
+            self.survey
+                .faults()
+                .iter()
+                .map(|(fault, nodes)| faults::to_json(fault, nodes))
+                .collect(),
         );
-        whole.insert("faults_unknown".to_owned(), json!(self.survey.unreached_json()));
-        whole.extend(self.summary.fields());
-        Value::Object(whole)
+        object.insert("faults_unknown".to_owned(), json!(self.survey.unreached_json()));
+        object.extend(self.summary.fields());
+        Value::Object(object)
     }
 
-    pub(super) fn text(&self) -> String {
-        let active = self.survey.faults().iter().map(faults::to_row).collect();
-        let tables = [("faults", active), ("faults_unknown", self.survey.unreached_json())];
-        let tables = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
-        let tables = tables.map(|(name, rows)| show::text(&json!({name: rows})) + "\n\n");
-        tables.chain([show::text(&self.summary.shortened())]).collect()
+    pub fn text(&self) -> String {
+        let active: Vec<Value> = self
+            .survey
+            .faults()
+            .iter()
+            .map(|(fault, nodes)| faults::to_row(fault, nodes))
+            .collect();
+        let mut blocks = self.summary.finding_blocks();
+        let lists = [
+            ("table conditions", self.summary.condition_rows()),
+            ("faults", active),
+            ("faults_unknown", self.survey.unreached_json()),
+        ];
+        for (name, rows) in lists {
+            if !rows.is_empty() {
+                blocks.push(show::text(&json!({name: rows})));
+            }
+        }
+        blocks.push(show::text(&self.summary.abridged_fields()));
+        blocks.join("\n\n")
     }
 }
 
-/// The merged status, and what is wrong with it.
+fn report_of_crashed_nodes(survey: &Survey, error: &anyhow::Error) -> Report {
+    let mut report = Report::default();
+    for (fault, _) in survey.faults() {
+        problems::report_injected_fault(&fault, &mut report);
+    }
+    report.problem(
+        Runbook::Drills,
+        format!("no node reports the cluster's status: {error}"),
+        NextStep::admin("to end all faults", "fault stop"),
+    );
+    report
+}
+
+/// The merged status, and the findings about it.
+#[derive(Default)]
 struct Summary {
     /// None if the nodes report only their faults.
     status: Option<ClusterStatus>,
     report: Report,
     routers: Vec<RouterRow>,
+    assessments: Vec<TableAssessment>,
+    assessment_error: Option<String>,
 }
 
 impl Summary {
-    /// `report` has the findings that the status alone does not show.
-    fn new(
-        status: Option<ClusterStatus>,
-        evidence: &Evidence,
-        mut report: Report,
-        routers: Vec<RouterRow>,
-    ) -> Summary {
-        if let Some(status) = &status {
-            problems::find(status, evidence, &[], &mut report);
-            degradation::find(status, &mut report);
-            replicas::find(status, &mut report);
+    /// One block of text for each finding.
+    fn finding_blocks(&self) -> Vec<String> {
+        let Report { problems, concerns, warnings } = &self.report;
+        let mut blocks = Vec::new();
+        for (kind, findings) in
+            [("problem", problems), ("concern", concerns), ("warning", warnings)]
+        {
+            for finding in findings {
+                let mut lines = vec![format!("{kind}: {}", finding.what)];
+                lines.extend(finding.details.iter().map(|detail| format!("  - {detail}")));
+                lines.push(format!("  next: {}", finding.next));
+                blocks.push(lines.join("\n"));
+            }
         }
-        Summary { status, report, routers }
+        blocks
+    }
+
+    fn condition_rows(&self) -> Vec<Value> {
+        let groups = assessments::groups(&self.assessments);
+        let rows = groups.iter().map(|group| {
+            json!({
+                "condition": group.first.condition,
+                "regions": assessments::regions(group.first),
+                "served_in": group.first.served_in,
+                "of": format_table_names(&group.tables),
+            })
+        });
+        rows.collect()
     }
 
     /// The output for scripts. The findings come first.
     fn fields(&self) -> Map<String, Value> {
         let lines = |findings: &[Finding]| findings.iter().map(Finding::to_string).collect();
-        let mut whole = Map::new();
-        whole.insert("healthy".to_owned(), json!(self.report.problems.is_empty()));
-        whole.insert("problems".to_owned(), lines(&self.report.problems));
-        whole.insert("concerns".to_owned(), lines(&self.report.concerns));
-        whole.insert("warnings".to_owned(), lines(&self.report.warnings));
-        whole.insert("routers".to_owned(), json!(self.routers));
-        let Some(status) = &self.status else { return whole };
+        let mut object = Map::new();
+        object.insert("healthy".to_owned(), json!(self.report.problems.is_empty()));
+        object.insert("problems".to_owned(), lines(&self.report.problems));
+        object.insert("concerns".to_owned(), lines(&self.report.concerns));
+        object.insert("warnings".to_owned(), lines(&self.report.warnings));
+        object.insert("routers".to_owned(), json!(self.routers));
+        let Some(status) = &self.status else { return object };
+        object.insert("assessments".to_owned(), json!(self.assessments));
+        object.insert("assessment_error".to_owned(), json!(self.assessment_error));
         let mut json = status.to_json();
         for (row, partition) in show::rows(&mut json, "partitions").zip(&status.partitions) {
             row["live_replicas"] = replicas::live_replicas(partition, status).into();
             row["shares_a_zone"] = replicas::shares_a_zone(partition, status).into();
         }
         if let Value::Object(fields) = json {
-            whole.extend(fields);
+            object.extend(fields);
         }
         let strong = replicas::strong_tables(&status.partitions);
         if !strong.is_empty() {
-            whole.insert("strong_tables".to_owned(), json!(strong));
+            object.insert("strong_tables".to_owned(), json!(strong));
         }
-        whole
+        object
     }
 
-    /// The same for people: tables without their partitions, which may be thousands.
-    fn shortened(&self) -> Value {
+    /// The output for people. It lists tables instead of partitions, of which there may be thousands.
+    fn abridged_fields(&self) -> Value {
         let mut fields = self.fields();
-        for name in
-            ["partitions", "unrouted_partitions", "health", "archive_failures", "backup_plans"]
+        for name in [
+            "partitions",
+            "unrouted_partitions",
+            "health",
+            "archive_failures",
+            "disk_findings",
+            "backup_plans",
+        ] {
+            fields.remove(name);
+        }
+        // The concerns summarize the stopped plans, and one cell could name thousands of tables.
+        fields.remove("stopped_plans");
+        // These have blocks of their own. `ready` describes only the node that responded, and is a problem if it is set.
+        for name in ["problems", "concerns", "warnings", "assessments", "assessment_error", "ready"]
         {
             fields.remove(name);
         }
-        // The concerns summarize these. One cell could name thousands of tables.
-        fields.remove("stopped_plans");
         let mut output = Value::Object(fields);
-        for (name, column) in
-            [("problems", "problem"), ("concerns", "concern"), ("warnings", "warning")]
-        {
-            show::rows(&mut output, name).for_each(|line| *line = json!({column: line}));
-        }
         // The concerns already have the errors, which are too long for a column.
         for list in ["backups", "triggers"] {
             for row in show::rows(&mut output, list).filter_map(Value::as_object_mut) {
@@ -215,8 +286,14 @@ impl Summary {
         }
         output["tables"] = json!(self.status.as_ref().map(replicas::tables).unwrap_or_default());
         let Some(status) = &self.status else { return output };
-        output["ready"] = status.ready.as_deref().unwrap_or("yes").into();
         add_health(&mut output, status);
+        for (row, region) in show::rows(&mut output, "regions").zip(&status.regions) {
+            let mut silent = self.report.problems.iter().filter_map(Finding::silent_region);
+            if silent.any(|name| name == region.name) && !status.has_live_node(&region.name) {
+                row["state"] = format!("Down (recorded as {})", region.state).into();
+                row["condition"] = Value::Null;
+            }
+        }
         add_load(&mut output, status);
         let moves = replicas::moves(&status.partitions);
         if !moves.is_empty() {
@@ -230,25 +307,25 @@ impl Summary {
 fn add_health(output: &mut Value, status: &ClusterStatus) {
     let Some(health) = &status.health else { return };
     for (row, region) in show::rows(output, "regions").zip(&status.regions) {
-        let found = health.iter().find(|one| one.region == region.name);
-        row["condition"] = found.map(|one| one.condition.as_str()).into();
+        let found = health.iter().find(|it| it.region == region.name);
+        row["condition"] = found.map(|it| it.condition.as_str()).into();
     }
     for (row, node) in show::rows(output, "nodes").zip(&status.nodes) {
-        let found = health.iter().flat_map(|region| &region.nodes).find(|one| one.node == node.id);
-        row["verdict"] = found.map(|one| one.verdict.as_str()).into();
+        let found = health.iter().flat_map(|region| &region.nodes).find(|it| it.node == node.id);
+        row["verdict"] = found.map(|it| it.verdict.as_str()).into();
     }
 }
 
-/// Adds the columns with what each node holds and leads.
+/// Adds columns for each node's replicas, leaderships, bytes and request rate.
 fn add_load(output: &mut Value, status: &ClusterStatus) {
-    let partitions = || status.partitions.iter().map(|one| &one.info);
+    let partitions = || status.partitions.iter().map(|it| &it.info);
     for (row, node) in show::rows(output, "nodes").zip(&status.nodes) {
-        let held = || partitions().filter(|one| one.replicas.contains(&node.id));
-        let led = || held().filter(|one| one.leader == Some(node.id));
-        row["replicas"] = held().count().into();
+        let hosted_partitions = || partitions().filter(|it| it.replicas.contains(&node.id));
+        let led = || hosted_partitions().filter(|it| it.leader == Some(node.id));
+        row["replicas"] = hosted_partitions().count().into();
         row["leads"] = led().count().into();
-        row["bytes"] = replicas::total(held().map(|one| one.bytes)).into();
-        row["requests_per_s"] = replicas::total(led().map(|one| one.requests_per_s)).into();
+        row["bytes"] = replicas::total(hosted_partitions().map(|it| it.bytes)).into();
+        row["requests_per_s"] = replicas::total(led().map(|it| it.requests_per_s)).into();
     }
 }
 
@@ -298,13 +375,18 @@ mod tests {
                 ..Default::default()
             })
         };
-        let evidence = Evidence::default();
-        let well =
-            Summary::new(answer(true, Some(1)), &evidence, Report::default(), Vec::new()).fields();
+        let summarize = |status: Option<ClusterStatus>, silent_regions: Vec<String>| {
+            let observed = Observations {
+                status: status.clone().unwrap(),
+                silent_regions,
+                ..Observations::default()
+            };
+            Summary { status, report: judge(&observed, Report::default()), ..Summary::default() }
+        };
+        let well = summarize(answer(true, Some(1)), Vec::new()).fields();
         assert_eq!((&well["healthy"], &well["problems"]), (&json!(true), &json!([])));
-        let mut report = Report::default();
-        problems::silent_region("us", &evidence, &mut report);
-        let summary = Summary::new(answer(false, None), &evidence, report, Vec::new());
+        let summary = summarize(answer(false, None), vec!["us".to_owned()]);
+        assert!(summary.finding_blocks()[0].starts_with("problem: no node of region us responds"));
         let ill = Value::Object(summary.fields());
         let expected = [
             "no node of region us responds",
@@ -312,7 +394,6 @@ mod tests {
             "node 1 cannot use the access keys of the cluster: why",
             "region eu authorizes requests with identities that are 61 s old",
             "1 of 1 partitions have no leader, in eu (table t)",
-            "1 partitions in eu (table t) have fewer than 2 live replicas",
         ];
         let lines = list(&ill, "problems").iter().map(|line| line.as_str().unwrap());
         let (problems, next): (Vec<_>, Vec<_>) =
@@ -321,10 +402,11 @@ mod tests {
             next.iter().all(|next| next.contains(": meridian ") || next.contains(": systemctl ")),
             "{next:?}"
         );
-        assert!(next[1].ends_with("meridian admin node remove 2"), "{next:?}");
+        let effect = "1 partitions in eu (table t) have fewer than 2 live replicas";
+        assert!(next[1].starts_with(effect) && next[1].ends_with("node add ID"), "{next:?}");
         assert_eq!((&ill["healthy"], &problems[..]), (&json!(false), &expected[..]));
-        let short = summary.shortened();
-        assert_eq!(short["ready"], "yes");
+        let short = summary.abridged_fields();
+        assert_eq!(short.get("ready"), None);
         assert_eq!(
             (&short["nodes"][0]["replicas"], &short["nodes"][0]["leads"]),
             (&json!(1), &json!(0))

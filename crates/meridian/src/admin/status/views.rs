@@ -1,6 +1,7 @@
 //! Collects the views of the cluster that `admin status` merges.
 //!
-//! One node of each region normally suffices. If any of them misses a leader or a node, all others are asked too.
+//! One node of each region normally suffices. If any of them reports a missing leader or node, all other nodes are
+//! queried too.
 //!
 //! Tested by `tests/operations/cluster/test_status.py`.
 
@@ -11,7 +12,7 @@ use meridian_admin::health::{Evidence, merged};
 use meridian_admin::types::{ClusterStatus, Lag};
 use std::time::Duration;
 
-/// How long the remaining nodes may take. One that hangs delays the command by this much.
+/// Timeout for the queries of the remaining nodes. A node that hangs delays the command by this much.
 const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Views {
@@ -29,11 +30,15 @@ pub(super) struct Views {
 impl Views {
     /// Fails if no node responds.
     pub(super) async fn collect(cluster: &Cluster) -> anyhow::Result<Views> {
-        let (status, lag) = (calls::status(), calls::lag());
+        let status = calls::status();
+        let lag = calls::lag();
         let (statuses, lags) =
-            tokio::join!(cluster.each_region(&status), cluster.each_region(&lag));
-        let (mut views, mut silent, mut failure) = (Vec::new(), Vec::new(), None);
-        let (mut all_lags, mut without_lag) = (Vec::new(), Vec::new());
+            tokio::join!(cluster.query_each_region(&status), cluster.query_each_region(&lag));
+        let mut views = Vec::new();
+        let mut silent = Vec::new();
+        let mut failure = None;
+        let mut all_lags = Vec::new();
+        let mut without_lag = Vec::new();
         for ((region, status), (_, lag)) in statuses.into_iter().zip(lags) {
             match (status, lag) {
                 (Ok(status), lag) => {
@@ -53,15 +58,19 @@ impl Views {
             return Err(error);
         }
         let mut evidence = Evidence::of(&views);
-        if evidence.is_doubtful() {
-            ask_remaining_nodes(cluster, &views, &mut evidence).await;
+        if evidence.needs_all_views() {
+            query_remaining_nodes(cluster, &views, &mut evidence).await;
         }
         Ok(Views { status: merged(views), silent, without_lag, lags: all_lags, evidence })
     }
 }
 
-async fn ask_remaining_nodes(cluster: &Cluster, views: &[ClusterStatus], evidence: &mut Evidence) {
-    let asked = cluster.named_nodes().into_iter().map(async |(id, url)| {
+async fn query_remaining_nodes(
+    cluster: &Cluster,
+    views: &[ClusterStatus],
+    evidence: &mut Evidence,
+) {
+    let queries = cluster.named_nodes().into_iter().map(async |(id, url)| {
         let client = cluster.client(&url, EVIDENCE_TIMEOUT);
         let is_known = id.is_none_or(|id| views.iter().any(|view| view.node == id));
         let status =
@@ -69,7 +78,7 @@ async fn ask_remaining_nodes(cluster: &Cluster, views: &[ClusterStatus], evidenc
         let regions = calls::regions();
         tokio::join!(status, client.send(&regions))
     });
-    let (statuses, regions): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().unzip();
+    let (statuses, regions): (Vec<_>, Vec<_>) = join_all(queries).await.into_iter().unzip();
     statuses.iter().flatten().for_each(|status| evidence.add(status));
     let newest = regions.into_iter().flatten().max_by_key(|one| one.applied);
     evidence.set_regions(newest.unwrap_or_default().regions);

@@ -8,19 +8,20 @@ use crate::admin::ask::{self, Cluster};
 use crate::output;
 use anyhow::bail;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use meridian_drill::{Output, Shell};
+use meridian_drill::{GlobalOptions, Output};
 use serde_json::json;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Refreshes the status until the reader of stdout goes away or, with `check`, until the cluster is healthy.
+/// Refreshes the status until stdout is closed or, with `check`, until the cluster is healthy.
 pub(in crate::admin) async fn run(
     mut cluster: Cluster,
     args: &AdminArgs,
-    shell: &Shell,
+    globals: &GlobalOptions,
     interval: Duration,
     check: Option<Check>,
 ) -> anyhow::Result<()> {
-    let (screen, started) = (screen(shell.output)?, Instant::now());
+    let screen = screen(globals.output)?;
+    let started = Instant::now();
     let mut status = Status::collect(&cluster).await;
     // Waiting does not repair wrong credentials.
     if status.as_ref().is_err_and(ask::is_denied) {
@@ -28,9 +29,10 @@ pub(in crate::admin) async fn run(
     }
     loop {
         let failed = check.filter(|check| !status.as_ref().is_ok_and(|it| check.passes(it)));
-        let remaining = check.map_or(interval, |_| args.timeout.saturating_sub(started.elapsed()));
+        let remaining =
+            check.map_or(interval, |_| args.connection.timeout.saturating_sub(started.elapsed()));
         let is_last = check.is_some() && (failed.is_none() || remaining.is_zero());
-        let frame = frame(&status, shell.output);
+        let frame = frame(&status, globals.output);
         let has_reader = match &screen {
             Some(screen) if !is_last => {
                 screen.set_message(frame);
@@ -38,20 +40,20 @@ pub(in crate::admin) async fn run(
             }
             _ => {
                 screen.iter().for_each(ProgressBar::finish_and_clear);
-                output::refresh(shell.output, &frame).is_ok()
+                output::print_refresh(globals.output, &frame).is_ok()
             }
         };
         match failed.map(Check::failure) {
-            Some(why) if is_last => {
-                bail!("{why} after {}", humantime::format_duration(args.timeout))
+            Some(reason) if is_last => {
+                bail!("{reason} after {}", humantime::format_duration(args.connection.timeout))
             }
-            Some(why) if !has_reader => bail!(why),
+            Some(reason) if !has_reader => bail!(reason),
             None if is_last || !has_reader => return Ok(()),
             Some(_) | None => {}
         }
         tokio::time::sleep(interval.min(remaining)).await;
         // Nodes may have joined or left. The cluster file may be unreadable while it is being replaced.
-        cluster = Cluster::find(args, shell).await.unwrap_or(cluster);
+        cluster = Cluster::find(args, globals).await.unwrap_or(cluster);
         status = Status::collect(&cluster).await;
     }
 }

@@ -2,8 +2,8 @@
 
 use clap::{ArgGroup, Args, Subcommand};
 use meridian_control::rpo_limit::RpoLimit;
-use meridian_drill::cli::durations::span;
-use meridian_drill::cli::times::moment;
+use meridian_drill::cli::durations::parse_duration;
+use meridian_drill::cli::times::{parse_end_time_ms, parse_time_ms};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 pub enum TableCommand {
     /// Undo the changes of a period in a live table, also a global one.
     ///
-    /// Shows what it would do and asks first. The table needs point-in-time recovery in the region.
+    /// Shows what it would do and asks first. Without --in, it chooses a region that has the table's history.
     Rewind(Box<RewindArgs>),
     /// Atomically swap the names of two tables.
     Swap {
@@ -40,6 +40,34 @@ pub enum TableCommand {
         /// A duration from 5s to 24h, or `off`.
         #[arg(value_parser = rpo_setting)]
         limit: RpoSetting,
+    },
+    /// Make regional tables strong while they serve, which gives them an RPO of zero.
+    ///
+    /// Convert together the tables that share transactions. --in names the region that has them.
+    Convert {
+        /// Names of the tables, separated by commas.
+        #[arg(required = true, value_delimiter = ',')]
+        tables: Vec<String>,
+        /// The other regions that serve them: two, or one with --witness.
+        #[arg(long, required = true, value_name = "A,B", value_delimiter = ',')]
+        replicas: Vec<String>,
+        /// A region that stores the items and votes, but serves no clients.
+        #[arg(long, value_name = "REGION")]
+        witness: Option<String>,
+        /// Return once the conversion has begun.
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Return strong tables to one region. The other regions delete their copies.
+    ///
+    /// Revert together the tables that share transactions. --in names the region that keeps them.
+    Revert {
+        /// Names of the tables, separated by commas.
+        #[arg(required = true, value_delimiter = ',')]
+        tables: Vec<String>,
+        /// Return once the reversal has begun.
+        #[arg(long)]
+        no_wait: bool,
     },
     /// Give global tables one write region, without losing an update.
     ///
@@ -75,7 +103,7 @@ pub enum TableCommand {
     },
     /// List the tables that have a write region or a read share.
     Routes,
-    /// Accept that a rebuilt replica lacks settings of its predecessor.
+    /// Let a rebuilt replica serve although it lacks the policy or other settings of the lost one.
     ///
     /// A replica that lacks its resource policy serves nothing until it gets one or this command is run.
     Waive {
@@ -93,13 +121,29 @@ pub enum TableCommand {
 
 #[derive(Debug, Args)]
 pub struct RewindArgs {
+    #[command(flatten)]
+    pub scope: RewindScope,
+    /// Show what would be done, and change nothing.
+    #[arg(long, conflicts_with = "yes")]
+    pub dry_run: bool,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    pub yes: bool,
+    /// List at most this many items that are left alone. The console uses it to bound its memory.
+    #[arg(long, hide = true)]
+    pub list_max: Option<usize>,
+}
+
+// What a rewind undoes, and how fast.
+#[derive(Debug, Args)]
+pub struct RewindScope {
     /// Name of the table.
     pub table: String,
-    /// Undo the changes after this time: 2026-11-28T07:30:59Z, 2026-11-28T08:30:59+01:00, or seconds since 1970.
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    /// Undo the changes after this time: an age such as 10m, or a time such as 2026-11-28T07:30:59Z.
+    #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
     pub to: u64,
     /// Keep the changes after this time [default: now].
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    #[arg(long, value_name = "TIME", value_parser = parse_end_time_ms)]
     pub until: Option<u64>,
     /// Rewind only the items that satisfy this key condition, as in a Query.
     #[arg(long, value_name = "EXPRESSION", visible_alias = "key-condition-expression")]
@@ -119,15 +163,6 @@ pub struct RewindArgs {
     /// Write at most this many items per second.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub rate: Option<u64>,
-    /// Show what would be done, and change nothing.
-    #[arg(long, conflicts_with = "yes")]
-    pub dry_run: bool,
-    /// Do not ask for confirmation.
-    #[arg(long)]
-    pub yes: bool,
-    /// List at most this many items that are left alone. The console uses it to bound its memory.
-    #[arg(long, hide = true)]
-    pub list_max: Option<usize>,
 }
 
 fn names(text: &str) -> Result<BTreeMap<String, String>, String> {
@@ -148,7 +183,8 @@ fn rpo_setting(text: &str) -> Result<RpoSetting, String> {
     if text == "off" {
         return Ok(RpoSetting(None));
     }
-    let duration = span(text).map_err(|_| "give a duration such as 10s or 2m, or `off`")?;
+    let duration =
+        parse_duration(text).map_err(|_| "give a duration such as 10s or 2m, or `off`")?;
     let limit = RpoLimit::try_from(duration).map_err(|error| error.to_string())?;
     Ok(RpoSetting(Some(limit)))
 }

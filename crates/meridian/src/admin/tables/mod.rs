@@ -1,44 +1,66 @@
-//! `admin table`: moves traffic, sets RPO limits, rewinds and renames tables and discards unwanted restored ones.
+//! `admin table`: moves traffic, sets RPO limits, converts, rewinds and renames tables and discards unwanted restored ones.
 
-pub(super) mod args;
-mod rewind;
+pub mod args;
+mod conversion;
+pub(super) mod list;
+pub mod rewind;
 
 use super::ask::Cluster;
 use super::show;
 use crate::output;
 use args::TableCommand;
 use meridian_admin::types::{
-    DropRequest, MoveRequest, PromoteRequest, ReadShare, RegionsQuery, SetRpoRequest,
-    ShareReadsRequest, SwapRequest, Tables, WaiveRequest,
+    ConvertRequest, DropRequest, MoveRequest, PromoteRequest, ReadShare, RegionsQuery,
+    RevertRequest, SetRpoRequest, ShareReadsRequest, SwapRequest, Tables, WaiveRequest,
 };
 use meridian_admin::{Body, calls};
 use meridian_control::rpo_limit::RpoLimit;
-use meridian_drill::Shell;
+use meridian_drill::GlobalOptions;
+use meridian_drill::errln;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// How long nodes may take to hear of a change.
+/// How long to wait for a change to reach every node.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(
     cluster: &Cluster,
     command: &TableCommand,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
-    let answer = match command {
-        TableCommand::Rewind(args) => return rewind::run(cluster.only()?, args, shell).await,
-        TableCommand::Swap { first, second } => swap(cluster.only()?, first, second).await,
+    let result = match command {
+        TableCommand::Rewind(args) => {
+            return rewind::run(cluster, args, globals).await;
+        }
+        TableCommand::Swap { first, second } => swap(cluster.single_region()?, first, second).await,
         TableCommand::Drop { table, force } => {
             let call = calls::drop_table(&DropRequest { table: table.clone(), force: *force });
-            cluster.only()?.change(&call.verbatim(), None).await
+            cluster.single_region()?.send_change(&call.verbatim(), None).await
         }
         TableCommand::SetRpo { table, limit } => set_rpo(cluster, table, limit.0).await,
+        TableCommand::Convert { tables, replicas, witness, no_wait } => {
+            let call = |check_only| {
+                calls::convert_tables(&ConvertRequest {
+                    tables: tables.clone(),
+                    replicas: replicas.clone(),
+                    witness: witness.clone(),
+                    check_only,
+                })
+            };
+            conversion::run(cluster, &call(false), (!no_wait).then(|| call(true))).await
+        }
+        TableCommand::Revert { tables, no_wait } => {
+            let call = |check_only| {
+                calls::revert_tables(&RevertRequest { tables: tables.clone(), check_only })
+            };
+            conversion::run(cluster, &call(false), (!no_wait).then(|| call(true))).await
+        }
         TableCommand::Move { tables, to, anywhere: _ } => {
             let body = MoveRequest { tables: tables.clone(), write_region: to.clone() };
-            let moved = cluster.change_where_known(&calls::move_tables(&body)).await?;
+            let moved = cluster.send_change_where_known(&calls::move_tables(&body)).await?;
             if moved.took_ms.is_none() {
-                eprintln!("nothing was changed: the tables already have this write region");
+                errln!("nothing was changed: the tables already have this write region");
             }
             Ok(moved.to_json())
         }
@@ -46,21 +68,21 @@ pub(super) async fn run(
             let share = to.clone().zip(*percent);
             let read_share = share.map(|(region, percent)| ReadShare { region, percent });
             let body = ShareReadsRequest { tables: tables.clone(), read_share };
-            cluster.change(&calls::share_reads(&body).verbatim(), None).await
+            cluster.send_change(&calls::share_reads(&body).verbatim(), None).await
         }
         TableCommand::Promote { table } => {
             let call = calls::promote_table(&PromoteRequest { table: table.clone() });
-            cluster.change_where_known(&call.verbatim()).await
+            cluster.send_change_where_known(&call.verbatim()).await
         }
         TableCommand::Waive { table } => {
             let call = calls::waive_settings(&WaiveRequest { table: table.clone() });
-            cluster.only()?.change(&call.verbatim(), None).await
+            cluster.single_region()?.send_change(&call.verbatim(), None).await
         }
         TableCommand::Routes => Ok(
             json!({"table_routes": cluster.regions(&RegionsQuery::default()).await?.table_routes}),
         ),
     };
-    output::result(shell.output, &answer?, show::text);
+    output::print_result(globals.output, &result?, show::text);
     Ok(())
 }
 
@@ -68,34 +90,38 @@ pub(super) async fn run(
 async fn set_rpo(cluster: &Cluster, table: &str, limit: Option<RpoLimit>) -> anyhow::Result<Value> {
     let limit_ms = limit.map(RpoLimit::ms);
     let body = SetRpoRequest { table: table.to_owned(), rpo_limit_ms: limit_ms };
-    let set = cluster.change_where_known(&calls::set_rpo_limit(&body)).await?;
-    let (mut answer, regions) = (set.to_json(), set.regions);
+    let set = cluster.send_change_where_known(&calls::set_rpo_limit(&body)).await?;
+    let mut result = set.to_json();
+    let regions = set.regions;
     let has_limit = |tables: &Tables| {
         let mut rows = tables.tables.iter();
         rows.any(|row| row.name == table && row.rpo_limit_ms == limit_ms)
     };
     let is_current = |tables: &Tables| !regions.contains(&tables.region) || has_limit(tables);
-    let (responses, behind) = propagation(cluster, is_current).await;
-    let unchecked = unchecked_regions(&regions, &responses, has_limit, |name| cluster.lists(name))?;
-    answer["unchecked_regions"] = json!(unchecked);
-    answer["nodes_that_have_not_heard"] = json!(behind);
-    Ok(answer)
+    let (responses, behind) = wait_for_propagation(cluster, is_current).await;
+    let unchecked =
+        unchecked_regions(&regions, &responses, has_limit, |name| cluster.lists_region(name))?;
+    result["unchecked_regions"] = json!(unchecked);
+    result["nodes_that_have_not_heard"] = json!(behind);
+    Ok(result)
 }
 
-/// The regions of which no node was asked, because of `--endpoint` or `--in`. Fails if a region was asked and none of
-/// its nodes has the limit.
+/// Returns the regions in which no node was queried, because of `--endpoint` or `--in`. Fails if a region was queried
+/// and none of its nodes has the limit.
 fn unchecked_regions<'r>(
     regions: &'r [String],
     responses: &[Tables],
     has_limit: impl Fn(&Tables) -> bool,
     is_listed: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Vec<&'r str>> {
-    let (mut pending, mut unchecked) = (Vec::new(), Vec::new());
+    let mut pending = Vec::new();
+    let mut unchecked = Vec::new();
     for region in regions.iter().map(String::as_str) {
-        let mut own = responses.iter().filter(|tables| tables.region == region).peekable();
-        if own.peek().is_none() && !is_listed(region) {
+        let mut region_responses =
+            responses.iter().filter(|tables| tables.region == region).peekable();
+        if region_responses.peek().is_none() && !is_listed(region) {
             unchecked.push(region);
-        } else if !own.any(&has_limit) {
+        } else if !region_responses.any(&has_limit) {
             pending.push(region);
         }
     }
@@ -108,41 +134,42 @@ fn unchecked_regions<'r>(
     Ok(unchecked)
 }
 
-/// Waits for a while until every node's list of tables is current. Returns the last lists, and the nodes without a
-/// current one.
-async fn propagation(
+/// Waits up to `PROPAGATION_TIMEOUT` until every node's list of tables is current. Returns the last lists, and the
+/// nodes whose list is missing or stale.
+async fn wait_for_propagation(
     cluster: &Cluster,
     is_current: impl Fn(&Tables) -> bool,
 ) -> (Vec<Tables>, Vec<String>) {
     let deadline = tokio::time::Instant::now() + PROPAGATION_TIMEOUT;
     loop {
-        let (mut responses, mut behind) = (Vec::new(), Vec::new());
-        for (node, tables) in cluster.each(&calls::tables()).await {
+        let mut responses = Vec::new();
+        let mut stale_nodes = Vec::new();
+        for (node, tables) in cluster.query_each_node(&calls::tables()).await {
             if !tables.as_ref().is_some_and(&is_current) {
-                behind.push(node);
+                stale_nodes.push(node);
             }
             responses.extend(tables);
         }
-        if behind.is_empty() || tokio::time::Instant::now() > deadline {
-            return (responses, behind);
+        if stale_nodes.is_empty() || tokio::time::Instant::now() > deadline {
+            return (responses, stale_nodes);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Swaps, and waits until every node serves the names as they are now.
+/// Swaps the names of two tables, and waits until every node uses the new names.
 async fn swap(cluster: &Cluster, first: &str, second: &str) -> anyhow::Result<Value> {
     let body = SwapRequest { first: first.to_owned(), second: second.to_owned() };
-    let swapped = cluster.change(&calls::swap_tables(&body), None).await?;
+    let swapped = cluster.send_change(&calls::swap_tables(&body), None).await?;
     let is_current = |known: &Tables| {
         swapped.tables.iter().all(|new| {
             known.tables.iter().any(|table| table.name == new.table && Some(table.id) == new.id)
         })
     };
-    let (_, behind) = propagation(cluster, is_current).await;
-    let mut answer = swapped.to_json();
-    answer["nodes_that_have_not_heard"] = json!(behind);
-    Ok(answer)
+    let (_, behind) = wait_for_propagation(cluster, is_current).await;
+    let mut result = swapped.to_json();
+    result["nodes_that_have_not_heard"] = json!(behind);
+    Ok(result)
 }
 
 #[cfg(test)]
@@ -157,8 +184,8 @@ mod tests {
                 region: (*region).to_owned(),
                 tables: Vec::from_iter(has.then(Default::default)),
             });
-            let (responses, has_limit) =
-                (Vec::from_iter(responses), |it: &Tables| !it.tables.is_empty());
+            let responses = Vec::from_iter(responses);
+            let has_limit = |it: &Tables| !it.tables.is_empty();
             unchecked_regions(&regions, &responses, has_limit, |name| listed.contains(&name)).ok()
         };
         assert_eq!(check(&[("a", true), ("b", false), ("b", true)], &["a", "b"]), Some(vec![]));

@@ -1,23 +1,28 @@
-//! `admin table rewind`: previews a rewind, asks, starts it, and waits for its outcome.
+//! `admin table rewind`: previews a rewind, asks for confirmation, starts the rewind, and waits for its outcome.
+//! `meridian rewind` uses the same steps.
 //!
 //! # Invariants
 //!
-//! - The rewind has the period of the preview, however long the operator takes to confirm it.
+//! - The rewind covers the same period as the preview, however long the operator takes to confirm it.
 //!
 //! Tested by `tests/operations/backup/test_rewind.py`.
 
-use super::args::RewindArgs;
+use super::args::{RewindArgs, RewindScope};
 use crate::admin::ask::{self, Cluster};
 use crate::admin::show;
 use crate::output;
 use anyhow::{Context, bail};
 use indicatif::ProgressBar;
-use meridian_admin::calls;
+use meridian_admin::client::CallError;
+use meridian_admin::protection::history::regions_with_history;
 use meridian_admin::types::{
-    LeftItem, LeftItemsRequest, OperationState, Rewind, RewindCounts, RewindPreview, RewindRequest,
+    LeftItem, LeftItemsRequest, OperationState, ProtectionsQuery, Rewind, RewindCounts,
+    RewindPreview, RewindRequest,
 };
+use meridian_admin::{ErrorCode, calls};
 use meridian_control::time::iso_label;
-use meridian_drill::Shell;
+use meridian_drill::GlobalOptions;
+use meridian_drill::errln;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -25,51 +30,109 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Text output shortens an item to this many characters.
 const ITEM_CHARACTERS_MAX: usize = 200;
 
-pub(super) async fn run(cluster: &Cluster, args: &RewindArgs, shell: &Shell) -> anyhow::Result<()> {
+/// A rewind that a region has previewed.
+pub struct Previewed {
+    /// The nodes of that region.
+    pub cluster: Cluster,
+    /// Its period ends where that of the preview does.
+    pub request: RewindRequest,
+    pub preview: RewindPreview,
+}
+
+/// Previews a rewind in a cluster that is narrowed to one region.
+pub async fn preview_in(cluster: Cluster, scope: &RewindScope) -> anyhow::Result<Previewed> {
     let mut request = RewindRequest {
-        table: args.table.clone(),
-        to_ms: args.to,
-        until_ms: args.until,
-        key_condition: args.key_condition.clone(),
-        filter: args.filter.clone(),
-        names: args.names.clone(),
-        values: args.values.clone(),
-        overwrite: args.overwrite,
-        items_per_s_max: args.rate,
+        table: scope.table.clone(),
+        to_ms: scope.to,
+        until_ms: scope.until,
+        key_condition: scope.key_condition.clone(),
+        filter: scope.filter.clone(),
+        names: scope.names.clone(),
+        values: scope.values.clone(),
+        overwrite: scope.overwrite,
+        items_per_s_max: scope.rate,
     };
-    let preview = cluster.change(&calls::preview_rewind(&request), None).await?;
+    let preview = cluster.send_change(&calls::preview_rewind(&request), None).await?;
     request.until_ms = Some(preview.until_ms);
-    if args.dry_run || written(preview.counts) == 0 {
+    Ok(Previewed { cluster, request, preview })
+}
+
+/// Previews a rewind in the first region that knows the old states, and also returns that region's name.
+pub async fn preview_anywhere(
+    cluster: &Cluster,
+    scope: &RewindScope,
+) -> anyhow::Result<(String, Previewed)> {
+    let query = ProtectionsQuery { tables: Some(scope.table.clone()), windows: true };
+    let survey = cluster.survey(&query).await?;
+    let mut failure = None;
+    for region in regions_with_history(&survey, &scope.table, scope.to)? {
+        match preview_in(cluster.of_surveyed_region(&survey, region), scope).await {
+            Ok(previewed) => return Ok((region.to_owned(), previewed)),
+            Err(error) if is_state_unknown(&error) => failure = failure.or(Some(error)),
+            Err(error) => return Err(error),
+        }
+    }
+    Err(failure.expect("at least one region was tried"))
+}
+
+fn is_state_unknown(error: &anyhow::Error) -> bool {
+    matches!(
+        error.downcast_ref(),
+        Some(CallError::Refused { code: ErrorCode::TimeNotArchived, .. })
+    )
+}
+
+pub(super) async fn run(
+    cluster: &Cluster,
+    args: &RewindArgs,
+    globals: &GlobalOptions,
+) -> anyhow::Result<()> {
+    let Previewed { cluster, request, preview } = match cluster.single_region() {
+        Ok(single) => preview_in(single.clone(), &args.scope).await?,
+        Err(_) => {
+            let (region, previewed) = preview_anywhere(cluster, &args.scope).await?;
+            errln!("Using the history in {region}.");
+            previewed
+        }
+    };
+    let cluster = &cluster;
+    if args.dry_run || written_count(preview.counts) == 0 {
         let state = if args.dry_run { "DryRun" } else { "NothingToRewind" };
         let mut result = summary(&request, state, preview.counts);
         result["examples"] = json!(preview.examples);
-        result["left"] = json!(left(cluster, &request, preview.counts, None, args.list_max).await?);
+        result["left"] = json!(
+            list_skipped_items(cluster, &request, preview.counts, None, args.list_max).await?
+        );
         let description = describe(&request, &preview);
-        output::result(shell.output, &result, |it| format!("{description}\n{}", left_text(it)));
+        output::print_result(globals.output, &result, |it| {
+            format!("{description}\n{}", skipped_items_text(it))
+        });
         return Ok(());
     }
-    eprintln!("{}", describe(&request, &preview));
+    errln!("{}", describe(&request, &preview));
     if !args.yes {
-        output::confirm(&format!("Rewind {}?", args.table)).await?;
+        output::confirm(&format!("Rewind {}?", request.table)).await?;
     }
-    let started = cluster.change(&calls::start_rewind(&request), None).await?;
-    eprintln!(
+    let started = cluster.send_change(&calls::start_rewind(&request), None).await?;
+    errln!(
         "The rewind continues without this command. To stop it: meridian admin operations cancel {}",
         started.operation
     );
-    let rewind = follow(cluster, started, written(preview.counts)).await?;
-    report(cluster, &request, &rewind, args.list_max, shell).await
+    let bar = ProgressBar::new(written_count(preview.counts));
+    let rewind = follow(cluster, started, |written| bar.set_position(written)).await?;
+    bar.finish_and_clear();
+    report(cluster, &request, &rewind, args.list_max, globals).await
 }
 
-fn time(ms: u64) -> String {
+pub fn time(ms: u64) -> String {
     format!("{}Z", iso_label(ms))
 }
 
-fn written(counts: RewindCounts) -> u64 {
+pub fn written_count(counts: RewindCounts) -> u64 {
     counts.restored + counts.recreated + counts.deleted
 }
 
-fn summary(request: &RewindRequest, state: &str, counts: RewindCounts) -> Value {
+pub fn summary(request: &RewindRequest, state: &str, counts: RewindCounts) -> Value {
     json!({
         "table": request.table,
         "state": state,
@@ -95,24 +158,37 @@ fn describe(request: &RewindRequest, preview: &RewindPreview) -> String {
         counts.recreated,
         counts.deleted
     );
-    for (count, reason) in [
-        (counts.changed_later, "were changed again later; --overwrite includes them"),
-        (counts.invalid, "have an old state that an index does not accept"),
-        (counts.expired, "are deleted, and their time to live has passed"),
-    ] {
-        if count > 0 {
-            text += &format!("It would leave alone {count} items that {reason}.\n");
-        }
+    for sentence in skipped_sentences(*counts, "It would leave") {
+        text += &format!("{sentence}\n");
     }
     for example in examples {
-        let (current, rewound) = (shortened(&example.current), shortened(&example.rewound));
+        let current = truncate_item(&example.current);
+        let rewound = truncate_item(&example.rewound);
         text += &format!("\n{} {}\n", example.action, example.key);
         text += &format!("  now      {current}\n  rewound  {rewound}\n");
     }
     text
 }
 
-fn shortened(item: &Option<Value>) -> String {
+/// One sentence for each reason for which items are skipped. Each begins with `subject`.
+pub fn skipped_sentences(counts: RewindCounts, subject: &str) -> Vec<String> {
+    let mut sentences = Vec::new();
+    for (count, reason) in [
+        (counts.changed_later, "were changed again later; --overwrite includes them"),
+        (counts.invalid, "have an old state that an index does not accept"),
+        (
+            counts.expired,
+            "have an old state whose time to live has passed; disable time to live to include them",
+        ),
+    ] {
+        if count > 0 {
+            sentences.push(format!("{subject} alone {count} items that {reason}."));
+        }
+    }
+    sentences
+}
+
+fn truncate_item(item: &Option<Value>) -> String {
     let text = item.as_ref().map_or_else(|| "no item".to_owned(), Value::to_string);
     match text.char_indices().nth(ITEM_CHARACTERS_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),
@@ -120,30 +196,33 @@ fn shortened(item: &Option<Value>) -> String {
     }
 }
 
-fn left_text(result: &Value) -> String {
+fn skipped_items_text(result: &Value) -> String {
     let line = |item: &Value| {
         format!("left alone: {} ({})\n", item["key"], item["reason"].as_str().unwrap_or_default())
     };
     result["left"].as_array().into_iter().flatten().map(line).collect()
 }
 
-async fn follow(cluster: &Cluster, mut rewind: Rewind, items: u64) -> anyhow::Result<Rewind> {
-    let bar = ProgressBar::new(items);
+/// Waits for the end of a rewind, and tells `progress` how many items it has written.
+pub async fn follow(
+    cluster: &Cluster,
+    mut rewind: Rewind,
+    progress: impl Fn(u64),
+) -> anyhow::Result<Rewind> {
     while rewind.state == OperationState::Running {
         tokio::time::sleep(POLL_INTERVAL).await;
-        match cluster.first(&calls::rewind(&rewind.id)).await {
+        match cluster.read_any(&calls::rewind(&rewind.id)).await {
             Ok(latest) => rewind = latest,
             Err(error) if ask::is_not_found(&error) || ask::is_denied(&error) => return Err(error),
             // The region may be electing a leader, which resumes the rewind.
             Err(_) => {}
         }
-        bar.set_position(written(rewind.counts));
+        progress(written_count(rewind.counts));
     }
-    bar.finish_and_clear();
     Ok(rewind)
 }
 
-async fn left(
+async fn list_skipped_items(
     cluster: &Cluster,
     rewind: &RewindRequest,
     counts: RewindCounts,
@@ -151,10 +230,11 @@ async fn left(
     list_max: Option<usize>,
 ) -> anyhow::Result<Vec<LeftItem>> {
     let mut request = LeftItemsRequest { rewind: rewind.clone(), started_ms, after: None };
-    let (mut items, mut has_more) = (Vec::new(), counts.changed_later + counts.invalid > 0);
+    let mut items = Vec::new();
+    let mut has_more = counts.changed_later + counts.invalid + counts.expired > 0;
     let list_max = list_max.unwrap_or(usize::MAX);
     while has_more && items.len() < list_max {
-        let page = cluster.slowly(&calls::left_items(&request)).await?;
+        let page = cluster.read_slow(&calls::left_items(&request)).await?;
         items.extend(page.items);
         (has_more, request.after) = (page.next.is_some(), page.next);
     }
@@ -168,7 +248,7 @@ async fn report(
     request: &RewindRequest,
     rewind: &Rewind,
     list_max: Option<usize>,
-    shell: &Shell,
+    globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
     let mut result = summary(request, rewind.state.as_str(), rewind.counts);
     result["started"] = json!(time(rewind.started_ms));
@@ -176,19 +256,33 @@ async fn report(
     let plain = show::text(&result);
     let listed = match rewind.state {
         OperationState::Completed => {
-            left(cluster, request, rewind.counts, Some(rewind.started_ms), list_max).await
+            list_skipped_items(cluster, request, rewind.counts, Some(rewind.started_ms), list_max)
+                .await
         }
         _ => Ok(Vec::new()),
     };
     result["left"] = json!(listed.as_ref().ok());
-    output::result(shell.output, &result, |it| format!("{plain}\n\n{}", left_text(it)));
-    let until = time(rewind.until_ms);
-    let sequel = format!("What it wrote remains; to finish, repeat it with --until {until}");
+    output::print_result(globals.output, &result, |it| {
+        format!("{plain}\n\n{}", skipped_items_text(it))
+    });
+    ensure_completed(rewind)?;
+    listed.map(drop).with_context(|| {
+        let until = time(rewind.until_ms);
+        format!(
+            "the rewind is complete, but cannot list what it left; use --dry-run --until {until}"
+        )
+    })
+}
+
+pub fn ensure_completed(rewind: &Rewind) -> anyhow::Result<()> {
+    let advice = format!(
+        "What it wrote remains; to finish, repeat it with --until {} --to {}",
+        time(rewind.until_ms),
+        time(rewind.to_ms)
+    );
     match rewind.state {
-        OperationState::Completed => listed.map(drop).with_context(|| {
-            format!("the rewind is complete, but cannot list what it left; use --dry-run --until {until}")
-        }),
-        OperationState::Cancelled => bail!("the rewind was cancelled. {sequel}"),
-        _ => bail!("the rewind failed: {}. {sequel}", rewind.progress),
+        OperationState::Completed => Ok(()),
+        OperationState::Cancelled => bail!("the rewind was cancelled. {advice}"),
+        _ => bail!("the rewind failed: {}. {advice}", rewind.progress),
     }
 }

@@ -22,14 +22,14 @@ pub(super) async fn run(cluster: &Cluster, command: &TriggerCommand) -> anyhow::
     let paused = |it| TriggerOptions { paused: Some(it), ..TriggerOptions::default() };
     let call = match command {
         TriggerCommand::List => {
-            let all = cluster.first(&calls::triggers()).await?.triggers;
+            let all = cluster.read_any(&calls::triggers()).await?.triggers;
             return Ok(
                 json!({"triggers": all.into_iter().map(row).collect::<anyhow::Result<Vec<_>>>()?}),
             );
         }
         TriggerCommand::Status => {
             return Ok(
-                json!({"triggers": merged(cluster.everywhere(&calls::status()).await?).triggers}),
+                json!({"triggers": merged(cluster.read_all_regions(&calls::status()).await?).triggers}),
             );
         }
         TriggerCommand::Create {
@@ -41,7 +41,7 @@ pub(super) async fn run(cluster: &Cluster, command: &TriggerCommand) -> anyhow::
             options,
         } => {
             if !origin {
-                cluster.only()?;
+                cluster.single_region()?;
             }
             calls::create_trigger(&CreateTriggerRequest {
                 name: name.clone(),
@@ -59,14 +59,14 @@ pub(super) async fn run(cluster: &Cluster, command: &TriggerCommand) -> anyhow::
             calls::delete_trigger(&DeleteTriggerRequest { name: name.clone() })
         }
     };
-    row(cluster.change_where_known(&call).await?)
+    row(cluster.send_change_where_known(&call).await?)
 }
 
 fn row(
     TriggerDescription { name, table, region, options }: TriggerDescription,
 ) -> anyhow::Result<Value> {
     let mode = if region.is_some() { "regional" } else { "origin" };
-    show::joined(vec![
+    show::merge_objects(vec![
         json!({"name": name, "table": table, "mode": mode, "region": region}),
         json!(options),
     ])

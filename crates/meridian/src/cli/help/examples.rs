@@ -10,7 +10,7 @@ fn paragraphs(file: &'static str) -> impl Iterator<Item = (&'static str, &'stati
 }
 
 /// The lines of shell input for a command such as `meridian admin status`.
-pub(super) fn of(command: &str) -> Option<&'static str> {
+pub(super) fn for_command(command: &str) -> Option<&'static str> {
     paragraphs(EXAMPLES).find(|(name, _)| *name == command).map(|(_, examples)| examples)
 }
 
@@ -52,8 +52,12 @@ mod tests {
 
     #[test]
     fn every_top_level_command_has_examples() {
-        for one in command().get_subcommands().filter(|one| !one.is_hide_set()) {
-            assert!(of(&format!("meridian {}", one.get_name())).is_some(), "{}", one.get_name());
+        for one in crate::cli::definition().get_subcommands().filter(|one| !one.is_hide_set()) {
+            assert!(
+                for_command(&format!("meridian {}", one.get_name())).is_some(),
+                "{}",
+                one.get_name()
+            );
         }
     }
 }

@@ -3,9 +3,9 @@
 //! Tested by `tests/operations/cluster/test_command_line.py`.
 
 use super::examples;
-use crate::cli::Cli;
+use crate::cli::definition;
 use anyhow::Context;
-use clap::{Command, CommandFactory};
+use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 use std::io::{self, Write};
@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// Creates the directory if necessary, and replaces the pages that it already has.
 pub fn write_pages(directory: &Path) -> anyhow::Result<()> {
-    let mut command = Cli::command().disable_help_subcommand(true);
+    let mut command = definition().disable_help_subcommand(true);
     command.build();
     std::fs::create_dir_all(directory)
         .and_then(|()| write_tree(&command, "meridian", directory))
@@ -27,8 +27,10 @@ fn write_tree(command: &Command, name: &str, directory: &Path) -> io::Result<()>
 }
 
 fn page(command: &Command, name: &str) -> io::Result<Vec<u8>> {
-    let (man, mut page) = (Man::new(command.clone()), Vec::new());
-    let (title, version) = (name.replace(' ', "-").to_uppercase(), env!("CARGO_PKG_VERSION"));
+    let man = Man::new(command.clone());
+    let mut page = Vec::new();
+    let title = name.replace(' ', "-").to_uppercase();
+    let version = env!("CARGO_PKG_VERSION");
     // The date is empty, so that the output is reproducible.
     writeln!(page, r#".TH {title} 1 "" "meridian {version}" "Meridian Manual""#)?;
     // Flags must not be hyphenated, and long lists of them cannot be justified.
@@ -41,7 +43,9 @@ fn page(command: &Command, name: &str) -> io::Result<Vec<u8>> {
         man.render_subcommands_section(&mut page)?;
     }
     let mut rest = Roff::new();
-    for (title, text) in [("NOTES", examples::notes_of(name)), ("EXAMPLES", examples::of(name))] {
+    for (title, text) in
+        [("NOTES", examples::notes_of(name)), ("EXAMPLES", examples::for_command(name))]
+    {
         let Some(text) = text else { continue };
         rest.control("SH", [title]).control("nf", []);
         for line in text.lines() {

@@ -1,19 +1,43 @@
 //! The documentation that the binary generates: notes and examples in `--help`, man pages and shell completion.
 
 mod examples;
+mod groups;
 mod man;
 #[cfg(test)]
 mod reference;
+mod width;
 
 pub use man::write_pages;
 
-use crate::cli::Cli;
+use crate::cli::definition;
 use crate::output;
-use clap::{Command, CommandFactory};
+use clap::Command;
+use clap::error::ErrorKind;
+use meridian_client::readable::has_colour;
+use meridian_drill::errln;
+use std::process::ExitCode;
 
-/// The command line, with the notes and examples in the help of each command.
+/// The command line, with the groups, notes and examples in the help of each command.
 pub fn command() -> Command {
-    with_examples(Cli::command(), "meridian")
+    let command = definition()
+        .mut_subcommand("drill", |drill| drill.mut_subcommands(groups::with_flag_groups));
+    with_examples(command, "meridian")
+}
+
+/// Prints the help, the version or the usage error with which parsing has ended, and returns the exit status.
+pub fn print(error: &clap::Error) -> ExitCode {
+    let fitted = |has_colour: bool| {
+        let help = error.render();
+        width::fit(&if has_colour { help.ansi().to_string() } else { help.to_string() })
+    };
+    match error.kind() {
+        ErrorKind::DisplayHelp => output::print_line(&fitted(has_colour(&std::io::stdout()))),
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            errln!("{}", fitted(has_colour(&std::io::stderr())));
+        }
+        _ => drop(error.print()),
+    }
+    u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
 fn with_examples(command: Command, name: &str) -> Command {
@@ -21,13 +45,14 @@ fn with_examples(command: Command, name: &str) -> Command {
         let name = format!("{name} {}", subcommand.get_name());
         with_examples(subcommand, &name)
     });
+    let command = groups::with_command_groups(command, name);
     let heading = *command.get_styles().get_header();
     let section = |title: &str, text: &str| {
         let lines: String = text.lines().map(|line| format!("\n  {line}")).collect();
         format!("{heading}{title}:{heading:#}{lines}")
     };
     let notes = examples::notes_of(name).map(|text| section("Notes", text));
-    let examples = examples::of(name).map(|text| section("Examples", text));
+    let examples = examples::for_command(name).map(|text| section("Examples", text));
     match (notes, examples) {
         (None, None) => command,
         (None, Some(examples)) => command.after_help(examples),
@@ -42,6 +67,6 @@ fn with_examples(command: Command, name: &str) -> Command {
 pub fn print_completion(shell: clap_complete::Shell) {
     // The generator panics if a write fails, as it does on a closed pipe.
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "meridian", &mut script);
-    output::line(String::from_utf8_lossy(&script).trim_end());
+    clap_complete::generate(shell, &mut definition(), "meridian", &mut script);
+    output::print_line(String::from_utf8_lossy(&script).trim_end());
 }

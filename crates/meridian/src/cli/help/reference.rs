@@ -100,12 +100,14 @@ fn synopses(command: &Command) -> String {
 
 /// One line for each subcommand, followed by the flags, grouped by the subcommands that accept them.
 fn subcommands_with_flags(command: &Command) -> String {
-    let (mut text, mut owners, mut sets) = (String::new(), Groups::new(), Groups::new());
-    let own = Vec::from_iter(flags(command).map(flag_line));
+    let mut text = String::new();
+    let mut owners = Groups::new();
+    let mut sets = Groups::new();
+    let command_flags = Vec::from_iter(flags(command).map(flag_line));
     for (name, one) in runnable(command) {
         let positionals: String = one.get_positionals().map(synopsis).collect();
         text += &format!("- `{name}{positionals}`: {}\n", about(one));
-        for line in flags(one).map(flag_line).filter(|line| !own.contains(line)) {
+        for line in flags(one).map(flag_line).filter(|line| !command_flags.contains(line)) {
             add(&mut owners, line, format!("`{name}`"));
         }
     }
@@ -121,10 +123,11 @@ fn subcommands_with_flags(command: &Command) -> String {
 fn list(root: &Command, name: &str) -> String {
     let Some(name) = name.strip_prefix(' ') else { return flags(root).map(flag_line).collect() };
     let command = root.find_subcommand(name).unwrap_or_else(|| panic!("no command {name}"));
-    let own: String = flags(command).map(flag_line).collect();
+    let command_flags: String = flags(command).map(flag_line).collect();
     let below = if name == "admin" { synopses(command) } else { subcommands_with_flags(command) };
-    let heading = if own.is_empty() || below.is_empty() { "" } else { "\nSubcommands:\n\n" };
-    format!("{own}{heading}{below}")
+    let heading =
+        if command_flags.is_empty() || below.is_empty() { "" } else { "\nSubcommands:\n\n" };
+    format!("{command_flags}{heading}{below}")
 }
 
 fn regenerate(page: &str) -> String {

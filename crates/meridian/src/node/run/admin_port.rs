@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - The listener is never behind the black-hole switch, or nothing could turn the switch off.
+//! - The blackhole switch never applies to this listener, because no request could then end a blackhole.
 //! - Without faults to restore, the listener serves only after the node has started.
 //!
 //! Tested by `tests/faults.rs`.
@@ -14,10 +14,10 @@ use async_trait::async_trait;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::fault::{ActiveFault, Fault, FaultKind, Location, Member};
 use meridian_api::identities::KnownKey;
+use meridian_config::{EngineChoice, NodeConfig};
 use meridian_node::{KnownKeys, Node};
-use meridian_server::admin::{AdminEdge, Guard};
+use meridian_server::admin::{AdminHandler, Guard};
 use meridian_server::audit::AuditLog;
-use meridian_server::config::{EngineChoice, NodeConfig};
 use meridian_server::credentials::Signatures;
 use meridian_server::faults::{ConfigCheck, FaultHost, FaultOptions, Faults};
 use meridian_server::listener::{HttpServer, ListenLimits};
@@ -46,8 +46,17 @@ pub(super) struct AdminPort {
     metrics: MetricsPage,
     backend: Arc<Backend>,
     listener: Mutex<Listener>,
-    /// Dropping them ends them.
+    /// The background tasks, which are aborted when this set is dropped.
     _tasks: JoinSet<()>,
+}
+
+/// When the node starts again after its process has re-executed itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Restart {
+    /// The node starts when no injected crash is active.
+    AfterCrashFault,
+    /// The node also waits until the injected full disk ends.
+    AfterFullDisk,
 }
 
 #[derive(Default)]
@@ -59,7 +68,7 @@ enum Listener {
 }
 
 impl AdminPort {
-    /// Binds the listener and restores the faults that are still due.
+    /// Binds the listener and restores the faults that have not expired.
     pub async fn open(
         config: &NodeConfig,
         check_config: Option<ConfigCheck>,
@@ -70,7 +79,7 @@ impl AdminPort {
         let switch = Switch::new();
         let options = fault_options(config, check_config);
         let faults = Arc::new(Faults::open(options, switch.clone(), audit.clone()));
-        let handover = restart::inherited();
+        let handover = restart::inherited_handover();
         let is_resuming = handover.is_some() || !faults.list().faults.is_empty();
         let handover = handover.unwrap_or_default();
         let keys = KnownKeys::new(config.cluster_secret.as_ref());
@@ -111,20 +120,25 @@ impl AdminPort {
         let mut state = self.listener.lock().unwrap_or_else(PoisonError::into_inner);
         *state = match std::mem::take(&mut *state) {
             Listener::Bound(listener) => {
-                let (backend, keys) = (self.backend.clone(), self.backend.clone());
-                let (checking, nonces) = (self.backend.clone(), self.backend.clone());
+                let backend = self.backend.clone();
+                let keys = self.backend.clone();
+                let scan_checker = self.backend.clone();
+                let nonces = self.backend.clone();
                 let guard = Guard::new(config.cluster_secret.clone());
                 let edge =
-                    AdminEdge::new(backend, guard, self.metrics.clone(), self.switch.clone())
-                        .with_signatures(Signatures::of_operators(Arc::new(move |id| keys.key(id))))
+                    AdminHandler::new(backend, guard, self.metrics.clone(), self.switch.clone())
+                        .with_signatures(Signatures::for_operators(Arc::new(move |id| {
+                            keys.key(id)
+                        })))
                         .with_nonce_rule(Arc::new(move || nonces.requires_nonces()))
                         .with_scan_check(Arc::new(move |sender, table, index| {
-                            checking.check_scan(sender, table, index)
+                            scan_checker.check_scan(sender, table, index)
                         }))
                         .with_audit(self.audit.clone())
                         .with_config(config.redacted())
                         .with_faults(self.faults.clone());
-                let (tls, limits) = (config.tls.for_admin(), ListenLimits::for_admin());
+                let tls = config.tls.for_admin();
+                let limits = ListenLimits::for_admin();
                 let server =
                     HttpServer::start_with(listener, tls, Switch::new(), limits, Arc::new(edge));
                 Listener::Serving(server.context("cannot start the admin listener")?)
@@ -140,33 +154,36 @@ impl AdminPort {
         self.backend.node.get_or_init(|| Arc::clone(node));
         let node = Arc::downgrade(node);
         self.metrics.retain(move |series| {
-            node.upgrade().is_none_or(|node| meridian_node::has_metric_subject(&node, series))
+            node.upgrade()
+                .is_none_or(|node| meridian_node::has_metric_subject(&node.context, series))
         });
     }
 
     /// Waits until no fault keeps the node down.
     pub async fn wait_until_up(&self) {
-        if let Some(active) = self.backend.down_for() {
+        if let Some(active) = self.backend.blocking_fault() {
             tracing::warn!(
                 id = active.fault.id,
                 "only the admin port is open until the fault ends"
             );
         }
-        self.faults.wait_until(|_| self.backend.down_for().is_none()).await;
+        self.faults.wait_until(|_| self.backend.blocking_fault().is_none()).await;
     }
 
     pub async fn wait_for_crash(&self) {
         self.faults.wait_until(|faults| faults.find(&FaultKind::Crash).is_some()).await;
     }
 
-    /// Re-executes the process as soon as the request that caused this has its response. Returns only on failure.
-    pub async fn crash(&self, waits_for_disk: bool) -> anyhow::Error {
+    /// Re-executes the process once the request that injected the crash has received its response. Returns only on
+    /// failure.
+    pub async fn crash(&self, restart: Restart) -> anyhow::Error {
         self.close(CRASH_GRACE, CRASH_GRACE).await;
         let identities = match self.backend.node.get() {
-            Some(node) => node.control.global_state().identities().clone(),
+            Some(node) => node.context.control.global_state().identities().clone(),
             None => self.backend.handover.identities.clone(),
         };
         let requires_nonces = self.backend.requires_nonces();
+        let waits_for_disk = restart == Restart::AfterFullDisk;
         let Err(error) = restart::exec(&Handover { identities, requires_nonces, waits_for_disk });
         anyhow::Error::new(error).context("the process cannot re-execute itself; start it again")
     }
@@ -188,7 +205,8 @@ impl AdminPort {
 }
 
 fn fault_options(config: &NodeConfig, check_config: Option<ConfigCheck>) -> FaultOptions {
-    let (region, zone) = (config.region.clone(), config.zone.clone());
+    let region = config.region.clone();
+    let zone = config.zone.clone();
     FaultOptions {
         location: Location { node: config.node_id, region, zone },
         allow_faults: config.allow_faults,
@@ -198,12 +216,12 @@ fn fault_options(config: &NodeConfig, check_config: Option<ConfigCheck>) -> Faul
     }
 }
 
-/// The node once it runs; until then, the reason why it does not.
+/// Forwards admin calls to the node once it runs. Until then, each call fails with the reason why the node is down.
 struct Backend {
     node: OnceLock<Arc<Node>>,
     faults: Arc<Faults>,
     handover: Handover,
-    /// The access keys of the handover.
+    /// The access keys that the previous process passed on in `handover`.
     keys: KnownKeys,
 }
 
@@ -230,18 +248,19 @@ impl Backend {
         index: Option<&str>,
     ) -> Result<(), String> {
         let node = self.node()?;
-        let checked = meridian_api::check_scan(node, &node.options.region, sender, (table, index));
+        let checked =
+            meridian_api::check_scan(node, &node.context.options.region, sender, table, index);
         checked.map_err(|error| error.message().unwrap_or_default().to_owned())
     }
 
     /// The fault that keeps the node from starting.
-    fn down_for(&self) -> Option<ActiveFault> {
+    fn blocking_fault(&self) -> Option<ActiveFault> {
         let disk = self.faults.find(&FaultKind::FullDisk).filter(|_| self.handover.waits_for_disk);
         self.faults.find(&FaultKind::Crash).or(disk)
     }
 
     fn node(&self) -> Result<&Node, String> {
-        self.node.get().map(Arc::as_ref).ok_or_else(|| match self.down_for() {
+        self.node.get().map(Arc::as_ref).ok_or_else(|| match self.blocking_fault() {
             Some(ActiveFault { fault: Fault { id, kind, .. }, remaining_ms }) => format!(
                 "the node is down for another {} s because of fault {id} ({kind}); `meridian admin fault stop \
                  {id}` ends it now",

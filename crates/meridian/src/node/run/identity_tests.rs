@@ -16,7 +16,7 @@ const TENANT: &str = r#"{"Version":"2012-10-17","Statement":{"Effect":"Allow",
 const ALL: &str = r#"{"Statement":{"Effect":"Allow","Action":"*","Resource":"*"}}"#;
 
 /// The only node of a region.
-async fn start(id: u64, region: &str, seeds: Vec<meridian_server::config::Address>) -> Running {
+async fn start(id: u64, region: &str, seeds: Vec<meridian_config::Address>) -> RunningNode {
     let config = NodeConfig {
         node_id: id,
         region: region.to_owned(),
@@ -27,7 +27,7 @@ async fn start(id: u64, region: &str, seeds: Vec<meridian_server::config::Addres
         require_admin_nonces: (id == 1).then_some(false),
         ..config("dev --listen 127.0.0.1:0 --in-memory --partitions 1")
     };
-    Running::start(config, Kind::Cluster).await.unwrap()
+    RunningNode::start(config, Kind::Cluster).await.unwrap()
 }
 
 async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
@@ -40,11 +40,12 @@ async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 
 fn key(made: &Value) -> AccessKey {
     let field = |name: &str| made[name].as_str().map(str::to_owned);
-    let (id, secret) = (field("access_key_id").unwrap(), field("secret_access_key").unwrap());
+    let id = field("access_key_id").unwrap();
+    let secret = field("secret_access_key").unwrap();
     AccessKey { id, secret, token: field("session_token") }
 }
 
-impl Running {
+impl RunningNode {
     fn operator(&self) -> AdminClient {
         AdminClient::new(&self.admin.local().to_string(), Some(Secret::new(SECRET)), TIME)
     }
@@ -56,8 +57,9 @@ impl Running {
         operation: &str,
         body: &Value,
     ) -> Result<Value, String> {
-        let (host, body) = (self.clients.local().to_string(), body.to_string());
-        let scope = ("dynamodb", "eu-test-1");
+        let host = self.clients.local().to_string();
+        let body = body.to_string();
+        let scope = meridian_client::SigningScope { service: "dynamodb", region: "eu-test-1" };
         let mut request = http::Request::post("/").header("host", &host);
         for (name, value) in key.headers(scope, &[("host", &host)], "POST", "/", body.as_bytes()) {
             request = request.header(name, value);
@@ -90,7 +92,7 @@ fn key_of(tenant: &str) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_access_key_of_one_region_signs_in_the_other_until_it_is_turned_off() {
     let one = start(1, "us-test-1", Vec::new()).await;
-    let seed = one.node.options.addresses.peer.parse().unwrap();
+    let seed = one.node.context.options.addresses.peer.parse().unwrap();
     let two = start(2, "eu-test-1", vec![seed]).await;
     let operator = one.operator();
     eventually("bootstrap completes", async || {
@@ -167,17 +169,20 @@ async fn an_access_key_of_one_region_signs_in_the_other_until_it_is_turned_off()
     one.stop().await;
 }
 
-async fn a_node_that_has_not_joined_refuses_no_key(seed: &Running, key: &AccessKey) {
-    let new = start(3, "eu-test-1", vec![seed.node.options.addresses.peer.parse().unwrap()]).await;
+async fn a_node_that_has_not_joined_refuses_no_key(seed: &RunningNode, key: &AccessKey) {
+    let new =
+        start(3, "eu-test-1", vec![seed.node.context.options.addresses.peer.parse().unwrap()])
+            .await;
     let early = new.ask_as(key, "GetItem", &key_of("bob")).await;
     assert_eq!(early, Err("ServiceUnavailableException".to_owned()));
-    let signer = AdminClient::new(&new.admin.local().to_string(), None, TIME).signing(key.clone());
+    let signer =
+        AdminClient::new(&new.admin.local().to_string(), None, TIME).with_access_key(key.clone());
     let early = signer.get("/admin/status").await;
     assert!(matches!(early, Err(CallError::Refused { status: 503, .. })), "{early:?}");
     new.stop().await;
 }
 
-async fn temporary_keys_have_an_end_and_a_token(region: &Running) {
+async fn temporary_keys_have_an_end_and_a_token(region: &RunningNode) {
     let operator = region.operator();
     operator.post("/admin/role/batch/add", &Value::Null).await.unwrap();
     let put = json!({"role": "batch", "document": ALL});
@@ -200,11 +205,12 @@ async fn temporary_keys_have_an_end_and_a_token(region: &Running) {
     .await;
 }
 
-async fn operators_are_limited_to_their_permissions(region: &Running) {
+async fn operators_are_limited_to_their_permissions(region: &RunningNode) {
     let operator = region.operator();
     operator.post("/admin/user/watch/add", &json!({"admin": ["look"]})).await.unwrap();
     let made = operator.post("/admin/key/add", &json!({"user": "watch"})).await.unwrap();
-    let watch = AdminClient::new(&region.admin.local().to_string(), None, TIME).signing(key(&made));
+    let watch =
+        AdminClient::new(&region.admin.local().to_string(), None, TIME).with_access_key(key(&made));
     eventually("a reader may read", async || watch.get("/admin/status").await.is_ok()).await;
     let refused = watch.post("/admin/node/drain", &json!({"node": 1})).await;
     assert!(matches!(refused, Err(CallError::Refused { status: 403, .. })), "{refused:?}");

@@ -17,10 +17,10 @@ use std::io::{self, Seek, Write};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// Holds the process name. If it is set, standard input is a [`Handover`].
-const RESTARTED: &str = "MERIDIAN_RESTARTED";
+/// The environment variable that holds the process name. If it is set, standard input contains a [`Handover`].
+const RESTARTED_VARIABLE: &str = "MERIDIAN_RESTARTED";
 
-/// What a process passes to its successor. It stays in memory, because the data directory may be encrypted.
+/// The state that a process passes to its successor. It stays in memory, because the data directory may be encrypted.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Handover {
     /// Authenticates admin requests until the node runs again. The secrets in it are encrypted.
@@ -41,20 +41,22 @@ pub(super) fn exec(handover: &Handover) -> io::Result<Infallible> {
     let mut command = Command::new("/proc/self/exe");
     command.arg0(args.next().unwrap_or_default()).args(args);
     meridian_client::stderr::flush();
-    Err(command.env(RESTARTED, name.trim_end()).stdin(input).exec())
+    Err(command.env(RESTARTED_VARIABLE, name.trim_end()).stdin(input).exec())
 }
 
 /// Restores the process name, which the kernel has set to `exe`. Call it on the main thread before others start.
 pub fn restore_process_name() {
-    if let Some(name) = std::env::var(RESTARTED).ok().and_then(|name| CString::new(name).ok()) {
-        // The name is only for people.
+    if let Some(name) =
+        std::env::var(RESTARTED_VARIABLE).ok().and_then(|name| CString::new(name).ok())
+    {
+        // A failure is harmless, because the name is only informational.
         let _ = rustix::thread::set_name(&name);
     }
 }
 
-/// What the predecessor passed on; none in a process that was started normally.
-pub(super) fn inherited() -> Option<Handover> {
-    std::env::var_os(RESTARTED)?;
+/// The state that the predecessor passed on, or `None` in a process that was started normally.
+pub(super) fn inherited_handover() -> Option<Handover> {
+    std::env::var_os(RESTARTED_VARIABLE)?;
     let handover = serde_json::from_reader(io::stdin().lock());
     handover.inspect_err(|error| tracing::warn!(%error, "the handover is unreadable")).ok()
 }

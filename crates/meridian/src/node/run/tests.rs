@@ -33,17 +33,17 @@ async fn let_go(data: &Path) {
     }
 }
 
-async fn start(words: &str) -> Running {
-    let running = Running::start(config(words), Kind::Dev).await.unwrap();
+async fn start(words: &str) -> RunningNode {
+    let running = RunningNode::start(config(words), Kind::Dev).await.unwrap();
     tokio::time::timeout(TIME, running.ready()).await.expect("not ready in time");
     running
 }
 
-impl Running {
+impl RunningNode {
     pub(super) async fn start(config: NodeConfig, kind: Kind) -> anyhow::Result<Self> {
         meridian_client::open_files::raise_limit();
         let admin = Arc::new(AdminPort::open(&config, None).await?);
-        Running::launch(config, kind, &admin).await
+        RunningNode::launch(config, kind, &admin).await
     }
 
     async fn ask(&self, operation: &str, body: Value) -> (u16, Value) {
@@ -112,7 +112,8 @@ async fn a_stopping_node_keeps_its_port_open_for_the_lease_of_a_router() {
     let running = start("dev --listen 127.0.0.1:0 --in-memory").await;
     let probe = http::Request::get("/health/ready").header("x-meridian-lease-ms", "700");
     let probe = probe.body(http_body_util::Full::default()).unwrap();
-    let (address, begin) = (running.clients.local(), tokio::time::Instant::now());
+    let address = running.clients.local();
+    let begin = tokio::time::Instant::now();
     let response = Endpoint::new(address.to_string()).call(probe, TIME).await.unwrap();
     assert_eq!(response.headers()["x-meridian-lease-ms"], "700");
     let closed = async {
@@ -130,14 +131,14 @@ async fn dev_serves_https_beside_http() {
     let folder = tempfile::tempdir().unwrap();
     let mut config = config("dev --listen 127.0.0.1:0 --in-memory --tls");
     config.tls = dev::tls(folder.path()).unwrap();
-    let running = Running::start(config, Kind::Dev).await.unwrap();
+    let running = RunningNode::start(config, Kind::Dev).await.unwrap();
     tokio::time::timeout(TIME, running.ready()).await.expect("not ready in time");
     assert_eq!(running.ask("ListTables", json!({})).await, (200, json!({"TableNames": []})));
     let trust = Trust::read(Some(&folder.path().join("ca.crt")), None).unwrap();
     let url = format!("https://{}", running.admin.local());
-    let admin = AdminClient::new(&url, None, TIME).trusting(trust.clone());
+    let admin = AdminClient::new(&url, None, TIME).with_trust(trust.clone());
     assert!(admin.get("/admin/status").await.is_ok());
-    let clients = Endpoint::new(format!("https://{}", running.clients.local())).trusting(trust);
+    let clients = Endpoint::new(format!("https://{}", running.clients.local())).with_trust(trust);
     let answer = clients.call(http::Request::default(), TIME).await.unwrap();
     assert!(answer.body().starts_with(b"healthy"));
     let page = admin.call(http::Method::GET, "/metrics", "".into(), TIME).await.unwrap();
@@ -173,7 +174,7 @@ async fn a_port_in_use_is_named_before_the_data_is_touched() {
     let address = taken.local_addr().unwrap();
     let data = folder.path().join("data");
     let config = config(&format!("dev --listen {address} --data-dir {}", data.display()));
-    let error = Running::start(config, Kind::Dev).await.err().unwrap().to_string();
+    let error = RunningNode::start(config, Kind::Dev).await.err().unwrap().to_string();
     assert!(error.contains(&format!("cannot listen on {address}")), "{error}");
     assert!(!data.exists());
 }
@@ -188,7 +189,7 @@ async fn a_black_hole_without_a_deadline_is_listed_and_stopped_like_other_faults
     let listed = admin.get("/admin/faults").await.unwrap();
     assert_eq!(listed["allow_faults"], false);
     assert_eq!(listed["faults"][0]["kind"], "blackhole");
-    assert!(!admin.answers("/health/ready").await);
+    assert!(!admin.get_succeeds("/health/ready").await);
     let stopped = admin.post("/admin/faults/stop", &json!({})).await.unwrap();
     assert_eq!((&stopped["faults"], running.admin.switch.is_on()), (&json!([]), false));
     running.stop().await;

@@ -23,7 +23,7 @@ pub(super) const REASON_CHARACTERS_MAX: usize = 1000;
 const NOTE_CHARACTERS_MAX: usize = 200;
 const METRICS_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) fn shortened(text: String, characters_max: usize) -> String {
+pub(super) fn truncate_text(text: String, characters_max: usize) -> String {
     if text.chars().count() <= characters_max {
         return text;
     }
@@ -33,22 +33,22 @@ pub(super) fn shortened(text: String, characters_max: usize) -> String {
 pub(super) async fn record(node: &Node, run: Run) -> Result<(), AdminError> {
     let global = node.replication.confirmed_state_with(Feature::Drills).await?;
     let is_unknown = |region: &String| !global.regions().contains_key(region);
-    let mistakes = [
+    let checks = [
         (!(1..=NAME_CHARACTERS_MAX).contains(&run.id.len()), "`id` must have 1 to 255 bytes"),
         (matches!(run.kind, RunKind::Other(_)), "`kind` must be `drill` or `outage`"),
         (matches!(run.verdict, RunVerdict::Other(_)), "`verdict` is not a known verdict"),
         (run.ended_ms < run.began_ms, "`ended_ms` must not precede `began_ms`"),
         (run.region.as_ref().is_some_and(is_unknown), "`region` is not a region of this cluster"),
     ];
-    if let Some((_, text)) = mistakes.into_iter().find(|(applies, _)| *applies) {
+    if let Some((_, text)) = checks.into_iter().find(|(applies, _)| *applies) {
         return Err(AdminError::Invalid(text.to_owned()));
     }
-    propose(node, vec![DrillCommand::Record(to_stored(run))]).await.map(drop)
+    propose(&node.context, vec![DrillCommand::Record(to_stored(run))]).await.map(drop)
 }
 
 fn to_stored(mut run: Run) -> stored::Run {
     run.sort_worst_first();
-    let name = |text: String| shortened(text, NAME_CHARACTERS_MAX);
+    let name = |text: String| truncate_text(text, NAME_CHARACTERS_MAX);
     let row = |result: TableResult| Row {
         table: name(result.table),
         outcome: name(result.outcome.to_string()),
@@ -58,7 +58,7 @@ fn to_stored(mut run: Run) -> stored::Run {
         rto_ms_max: result.objective.rto_ms_max,
         rpo_ms_max: result.objective.rpo_ms_max,
         is_met: result.is_met,
-        note: result.note.map(|note| shortened(note, NOTE_CHARACTERS_MAX)),
+        note: result.note.map(|note| truncate_text(note, NOTE_CHARACTERS_MAX)),
     };
     stored::Run {
         id: run.id,
@@ -69,7 +69,7 @@ fn to_stored(mut run: Run) -> stored::Run {
         began_ms: run.began_ms,
         ended_ms: run.ended_ms,
         verdict: run.verdict.to_string(),
-        reason: run.reason.map(|reason| shortened(reason, REASON_CHARACTERS_MAX)),
+        reason: run.reason.map(|reason| truncate_text(reason, REASON_CHARACTERS_MAX)),
         is_unattended: run.is_unattended,
         is_undo_abandoned: run.is_undo_abandoned,
         version: run.version.map(name),
@@ -81,7 +81,7 @@ fn to_stored(mut run: Run) -> stored::Run {
     }
 }
 
-fn of_stored(run: &stored::Run, with_tables: bool) -> Run {
+fn from_stored(run: &stored::Run, with_tables: bool) -> Run {
     let result = |row: &Row| TableResult {
         table: row.table.clone(),
         outcome: row.outcome.clone().into(),
@@ -93,7 +93,7 @@ fn of_stored(run: &stored::Run, with_tables: bool) -> Run {
         note: row.note.clone(),
     };
     let mut tables = Vec::from_iter(run.tables.iter().filter(|_| with_tables).map(result));
-    tables.sort_by(|one, other| one.table.cmp(&other.table));
+    tables.sort_by(|left, right| left.table.cmp(&right.table));
     Run {
         id: run.id.clone(),
         kind: run.kind.clone().into(),
@@ -120,7 +120,7 @@ pub(super) fn runs(global: &GlobalState, query: &RunsQuery) -> Runs {
         query.from_ms.is_none_or(|from| run.ended_ms >= from)
             && query.until_ms.is_none_or(|until| run.began_ms <= until)
     });
-    let runs = runs.map(|run| of_stored(run, query.omit_tables != Some(true))).collect();
+    let runs = runs.map(|run| from_stored(run, query.omit_tables != Some(true))).collect();
     Runs { runs, dropped_until_ms: history.dropped_until_ms }
 }
 
@@ -134,6 +134,7 @@ pub(super) fn measurements(global: &GlobalState) -> Measurements {
                     table: table.clone(),
                     outcome: outcome.clone().into(),
                     rto_ms: *rto_ms,
+                    rto_bound_ms: None,
                     run: measured.run.clone(),
                     at_ms: measured.at_ms,
                 }
@@ -143,7 +144,7 @@ pub(super) fn measurements(global: &GlobalState) -> Measurements {
     Measurements { measurements }
 }
 
-/// Runs until the node stops.
+/// Exports the metrics of the runs periodically, until the node stops.
 pub(crate) async fn publish(node: Arc<NodeContext>) {
     loop {
         rt::sleep(METRICS_INTERVAL).await;
@@ -192,6 +193,6 @@ mod tests {
             [&kept.kind, &kept.verdict, &kept.tables[3].outcome].map(String::as_str),
             [stored::DRILL, stored::UNDONE, stored::NOT_MEASURED]
         );
-        assert_eq!(of_stored(&kept, true), run);
+        assert_eq!(from_stored(&kept, true), run);
     }
 }

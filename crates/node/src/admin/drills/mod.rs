@@ -1,4 +1,4 @@
-//! The admin calls on the lease of a drill. `undo` and `tables` undo a drill whose lease is revoked.
+//! The admin calls on the lease of a drill. The modules `undo` and `tables` undo a drill whose lease is revoked.
 //!
 //! # Invariants
 //!
@@ -18,36 +18,36 @@ use meridian_control::drills::lease::{Terms, is_drill_id};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, DrillCommand, Refusal};
 use meridian_replica::context::NodeContext;
-use meridian_replica::errors::refused;
+use meridian_replica::errors::admin_result;
 use serde_json::Value;
 use std::ops::RangeInclusive;
 
 const DURATION_MS: RangeInclusive<u64> = 1_000..=3_600_000;
 
 pub(super) async fn call(node: &Node, call: DrillCall) -> Result<Value, AdminError> {
-    // Otherwise a drill would take this node's feature level for the cluster's, and run without a lease.
-    if node.control.global_state().cluster().is_none() {
+    // Without this check, a drill would mistake this node's feature level for the cluster's, and run without a lease.
+    if node.context.control.global_state().cluster().is_none() {
         return Err(AdminError::Unavailable("this node has not joined a cluster yet".to_owned()));
     }
     let is_granted = match call {
         DrillCall::Runs(query) => {
             node.replication.confirm_global().await;
-            return Ok(history::runs(&node.control.global_state(), &query).to_json());
+            return Ok(history::runs(&node.context.control.global_state(), &query).to_json());
         }
         DrillCall::Measurements => {
-            return Ok(history::measurements(&node.control.global_state()).to_json());
+            return Ok(history::measurements(&node.context.control.global_state()).to_json());
         }
         DrillCall::Record(run) => {
             history::record(node, run).await?;
             return Ok(Empty {}.to_json());
         }
         DrillCall::Fenced { drill, call } => {
-            if node.control.global_state().drills().held_by(&drill).is_none() {
+            if node.context.control.global_state().drills().lease_held_by(&drill).is_none() {
                 return Err(AdminError::Refused(format!("{drill} does not hold the lease")));
             }
             return AdminBackend::call(node, *call).await;
         }
-        DrillCall::Lease if node.feature_level().allows(Feature::Drills) => {
+        DrillCall::Lease if node.context.feature_level().allows(Feature::Drills) => {
             node.replication.confirmed_state_with(Feature::Drills).await?;
             false
         }
@@ -55,24 +55,29 @@ pub(super) async fn call(node: &Node, call: DrillCall) -> Result<Value, AdminErr
             node.replication.confirm_global().await;
             false
         }
-        DrillCall::Acquire(request) => acquire(node, request).await?,
-        // This needs no majority, so that a drill learns of its revocation also during an outage.
-        DrillCall::Renew(request) if node.control.global_state().drills().is_over(&request.id) => {
+        DrillCall::Acquire(request) => acquire(&node.context, request).await?,
+        // This needs no majority, so that a drill learns of its revocation even during an outage.
+        DrillCall::Renew(request)
+            if node.context.control.global_state().drills().has_lease_ended(&request.id) =>
+        {
             false
         }
         DrillCall::Renew(request) => {
-            let (id, version, claims) = (request.id, request.version, request.journal);
-            propose(node, vec![DrillCommand::Renew { id, version, claims }]).await?
+            let id = request.id;
+            let version = request.version;
+            let claims = request.journal;
+            propose(&node.context, vec![DrillCommand::Renew { id, version, claims }]).await?
         }
-        DrillCall::Release(request) => release(node, request).await?,
+        DrillCall::Release(request) => release(&node.context, request).await?,
     };
-    let global = node.control.global_state();
+    let global = node.context.control.global_state();
     let holder = global.drills().lease.as_ref().map(|lease| LeaseHolder {
         id: lease.terms.id.clone(),
         scenario: lease.terms.scenario.clone(),
         duration_ms: lease.terms.duration_ms,
         revision: lease.revision,
         is_undoing: lease.undo.is_some(),
+        disrupted_regions: lease.claims.disrupted_regions(),
     });
     let is_supported = global.feature_level().allows(Feature::Drills);
     Ok(DrillLease { is_supported, is_granted, holder }.to_json())
@@ -85,7 +90,7 @@ async fn propose(node: &NodeContext, commands: Vec<DrillCommand>) -> Result<bool
     let commands = Vec::from_iter(commands.into_iter().map(Box::new).map(Command::Drill));
     match node.control.global(&Command::If { expected: Vec::new(), commands }).await {
         Ok(Err(Refusal::StaleOperation)) => Ok(false),
-        result => refused(result).map(|_| true),
+        result => admin_result(result).map(|_| true),
     }
 }
 
@@ -99,7 +104,7 @@ async fn acquire(node: &NodeContext, request: AcquireLeaseRequest) -> Result<boo
     }
     let terms = Terms {
         id,
-        scenario: history::shortened(scenario, history::NAME_CHARACTERS_MAX),
+        scenario: history::truncate_text(scenario, history::NAME_CHARACTERS_MAX),
         is_unattended,
         began_ms: node.options.clock.now_ms(),
         duration_ms,
@@ -125,7 +130,9 @@ async fn release(node: &NodeContext, request: ReleaseLeaseRequest) -> Result<boo
 }
 
 fn revocation(node: &NodeContext, id: &str, revision: Option<u64>, cause: &str) -> DrillCommand {
-    let (id, cause, at_ms) = (id.to_owned(), cause.to_owned(), node.options.clock.now_ms());
+    let id = id.to_owned();
+    let cause = cause.to_owned();
+    let at_ms = node.options.clock.now_ms();
     DrillCommand::Revoke { id, revision, cause, at_ms }
 }
 

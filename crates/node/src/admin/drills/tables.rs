@@ -9,8 +9,8 @@ use meridian_control::global::DrillCommand;
 use meridian_control::region::{LocalChange, TableRecord};
 use meridian_control::strong::Phase;
 use meridian_control::table::TableStatus;
-use meridian_replica::tasks::leader_tasks::Next;
-use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
+use meridian_replica::tasks::leader_tasks::NextTick;
+use meridian_replica::tasks::region_tasks::{RegionTask, TickTrigger};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,30 +20,31 @@ pub(crate) struct DrillTables(pub Arc<Node>);
 
 #[async_trait]
 impl RegionTask for DrillTables {
-    fn follows(&self) -> Follows {
-        Follows::RegionAndGlobal
+    fn follows(&self) -> TickTrigger {
+        TickTrigger::RegionAndGlobal
     }
 
-    async fn tick(&mut self, _term: u64) -> Result<Next, String> {
+    async fn tick(&mut self, _term: u64) -> Result<NextTick, String> {
         let node = &*self.0;
-        let (global, own) = (node.control.global_state(), &node.options.region);
+        let global = node.context.control.global_state();
+        let own = &node.context.options.region;
         let lease = global.drills().lease.as_ref().filter(|lease| {
             lease.undo.as_ref().is_some_and(|it| it.is_deleting && !it.cleaned.contains(own))
         });
         let Some(id) = lease.map(|lease| &lease.terms.id) else {
             return Ok(None);
         };
-        // A replica that was requested exists here only later.
+        // A requested replica appears in this region's catalog only later.
         let expects_replica = (global.tables().iter())
             .any(|(name, table)| belongs_to(name, id) && table.replicas.contains_key(own));
         let names = names(node, id);
         if names.is_empty() && !expects_replica {
             let cleaned = DrillCommand::Cleaned { id: id.clone(), region: own.clone() };
-            propose(node, vec![cleaned]).await.map_err(|error| error.to_string())?;
+            propose(&node.context, vec![cleaned]).await.map_err(|error| error.to_string())?;
         }
         let mut result = Ok(Some(INTERVAL));
         for name in names {
-            let Some(table) = node.visible_table(&name) else { continue };
+            let Some(table) = node.context.visible_table(&name) else { continue };
             if let Err(error) = delete(node, &table).await {
                 result = Err(format!("cannot delete table {name} yet: {error}"));
             }
@@ -53,7 +54,7 @@ impl RegionTask for DrillTables {
 }
 
 fn names(node: &Node, drill: &str) -> Vec<String> {
-    let state = node.control.region_state();
+    let state = node.context.control.region_state();
     let tables =
         state.tables().values().filter(|it| it.is_visible() && belongs_to(&it.name, drill));
     tables.map(|table| table.name.clone()).collect()
@@ -66,7 +67,7 @@ async fn delete(node: &Node, table: &TableRecord) -> Result<(), ChangeError> {
     }
     // A strong table must become regional first.
     if let Some(strong) = table.strong() {
-        if strong.home == node.options.region && strong.phase == Phase::Shared {
+        if strong.home == node.context.options.region && strong.phase == Phase::Shared {
             node.make_regional(&table.name).await?;
         }
         return Ok(());
@@ -78,7 +79,7 @@ async fn delete(node: &Node, table: &TableRecord) -> Result<(), ChangeError> {
     }
     // Deleting a table with point-in-time recovery would leave a backup.
     if table.own.recovery.is_some() {
-        node.change_own(&table.name, LocalChange::Recovery(None)).await?;
+        node.change_local_settings(&table.name, LocalChange::Recovery(None)).await?;
     }
     Backend::delete_table(node, &table.name).await.map(drop)
 }

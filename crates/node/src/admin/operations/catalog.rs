@@ -4,14 +4,16 @@ use super::entry::Entry;
 use super::{jobs, members, tables};
 use crate::node::Node;
 
-/// All but the operations on regions, whose progress has to be requested from their executors.
+/// All operations except those on regions, whose progress has to be requested from their executors.
 pub(super) fn entries(node: &Node) -> Vec<Entry> {
-    let (global, state) = (node.control.global_state(), node.control.region_state());
-    let level = node.feature_level();
-    let mut entries = members::of_nodes(node, &state);
-    entries.extend(members::of_replicas(node, &global));
-    entries
-        .extend(state.tables().values().flat_map(|table| tables::of_table(&state, level, table)));
-    entries.extend(jobs::of_jobs(&state, level));
+    let global = node.context.control.global_state();
+    let state = node.context.control.region_state();
+    let level = node.context.feature_level();
+    let mut entries = members::node_entries(node, &state);
+    entries.extend(members::replica_entries(node, &global));
+    entries.extend(
+        state.tables().values().flat_map(|table| tables::table_entries(&state, level, table)),
+    );
+    entries.extend(jobs::job_entries(&state, level));
     entries
 }

@@ -7,11 +7,11 @@ use meridian_admin::types::Operation;
 use meridian_control::drills::lease::Lease;
 use meridian_control::global::Command;
 
-pub(super) fn of_lease(node: &Node, lease: &Lease) -> Entry {
+pub(super) fn lease_entry(node: &Node, lease: &Lease) -> Entry {
     let terms = &lease.terms;
     let (kind, progress, command) = if lease.undo.is_some() {
-        let command = undo::abandonment(lease, "An operator cancelled the undo");
-        let progress = format!("it remains to {}", undo::remains(lease));
+        let command = undo::abandon_command(lease, "An operator cancelled the undo");
+        let progress = format!("it remains to {}", undo::remaining_steps(lease));
         (Kind::UndoDrill, progress, Command::Drill(Box::new(command)))
     } else {
         let progress = format!(
@@ -20,7 +20,7 @@ pub(super) fn of_lease(node: &Node, lease: &Lease) -> Entry {
             terms.scenario,
             terms.duration_ms / 1000
         );
-        (Kind::Drill, progress, cancellation(node, &terms.id))
+        (Kind::Drill, progress, cancellation(&node.context, &terms.id))
     };
     let operation = Operation {
         id: format!("{}/{}", kind.verb(), terms.id),

@@ -5,7 +5,7 @@ use meridian_base::{BackupId, NodeId, TableId};
 use meridian_control::global;
 use meridian_control::global::operations::{Executor, Outcome};
 use meridian_control::node::Lifecycle;
-use meridian_control::region::{JobId, Mark, TableRecord};
+use meridian_control::region::{JobId, ProgressMark, TableRecord};
 
 macro_rules! kinds {
     ($($kind:ident = $verb:literal,)*) => {
@@ -60,8 +60,11 @@ pub(super) enum Cancellation {
     Conversion(Box<TableRecord>),
     CancelDrain(NodeId),
     RemoveJoining(NodeId, Lifecycle),
-    /// A command that takes effect only while the replica is being created.
-    RemoveReplica(Box<global::Command>),
+    RemoveReplica {
+        table: String,
+        /// Takes effect only while the replica is being created.
+        command: Box<global::Command>,
+    },
     /// A command that takes effect only in the present phase of the lease.
     Drill(Box<global::Command>),
     AbortIndex {
@@ -86,7 +89,7 @@ pub(super) enum Cancellation {
     },
 }
 
-/// How the second part of a [`Mark`] is found.
+/// How the work in progress, which is the second part of a [`ProgressMark`], is measured.
 pub(super) enum Measure {
     None,
     Items(TableId),
@@ -96,30 +99,30 @@ pub(super) enum Measure {
     Steps(JobId),
 }
 
-/// What the deadline of an operation needs.
-pub(super) struct Watch {
-    /// Distinguishes the operation from others with its id.
+/// The information that is needed to detect a stall of an operation.
+pub(super) struct StallWatch {
+    /// Distinguishes the operation from others with the same id.
     pub instance: u64,
-    /// The first part of a [`Mark`].
+    /// The completed work, which is the first part of a [`ProgressMark`].
     pub done: u64,
     pub measure: Measure,
-    /// The table whose outages excuse a stall.
+    /// The table during whose outages a stall does not count towards the deadline.
     pub table: Option<TableId>,
-    /// Without this, a stall is only reported.
-    pub gives_up: bool,
+    /// Whether a missed deadline aborts the operation. Otherwise, a stall is only reported.
+    pub aborts_at_deadline: bool,
 }
 
-impl Watch {
-    pub fn of_table(table: TableId, instance: u64, done: u64, measure: Measure) -> Watch {
-        Watch { instance, done, measure, table: Some(table), gives_up: true }
+impl StallWatch {
+    pub fn of_table(table: TableId, instance: u64, done: u64, measure: Measure) -> StallWatch {
+        StallWatch { instance, done, measure, table: Some(table), aborts_at_deadline: true }
     }
 
-    /// Counts down instead of up.
+    /// Converts a count of remaining work into a value that increases with progress.
     pub fn remaining(count: usize) -> u64 {
         u64::from(u32::MAX).saturating_sub(count as u64)
     }
 
-    pub fn mark(&self, work: u64) -> Mark {
+    pub fn mark(&self, work: u64) -> ProgressMark {
         (self.done, work)
     }
 }
@@ -127,10 +130,10 @@ impl Watch {
 pub(super) struct Entry {
     pub kind: Kind,
     pub operation: Operation,
-    /// While it runs, how it is stopped, or why it cannot be.
+    /// How the running operation can be stopped, or the reason why it cannot.
     pub cancellation: Result<Cancellation, String>,
-    /// `None` if its executor has timeouts of its own, or another operation does the work.
-    pub watch: Option<Watch>,
+    /// `None` if the operation's executor has its own timeouts, or another operation does the work.
+    pub watch: Option<StallWatch>,
 }
 
 impl Entry {
@@ -148,15 +151,16 @@ impl Entry {
         Entry { kind, operation, cancellation, watch: None }
     }
 
-    pub fn watched(self, watch: Watch) -> Entry {
+    pub fn with_watch(self, watch: StallWatch) -> Entry {
         Entry { watch: Some(watch), ..self }
     }
 
-    /// Adds the times, and the outcome if it has ended.
-    pub fn timed(mut self, started_ms: u64, end: Option<(u64, Outcome)>) -> Entry {
+    /// Adds the start time, and the end time and the outcome if the operation has ended.
+    pub fn with_times(mut self, started_ms: u64, end: Option<(u64, Outcome)>) -> Entry {
         let (state, failure) = OperationState::of(end.as_ref());
         let progress = failure.unwrap_or(self.operation.progress);
-        let (started_ms, ended_ms) = (Some(started_ms), end.map(|(at_ms, _)| at_ms));
+        let started_ms = Some(started_ms);
+        let ended_ms = end.map(|(at_ms, _)| at_ms);
         self.operation = Operation { state, progress, started_ms, ended_ms, ..self.operation };
         self
     }
@@ -171,12 +175,13 @@ impl Entry {
         Some((*backup, vault))
     }
 
-    /// Whether a missed deadline ends it.
-    pub fn is_given_up(&self) -> bool {
-        self.cancellation.is_ok() && self.watch.as_ref().is_some_and(|watch| watch.gives_up)
+    /// Whether a missed deadline aborts the operation.
+    pub fn is_aborted_at_deadline(&self) -> bool {
+        self.cancellation.is_ok()
+            && self.watch.as_ref().is_some_and(|watch| watch.aborts_at_deadline)
     }
 }
 
-pub(super) fn no_return(reason: &str) -> Result<Cancellation, String> {
+pub(super) fn past_point_of_no_return(reason: &str) -> Result<Cancellation, String> {
     Err(format!("it is past its point of no return: {reason}"))
 }

@@ -2,7 +2,7 @@
 //!
 //! Tested by `cluster_tests/cancellation`.
 
-use super::entry::{Cancellation, Entry, Kind, Measure, Watch, no_return};
+use super::entry::{Cancellation, Entry, Kind, Measure, StallWatch, past_point_of_no_return};
 use crate::node::Node;
 use meridian_admin::types::{Operation, OperationState};
 use meridian_control::global::operations::{self as recorded, Work};
@@ -12,20 +12,20 @@ use meridian_control::region::RegionState;
 use meridian_control::table::ReplicaStatus;
 use meridian_membership::regions::operations::operation_id;
 
-pub(super) async fn of_region(node: &Node, record: &recorded::Operation) -> Entry {
+pub(super) async fn region_entry(node: &Node, record: &recorded::Operation) -> Entry {
     let end = Ok(Cancellation::End(record.executor));
     let (kind, cancellation) = match &record.work {
         Work::Evacuate(_) => (Kind::Evacuate, Ok(Cancellation::AbortEvacuation)),
         Work::Failback(_) => (Kind::Failback, end),
         Work::Move(_) => (Kind::MoveTables, Ok(Cancellation::Move(record.id))),
-        Work::Remove(_) => (Kind::RemoveRegion, no_return("the region is removed")),
+        Work::Remove(_) => (Kind::RemoveRegion, past_point_of_no_return("the region is removed")),
         Work::Add(work) => {
             let kind = if work.is_rebuild { Kind::RebuildRegion } else { Kind::AddRegion };
             let joining = "its nodes are joining, which ends or fails within two minutes";
             (kind, if work.has_joined { end } else { Err(joining.to_owned()) })
         }
     };
-    let mut operation = of_record(record);
+    let mut operation = recorded_operation(record);
     if record.is_running() {
         operation.progress = (node.regions.progress_of(record).await)
             .unwrap_or_else(|| "waiting for the leader of the global group to continue it".into());
@@ -33,7 +33,7 @@ pub(super) async fn of_region(node: &Node, record: &recorded::Operation) -> Entr
     Entry { kind, operation, cancellation, watch: None }
 }
 
-pub(super) fn of_record(record: &recorded::Operation) -> Operation {
+pub(super) fn recorded_operation(record: &recorded::Operation) -> Operation {
     let (state, failure) = OperationState::of(record.ended.as_ref());
     let progress = failure.unwrap_or_else(|| match &record.work {
         Work::Move(work) => Vec::from_iter(work.tables.clone()).join(", "),
@@ -51,10 +51,13 @@ pub(super) fn of_record(record: &recorded::Operation) -> Operation {
     }
 }
 
-pub(super) fn of_nodes(node: &Node, state: &RegionState) -> Vec<Entry> {
+pub(super) fn node_entries(node: &Node, state: &RegionState) -> Vec<Entry> {
     let entries = state.nodes().iter().filter_map(|(id, known)| {
-        let (lifecycle, undrain) = (known.lifecycle(), Ok(Cancellation::CancelDrain(*id)));
-        let held = || node.membership.holds(*id).map(|held| format!("it holds {held}"));
+        let lifecycle = known.lifecycle();
+        let undrain = Ok(Cancellation::CancelDrain(*id));
+        let held = || {
+            node.membership.remaining_replicas_or_vote(*id).map(|held| format!("it holds {held}"))
+        };
         let (kind, progress, cancellation) = match lifecycle.intent {
             Intent::Active => return None,
             Intent::Joining => {
@@ -62,19 +65,23 @@ pub(super) fn of_nodes(node: &Node, state: &RegionState) -> Vec<Entry> {
                 let unfenced = || {
                     format!("the upgrade is not finalized; run `meridian admin node remove {id}`")
                 };
-                let remove =
-                    node.is_fenced().then_some(Cancellation::RemoveJoining(*id, lifecycle));
+                let remove = node
+                    .context
+                    .has_conditional_commands()
+                    .then_some(Cancellation::RemoveJoining(*id, lifecycle));
                 (Kind::AddNode, progress, remove.ok_or_else(unfenced))
             }
             Intent::Draining => {
                 let progress =
-                    held().map(|held| node.membership.lack_of_spare(*id).unwrap_or(held));
+                    held().map(|held| node.membership.missing_spare_warning(*id).unwrap_or(held));
                 (Kind::Drain, progress, undrain)
             }
             Intent::Removing => {
                 (Kind::RemoveNode, held().or(Some("recording the removal".to_owned())), undrain)
             }
-            Intent::Removed => (Kind::RemoveNode, held(), no_return("the node is removed")),
+            Intent::Removed => {
+                (Kind::RemoveNode, held(), past_point_of_no_return("the node is removed"))
+            }
         };
         let is_leaving = matches!(lifecycle.intent, Intent::Draining | Intent::Removing);
         let operation = Operation {
@@ -91,12 +98,12 @@ pub(super) fn of_nodes(node: &Node, state: &RegionState) -> Vec<Entry> {
             ..Operation::default()
         };
         // A deadline would return replicas to a node that is about to be turned off, or remove one that is only down.
-        let watch = Watch {
+        let watch = StallWatch {
             instance: lifecycle.version,
-            done: Watch::remaining(state.replica_count(*id)),
+            done: StallWatch::remaining(state.replica_count(*id)),
             measure: Measure::None,
             table: None,
-            gives_up: false,
+            aborts_at_deadline: false,
         };
         Some(Entry { kind, operation, cancellation, watch: Some(watch) })
     });
@@ -104,7 +111,7 @@ pub(super) fn of_nodes(node: &Node, state: &RegionState) -> Vec<Entry> {
 }
 
 /// Every region lists these, so that they can be cancelled while the replica's own region is down.
-pub(super) fn of_replicas(node: &Node, global: &GlobalState) -> Vec<Entry> {
+pub(super) fn replica_entries(node: &Node, global: &GlobalState) -> Vec<Entry> {
     let mut entries = Vec::new();
     for (name, table) in global.tables().iter().filter(|(_, table)| table.strong.is_none()) {
         for (region, replica) in &table.replicas {
@@ -112,7 +119,11 @@ pub(super) fn of_replicas(node: &Node, global: &GlobalState) -> Vec<Entry> {
                 ReplicaStatus::Active | ReplicaStatus::CreationFailed => continue,
                 ReplicaStatus::Deleting => {
                     let reason = "the other regions have stopped replicating to it; add the replica again afterwards";
-                    (Kind::RemoveReplica, "delivering its last writes", no_return(reason))
+                    (
+                        Kind::RemoveReplica,
+                        "delivering its last writes",
+                        past_point_of_no_return(reason),
+                    )
                 }
                 ReplicaStatus::Creating if !global.stranded_backfills(table).is_empty() => {
                     let reason =
@@ -120,24 +131,24 @@ pub(super) fn of_replicas(node: &Node, global: &GlobalState) -> Vec<Entry> {
                     (Kind::AddReplica, "waiting for a complete replica", Err(reason.to_owned()))
                 }
                 ReplicaStatus::Creating => {
-                    let at_ms = node.options.clock.now_ms();
+                    let at_ms = node.context.options.clock.now_ms();
                     let remove = Command::RemoveReplica {
                         name: name.clone(),
                         region: region.clone(),
                         at_ms,
                     };
-                    let remove = Box::new(global.if_unchanged(name, remove));
+                    let command = Box::new(global.if_table_unchanged(name, remove));
                     (
                         Kind::AddReplica,
                         "waiting for the backfill",
-                        Ok(Cancellation::RemoveReplica(remove)),
+                        Ok(Cancellation::RemoveReplica { table: name.clone(), command }),
                     )
                 }
             };
             let mut entry = Entry::new(kind, region, name, progress.to_owned(), cancellation)
-                .timed(replica.since_ms, None);
-            if *region == node.options.region {
-                entry = entry.watched(Watch::of_table(
+                .with_times(replica.since_ms, None);
+            if *region == node.context.options.region {
+                entry = entry.with_watch(StallWatch::of_table(
                     table.table,
                     replica.since_ms,
                     0,

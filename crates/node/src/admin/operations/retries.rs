@@ -1,5 +1,5 @@
-//! Recognizes the early ends that a later attempt has superseded. Most operations leave no record when they complete,
-//! so their results are the evidence.
+//! Recognizes the cancelled or failed operations that a later attempt has superseded. Most operations leave no record
+//! when they complete, so their results are the evidence.
 //!
 //! Tested below and by `cluster_tests/cancellation/retries.rs`.
 
@@ -15,7 +15,8 @@ pub(super) fn is_superseded(node: &Node, entries: &[Entry], id: &str, end: &Earl
 }
 
 fn has_result(node: &Node, id: &str, end: &EarlyEnd) -> bool {
-    let (global, state) = (node.control.global_state(), node.control.region_state());
+    let global = node.context.control.global_state();
+    let state = node.context.control.region_state();
     let parts = Vec::from_iter(id.splitn(4, '/'));
     match parts[..] {
         [verb, _, name, index] if verb == Kind::AddIndex.verb() => {
@@ -61,6 +62,7 @@ mod tests {
             phase: Phase::Shared,
             round: 0,
             is_converting: false,
+            together: Vec::new(),
         };
         assert!(is_converted(Some(&strong), false) && !is_converted(Some(&strong), true));
         assert!(is_converted(None, true) && !is_converted(None, false));

@@ -14,32 +14,33 @@ use meridian_control::region::{
     IndexChange, OperationNote, RestoreJobChange, RewindCommand, RunCommand, TableSettings,
     TableSplitChange,
 };
-use meridian_replica::errors::{refused, unavailable};
+use meridian_control::table::ReplicaStatus;
+use meridian_replica::errors::{admin_result, unavailable_error};
 
 /// The `FailureCode` of a job that has missed its deadline.
 const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
 
-/// Returns warnings for the operator.
+/// Stops an operation, and returns warnings for the operator.
 pub(super) async fn stop(
     node: &Node,
     operation: &Operation,
-    how: Cancellation,
+    method: Cancellation,
     outcome: Outcome,
 ) -> Result<String, AdminError> {
-    let at_ms = node.options.clock.now_ms();
-    let is_reversal = match &how {
+    let at_ms = node.context.options.clock.now_ms();
+    let is_reversal = match &method {
         Cancellation::Conversion(table) => table.strong().is_some_and(|it| !it.is_converting),
         _ => false,
     };
-    let warnings = execute(node, operation, how, outcome.clone(), at_ms).await?;
+    let warnings = execute(node, operation, method, outcome.clone(), at_ms).await?;
     if node.feature_level().allows(Feature::Cancellation) {
         let Operation { id, region, started_ms, .. } = operation.clone();
         let note = OperationNote::Ended {
             id,
             end: EarlyEnd { region, started_ms, at_ms, outcome, is_reversal },
         };
-        // Without the note, the operation only disappears from the list earlier.
-        let _ = node.control.region(&Command::Note(note)).await;
+        // If the note cannot be stored, the only effect is that the operation disappears from the list earlier.
+        let _ = node.context.control.region(&Command::Note(note)).await;
     }
     Ok(warnings)
 }
@@ -47,7 +48,7 @@ pub(super) async fn stop(
 async fn execute(
     node: &Node,
     operation: &Operation,
-    how: Cancellation,
+    method: Cancellation,
     outcome: Outcome,
     at_ms: u64,
 ) -> Result<String, AdminError> {
@@ -58,7 +59,7 @@ async fn execute(
         }
         Outcome::Cancelled | Outcome::Completed => Failure::cancelled(),
     };
-    let command = match how {
+    let command = match method {
         Cancellation::AbortEvacuation => {
             return Ok(node
                 .replication
@@ -76,9 +77,10 @@ async fn execute(
         Cancellation::Conversion(table) => {
             return node.replication.cancel_conversion(&table).await.map(done);
         }
-        Cancellation::RemoveReplica(command) | Cancellation::Drill(command) => {
-            return propose_globally(node, &command).await.map(done);
+        Cancellation::RemoveReplica { table, command } => {
+            return remove_replica(node, &table, &operation.region, &command).await.map(done);
         }
+        Cancellation::Drill(command) => return propose_globally(node, &command).await.map(done),
         Cancellation::CancelDrain(id) => return node.membership.cancel_drain(id).await.map(done),
         Cancellation::RemoveJoining(id, seen) => {
             node.membership.set_intent(id, seen, Intent::Removed).await?;
@@ -108,7 +110,7 @@ async fn execute(
             Command::TableSplit { table, number, change: TableSplitChange::End { at_ms, outcome } }
         }
     };
-    match node.control.region(&command).await.map_err(unavailable)? {
+    match node.context.control.region(&command).await.map_err(unavailable_error)? {
         Ok(_) => Ok(String::new()),
         Err(refusal) => Err(AdminError::Refused(format!(
             "{} has just ended or passed its point of no return ({refusal}); see `meridian admin operations`",
@@ -118,12 +120,32 @@ async fn execute(
 }
 
 async fn propose_globally(node: &Node, command: &global::Command) -> Result<(), AdminError> {
-    match node.control.global(command).await {
-        // It has ended or has another executor, or its table has changed.
+    match node.context.control.global(command).await {
+        // The operation has ended or has another executor, or its table has changed.
         Ok(Err(Refusal::StaleOperation | Refusal::StaleVersion { .. })) => {
-            Err(unavailable("the operation changed during the command; repeat it"))
+            Err(unavailable_error("the operation changed during the command; repeat it"))
         }
-        result => refused(result).map(drop),
+        result => admin_result(result).map(drop),
+    }
+}
+
+/// Succeeds also if the command took effect although its outcome is unknown. A repeated cancellation
+/// could not record the end, because it would no longer find the operation.
+async fn remove_replica(
+    node: &Node,
+    table: &str,
+    region: &str,
+    command: &global::Command,
+) -> Result<(), AdminError> {
+    let result = propose_globally(node, command).await;
+    if !matches!(result, Err(AdminError::Unavailable(_))) {
+        return result;
+    }
+    node.replication.confirm_global().await;
+    let state = node.context.control.global_state();
+    match state.tables().get(table).and_then(|it| it.status_in(region)) {
+        None | Some(ReplicaStatus::Deleting) => Ok(()),
+        Some(_) => result,
     }
 }
 
@@ -132,7 +154,7 @@ async fn delete_index(node: &Node, table: &str, index: String) -> Result<(), Adm
         TableSettings { indexes: vec![IndexChange::Delete(index)], ..TableSettings::default() };
     match Backend::update_table(node, table, settings).await {
         Ok(_) => Ok(()),
-        Err(ChangeError::Backend(error)) => Err(unavailable(error)),
+        Err(ChangeError::Backend(error)) => Err(unavailable_error(error)),
         Err(error) => Err(AdminError::Refused(format!("cannot delete the index yet: {error}"))),
     }
 }

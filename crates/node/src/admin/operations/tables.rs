@@ -2,7 +2,7 @@
 //!
 //! Tested by `cluster_tests/cancellation`.
 
-use super::entry::{Cancellation, Entry, Kind, Measure, Watch, no_return};
+use super::entry::{Cancellation, Entry, Kind, Measure, StallWatch, past_point_of_no_return};
 use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::global::operations::Outcome;
 use meridian_control::region::{IndexRecord, RegionState, TableRecord};
@@ -10,33 +10,39 @@ use meridian_control::strong::Phase;
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
 use meridian_replication::global_tables::conversions::Conversion;
 
-pub(super) fn of_table(
+pub(super) fn table_entries(
     state: &RegionState,
     level: FeatureLevel,
     table: &TableRecord,
 ) -> Vec<Entry> {
-    let mut entries = Vec::from_iter(of_conversion(state, table));
+    let mut entries = Vec::from_iter(conversion_entry(state, table));
     if table.has_split_in_progress() {
-        let cancellation = no_return("the partition's leader completes the split or rolls it back");
+        let cancellation =
+            past_point_of_no_return("the partition's leader completes the split or rolls it back");
         let progress = "splitting a partition".to_owned();
         let finished = table.partitions.len() as u64;
         let entry = Entry::new(Kind::Split, state.name(), &table.name, progress, cancellation);
-        entries.push(entry.watched(Watch::of_table(table.id, table.id.0, finished, Measure::None)));
+        entries.push(entry.with_watch(StallWatch::of_table(
+            table.id,
+            table.id.0,
+            finished,
+            Measure::None,
+        )));
     }
     let creating = table.indexes.iter().filter(|index| index.status == IndexStatus::Creating);
-    entries.extend(creating.map(|index| of_index(state, level, table, index)));
-    entries.extend(of_table_split(state, table));
-    entries.extend(of_restore(state, table));
+    entries.extend(creating.map(|index| index_entry(state, level, table, index)));
+    entries.extend(table_split_entry(state, table));
+    entries.extend(restore_entry(state, table));
     entries
 }
 
-fn filled(table: &TableRecord, pending: usize) -> String {
+fn describe_fill_progress(table: &TableRecord, pending: usize) -> String {
     let total = table.partitions.len();
     format!("{} of {total} partitions are done", total.saturating_sub(pending))
 }
 
-fn of_conversion(state: &RegionState, table: &TableRecord) -> Option<Entry> {
-    let Conversion { progress, is_cancellable } = Conversion::of(table, state.name())?;
+fn conversion_entry(state: &RegionState, table: &TableRecord) -> Option<Entry> {
+    let Conversion { progress, is_cancellable } = Conversion::of(state, table)?;
     let (progress, cancellation) = match is_cancellable {
         true => (progress, Ok(Cancellation::Conversion(Box::new(table.clone())))),
         false => ("changing the table's consistency".to_owned(), Err(progress)),
@@ -50,20 +56,20 @@ fn of_conversion(state: &RegionState, table: &TableRecord) -> Option<Entry> {
     let voters: usize =
         shared.filter_map(|id| state.partitions().get(id)).map(|it| it.replicas.voters.len()).sum();
     let done = (joined + voters) as u64;
-    let watch = Watch::of_table(table.id, strong.since_ms + stage, done, Measure::None);
+    let watch = StallWatch::of_table(table.id, strong.since_ms + stage, done, Measure::None);
     let entry = Entry::new(Kind::Convert, state.name(), &table.name, progress, cancellation);
     // One region does not see the progress of the others, so it must not undo their work.
-    Some(entry.watched(Watch { gives_up: false, ..watch }))
+    Some(entry.with_watch(StallWatch { aborts_at_deadline: false, ..watch }))
 }
 
-fn of_index(
+fn index_entry(
     state: &RegionState,
     level: FeatureLevel,
     table: &TableRecord,
     index: &IndexRecord,
 ) -> Entry {
-    let (subject, progress) =
-        (format!("{}/{}", table.name, index.name()), filled(table, index.unfilled.len()));
+    let subject = format!("{}/{}", table.name, index.name());
+    let progress = describe_fill_progress(table, index.unfilled.len());
     let entry =
         |cancellation| Entry::new(Kind::AddIndex, state.name(), &subject, progress, cancellation);
     if !table.serves() || state.is_incomplete(table) {
@@ -77,25 +83,25 @@ fn of_index(
             Cancellation::DeleteIndex { table: table.name.clone(), index: index.name().to_owned() }
         }
     };
-    let done = Watch::remaining(index.unfilled.len());
-    let watch = Watch::of_table(table.id, index.id.0, done, Measure::Items(index.id));
-    entry(Ok(cancellation)).watched(Watch { gives_up: is_regional, ..watch })
+    let done = StallWatch::remaining(index.unfilled.len());
+    let watch = StallWatch::of_table(table.id, index.id.0, done, Measure::Items(index.id));
+    entry(Ok(cancellation)).with_watch(StallWatch { aborts_at_deadline: is_regional, ..watch })
 }
 
-fn of_table_split(state: &RegionState, table: &TableRecord) -> Option<Entry> {
+fn table_split_entry(state: &RegionState, table: &TableRecord) -> Option<Entry> {
     let split = table.requested_split.as_ref()?;
     let done = split.done.len();
     let progress = format!("{done} of {} partitions are split", done + split.pending.len());
     let cancellation = Ok(Cancellation::TableSplit { table: table.id, number: split.number });
     let entry = Entry::new(Kind::SplitTable, state.name(), &table.name, progress, cancellation);
-    let watch = Watch::of_table(table.id, split.started_ms, done as u64, Measure::None);
-    Some(entry.watched(watch).timed(split.started_ms, split.ended.clone()))
+    let watch = StallWatch::of_table(table.id, split.started_ms, done as u64, Measure::None);
+    Some(entry.with_watch(watch).with_times(split.started_ms, split.ended.clone()))
 }
 
-fn of_restore(state: &RegionState, table: &TableRecord) -> Option<Entry> {
+fn restore_entry(state: &RegionState, table: &TableRecord) -> Option<Entry> {
     let restore = table.restore.as_ref().filter(|_| table.status != TableStatus::Deleting)?;
     let failure = restore.failures.values().next().cloned();
-    let progress = failure.unwrap_or_else(|| filled(table, restore.pending.len()));
+    let progress = failure.unwrap_or_else(|| describe_fill_progress(table, restore.pending.len()));
     let entry = Entry::new(
         Kind::Restore,
         state.name(),
@@ -103,9 +109,9 @@ fn of_restore(state: &RegionState, table: &TableRecord) -> Option<Entry> {
         progress,
         Ok(Cancellation::DropTable(table.id)),
     );
-    let done = Watch::remaining(restore.pending.len());
-    let watch = Watch::of_table(table.id, table.id.0, done, Measure::Items(table.id));
+    let done = StallWatch::remaining(restore.pending.len());
+    let watch = StallWatch::of_table(table.id, table.id.0, done, Measure::Items(table.id));
     let end =
         table.serves().then(|| (restore.done_ms.unwrap_or(table.created_ms), Outcome::Completed));
-    Some(entry.watched(watch).timed(table.created_ms, end))
+    Some(entry.with_watch(watch).with_times(table.created_ms, end))
 }

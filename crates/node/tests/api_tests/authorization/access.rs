@@ -40,7 +40,8 @@ async fn ask_as(
     body: &str,
 ) -> Result<String, ApiError> {
     served.settled().await;
-    let (node, target) = (served.node(), operation.target());
+    let node = served.node();
+    let target = operation.target();
     let answer = handle(&**node, &context(0), Some(sender), &target, body.as_bytes(), None).await?;
     Ok(String::from_utf8(answer).expect("answers are JSON"))
 }
@@ -138,7 +139,8 @@ async fn a_tenant_reaches_no_item_of_another_one_by_any_operation() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_probe_needs_only_the_permission_to_describe_its_table() {
-    let (served, body) = (shared().await, r#"{"TableName":"shared"}"#);
+    let served = shared().await;
+    let body = r#"{"TableName":"shared"}"#;
     let describer = r#"{"Version":"2012-10-17","Statement":[
         {"Effect":"Allow","Action":"dynamodb:DescribeTable","Resource":"*"}]}"#;
     ask_as(&served, &sender("carol", Some(describer)), Operation::ProbeTable, body).await.unwrap();
@@ -265,7 +267,8 @@ async fn the_policy_of_a_table_lets_in_and_keeps_out() {
         DeleteItem, DeleteResourcePolicy, DeleteTable, GetItem, PutResourcePolicy, Scan,
     };
     let served = shared().await;
-    let (root, guest) = (sender("root", None), sender("guest", Some(TENANT)));
+    let root = sender("root", None);
+    let guest = sender("guest", Some(TENANT));
     let key = format!(r#"{{"TableName":"shared","Key":{ALICE}}}"#);
     assert!(ask_as(&served, &root, GetItem, &key).await.is_ok());
     refusal(ask_as(&served, &guest, GetItem, &key).await, "GetItem");

@@ -46,10 +46,13 @@ async fn refusal(
     served: &Served,
     require_s3_permissions: bool,
     sender: &Sender,
-    (operation, body): Request,
+    request: Request,
 ) -> Option<String> {
+    let (operation, body) = request;
     let context = RequestContext { require_s3_permissions, ..context(0) };
-    let (node, target, body) = (served.node(), operation.target(), body.to_string());
+    let node = served.node();
+    let target = operation.target();
+    let body = body.to_string();
     match handle(&**node, &context, Some(sender), &target, body.as_bytes(), None).await {
         Ok(_) => None,
         Err(ApiError::AccessDenied(text)) => Some(text.split_once("perform: ").unwrap().1.into()),

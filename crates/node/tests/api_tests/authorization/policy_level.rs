@@ -22,7 +22,7 @@ const REMEDY: &str = "`meridian admin upgrade finalize`";
 /// One node of an upgraded cluster that is not finalized.
 async fn start() -> Served {
     let cluster = Cluster::start_at(FeatureLevel::BASELINE, 1, |options| {
-        options.region = REGIONS[0].to_owned();
+        options.options.region = REGIONS[0].to_owned();
         options.archive =
             Some(ArchiveOptions::new(Arc::new(InMemory::new()), MasterKey::new([7; 32])));
     });
@@ -82,7 +82,7 @@ async fn an_extended_resource_policy_is_stored_only_after_finalizing() {
     }
     served.settled().await;
     let stored = served.node().table("table").unwrap().own.policy.clone().unwrap();
-    assert!(stored.text == extended && stored.read().is_ok(), "{stored:?}");
+    assert!(stored.text == extended && stored.parse().is_ok(), "{stored:?}");
     served.cluster.stop().await;
 }
 
@@ -106,12 +106,13 @@ async fn an_extended_identity_policy_is_stored_only_after_finalizing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_before_finalizing_keeps_the_statements_that_have_an_effect() {
     let served = start().await;
-    let (node, (plain, extended)) = (served.node(), policies(true));
+    let node = served.node();
+    let (plain, extended) = policies(true);
     make_table(&served, "table").await;
     served.settled().await;
     // Bypasses the API, to get the archive that a finalized cluster would have written.
     let set = LocalChange::SetPolicy { text: extended.clone(), expected: ExpectedPolicy::Any };
-    node.change_own("table", set).await.unwrap();
+    node.change_local_settings("table", set).await.unwrap();
     recover(&served, 0, "table").await;
     let restored_policy = async |to: &str| {
         node.restores.begin_restore(&archived(), to, None, RestoreKind::AllSettings).await.unwrap();
@@ -134,7 +135,7 @@ async fn a_restore_before_finalizing_refuses_a_policy_about_bulk_put() {
         text: json!({"Statement": [deny]}).to_string(),
         expected: ExpectedPolicy::Any,
     };
-    served.node().change_own("table", set).await.unwrap();
+    served.node().change_local_settings("table", set).await.unwrap();
     recover(&served, 0, "table").await;
     let result = served
         .node()

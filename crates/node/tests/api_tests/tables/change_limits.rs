@@ -66,8 +66,8 @@ async fn the_fifth_decrease_of_a_day_waits_and_an_index_has_its_own() {
 async fn the_class_changes_twice_in_thirty_days() {
     let served = Served::start(1).await;
     make_table(&served, "pace").await;
-    let (rare, standard) =
-        (r#""TableClass":"STANDARD_INFREQUENT_ACCESS""#, r#""TableClass":"STANDARD""#);
+    let rare = r#""TableClass":"STANDARD_INFREQUENT_ACCESS""#;
+    let standard = r#""TableClass":"STANDARD""#;
     update(&served, "pace", rare).await.unwrap();
     update(&served, "pace", rare).await.expect("no change");
     update(&served, "pace", standard).await.unwrap();
@@ -82,10 +82,8 @@ async fn the_class_changes_twice_in_thirty_days() {
 async fn the_fifth_change_of_encryption_in_a_day_waits() {
     let served = Served::start(1).await;
     make_table(&served, "pace").await;
-    let (on, off) = (
-        r#""SSESpecification":{"Enabled":true,"SSEType":"KMS"}"#,
-        r#""SSESpecification":{"Enabled":false}"#,
-    );
+    let on = r#""SSESpecification":{"Enabled":true,"SSEType":"KMS"}"#;
+    let off = r#""SSESpecification":{"Enabled":false}"#;
     for change in [on, off, on, off] {
         update(&served, "pace", change).await.unwrap();
     }

@@ -10,12 +10,12 @@ use crate::cluster_tests::sleep::idle::fall_asleep;
 use futures_util::TryStreamExt;
 use meridian_api::backend::Backend;
 use meridian_archive::{LogSegment, ObjectName, Subject};
-use meridian_backup::archive::{ArchiveOptions, CHECK_INTERVAL};
+use meridian_backup::archive::{ArchiveOptions, READBACK_INTERVAL};
 use meridian_backup::archiving::compaction::merge;
 use meridian_backup::archiving::maintenance::expire;
-use meridian_backup::objects::{BaseBackups, First, Objects};
+use meridian_backup::objects::{BaseBackups, Objects, ReadFirst};
 use meridian_base::{PartitionId, Position};
-use meridian_control::region::{LaterSettings, RestoreSource};
+use meridian_control::region::{DeferredSettings, RestoreSource};
 use meridian_control::table::TableStatus;
 use meridian_node::Node;
 use meridian_partition::Consumer;
@@ -51,10 +51,11 @@ pub(crate) fn source_at(node: &Node, at_ms: u64) -> RestoreSource {
         backup_arn: None,
         backup: None,
         at_ms,
-        later: LaterSettings::default(),
+        later: DeferredSettings::default(),
         is_scratch: false,
         job: None,
         test: None,
+        complete_ms: None,
     }
 }
 
@@ -84,7 +85,7 @@ pub(crate) async fn restore_from(node: &Node, name: &str, source: RestoreSource)
 
 pub(crate) async fn latest_ms(node: &Node) -> u64 {
     let table = node.table("t").unwrap();
-    let range = node.archive.restorable(&table).await.unwrap();
+    let range = node.archive.restorable_window(&table).await.unwrap();
     range.map_or(0, |range| range.latest_ms)
 }
 
@@ -97,11 +98,12 @@ pub(crate) fn objects_of(node: &Node) -> Arc<Objects> {
 pub(crate) async fn cut(objects: &Objects, partition: PartitionId) -> usize {
     let mut cut = 0;
     for name in objects.segments(partition, Position(0)).await.unwrap() {
-        let plain = objects.must(&name).await.unwrap();
+        let plain = objects.get_required(&name).await.unwrap();
         let segment = LogSegment::decode("segment", &plain).unwrap();
         let mut parts = Vec::new();
         for change in segment.changes {
-            let (first, last) = (change.position, change.position);
+            let first = change.position;
+            let last = change.position;
             let name = ObjectName::Log { partition, first, last };
             let one = LogSegment { partition, first, last, changes: vec![change] };
             objects.put(&name, one.encode()).await.unwrap();
@@ -132,7 +134,7 @@ async fn cut_and_merge(node: &Node) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_moment_comes_back_over_leaders() {
     let store = Arc::new(object_store::memory::InMemory::new());
-    let mut region = Region::start_with(EngineKind::Lsm, store, CHECK_INTERVAL).await;
+    let mut region = Region::start_with(EngineKind::Lsm, store, READBACK_INTERVAL).await;
     let mut now = Content::new();
     let mut moments: Vec<(u64, Content)> = Vec::new();
     for n in 0..20 {
@@ -183,7 +185,7 @@ async fn every_moment_comes_back_over_leaders() {
 async fn turning_recovery_off_lets_the_change_log_go() {
     let region = Region::start(EngineKind::Memory).await;
     let readers = || {
-        let hosted = region.nodes.values().flat_map(|node| node.hosting.partitions());
+        let hosted = region.nodes.values().flat_map(|node| node.context.hosting.partitions());
         hosted.filter(|one| one.replica.marks().keeps_changes()).count()
     };
     set_recovery(region.node(1), Some(1)).await;
@@ -199,7 +201,7 @@ async fn turning_recovery_off_lets_the_change_log_go() {
 async fn idle_partitions_upload_no_watermarks_of_their_own() {
     let store = Arc::new(FaultyStore::new());
     let region =
-        Region::start_with(EngineKind::Memory, Arc::clone(&store) as _, CHECK_INTERVAL).await;
+        Region::start_with(EngineKind::Memory, Arc::clone(&store) as _, READBACK_INTERVAL).await;
     let node = region.node(1);
     set_recovery(node, Some(1)).await;
     put(node, "k", "idle").await;
@@ -212,7 +214,9 @@ async fn idle_partitions_upload_no_watermarks_of_their_own() {
         store.puts("/watermark") == own
     })
     .await;
-    assert!(region.nodes.values().all(|node| node.hosting.sleeping_partitions().is_empty()));
+    assert!(
+        region.nodes.values().all(|node| node.context.hosting.sleeping_partitions().is_empty())
+    );
     put(node, "k", "later").await;
     restore(node, "r", at_ms).await;
     assert_eq!(strong_get(node, "r", "k").await.as_deref(), Some("idle"));
@@ -223,7 +227,7 @@ async fn idle_partitions_upload_no_watermarks_of_their_own() {
 pub(crate) async fn turn_off(region: &Region) {
     set_recovery(region.node(1), None).await;
     eventually("nobody archives", async || {
-        let mut hosted = region.nodes.values().flat_map(|node| node.hosting.partitions());
+        let mut hosted = region.nodes.values().flat_map(|node| node.context.hosting.partitions());
         hosted.all(|one| one.cursor(Consumer::Archive).is_none())
     })
     .await;
@@ -247,7 +251,7 @@ async fn the_first_moment_offered_can_be_restored_after_recovery_was_off() {
     }
     now.insert("k".to_owned(), "meanwhile".to_owned());
     let table = node.table("t").unwrap();
-    let offered = node.archive.restorable(&table).await.unwrap().unwrap();
+    let offered = node.archive.restorable_window(&table).await.unwrap().unwrap();
     restore(node, "r", offered.earliest_ms).await;
     assert_eq!(content(node, "r", &now).await, now);
     region.stop().await;
@@ -292,12 +296,13 @@ async fn what_expires_is_deleted_and_the_rest_comes_back() {
         eventually("it is archived", async || latest_ms(node).await > begun_ms).await;
         moments.push(latest_ms(node).await);
     }
-    let (objects, partitions) = (objects_of(node), node.table("t").unwrap().partitions.clone());
+    let objects = objects_of(node);
+    let partitions = node.table("t").unwrap().partitions.clone();
     let count = async || {
         let mut count = 0;
         for partition in &partitions {
             let enough = |_: &BaseBackups| false;
-            count += objects.bases(*partition, First::Newest, enough).await.unwrap().ends.len();
+            count += objects.bases(*partition, ReadFirst::Newest, enough).await.unwrap().ends.len();
         }
         count
     };
@@ -368,7 +373,8 @@ async fn a_restore_goes_on_where_its_leader_stopped() {
     make_table(region.node(1)).await;
     let mut now = Content::new();
     for n in 0..400 {
-        let (key, value) = (format!("k{n}"), format!("{n}").repeat(3000));
+        let key = format!("k{n}");
+        let value = format!("{n}").repeat(3000);
         put(region.node(1), &key, &value).await;
         now.insert(key, value);
     }
@@ -380,17 +386,17 @@ async fn a_restore_goes_on_where_its_leader_stopped() {
     let source = source_at(region.node(1), at_ms);
     begin_restore(region.node(1), "r", source).await;
     let told = |region: &Region, node: u64| -> BTreeMap<PartitionId, u64> {
-        let state = region.node(node).control.region_state();
+        let state = region.node(node).context.control.region_state();
         let table = state.tables().get("r").unwrap();
         let restore = table.restore.as_ref().unwrap();
         restore.progress.iter().map(|(partition, restored)| (*partition, restored.items)).collect()
     };
     let leader_of = |region: &Region, partition: PartitionId| {
         let leads = |node: &&Arc<Node>| {
-            let hosted = node.hosting.partition(partition);
-            hosted.is_some_and(|hosted| hosted.group.leading().is_some())
+            let hosted = node.context.hosting.partition(partition);
+            hosted.is_some_and(|hosted| hosted.group.leader_term().is_some())
         };
-        region.nodes.values().find(leads).map(|node| node.id().0)
+        region.nodes.values().find(leads).map(|node| node.context.id().0)
     };
     eventually("much of a partition is restored", async || {
         told(&region, 1).values().any(|items| *items > 50)
@@ -402,7 +408,7 @@ async fn a_restore_goes_on_where_its_leader_stopped() {
     let other = 1 + stopped % 3;
     let mut seen = before;
     within(Duration::from_secs(120), "the table is restored by another", async || {
-        let state = region.node(other).control.region_state();
+        let state = region.node(other).context.control.region_state();
         if state.tables().get("r").is_some_and(|table| table.status == TableStatus::Active) {
             return true;
         }

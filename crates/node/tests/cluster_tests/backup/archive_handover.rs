@@ -22,7 +22,7 @@ use std::time::Duration;
 const NO_READ_BACK: Duration = Duration::from_secs(3600);
 
 fn replicas(region: &Region) -> Vec<Arc<HostedPartition>> {
-    region.nodes.values().flat_map(|node| node.hosting.partitions()).collect()
+    region.nodes.values().flat_map(|node| node.context.hosting.partitions()).collect()
 }
 
 /// Writes to both partitions.
@@ -42,7 +42,8 @@ async fn archived_moment(region: &Region) -> u64 {
 }
 
 async fn take_base_backups(region: &Region) {
-    let (objects, mut taken) = (objects_of(region.node(1)), BTreeSet::new());
+    let objects = objects_of(region.node(1));
+    let mut taken = BTreeSet::new();
     eventually("each partition has another base backup", async || {
         for hosted in replicas(region) {
             // Only a leader can open a view.
@@ -87,15 +88,16 @@ async fn changes_before_a_base_backup_are_not_reported_as_missing() {
     region.stop_nodes().await;
     let segments = store.names("/log/").await;
 
-    region.archive.check_every = Duration::from_millis(100);
+    region.archive.readback_interval = Duration::from_millis(100);
     start_nodes(&mut region).await;
     eventually("everything is read back", async || {
         for node in region.nodes.values() {
-            node.control
+            node.context
+                .control
                 .region_state()
                 .partitions()
                 .keys()
-                .for_each(|id| node.hosting.want(*id, true));
+                .for_each(|id| node.context.hosting.request_wake(*id, true));
         }
         let replicas = replicas(&region);
         let is_read = |one| cursor(one) == Some(one.replica.header().position);
@@ -112,10 +114,11 @@ async fn a_base_backup_that_overtook_the_segments_leaves_no_gap() {
     let mut region = Region::start_with(EngineKind::Lsm, store, NO_READ_BACK).await;
     set_recovery(region.node(1), Some(1)).await;
     archived_moment(&region).await;
-    let (objects, table) = (objects_of(region.node(1)), region.node(1).table("t").unwrap());
+    let objects = objects_of(region.node(1));
+    let table = region.node(1).table("t").unwrap();
     let mut watermarks = Vec::new();
     for partition in table.partitions.iter().copied() {
-        watermarks.push(objects.own_watermark(partition).await.unwrap().unwrap());
+        watermarks.push(objects.partition_watermark(partition).await.unwrap().unwrap());
     }
     let expected = write(&region, "at the moment").await;
     let at_ms = archived_moment(&region).await;

@@ -7,7 +7,7 @@ use crate::cluster_tests::harness::testing::{
 };
 use meridian_api::backend::Backend;
 use meridian_base::BackupId;
-use meridian_control::region::{BackupKind, Command, LastBackup, LaterSettings, RestoreSource};
+use meridian_control::region::{BackupKind, Command, DeferredSettings, LastBackup, RestoreSource};
 use meridian_model::KeyRange;
 use meridian_node::Node;
 use meridian_storage::EngineKind;
@@ -55,10 +55,11 @@ pub(crate) async fn restore(node: &Node, name: &str, backup: BackupId) {
         backup_arn: Some("arn".to_owned()),
         backup: Some(backup),
         at_ms: record.at_ms,
-        later: LaterSettings::default(),
+        later: DeferredSettings::default(),
         is_scratch: false,
         job: None,
         test: None,
+        complete_ms: None,
     };
     restore_from(node, name, source).await;
 }
@@ -70,9 +71,11 @@ async fn a_backup_is_one_moment_while_writes_go_on_and_leaders_stop() {
         put(region.node(1), &format!("k{n}"), "0").await;
     }
     // One writer, so that what it has written at any moment is a number: all up to it.
-    let (written, ends) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let written = Arc::new(AtomicU64::new(0));
+    let ends = Arc::new(AtomicBool::new(false));
     let writer = {
-        let (node, written) = (Arc::clone(region.node(1)), Arc::clone(&written));
+        let node = Arc::clone(region.node(1));
+        let written = Arc::clone(&written);
         let ends = Arc::clone(&ends);
         tokio::spawn(async move {
             let mut number = 0;
@@ -142,7 +145,8 @@ async fn backups_outlive_their_table_and_their_objects_go_with_them() {
     let held = async |part: &str| {
         names_of(&region).await.iter().filter(|name| name.as_ref().contains(part)).count()
     };
-    let (of_table, of_backup) = (format!("tables/{}/", table.id), format!("backups/{user}/"));
+    let of_table = format!("tables/{}/", table.id);
+    let of_backup = format!("backups/{user}/");
     assert!(held(&of_backup).await > 0 && held(&of_table).await > 0);
     for (backup, part) in [(user, &of_backup), (system, &of_table)] {
         let is_gone = || node.backups().iter().all(|one| one.id != backup);
@@ -150,8 +154,10 @@ async fn backups_outlive_their_table_and_their_objects_go_with_them() {
         assert!(is_gone());
         eventually("its objects are gone", async || held(part).await == 0).await;
     }
-    eventually("it is forgotten", async || node.control.region_state().all_backups().is_empty())
-        .await;
+    eventually("it is forgotten", async || {
+        node.context.control.region_state().all_backups().is_empty()
+    })
+    .await;
     region.stop().await;
 }
 
@@ -169,7 +175,7 @@ async fn a_table_that_went_before_its_first_base_comes_back() {
     let delete = Command::DeleteTable { name: "t".to_owned(), force: false, backup: Some(last) };
     let delete = delete.only_for(&node.table("t").unwrap());
     let is_gone = || node.table("t").is_none();
-    change(async || node.control.region(&delete).await, is_gone).await;
+    change(async || node.context.control.region(&delete).await, is_gone).await;
     eventually("the table is gone", async || is_gone()).await;
     let system = node.backups().remove(0).id;
     restore(node, "back", system).await;
@@ -188,7 +194,8 @@ async fn a_replica_that_comes_back_has_backups_of_its_own() {
         // As a region gets a replica again that was deleted there.
         let add = async || {
             let ranges = KeyRange::full().split_evenly(2);
-            let (partitions, created_ms) = (node.placement(&ranges).await.unwrap(), node.now_ms());
+            let partitions = node.context.placement(&ranges).await.unwrap();
+            let created_ms = node.now_ms();
             let add = Command::CreateTable {
                 name: "t".to_owned(),
                 definition: Box::new(definition()),
@@ -199,7 +206,7 @@ async fn a_replica_that_comes_back_has_backups_of_its_own() {
                 restore: None,
                 created_ms,
             };
-            node.control.region(&add).await
+            node.context.control.region(&add).await
         };
         if is_gone() {
             change(add, || !is_gone()).await;
@@ -219,7 +226,7 @@ async fn a_replica_that_comes_back_has_backups_of_its_own() {
     let &[first, second] = backups.as_slice() else { panic!("{backups:?}") };
     restore(node, "of-first", first).await;
     assert_eq!(strong_get(node, "of-first", "k").await.as_deref(), Some("first"));
-    let is_known = || node.control.region_state().all_backups().contains_key(&first);
+    let is_known = || node.context.control.region_state().all_backups().contains_key(&first);
     change(async || node.delete_backup(first).await, || !is_known()).await;
     eventually("the first backup is removed", async || !is_known()).await;
     restore(node, "of-second", second).await;

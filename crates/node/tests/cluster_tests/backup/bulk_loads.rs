@@ -6,7 +6,7 @@ use crate::cluster_tests::backup::vaults::fill;
 use crate::cluster_tests::cancellation::tables::indexed_definition;
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
-use crate::cluster_tests::harness::testing::{answered, eventually, set_recovery};
+use crate::cluster_tests::harness::testing::{answered, awake, eventually, set_recovery};
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::health::replicas::lacks_leader;
@@ -17,6 +17,7 @@ use meridian_backup::archive::ArchiveOptions;
 use meridian_control::region::RestoreSource;
 use meridian_node::Node;
 use meridian_partition::leftovers;
+use meridian_replica::control::tables::TableOrigin;
 use meridian_storage::EngineKind;
 use std::sync::Arc;
 
@@ -41,7 +42,7 @@ async fn is_active(node: &Node, table: &str) {
 async fn states(node: &Node, table: &str) -> Vec<(u64, u64)> {
     let mut states = Vec::new();
     for id in &node.table(table).unwrap().partitions {
-        let hosted = answered(async || node.hosting.wake(*id).await.ok_or("it is not open")).await;
+        let hosted = awake(node, *id).await;
         let header = hosted.replica.header();
         states.push((header.items, header.item_bytes));
     }
@@ -53,7 +54,13 @@ async fn a_quorum_loads_without_the_log_and_an_absent_voter_gets_a_snapshot() {
     let (mut region, store, written, source) = archived().await;
     store.set(Fault::Refuses);
     let node = Arc::clone(region.node(1));
-    answered(async || node.restore_table("copy", indexed_definition(), source.clone()).await).await;
+    // A request would first ask the store how complete the source is.
+    let ranges = node.archive.ranges_for_restore(&indexed_definition(), &source).await;
+    let create = async || {
+        let origin = TableOrigin::Restore(Box::new(source.clone()), Vec::new(), ranges.clone());
+        node.context.place_and_create_table("copy", indexed_definition(), origin).await
+    };
+    answered(create).await.unwrap();
     let status = ClusterStatus::from_json(&node.call(AdminCall::Status).await.unwrap()).unwrap();
     let loading = Vec::from_iter(status.partitions.iter().filter(|it| it.table_name() == "copy"));
     assert!(!loading.is_empty() && loading.iter().all(|it| it.loading && !lacks_leader(it)));
@@ -64,13 +71,14 @@ async fn a_quorum_loads_without_the_log_and_an_absent_voter_gets_a_snapshot() {
     let size = node.table_size(&node.table("copy").unwrap()).await;
     assert_eq!(size.indexes["by-v"].items, written.len() as u64);
     for id in &node.table("copy").unwrap().partitions {
-        let (purged, _) = node.hosting.wake(*id).await.unwrap().group.log_bounds();
+        let (purged, _) = awake(&node, *id).await.group.log_bounds();
         assert!(purged.is_some(), "a member without the items could replay the log");
     }
 
     store.set(Fault::Refuses);
     region.start_node(3).await;
-    let (late, expected) = (region.node(3), states(&node, "copy").await);
+    let late = region.node(3);
+    let expected = states(&node, "copy").await;
     is_active(late, "copy").await;
     eventually("it has the items", async || states(late, "copy").await == expected).await;
     store.set(Fault::None);
@@ -91,7 +99,7 @@ async fn a_load_that_is_cancelled_leaves_nothing() {
     begin_restore(node, "copy", source).await;
     let partition = node.table("copy").unwrap().partitions[0];
     let has_state = |node: &Arc<Node>| {
-        leftovers::partitions_held(node.engine.as_ref()).unwrap().contains(&partition)
+        leftovers::stored_partitions(node.context.engine.as_ref()).unwrap().contains(&partition)
     };
     eventually("the loads have begun", async || region.nodes.values().all(has_state)).await;
     answered(async || node.call(AdminCall::TableDrop { table: "copy".to_owned() }).await).await;

@@ -18,10 +18,10 @@ use std::time::Duration;
 
 const LONG: Duration = Duration::from_secs(3600);
 
-async fn start(check_every: Duration, tail_age: Duration) -> (Region, Arc<FaultyStore>) {
+async fn start(readback_interval: Duration, tail_age: Duration) -> (Region, Arc<FaultyStore>) {
     let store = Arc::new(FaultyStore::new());
     let defaults = ArchiveOptions::new(store.clone(), MasterKey::new([7; 32]));
-    let options = ArchiveOptions { check_every, tail_age, ..defaults };
+    let options = ArchiveOptions { readback_interval, tail_age, ..defaults };
     let region = Region::start_archiving(EngineKind::Memory, options).await;
     set_recovery(region.node(1), Some(7)).await;
     eventually("the archive has begun", async || latest_ms(region.node(1)).await > 0).await;
@@ -34,7 +34,7 @@ async fn write(node: &Node, round: u32) -> (Content, u64) {
     for (key, value) in &written {
         put(node, key, value).await;
     }
-    let at_ms = node.options.clock.now_ms() + 100;
+    let at_ms = node.context.options.clock.now_ms() + 100;
     eventually("the writes are archived", async || latest_ms(node).await >= at_ms).await;
     (written, at_ms)
 }
@@ -68,15 +68,17 @@ async fn write_tail(node: &Node, store: &FaultyStore) -> Vec<(Content, u64)> {
 async fn a_lost_cluster_is_restored_to_times_that_only_bundles_have() {
     let (region, store) = start(Duration::from_secs(1), LONG).await;
     let states = write_tail(region.node(1), &store).await;
-    let (owner, archive) = (region.node(1).archive.own_archive().unwrap(), region.archive.clone());
+    let owner = region.node(1).archive.own_archive().unwrap();
+    let archive = region.archive.clone();
     region.stop().await;
     assert_eq!(store.puts("/sleeping/"), 0, "no list is overwritten");
 
     let region = Region::found(EngineKind::Memory, 8, archive).await;
     for (number, (expected, at_ms)) in states.iter().enumerate() {
-        let (cluster, name) = (Some(owner.cluster.clone()), format!("again-{number}"));
+        let cluster = Some(owner.cluster.clone());
+        let name = format!("again-{number}");
         let source = ArchivedSource { cluster, region: Some(owner.region.clone()), ..from("t") };
-        restored(region.node(1), source, &name, Some(*at_ms), RestoreKind::Usual).await;
+        restored(region.node(1), source, &name, Some(*at_ms), RestoreKind::DefaultSettings).await;
         assert_eq!(content(region.node(1), &name, expected).await, *expected);
     }
     region.stop().await;
@@ -129,7 +131,8 @@ async fn the_tail_of_a_table_whose_recovery_was_disabled_moves_into_its_own_obje
     eventually("the bundles are swept", async || with_segments(&store).await.is_empty()).await;
     for partition in &node.table("t").unwrap().partitions {
         assert!(
-            objects_of(node).own_watermark(*partition).await.unwrap().unwrap().commit_ms >= at_ms
+            objects_of(node).partition_watermark(*partition).await.unwrap().unwrap().commit_ms
+                >= at_ms
         );
     }
     restore(node, "again", at_ms).await;

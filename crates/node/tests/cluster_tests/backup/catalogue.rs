@@ -9,7 +9,8 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, ArchivedSourc
 use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::ArchiveOptions;
-use meridian_control::region::{LocalChange, Setting, TableSettings};
+use meridian_backup::catalog::expiry::{expire_histories, has_grace_period_ended};
+use meridian_control::region::{LocalChange, SYSTEM_BACKUP_KEPT_MS, Setting, TableSettings};
 use meridian_control::table::{StreamView, TableStatus};
 use meridian_model::{AttributeValue, Item};
 use meridian_node::Node;
@@ -82,7 +83,7 @@ async fn a_cluster_that_is_gone_comes_back_from_its_archive() {
     let is_set = || node.table("t").unwrap().definition.stream.is_some();
     change(async || node.update_table("t", settings.clone()).await, is_set).await;
     let tags = BTreeMap::from([("team".to_owned(), "a".to_owned())]);
-    answered(async || node.change_own("t", LocalChange::Tag(tags.clone())).await).await;
+    answered(async || node.change_local_settings("t", LocalChange::Tag(tags.clone())).await).await;
     let (now, at_ms) = archived(&region).await;
     let id = node.table("t").unwrap().id.0;
     let archive = region.archive.clone();
@@ -93,7 +94,8 @@ async fn a_cluster_that_is_gone_comes_back_from_its_archive() {
     let listed = node.call(AdminCall::Archived).await.unwrap();
     let rows = listed["archived"].as_array().unwrap();
     assert_eq!(rows.len(), 1, "{listed}");
-    let (cluster, owner) = (rows[0]["cluster"].as_str(), rows[0]["region"].as_str());
+    let cluster = rows[0]["cluster"].as_str();
+    let owner = rows[0]["region"].as_str();
     assert_eq!((rows[0]["name"].as_str(), rows[0]["number"].as_u64()), (Some("t"), Some(id)));
     assert!(rows[0]["latest_ms"].as_u64().unwrap() > at_ms);
     let source = |name: &str| ArchivedSource {
@@ -116,7 +118,8 @@ async fn a_cluster_that_is_gone_comes_back_from_its_archive() {
     assert_eq!(table.definition.stream, Some(StreamView::NewImage));
     assert_eq!(table.definition.ttl.as_deref(), Some("expires"));
     assert_eq!((&table.own.tags, table.own.recovery.map(|on| on.days)), (&tags, Some(9)));
-    restored(node, source(&id.to_string()), "bare", Some(at_ms), RestoreKind::Usual).await;
+    restored(node, source(&id.to_string()), "bare", Some(at_ms), RestoreKind::DefaultSettings)
+        .await;
     let table = node.table("bare").unwrap();
     assert_eq!(content(node, "bare", &now).await, now);
     assert_eq!((table.definition.stream, table.own.is_default()), (None, true));
@@ -134,7 +137,9 @@ async fn a_cluster_that_is_gone_comes_back_from_its_archive() {
 }
 
 pub(crate) async fn compared(node: &Node, begun: &Value, table: &str) -> (u64, u64, u64) {
-    let (mut items, mut since, mut wrong) = (0, 0, 0);
+    let mut items = 0;
+    let mut since = 0;
+    let mut wrong = 0;
     for partition in begun["partitions"].as_array().unwrap() {
         let call = AdminCall::Compare {
             from: from("t"),
@@ -192,7 +197,7 @@ async fn a_restored_table_takes_the_name_of_its_source() {
     for n in 0..20 {
         put(node, &format!("k{n}"), "nonsense").await;
     }
-    restored(node, from("t"), "good", Some(at_ms), RestoreKind::Usual).await;
+    restored(node, from("t"), "good", Some(at_ms), RestoreKind::DefaultSettings).await;
     let swap = AdminCall::TableSwap { first: "t".to_owned(), second: "good".to_owned() };
     let good = node.table("good").unwrap().id;
     let ask = async || {
@@ -211,9 +216,14 @@ async fn a_restored_table_takes_the_name_of_its_source() {
     put(node, "k0", "after").await;
     assert_eq!(content(region.node(2), "t", &before).await["k0"], "after");
     assert_eq!(content(region.node(2), "good", &before).await["k0"], "nonsense");
-    // Its history goes with the table, not with the name.
+    // An earlier time belongs to the table that had the name then.
+    restored(node, from("t"), "earlier", Some(at_ms), RestoreKind::DefaultSettings).await;
+    assert_eq!(content(node, "earlier", &before).await, before);
+    // The history stays with the table.
     let old = node.table("good").unwrap();
-    assert!(node.archive.restorable(&old).await.unwrap().is_some_and(|t| t.earliest_ms < at_ms));
+    assert!(
+        node.archive.restorable_window(&old).await.unwrap().is_some_and(|t| t.earliest_ms < at_ms)
+    );
     region.stop().await;
 }
 
@@ -231,7 +241,8 @@ async fn a_new_master_key_opens_everything_once_the_data_keys_are_wrapped_again(
     let listed = blind.node(1).call(AdminCall::Archived).await.unwrap();
     let why = listed["archived"][0]["error"].as_str().unwrap();
     assert!(why.contains("needs the master key"), "{why}");
-    let (cluster, name) = (Some(own.cluster.clone()), Some(own.region.clone()));
+    let cluster = Some(own.cluster.clone());
+    let name = Some(own.region.clone());
     let rewrap = AdminCall::Rewrap { cluster: cluster.clone(), region: name.clone(), vault: None };
     let failed = blind.node(1).call(rewrap.clone()).await.unwrap();
     // The lists of the nodes have a data key too, once a partition was idle.
@@ -239,9 +250,16 @@ async fn a_new_master_key_opens_everything_once_the_data_keys_are_wrapped_again(
     assert_eq!(failed["wrapped_again"].as_u64(), Some(0));
     blind.stop().await;
 
-    let both = ArchiveOptions { key: MasterKey::new([8; 32]).after(vec![old]), ..archive.clone() };
+    let both = ArchiveOptions {
+        key: MasterKey::new([8; 32]).with_previous_keys(vec![old]),
+        ..archive.clone()
+    };
     let seeing = Region::found(EngineKind::Memory, 10, both).await;
     for is_first in [true, false] {
+        let check = seeing.node(1).archive.check_keys().await;
+        let [store] = check.stores.as_slice() else { panic!("{check:?}") };
+        assert!(store.errors.is_empty(), "{store:?}");
+        assert_eq!(store.needed.iter().any(|it| it.cluster == own.cluster), is_first, "{store:?}");
         let done = seeing.node(1).call(rewrap.clone()).await.unwrap();
         // Leaders that follow each other may have made one each.
         let data_keys = done["data_keys"].as_u64().unwrap();
@@ -278,9 +296,37 @@ async fn a_deleted_table_comes_back_as_of_any_archived_moment() {
     eventually("the table is gone", async || is_gone()).await;
     restored(node, from("t"), "by-name", Some(at_ms), RestoreKind::AllSettings).await;
     assert_eq!(content(node, "by-name", &before).await, before);
-    // Once another table has the name, the deleted one is found by its number.
+    // Once another table has the name, the deleted one is found by the time, or by its number.
     make_table(node).await;
+    restored(node, from("t"), "by-time", Some(at_ms), RestoreKind::AllSettings).await;
+    assert_eq!(content(node, "by-time", &before).await, before);
     restored(node, from(&number), "by-number", Some(at_ms), RestoreKind::AllSettings).await;
     assert_eq!(content(node, "by-number", &before).await, before);
     region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_abandoned_history_is_kept_as_long_as_that_of_a_deleted_table() {
+    let region = Region::start(EngineKind::Memory).await;
+    let (_, at_ms) = archived(&region).await;
+    let lost = region.node(1).archive.own_archive().unwrap();
+    let options = region.archive.clone();
+    region.stop().await;
+
+    let other = Region::found(EngineKind::Memory, 8, options).await;
+    let archive = &other.node(1).archive;
+    // However old a history is, the period begins with the first pass.
+    let late_ms = at_ms + 2 * SYSTEM_BACKUP_KEPT_MS;
+    assert!(!has_grace_period_ended(archive, late_ms).await.unwrap());
+    assert!(!has_grace_period_ended(archive, at_ms + SYSTEM_BACKUP_KEPT_MS / 2).await.unwrap());
+    assert!(has_grace_period_ended(archive, late_ms).await.unwrap());
+    let is_listed = async || !archive.list_inventory(&lost).await.unwrap().is_empty();
+    expire_histories(archive, &lost, at_ms + SYSTEM_BACKUP_KEPT_MS - 60_000).await.unwrap();
+    assert!(is_listed().await);
+    eventually("the history has expired", async || {
+        expire_histories(archive, &lost, late_ms).await.unwrap();
+        !is_listed().await
+    })
+    .await;
+    other.stop().await;
 }

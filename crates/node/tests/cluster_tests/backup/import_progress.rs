@@ -2,11 +2,11 @@
 
 use crate::cluster_tests::backup::jobs::{begin_import, import_of, imported};
 use crate::cluster_tests::cancellation::tables::indexed_definition;
-use crate::cluster_tests::harness::testing::{Cluster, eventually, suspend_planner};
+use crate::cluster_tests::harness::testing::{Cluster, awake, eventually, suspend_planner};
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 use meridian_api::backend::Backend;
-use meridian_backup::buckets::{Buckets, Place};
+use meridian_backup::buckets::{BucketStorage, Buckets};
 use meridian_control::region::{ImportCompression, ImportRequest};
 use meridian_control::table::IndexStatus;
 use meridian_partition::Consumer;
@@ -43,7 +43,8 @@ impl ObjectStore for Guarded {
     ) -> object_store::Result<GetResult> {
         match location.as_ref() {
             "in/secret" => {
-                let (path, source) = (location.to_string(), "403 Forbidden".into());
+                let path = location.to_string();
+                let source = "403 Forbidden".into();
                 return Err(object_store::Error::PermissionDenied { path, source });
             }
             "in/late" => drop(self.late.acquire().await),
@@ -97,7 +98,7 @@ impl ObjectStore for Guarded {
 /// A node with such a bucket.
 async fn guarded() -> (Cluster, Arc<Guarded>) {
     let store = Arc::new(Guarded { inner: InMemory::new(), late: Semaphore::new(0) });
-    let place = Place::Store(Arc::clone(&store) as Arc<dyn ObjectStore>);
+    let place = BucketStorage::Store(Arc::clone(&store) as Arc<dyn ObjectStore>);
     let buckets = Buckets::new(BTreeMap::from([("bucket".to_owned(), place)]), None);
     let cluster = Cluster::start_with(1, |options| options.buckets = buckets.clone()).await;
     (cluster, store)
@@ -174,7 +175,7 @@ async fn an_import_has_ended_when_its_indexes_hold_everything() {
     let table = node.table("indexed").unwrap();
     let reader = Consumer::Index(table.index("by-v").unwrap().id.0);
     for partition in &table.partitions {
-        let hosted = node.hosting.partition(*partition).unwrap();
+        let hosted = awake(node, *partition).await;
         assert_eq!(hosted.cursor(reader), Some(hosted.replica.header().position));
     }
     cluster.stop().await;

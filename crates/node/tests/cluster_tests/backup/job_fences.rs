@@ -16,16 +16,20 @@ const TABLE: &str = TABLES[0];
 /// Fences the token `number` of the second region, and checks that only the next one can write.
 async fn assert_fences(cluster: &Cluster, number: u64) {
     let node = cluster.node(2);
-    let (table, region) = (node.table(TABLE).unwrap().id, node.catalog().region().unwrap());
+    let table = node.table(TABLE).unwrap().id;
+    let region = node.context.catalog().region().unwrap();
     let stale = JobToken { region, number };
     let write = async |key: &str, token| {
         let key = Key { partition: AttributeValue::S(key.into()), sort: None };
         let write =
             Write { key, action: Action::Delete, condition: None, returns: Returns::default() };
-        node.items.write_for_job(table, &ItemRequest::Write(Arc::new(write)), Some(token)).await
+        node.context
+            .items
+            .write_for_job(table, &ItemRequest::Write(Arc::new(write)), Some(token))
+            .await
     };
     answered(async || write(KEYS[0], stale).await).await;
-    answered(async || node.items.fence_jobs(table, stale.next()).await).await;
+    answered(async || node.context.items.fence_jobs(table, stale.next()).await).await;
     for refused in futures_util::future::join_all(KEYS.map(|key| write(key, stale))).await {
         assert!(!matches!(refused, Ok(_) | Err(ItemError::Broken(_))), "{refused:?}");
     }

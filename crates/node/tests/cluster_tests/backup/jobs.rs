@@ -8,11 +8,11 @@ use crate::cluster_tests::harness::testing::{
 use flate2::read::GzDecoder;
 use meridian_api::backend::{Backend, ChangeError};
 use meridian_backup::archive::ArchiveOptions;
-use meridian_backup::buckets::{Buckets, Place};
+use meridian_backup::buckets::{BucketStorage, Buckets};
 use meridian_backup::jobs::RUNNING_MAX;
 use meridian_base::GroupId;
 use meridian_control::region::{
-    BucketPlace, Command, ExportFormat, ExportOutcome, ExportRecord, ExportRequest, ExportScope,
+    BucketLocation, Command, ExportFormat, ExportOutcome, ExportRecord, ExportRequest, ExportScope,
     Failure, ImportCommand, ImportCompression, ImportCounts, ImportFormat, ImportRecord,
     ImportRequest, JobId, Refusal,
 };
@@ -31,8 +31,8 @@ use std::time::Duration;
 
 type Content = BTreeMap<String, String>;
 
-fn place(prefix: &str) -> BucketPlace {
-    BucketPlace { bucket: "bucket".to_owned(), owner: None, prefix: Some(prefix.to_owned()) }
+fn place(prefix: &str) -> BucketLocation {
+    BucketLocation { bucket: "bucket".to_owned(), owner: None, prefix: Some(prefix.to_owned()) }
 }
 
 pub(crate) fn export_of(scope: ExportScope, prefix: &str) -> ExportRequest {
@@ -104,14 +104,14 @@ pub(crate) async fn imported(node: &Node, id: JobId) -> ImportRecord {
 }
 
 async fn object(region: &Region, name: &str) -> Vec<u8> {
-    let store = region.buckets.to_read("bucket").unwrap();
+    let store = region.buckets.open_for_reading("bucket").unwrap();
     store.get(&Path::from(name)).await.unwrap().bytes().await.unwrap().to_vec()
 }
 
 /// The lines of an export's data files, in the order of its manifest.
 pub(crate) async fn lines(region: &Region, export: &ExportRecord) -> Vec<Value> {
     let layout = meridian_api::import_export::exports::layout(export);
-    let listed = String::from_utf8(object(region, &layout.files()).await).unwrap();
+    let listed = String::from_utf8(object(region, &layout.files_key()).await).unwrap();
     let mut lines = Vec::new();
     for entry in listed.lines() {
         let entry: Value = serde_json::from_str(entry).unwrap();
@@ -149,15 +149,16 @@ async fn recover(node: &Node) {
     set_recovery(node, Some(1)).await;
     eventually("the archive has begun", async || {
         let table = node.table("t").unwrap();
-        node.archive.restorable(&table).await.unwrap().is_some()
+        node.archive.restorable_window(&table).await.unwrap().is_some()
     })
     .await;
 }
 
 /// Who leads the region group.
 fn leader(region: &Region) -> u64 {
-    let leads =
-        |node: &Node| node.hosting.group(GroupId::Region).and_then(|g| g.leading()).is_some();
+    let leads = |node: &Node| {
+        node.context.hosting.group(GroupId::Region).and_then(|g| g.leader_term()).is_some()
+    };
     region.nodes.iter().find(|(_, node)| leads(node)).map_or(1, |(id, _)| *id)
 }
 
@@ -248,8 +249,12 @@ async fn an_incremental_export_shows_what_was_written_in_between() {
         let export = begin_export(node, export_of(scope, "inc")).await;
         let ended = exported(node, export).await;
         let outcome = &ended.ended.as_ref().unwrap().1;
-        let completed =
-            ExportOutcome::Completed { items: 4, billed_bytes: 10_000_000, last_ms: Some(to_ms) };
+        let completed = ExportOutcome::Completed {
+            items: 4,
+            billed_bytes: 10_000_000,
+            last_ms: Some(to_ms),
+            complete_ms: None,
+        };
         assert_eq!(*outcome, completed, "{ended:?}");
         let mut found = BTreeMap::new();
         for line in lines(&region, &ended).await {
@@ -297,7 +302,7 @@ async fn an_incremental_export_shows_what_was_written_in_between() {
 async fn what_cannot_be_imported_is_reported() {
     let region = Region::start(EngineKind::Memory).await;
     let node = region.node(1);
-    let store = region.buckets.to_write("bucket").unwrap();
+    let store = region.buckets.open_for_writing("bucket").unwrap();
     let good = "{\"Item\":{\"pk\":{\"S\":\"a\"},\"v\":{\"S\":\"1\"}}}\n";
     let bad = "{\"Item\":{\"v\":{\"S\":\"no key\"}}}\n";
     let rows = format!("{good}{bad}not json\n{good}");
@@ -332,14 +337,14 @@ async fn what_cannot_be_imported_is_reported() {
     .await;
     assert!(matches!(taken, Err(ChangeError::Region(Refusal::TableExists { .. }))), "{taken:?}");
     let missing = ImportRequest {
-        from: BucketPlace { bucket: "no-such".to_owned(), owner: None, prefix: None },
+        from: BucketLocation { bucket: "no-such".to_owned(), owner: None, prefix: None },
         ..import_of("never", "in/")
     };
     let import = begin_import(node, missing).await;
     let ended = imported(node, import).await;
     assert_eq!(ended.ended.unwrap().1.unwrap().code, "S3NoSuchBucket");
     assert!(node.table("never").is_none());
-    let foreign = BucketPlace { owner: Some("123456789012".to_owned()), ..place("in/") };
+    let foreign = BucketLocation { owner: Some("123456789012".to_owned()), ..place("in/") };
     let request = ImportRequest { from: foreign, ..import_of("never", "in/") };
     let import = begin_import(node, request).await;
     let ended = imported(node, import).await;
@@ -359,11 +364,12 @@ async fn an_export_from_before_the_archive_began_shows_the_time_it_has() {
     let export = begin_export(node, full).await;
     let ended = exported(node, export).await;
     let table = node.table("t").unwrap();
-    let archived = node.archive.restorable(&table).await.unwrap().unwrap();
-    let last_ms = meridian_api::import_export::exports::last_ms(&ended);
+    let archived = node.archive.restorable_window(&table).await.unwrap().unwrap();
+    let last_ms = meridian_api::import_export::exports::exported_until_ms(&ended);
     assert!(last_ms >= archived.earliest_ms, "{last_ms} {archived:?} {ended:?}");
     let layout = meridian_api::import_export::exports::layout(&ended);
-    let summary: Value = serde_json::from_slice(&object(&region, &layout.summary()).await).unwrap();
+    let summary: Value =
+        serde_json::from_slice(&object(&region, &layout.summary_key()).await).unwrap();
     assert_eq!(summary["exportTime"], format!("{}Z", iso_label(last_ms)));
     region.stop().await;
 }
@@ -391,13 +397,13 @@ async fn an_export_of_a_table_that_goes_is_completed_or_fails() {
 async fn a_leader_that_finds_a_failed_import_ends_it_as_failed() {
     let silent = FaultyStore::new();
     silent.set(Fault::Hangs);
-    let named = BTreeMap::from([("bucket".to_owned(), Place::Store(Arc::new(silent)))]);
+    let named = BTreeMap::from([("bucket".to_owned(), BucketStorage::Store(Arc::new(silent)))]);
     let buckets = Buckets::new(named, None);
     let cluster = Cluster::start_with(1, |options| options.buckets = buckets.clone()).await;
     let node = cluster.node(1);
     let tell = async |command| {
         let command = Command::Import(command);
-        answered(async || node.control.region(&command).await).await.unwrap();
+        answered(async || node.context.control.region(&command).await).await.unwrap();
     };
     // As many as run at a time, and one that begins when they have ended.
     let first_ms = node.now_ms();
@@ -412,15 +418,19 @@ async fn a_leader_that_finds_a_failed_import_ends_it_as_failed() {
     let last = ids.pop().unwrap();
     // What the leader before it has said.
     let failure = Failure { code: "code".to_owned(), message: "why".to_owned() };
-    let (counts, known) = (ImportCounts::default(), Some(failure.clone()));
+    let counts = ImportCounts::default();
+    let known = Some(failure.clone());
     tell(ImportCommand::Filled { id: last, counts, failure: known.clone() }).await;
     // What somebody says who led before is not heard.
-    let term = node.hosting.group(GroupId::Region).and_then(|group| group.leading()).unwrap();
+    let term =
+        node.context.hosting.group(GroupId::Region).and_then(|group| group.leader_term()).unwrap();
     let late = ImportCommand::End { id: ids[0], at_ms: first_ms, failure: known };
     let late = Command::Import(late);
-    let told =
-        tokio::time::timeout(Duration::from_secs(1), node.archive.report_job(term - 1, &late))
-            .await;
+    let told = tokio::time::timeout(
+        Duration::from_secs(1),
+        node.archive.commit_job_command(term - 1, &late),
+    )
+    .await;
     assert!(told.is_err());
     for id in &ids {
         tell(ImportCommand::End { id: *id, at_ms: first_ms, failure: None }).await;

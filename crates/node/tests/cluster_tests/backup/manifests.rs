@@ -32,8 +32,11 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 async fn start(scrub_interval: Duration) -> (Region, Arc<FaultyStore>, Content) {
     let store = Arc::new(FaultyStore::new());
     let defaults = ArchiveOptions::new(store.clone(), MasterKey::new([7; 32]));
-    let archive =
-        ArchiveOptions { check_every: Duration::from_millis(200), scrub_interval, ..defaults };
+    let archive = ArchiveOptions {
+        readback_interval: Duration::from_millis(200),
+        scrub_interval,
+        ..defaults
+    };
     let key = Arc::new(MasterKey::new([99; 32]).into());
     let vault = Vault { store: Arc::new(FaultyStore::new()), key, storage_class: None };
     let vaults = [("far".to_owned(), vault)].into();
@@ -59,7 +62,7 @@ async fn write(node: &Node, written: &mut Content, value: &str) {
 }
 
 async fn remove(node: &Node, backup: BackupId) {
-    let is_gone = || !node.control.region_state().all_backups().contains_key(&backup);
+    let is_gone = || !node.context.control.region_state().all_backups().contains_key(&backup);
     change(async || node.delete_backup(backup).await, is_gone).await;
     eventually("the backup is removed", async || is_gone()).await;
 }
@@ -74,8 +77,9 @@ async fn a_manifest_copies_nothing_allows_a_split_and_outlives_the_history() {
     store.set(Fault::Rejects("/end"));
     split(node, node.table("t").unwrap().partitions[0]).await;
     write(node, &mut written, "in the backup").await;
-    let (backup, expected) = (begin_backup(node, "shared").await, written.clone());
-    eventually("it has its time", async || record(node, backup).moment_ms().is_some()).await;
+    let backup = begin_backup(node, "shared").await;
+    let expected = written.clone();
+    eventually("it has its time", async || record(node, backup).point_in_time_ms().is_some()).await;
     region.pass(1_000).await;
     write(node, &mut written, "too late").await;
     split(node, node.table("t").unwrap().partitions[2]).await;
@@ -89,7 +93,10 @@ async fn a_manifest_copies_nothing_allows_a_split_and_outlives_the_history() {
     eventually("it is copied", async || copies(node).await == [backup.0]).await;
     turn_off(&region).await;
     region.pass(2 * DAY_MS).await;
-    eventually("the history has expired", async || store.names("/meta/").await.is_empty()).await;
+    eventually("the history has expired", async || {
+        store.names_in_tables("/meta/").await.is_empty()
+    })
+    .await;
     restore(node, "from-the-archive", backup).await;
     assert_eq!(items(node, "from-the-archive").await, expected);
 
@@ -101,7 +108,7 @@ async fn a_manifest_copies_nothing_allows_a_split_and_outlives_the_history() {
         vault: Some("far".into()),
         ..from(&backup.0.to_string())
     };
-    restored(node, copy, "from-the-vault", None, RestoreKind::Usual).await;
+    restored(node, copy, "from-the-vault", None, RestoreKind::DefaultSettings).await;
     assert_eq!(items(node, "from-the-vault").await, expected);
     region.stop().await;
 }
@@ -116,8 +123,11 @@ async fn damage_names_its_backups_and_later_ones_avoid_it() {
     let affected = [back_up(node, "one").await, back_up(node, "two").await].map(|id| id.0);
     let segment = store.names("/log/").await.remove(0);
     store.damage(&segment).await;
-    let damaged =
-        || Vec::from_iter(protection::list(node).into_iter().flat_map(|it| it.damaged_backups));
+    let damaged = || {
+        Vec::from_iter(
+            protection::list(&node.context).into_iter().flat_map(|it| it.damaged_backups),
+        )
+    };
     eventually("the scrub finds it", async || damaged() == affected).await;
     assert!(backups(node).await.iter().all(|it| {
         it.damage.as_ref().map_or(it.number == intact.0, |error| error.contains(segment.as_ref()))
@@ -125,8 +135,9 @@ async fn damage_names_its_backups_and_later_ones_avoid_it() {
 
     // The catalog may not show the damage yet.
     let table = node.table("t").unwrap().id;
-    let is_repaired =
-        async || !node.control.region_state().table_by_id(table).unwrap().awaits_archive_repair();
+    let is_repaired = async || {
+        !node.context.control.region_state().table_by_id(table).unwrap().awaits_archive_repair()
+    };
     eventually("the partition has a new base backup", is_repaired).await;
     let later = back_up(node, "later").await;
     assert!(record(node, later).is_manifest());
@@ -158,10 +169,12 @@ async fn a_lost_clusters_objects_are_deleted_on_request_with_their_last_user() {
     let (region, store, written) = start(Duration::MAX).await;
     let node = region.node(1);
     enable_recovery(node, 1).await;
-    let (backup, table) = (back_up(node, "b").await.0, node.table("t").unwrap().id.0);
+    let backup = back_up(node, "b").await.0;
+    let table = node.table("t").unwrap().id.0;
     let lost = node.archive.own_archive().unwrap();
     let delete = async |node: &Node, number, backup| {
-        let (cluster, region) = (lost.cluster.clone(), lost.region.clone());
+        let cluster = lost.cluster.clone();
+        let region = lost.region.clone();
         let request = DeleteArchivedRequest { cluster, region, number, backup, vault: None };
         node.call(AdminCall::DeleteArchived(Box::new(request))).await
     };
@@ -179,14 +192,14 @@ async fn a_lost_clusters_objects_are_deleted_on_request_with_their_last_user() {
     .await;
     other.pass(DAY_MS).await;
     answered(async || delete(node, table, false).await).await;
-    assert_eq!(store.names("/meta/").await, []);
+    assert_eq!(store.names_in_tables("/meta/").await, []);
     let source = ArchivedSource {
         is_backup: true,
         cluster: Some(lost.cluster.clone()),
         region: Some(lost.region.clone()),
         ..from(&backup.to_string())
     };
-    restored(node, source, "restored", None, RestoreKind::Usual).await;
+    restored(node, source, "restored", None, RestoreKind::DefaultSettings).await;
     assert_eq!(items(node, "restored").await, written);
     answered(async || delete(node, backup, true).await).await;
     assert_eq!(store.names(&lost.cluster).await, []);
@@ -240,8 +253,8 @@ async fn start_nodes(region: &mut Region) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeated_positions_after_a_rollback_change_no_backup_and_mislead_no_new_one() {
     let store = Arc::new(FaultyStore::new());
-    let check_every = Duration::from_millis(200);
-    let mut region = Region::start_with(EngineKind::Lsm, store.clone(), check_every).await;
+    let readback_interval = Duration::from_millis(200);
+    let mut region = Region::start_with(EngineKind::Lsm, store.clone(), readback_interval).await;
     let mut written: Content = (0..20).map(|n| (format!("k{n}"), String::new())).collect();
     write(region.node(1), &mut written, "kept").await;
     enable_recovery(region.node(1), 1).await;
@@ -263,7 +276,7 @@ async fn repeated_positions_after_a_rollback_change_no_backup_and_mislead_no_new
     let node = region.node(1);
     let table = node.table("t").unwrap().id;
     let awaits_repair =
-        || node.control.region_state().table_by_id(table).unwrap().awaits_archive_repair();
+        || node.context.control.region_state().table_by_id(table).unwrap().awaits_archive_repair();
     let behind = back_up(node, "behind").await;
     assert!(!record(node, behind).is_manifest() && awaits_repair());
     restore(node, "behind", behind).await;
@@ -306,7 +319,8 @@ async fn a_month_of_daily_backups_takes_less_than_three_times_the_table() {
         put(node, &format!("k{n}"), &value()).await;
     }
     enable_recovery(node, 7).await;
-    let (first, expected) = (back_up(node, "first").await, items(node, "t").await);
+    let first = back_up(node, "first").await;
+    let expected = items(node, "t").await;
     let table_bytes = stored_bytes(&store, "/base/").await;
     for day in 1..=30 {
         region.pass(DAY_MS).await;

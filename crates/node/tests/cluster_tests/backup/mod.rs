@@ -13,6 +13,7 @@ mod job_fences;
 pub(crate) mod jobs;
 mod manifests;
 pub(crate) mod plans;
+mod policies;
 pub(crate) mod restore_jobs;
 pub(crate) mod restore_progress;
 mod rewinds;

@@ -1,9 +1,10 @@
 //! Backup plans on real nodes, whose clocks advance by a day at a time.
 
 use crate::cluster_tests::backup::vaults::{backups, cluster, copies, fill};
+use crate::cluster_tests::harness::accounts::send_to;
 use crate::cluster_tests::harness::faulty_store::FaultyStore;
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
-use crate::cluster_tests::harness::testing::{answered, eventually};
+use crate::cluster_tests::harness::testing::{answered, change, definition, eventually};
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::types::{
@@ -14,6 +15,8 @@ use meridian_api::backend::Backend;
 use meridian_control::time::iso_label;
 use meridian_node::Node;
 use meridian_replica::health::observe::{Scope, observe_region};
+use meridian_wire::Operation;
+use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -21,7 +24,7 @@ const DAY_MS: u64 = 24 * 3_600_000;
 
 /// It is due twelve hours from now, and so once for each day that a test lets pass.
 fn plan(node: &Node, daily: u32) -> BackupPlan {
-    let hour = (node.options.clock.now_ms() % DAY_MS / 3_600_000 + 12) % 24;
+    let hour = (node.context.options.clock.now_ms() % DAY_MS / 3_600_000 + 12) % 24;
     BackupPlan {
         name: "nightly".to_owned(),
         tables: vec!["*".to_owned()],
@@ -76,7 +79,8 @@ async fn a_plan_runs_once_a_day_through_a_wrong_clock_and_a_new_leader() {
     region.own_ahead_ms[&leader].store(3_650 * DAY_MS, Ordering::Relaxed);
     region.stop_node(leader).await;
     region.start_node(leader).await;
-    eventually("the clock is found wrong", async || region.node(leader).clock.is_wrong()).await;
+    eventually("the clock is found wrong", async || region.node(leader).context.clock.is_wrong())
+        .await;
     has(&region, &[1, 2]).await;
     region.stop_node(leader).await;
     region.own_ahead_ms[&leader].store(0, Ordering::Relaxed);
@@ -98,6 +102,41 @@ async fn a_plan_runs_once_a_day_through_a_wrong_clock_and_a_new_leader() {
     .await;
     answered(async || any(&region).call(apply(&shorter, true)).await).await;
     has(&region, &[3]).await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_cannot_reduce_the_recovery_that_a_plan_keeps() {
+    let region = cluster(7, &Arc::new(FaultyStore::new())).await;
+    let node = region.node(1);
+    let create = async || node.create_table("orders", definition(), Vec::new()).await;
+    change(create, || node.table("orders").is_some()).await;
+    let plan = BackupPlan { recovery_days: Some(5), ..plan(node, 2) };
+    answered(async || node.call(apply(&plan, false)).await).await;
+    let days = || node.table("orders").unwrap().own.recovery.map(|it| it.days);
+    eventually("recovery is enabled", async || days() == Some(5)).await;
+    let update = async |specification: Value| {
+        let body =
+            json!({"TableName": "orders", "PointInTimeRecoverySpecification": specification});
+        send_to(node, &(Operation::UpdateContinuousBackups, body)).await
+    };
+    let disable = async || update(json!({"PointInTimeRecoveryEnabled": false})).await;
+
+    eventually("the plan is named", async || {
+        format!("{:?}", disable().await.unwrap_err()).contains("backup plan nightly")
+    })
+    .await;
+    for (requested, expected) in [(9, 9), (1, 5)] {
+        let period = json!({"PointInTimeRecoveryEnabled": true, "RecoveryPeriodInDays": requested});
+        let response = answered(async || update(period.clone()).await).await;
+        let recovery = &response["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"];
+        assert_eq!(recovery["RecoveryPeriodInDays"], expected);
+    }
+
+    let excluding = BackupPlan { exclude: vec!["orders".to_owned()], ..plan };
+    answered(async || node.call(apply(&excluding, true)).await).await;
+    eventually("recovery can be disabled", async || disable().await.is_ok() && days().is_none())
+        .await;
     region.stop().await;
 }
 
@@ -135,7 +174,7 @@ async fn a_restore_test_reads_the_vault_and_fails_on_a_damaged_object() {
     let plan = BackupPlan { restore_test: test, ..plan };
     answered(async || node.call(apply(&plan, false)).await).await;
     region.pass(DAY_MS).await;
-    let has_scratch = || node.control.region_state().tables().len() > 1;
+    let has_scratch = || node.context.control.region_state().tables().len() > 1;
     eventually("the test passes, unseen by clients", async || {
         assert_eq!(node.table_names(None, 9), ["t"]);
         protection(node).await.restore_ms.is_some() && !has_scratch()
@@ -145,7 +184,7 @@ async fn a_restore_test_reads_the_vault_and_fails_on_a_damaged_object() {
     assert!(row.overdue.is_empty() && row.copy_age_s == row.backup_age_s, "{row:?}");
 
     // Without a schedule that comes due, the next test reads the same copy.
-    let half_a_year_on = iso_label(node.options.clock.now_ms() + 180 * DAY_MS);
+    let half_a_year_on = iso_label(node.context.options.clock.now_ms() + 180 * DAY_MS);
     let plan = BackupPlan { schedules: vec![format!("0 0 1 {} *", &half_a_year_on[5..7])], ..plan };
     answered(async || node.call(apply(&plan, false)).await).await;
     for name in vault.names("/000000").await.iter().filter(|name| name.filename() == Some("000000"))
@@ -178,11 +217,12 @@ async fn a_restore_test_that_two_leaders_begin_passes() {
     let mut testers = Vec::new();
     for _ in 0..10 {
         let start = |()| {
-            let (mut rival, node) = (RestoreTests::new(Arc::clone(&node.plans)), Arc::clone(node));
+            let mut rival = RestoreTests::new(Arc::clone(&node.plans));
+            let node = Arc::clone(node);
             Task::start(async move {
                 loop {
                     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-                    if let Some(term) = node.region_term() {
+                    if let Some(term) = node.context.region_term() {
                         let _ = rival.tick(term).await;
                     }
                 }
@@ -212,7 +252,7 @@ async fn a_restore_test_waits_for_disk_space() {
     answered(async || node.call(apply(&plan, false)).await).await;
     (1..=3).for_each(|id| region.set_free(id, FREE_MIN + 1));
     eventually("no node has room", async || {
-        observe_region(node, &Scope::All).await.room_bytes.into_values().eq([Some(1); 3])
+        observe_region(&node.context, &Scope::All).await.spare_bytes.into_values().eq([Some(1); 3])
     })
     .await;
     region.pass(DAY_MS).await;

@@ -28,7 +28,7 @@ async fn outcome(node: &Node, number: u64, acknowledge: bool) -> RestoreJob {
     answered(async || {
         let job = follow(
             &node.restores,
-            RestoreJobId { region: node.options.region.clone(), number },
+            RestoreJobId { region: node.context.options.region.clone(), number },
             acknowledge,
         )
         .await
@@ -94,7 +94,7 @@ async fn a_job_can_be_cancelled_and_an_impossible_one_is_not_recorded() {
     assert_eq!(begin(node, &verify(&[("copy", "t")])).await, 1);
     let listed = list_operations(node).await.operations;
     let listed = listed.iter().find(|it| it.id.starts_with("verify-backup/")).unwrap();
-    let has_ended = || !node.control.region_state().restore_job(1).unwrap().is_running();
+    let has_ended = || !node.context.control.region_state().restore_job(1).unwrap().is_running();
     change(async || cancel_operation(node, &listed.id).await, has_ended).await;
     assert_eq!(outcome(node, 1, true).await.state, OperationState::Cancelled);
     assert!(

@@ -6,7 +6,7 @@ use meridian_base::{LogIndex, NodeId, PartitionId, RegionId, TableId};
 use meridian_client::prometheus::Registry;
 use meridian_control::NodeAddresses;
 use meridian_control::region::{
-    Command, Done, LaterSettings, PartitionPlacement, RegionState, RestoreSource, Restored,
+    Command, DeferredSettings, Done, PartitionPlacement, RegionState, RestoreSource, Restored,
 };
 use meridian_model::KeyRange;
 use std::collections::BTreeSet;
@@ -18,7 +18,8 @@ fn done(state: &mut RegionState, command: &Command) -> Done {
 #[test]
 fn a_table_is_shown_while_it_is_restored_and_then_that_nothing_is_left() {
     let mut state = RegionState::new();
-    let (region, name) = (RegionId::new(1), "us-east-1".to_owned());
+    let region = RegionId::new(1);
+    let name = "us-east-1".to_owned();
     done(&mut state, &Command::InitRegion { region, name });
     let addresses = NodeAddresses::default();
     done(&mut state, &Command::JoinNode { node: NodeId(1), zone: "a".to_owned(), addresses });
@@ -30,12 +31,15 @@ fn a_table_is_shown_while_it_is_restored_and_then_that_nothing_is_left() {
         backup_arn: None,
         backup: None,
         at_ms: 0,
-        later: LaterSettings::default(),
+        later: DeferredSettings::default(),
         is_scratch: false,
         job: None,
         test: None,
+        complete_ms: None,
     };
-    let (range, voters, first_leader) = (KeyRange::full(), vec![NodeId(1)], NodeId(1));
+    let range = KeyRange::full();
+    let voters = vec![NodeId(1)];
+    let first_leader = NodeId(1);
     let create = Command::CreateTable {
         name: "t".to_owned(),
         definition: Box::new(definition()),

@@ -22,15 +22,17 @@ async fn tables_start_with_enough_partitions_for_their_data_and_throughput() {
         MasterKey::new([7; 32]),
     );
     let cluster = Cluster::start_with(1, |options| {
-        (options.archive, options.buckets) = (Some(archive.clone()), Buckets::in_memory());
-        options.splits.bytes = 1 << 20;
+        options.archive = Some(archive.clone());
+        options.buckets = Buckets::in_memory();
+        options.options.splits.bytes = 1 << 20;
     })
     .await;
     cluster.make_table().await;
-    let (node, mut now) = (cluster.node(1), Content::new());
+    let node = cluster.node(1);
+    let mut now = Content::new();
     for n in 0..100 {
         let mut bytes = vec![0; 15_000];
-        rt::fill(&mut bytes);
+        rt::fill_random(&mut bytes);
         now.insert(format!("k{n}"), hex::encode(&bytes));
         put(node, &format!("k{n}"), &now[&format!("k{n}")]).await;
     }

@@ -33,8 +33,9 @@ struct Table {
 impl Table {
     async fn start() -> Table {
         let store = Arc::new(FaultyStore::new());
-        let check_every = Duration::from_secs(1);
-        let region = Region::start_with(EngineKind::Memory, Arc::clone(&store) as _, check_every);
+        let readback_interval = Duration::from_secs(1);
+        let region =
+            Region::start_with(EngineKind::Memory, Arc::clone(&store) as _, readback_interval);
         Table { region: region.await, store, moments: Vec::new() }
     }
 
@@ -87,11 +88,12 @@ impl Table {
 
     async fn earliest_ms(&self) -> u64 {
         let table = self.node().table("t").unwrap();
-        self.node().archive.restorable(&table).await.unwrap().unwrap().earliest_ms
+        self.node().archive.restorable_window(&table).await.unwrap().unwrap().earliest_ms
     }
 
     async fn check(&self, moment: usize) {
-        let ((at_ms, expected), name) = (&self.moments[moment], format!("moment-{moment}"));
+        let (at_ms, expected) = &self.moments[moment];
+        let name = format!("moment-{moment}");
         restore(self.node(), &name, *at_ms).await;
         assert_eq!(items(self.node(), &name).await, *expected, "{name}");
     }
@@ -104,11 +106,13 @@ pub(crate) async fn items(node: &Node, table: &str) -> Content {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_moment_is_restored_across_splits_and_the_window_only_grows() {
     let mut table = Table::archived().await;
-    let (earliest_ms, node) = (table.earliest_ms().await, Arc::clone(table.region.node(2)));
+    let earliest_ms = table.earliest_ms().await;
+    let node = Arc::clone(table.region.node(2));
     let watch = async {
         let mut latest_ms = 0;
         loop {
-            let window = node.archive.restorable(&node.table("t").unwrap()).await.unwrap().unwrap();
+            let window =
+                node.archive.restorable_window(&node.table("t").unwrap()).await.unwrap().unwrap();
             assert_eq!(window.earliest_ms, earliest_ms);
             assert!(window.latest_ms >= latest_ms, "{window:?} after {latest_ms}");
             latest_ms = window.latest_ms;
@@ -132,11 +136,13 @@ async fn every_moment_is_restored_across_splits_and_the_window_only_grows() {
     }
 
     let [(first_ms, first), _, (last_ms, last)] = &table.moments[..] else { unreachable!() };
-    let begun = restored(&node, from("t"), "compared", Some(*first_ms), RestoreKind::Usual).await;
+    let begun =
+        restored(&node, from("t"), "compared", Some(*first_ms), RestoreKind::DefaultSettings).await;
     let (count, since, wrong) = compared(&node, &begun, "compared").await;
     assert!(count == first.len() as u64 && since > 0 && wrong == 0, "{count} {since} {wrong}");
 
-    let (from_ms, to_ms) = (first_ms + 1, Some(last_ms + 1));
+    let from_ms = first_ms + 1;
+    let to_ms = Some(last_ms + 1);
     let scope = ExportScope::Incremental { from_ms, to_ms, old_images: true };
     let export = exported(&node, begin_export(&node, export_of(scope, "changes")).await).await;
     let mut replayed = first.clone();
@@ -151,14 +157,16 @@ async fn every_moment_is_restored_across_splits_and_the_window_only_grows() {
     assert_eq!(lines(&table.region, &export).await.len(), last.len());
 
     // The store alone is enough.
-    let (owner, archive) = (node.archive.own_archive().unwrap(), table.region.archive.clone());
+    let owner = node.archive.own_archive().unwrap();
+    let archive = table.region.archive.clone();
     table.region.stop().await;
     let other = Region::found(EngineKind::Memory, 8, archive).await;
     for (moment, (at_ms, expected)) in table.moments.iter().enumerate().skip(1) {
-        let (cluster, region) = (Some(owner.cluster.clone()), Some(owner.region.clone()));
-        let (source, name) =
-            (ArchivedSource { cluster, region, ..from("t") }, format!("again-{moment}"));
-        restored(other.node(1), source, &name, Some(*at_ms), RestoreKind::Usual).await;
+        let cluster = Some(owner.cluster.clone());
+        let region = Some(owner.region.clone());
+        let source = ArchivedSource { cluster, region, ..from("t") };
+        let name = format!("again-{moment}");
+        restored(other.node(1), source, &name, Some(*at_ms), RestoreKind::DefaultSettings).await;
         assert_eq!(items(other.node(1), &name).await, *expected, "{name}");
     }
     other.stop().await;
@@ -186,7 +194,8 @@ async fn generations_that_split_while_the_store_is_down_are_archived_and_expire(
         .await;
 
     let objects = objects_of(&node);
-    let leaves = node.archive.table_meta(&node.control.region_state(), &node.table("t").unwrap());
+    let leaves =
+        node.archive.table_meta(&node.context.control.region_state(), &node.table("t").unwrap());
     let store = Arc::clone(&table.store);
     let held = async || {
         let mut held = store.names("/splits/").await.len();
@@ -199,13 +208,14 @@ async fn generations_that_split_while_the_store_is_down_are_archived_and_expire(
     expire_parents(&objects, &leaves.partitions, table.moments[0].0).await.unwrap();
     assert_eq!(held().await, before);
     let split = objects.list("splits").await.unwrap().pop().unwrap();
-    let plain = objects.must(&split).await.unwrap();
+    let plain = objects.get_required(&split).await.unwrap();
     objects.put(&split, b"damaged".to_vec()).await.unwrap();
     expire_parents(&objects, &leaves.partitions, node.now_ms()).await.unwrap();
     assert_eq!(held().await, before, "the lineage is incomplete");
     objects.put(&split, plain).await.unwrap();
     // As long as the newest meta object lists parents, their splits stay.
-    let (at_ms, first) = (u64::MAX, objects.meta(0).await.unwrap().unwrap());
+    let at_ms = u64::MAX;
+    let first = objects.meta(0).await.unwrap().unwrap();
     let stale = ObjectName::Meta { at_ms };
     objects.put(&stale, TableMeta { at_ms, ..first }.encode()).await.unwrap();
     eventually("only the splits are left", async || {
@@ -273,7 +283,8 @@ async fn a_parent_that_lost_its_history_restarts_the_window() {
     let mut table = Table::archived().await;
     table.is_archived().await;
     eventually("the change logs are trimmed", async || {
-        let mut hosted = table.region.nodes.values().flat_map(|node| node.hosting.partitions());
+        let mut hosted =
+            table.region.nodes.values().flat_map(|node| node.context.hosting.partitions());
         hosted.all(|one| one.replica.header().trimmed == one.replica.header().position)
     })
     .await;
@@ -291,10 +302,11 @@ async fn a_parent_that_lost_its_history_restarts_the_window() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_and_the_deletion_of_a_table_race_with_splits() {
     let table = Table::archived().await;
-    let (node, mut backups) = (table.node(), Vec::new());
+    let node = table.node();
+    let mut backups = Vec::new();
     let is_splitting = async || {
         // Briefly, because the split may be over before it is seen.
-        let mut state = node.control.watch_region();
+        let mut state = node.context.control.watch_region();
         let begun =
             state.wait_for(|state| state.tables().get("t").unwrap().has_split_in_progress());
         let _ = tokio::time::timeout(Duration::from_secs(2), begun).await;

@@ -9,14 +9,14 @@ use crate::cluster_tests::backup::backups;
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
-    answered, change, definition, eventually, put, set_recovery,
+    answered, change, definition, eventually, put, set_recovery, within,
 };
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, Consistency};
-use meridian_archive::{ArchiveError, BaseBackupChunk, ObjectName, Part, Subject};
+use meridian_archive::{ArchiveError, BaseBackupChunk, ObjectName, RestorePart, Subject};
 use meridian_backup::archiving::base_backup::BaseBackupView;
 use meridian_backup::archiving::compaction::merge;
-use meridian_backup::archiving::readback::read_base;
+use meridian_backup::archiving::readback::verify_base_backup;
 use meridian_backup::objects::{ObjectError, Objects};
 use meridian_backup::restore::reading::PartitionReader;
 use meridian_base::{BackupId, PartitionId, Position};
@@ -48,9 +48,9 @@ struct Faults {
 
 impl Faults {
     /// A region whose table is archived, with a moment.
-    async fn start(engine: EngineKind, check_every: Duration) -> Faults {
+    async fn start(engine: EngineKind, readback_interval: Duration) -> Faults {
         let store = Arc::new(FaultyStore::new());
-        let region = Region::start_with(engine, Arc::clone(&store) as _, check_every).await;
+        let region = Region::start_with(engine, Arc::clone(&store) as _, readback_interval).await;
         let mut faults = Faults { region, store, now: BTreeMap::new(), moments: Vec::new() };
         faults.write("before").await;
         set_recovery(faults.node(), Some(1)).await;
@@ -67,7 +67,8 @@ impl Faults {
     /// Writes items, each within its time.
     async fn write(&mut self, value: &str) {
         for n in 0..20 {
-            let (key, began) = (format!("k{n}"), Instant::now());
+            let key = format!("k{n}");
+            let began = Instant::now();
             put(self.node(), &key, value).await;
             assert!(began.elapsed() < WRITE_MAX, "{value}: a write took {:?}", began.elapsed());
             self.now.insert(key, value.to_owned());
@@ -118,7 +119,8 @@ impl Faults {
     /// Waits until the change logs have let go of everything.
     async fn is_let_go(&self) {
         eventually("the change logs are let go", async || {
-            let hosted = self.region.nodes.values().flat_map(|node| node.hosting.partitions());
+            let hosted =
+                self.region.nodes.values().flat_map(|node| node.context.hosting.partitions());
             // A cursor releases changes, but until they are trimmed a new leader can use them for
             // repair.
             let behind = |one: &Arc<meridian_replica::partitions::hosting::HostedPartition>| {
@@ -157,7 +159,7 @@ impl Faults {
         .await;
         let key = Key { partition: AttributeValue::S("k0".to_owned()), sort: None };
         let table = node.table(name).unwrap();
-        let shown = node.get(&table, key, Consistency::Strong).await;
+        let shown = node.get(&table, key, Consistency::Strong, None).await;
         assert!(shown.as_ref().map_or(true, |shown| shown.item.is_none()), "{shown:?}");
         // The way out.
         let drop =
@@ -169,12 +171,13 @@ impl Faults {
 
     /// Takes a base backup of each partition, which closes the last moment.
     async fn take_bases(&self) {
-        let (objects, at_ms) = (objects_of(self.node()), self.moments.last().unwrap().0);
+        let objects = objects_of(self.node());
+        let at_ms = self.moments.last().unwrap().0;
         for partition in self.node().table("t").unwrap().partitions.clone() {
             eventually("a base backup is stored", async || {
                 for node in self.region.nodes.values() {
-                    node.hosting.want(partition, true);
-                    if let Some(hosted) = node.hosting.partition(partition)
+                    node.context.hosting.request_wake(partition, true);
+                    if let Some(hosted) = node.context.hosting.partition(partition)
                         && let Ok(view) = BaseBackupView::open(&hosted).await
                         && view.end.closed_ms >= at_ms
                     {
@@ -200,14 +203,14 @@ impl Faults {
 /// Reads all of a partition's state at a time.
 async fn read_state(objects: &Objects, of: PartitionId, at_ms: u64) -> Result<(), ObjectError> {
     let mut reader =
-        PartitionReader::at(objects, &Part::whole(of, KeyRange::full()), at_ms).await?;
+        PartitionReader::at(objects, &RestorePart::whole(of, KeyRange::full()), at_ms).await?;
     while reader.next_batch().await?.is_some() {}
     Ok(())
 }
 
 async fn earliest_ms(node: &Node) -> u64 {
     let table = node.table("t").unwrap();
-    node.archive.restorable(&table).await.unwrap().unwrap().earliest_ms
+    node.archive.restorable_window(&table).await.unwrap().unwrap().earliest_ms
 }
 
 fn partition_of(name: &Path) -> PartitionId {
@@ -260,9 +263,9 @@ async fn a_failure_is_no_longer_reported_once_the_archive_is_read_back() {
     let mut faults = Faults::start(EngineKind::Memory, Duration::from_millis(200)).await;
     faults.store.set(Fault::Refuses);
     faults.write("refused").await;
-    let hosted = || faults.region.nodes.values().flat_map(|node| node.hosting.partitions());
+    let hosted = || faults.region.nodes.values().flat_map(|node| node.context.hosting.partitions());
     let tasks = || hosted().flat_map(|one| one.tasks.all()).filter(|it| it.name == "archive");
-    let fails = || tasks().any(|it| matches!(it.state, TaskState::Fails { times: 3.., .. }));
+    let fails = || tasks().any(|it| matches!(it.state, TaskState::Failing { attempts: 3.., .. }));
     eventually("the archive fails", async || fails()).await;
     faults.store.set(Fault::None);
     faults.is_let_go().await;
@@ -303,17 +306,21 @@ async fn recent_objects_that_the_store_loses_or_damages_are_uploaded_again() {
     }
     // Without its key nothing could be read any more, and without what the table was nothing restored.
     for part in ["/keys/", "/meta/"] {
-        let names = faults.store.names(part).await;
-        faults.store.lose(&names[0]).await;
+        let names = if part == "/meta/" {
+            faults.store.names_in_tables(part).await
+        } else {
+            faults.store.names(part).await
+        };
         // Another leader may put one more, under another name.
-        let count = names.len();
+        let count = faults.store.names(part).await.len();
+        faults.store.lose(&names[0]).await;
         eventually("it is there again", async || faults.store.names(part).await.len() >= count)
             .await;
     }
     let objects = objects_of(faults.node());
     // Prevents the re-upload before the test has read the object.
     faults.store.set(Fault::Full);
-    faults.store.damage(&faults.store.names("/meta/").await[0]).await;
+    faults.store.damage(&faults.store.names_in_tables("/meta/").await[0]).await;
     assert!(objects.meta(u64::MAX).await.is_err());
     faults.store.set(Fault::None);
     eventually("it can be read again", async || objects.meta(u64::MAX).await.is_ok()).await;
@@ -321,6 +328,26 @@ async fn recent_objects_that_the_store_loses_or_damages_are_uploaded_again() {
     faults.moment().await;
     faults.is_archived().await;
     faults.compare(0).await;
+    faults.region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_history_that_is_lost_after_its_read_back_begins_again() {
+    let mut faults = Faults::start(EngineKind::Memory, Duration::from_secs(1)).await;
+    faults.is_let_go().await;
+    for name in &faults.store.names("/base/").await {
+        faults.store.lose(name).await;
+    }
+    // The audit begins 30 s after the election.
+    within(Duration::from_secs(120), "both partitions have a base again", async || {
+        let ends = faults.store.names("/end").await;
+        ends.iter().map(partition_of).collect::<BTreeSet<_>>().len() == 2
+    })
+    .await;
+    faults.write("after").await;
+    faults.moment().await;
+    faults.is_archived().await;
+    faults.compare(1).await;
     faults.region.stop().await;
 }
 
@@ -375,9 +402,12 @@ async fn behind_a_damaged_base_the_one_before_it_serves() {
     // Archived objects are not read back again while the test runs.
     let mut faults = Faults::start(EngineKind::Memory, Duration::from_secs(600)).await;
     faults.write("between").await;
-    let (first, objects) = (faults.base_chunks().await, objects_of(faults.node()));
+    let first = faults.base_chunks().await;
+    let objects = objects_of(faults.node());
     eventually("each partition has another base", async || {
-        for hosted in faults.region.nodes.values().flat_map(|node| node.hosting.partitions()) {
+        for hosted in
+            faults.region.nodes.values().flat_map(|node| node.context.hosting.partitions())
+        {
             // Only who leads it can take one.
             if let Ok(view) = BaseBackupView::open(&hosted).await {
                 view.store(&hosted, &objects).await.unwrap();
@@ -394,7 +424,8 @@ async fn behind_a_damaged_base_the_one_before_it_serves() {
         faults.store.damage(chunk).await;
     }
     // Whoever reads all partitions begins again after each that is damaged, as an export does.
-    let (at_ms, table) = (faults.moments.last().unwrap().0, faults.node().table("t").unwrap());
+    let at_ms = faults.moments.last().unwrap().0;
+    let table = faults.node().table("t").unwrap();
     let read = async || {
         for of in &table.partitions {
             read_state(&objects, *of, at_ms).await?;
@@ -418,7 +449,8 @@ async fn a_base_backup_keeps_the_objects_of_another_leader() {
     let objects = faults.node().archive.objects_of(Subject::Backup(BackupId(99))).unwrap();
     let partition = faults.node().table("t").unwrap().partitions[0];
     let take = async || {
-        for hosted in faults.region.nodes.values().filter_map(|it| it.hosting.partition(partition))
+        for hosted in
+            faults.region.nodes.values().filter_map(|it| it.context.hosting.partition(partition))
         {
             if let Ok(view) = BaseBackupView::open(&hosted).await {
                 return view.store(&hosted, &objects).await.map_err(|why| why.to_string());
@@ -428,7 +460,8 @@ async fn a_base_backup_keeps_the_objects_of_another_leader() {
     };
     let first = answered(&take).await;
     let name = ObjectName::BaseBackupChunk { partition, position: first.position, chunk: 0 };
-    let mut chunk = BaseBackupChunk::decode("", objects.must(&name).await.unwrap()).unwrap();
+    let mut chunk =
+        BaseBackupChunk::decode("", objects.get_required(&name).await.unwrap()).unwrap();
     let stored = async |name: &ObjectName| {
         let path = Path::from(objects.name_of(name));
         faults.store.get(&path).await.unwrap().bytes().await.unwrap()
@@ -443,14 +476,14 @@ async fn a_base_backup_keeps_the_objects_of_another_leader() {
     assert_eq!((end.chunks, end.items), (2, first.items));
     assert_eq!(answered(&take).await, end);
     assert_eq!(stored(&name).await, before);
-    assert_eq!(read_base(&objects, end).await.unwrap(), None);
+    assert_eq!(verify_base_backup(&objects, end).await.unwrap(), None);
 
     chunk.items.remove(0);
     objects.put(&name, chunk.encode()).await.unwrap();
     let end = answered(&take).await;
     assert_eq!((end.chunks, end.items), (1, first.items), "wrong items are not adopted");
     faults.store.damage(&Path::from(objects.name_of(&name))).await;
-    assert_eq!(read_base(&objects, answered(&take).await).await.unwrap(), None);
+    assert_eq!(verify_base_backup(&objects, answered(&take).await).await.unwrap(), None);
     faults.region.stop().await;
 }
 
@@ -517,7 +550,7 @@ async fn old_damage_is_named_and_never_restored_and_later_moments_come_back() {
     let table = node.table("t").unwrap();
     let last_ms = faults.moments.last().unwrap().0;
     eventually("the watermarks are uploaded again", async || {
-        let range = node.archive.restorable(&table).await;
+        let range = node.archive.restorable_window(&table).await;
         range.is_ok_and(|range| range.is_some_and(|range| range.latest_ms > last_ms))
     })
     .await;
@@ -533,7 +566,8 @@ async fn old_damage_of_a_segment_leaves_the_earlier_window_restorable() {
     faults.write("damaged").await;
     faults.moment().await;
     faults.is_archived().await;
-    let (damaged, damaged_ms) = (faults.newest_segments().await, faults.moments[1].0);
+    let damaged = faults.newest_segments().await;
+    let damaged_ms = faults.moments[1].0;
     faults.write("after").await;
     // A new leader that found the damage after the newest base backup would restart the history.
     faults.take_bases().await;
@@ -607,7 +641,8 @@ async fn behind_a_damaged_merged_segment_its_parts_are_found() {
     faults.is_archived().await;
     faults.is_let_go().await;
     let before_ms = earliest_ms(faults.node()).await;
-    let (objects, table) = (objects_of(faults.node()), faults.node().table("t").unwrap());
+    let objects = objects_of(faults.node());
+    let table = faults.node().table("t").unwrap();
     for partition in table.partitions.iter().copied() {
         cut(&objects, partition).await;
         let parts = faults.store.names("/log/").await;
@@ -632,7 +667,8 @@ async fn behind_a_damaged_merged_segment_its_parts_are_found() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_restorable_times_are_shown_while_the_store_fails() {
     let faults = Faults::start(EngineKind::Memory, CHECK_INTERVAL).await;
-    let (node, table) = (faults.node(), faults.node().table("t").unwrap());
+    let node = faults.node();
+    let table = faults.node().table("t").unwrap();
     let read = node.restorable(&table, Some(WRITE_MAX)).await.unwrap().unwrap();
     let timeout = Some(Duration::from_millis(50));
     for fault in [Fault::Refuses, Fault::Hangs] {

@@ -1,8 +1,8 @@
-//! The descriptions that the leaders of regions keep in a vault.
+//! The descriptions that the leaders of regions keep in a vault and in the archive.
 
 use super::vaults::{back_up, request_copy};
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
-use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually};
+use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, set_recovery};
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::types::{
     ApplyPlanRequest, BackupPlan, MoveRequest, Objective, RegionDescription, Retention,
@@ -52,7 +52,7 @@ async fn apply_plan(node: &Node, paused: bool) {
 
 async fn stored(node: &Node) -> VaultDescriptions {
     let cluster = node.archive.own_archive().unwrap().cluster;
-    node.archive.cluster_descriptions("far", &cluster).await.unwrap()
+    node.archive.cluster_descriptions(Some("far"), &cluster).await.unwrap()
 }
 
 async fn all_show(cluster: &Cluster, what: &str, holds: impl Fn(&RegionDescription) -> bool) {
@@ -111,7 +111,8 @@ async fn every_region_describes_the_cluster_once_it_uses_the_vault_and_overwrite
 async fn a_description_shows_a_deletion_and_an_earlier_one_replaces_it_if_it_is_damaged() {
     let (cluster, vault) = start(FeatureLevel::LATEST, 1).await;
     let node = cluster.node(1);
-    let (id, backup) = (node.table("t").unwrap().id, back_up(node, "one").await);
+    let id = node.table("t").unwrap().id;
+    let backup = back_up(node, "one").await;
     request_copy(node, backup).await;
     all_show(&cluster, "the table is described", |it| it.tables.len() == 1).await;
     let listed = async || node.restores.list_archive(Some("far".into())).await.unwrap().archived;
@@ -133,12 +134,31 @@ async fn a_description_shows_a_deletion_and_an_earlier_one_replaces_it_if_it_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_archive_shows_which_tables_are_archived() {
+    let (cluster, _) = start(FeatureLevel::LATEST, 1).await;
+    let node = cluster.node(1);
+    let id = node.table("t").unwrap().id.0;
+    let own = node.archive.own_archive().unwrap().cluster;
+    let archived = async || {
+        let mut all = node.archive.cluster_descriptions(None, &own).await.unwrap().descriptions;
+        Some(all.pop()?.archiving?.tables)
+    };
+    assert_eq!(archived().await, None);
+    set_recovery(node, Some(1)).await;
+    eventually("the table is archived", async || archived().await == Some(vec![id])).await;
+    set_recovery(node, None).await;
+    eventually("no table is archived", async || archived().await == Some(Vec::new())).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_later_of_two_writers_changes_nothing_and_old_descriptions_go_if_the_vault_permits() {
     // At this level, the leader writes none of its own.
     let (cluster, vault) = start(FeatureLevel(3), 1).await;
-    let listed = async || cluster.node(1).archive.own_descriptions("far").await.unwrap();
+    let listed = async || cluster.node(1).archive.own_descriptions(Some("far")).await.unwrap();
     let numbered = |last_backup| RegionDescription { last_backup, ..RegionDescription::default() };
-    let (leader, deposed) = (listed().await, listed().await);
+    let leader = listed().await;
+    let deposed = listed().await;
     leader.append(&numbered(2)).await.unwrap();
     deposed.append(&numbered(1)).await.unwrap();
     assert_eq!(listed().await.newest().await.unwrap(), Some(numbered(2)));

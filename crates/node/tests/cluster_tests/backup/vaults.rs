@@ -25,7 +25,7 @@ use std::time::Duration;
 /// A cluster with an archive of its own, and this store as the vault `far`.
 pub(crate) async fn cluster(id: u8, vault: &Arc<FaultyStore>) -> Region {
     let defaults = ArchiveOptions::new(Arc::new(FaultyStore::new()), MasterKey::new([id; 32]));
-    let archive = ArchiveOptions { check_every: Duration::from_millis(500), ..defaults };
+    let archive = ArchiveOptions { readback_interval: Duration::from_millis(500), ..defaults };
     let key = Arc::new(MasterKey::new([99; 32]).into());
     let vault = Vault { store: vault.clone(), key, storage_class: None };
     Region::found_with_vaults(
@@ -109,8 +109,10 @@ async fn an_interrupted_copy_is_invisible_resumes_and_outlives_its_cluster() {
 
     let owner = node.archive.own_archive().unwrap();
     answered(async || node.delete_backup(backup).await).await;
-    eventually("the backup is gone", async || node.control.region_state().all_backups().is_empty())
-        .await;
+    eventually("the backup is gone", async || {
+        node.context.control.region_state().all_backups().is_empty()
+    })
+    .await;
     region.stop().await;
 
     let region = cluster(8, &vault).await;
@@ -187,7 +189,8 @@ async fn an_unavailable_vault_is_reported_and_delays_no_other_deletion() {
     let region = cluster(7, &vault).await;
     let node = region.node(1);
     fill(node).await;
-    let (copied, plain) = (back_up(node, "one").await, back_up(node, "two").await);
+    let copied = back_up(node, "one").await;
+    let plain = back_up(node, "two").await;
     request_copy(node, copied).await;
     eventually("the status names the vault", async || {
         let Ok(status) = node.call(AdminCall::Status).await else { return false };
@@ -201,7 +204,7 @@ async fn an_unavailable_vault_is_reported_and_delays_no_other_deletion() {
     for backup in [copied, plain] {
         answered(async || node.delete_backup(backup).await).await;
     }
-    let exists = |backup| node.control.region_state().all_backups().contains_key(&backup);
+    let exists = |backup| node.context.control.region_state().all_backups().contains_key(&backup);
     // A request to the vault times out after a minute.
     within(Duration::from_secs(50), "the other backup is gone", async || !exists(plain)).await;
     assert!(exists(copied));
@@ -227,9 +230,11 @@ async fn a_rewrapped_copy_is_restored_with_only_the_new_key_and_no_archive() {
     let owner = region.node(1).archive.own_archive().unwrap();
     region.stop().await;
 
-    let (cluster, region, name) = (Some(owner.cluster), Some(owner.region), Some("far".to_owned()));
+    let cluster = Some(owner.cluster);
+    let region = Some(owner.region);
+    let name = Some("far".to_owned());
     let new = || MasterKey::new([98; 32]);
-    let both = reader(&vault, new().after(vec![MasterKey::new([99; 32])])).await;
+    let both = reader(&vault, new().with_previous_keys(vec![MasterKey::new([99; 32])])).await;
     let rewrap =
         AdminCall::Rewrap { cluster: cluster.clone(), region: region.clone(), vault: name.clone() };
     let done = both.node(1).call(rewrap).await.unwrap();

@@ -28,12 +28,13 @@ pub enum CopyPhase {
 }
 
 fn record(node: &Node, backup: BackupId) -> Option<BackupRecord> {
-    node.control.region_state().all_backups().get(&backup).cloned()
+    node.context.control.region_state().all_backups().get(&backup).cloned()
 }
 
 /// Returns the operation's id.
 pub async fn cancel(stage: &Stage, phase: CopyPhase) -> String {
-    let (node, vault) = (stage.node(), &stage.vault);
+    let node = stage.node();
+    let vault = &stage.vault;
     let backup = back_up(node, &format!("{phase:?}")).await;
     if phase == CopyPhase::Queued {
         stage.suspend("vault copies").await;
@@ -86,7 +87,7 @@ pub async fn await_empty_vault(stage: &Stage) {
 /// Cancels a copy whose completion the region does not know of. The vault must be unavailable.
 async fn cancel_unrecorded(node: &Node, backup: BackupId) {
     let lost = Command::Run(RunCommand::CopyLost { backup, vault: "far".to_owned() });
-    let _ = answered(async || node.control.region(&lost).await).await;
+    let _ = answered(async || node.context.control.region(&lost).await).await;
     eventually("the copy is forgotten", async || record(node, backup).unwrap().copies.is_empty())
         .await;
     request_copy(node, backup).await;
@@ -109,8 +110,11 @@ async fn late_uploads_of_a_cancelled_copy_are_deleted_unless_they_complete_it() 
         all.push(backup);
     }
     eventually("they are copied", async || all.iter().all(|it| is_copied(*it))).await;
-    let (complete, repeated, deleted) = (all[0], all[1], all[2]);
-    let (metas, uploads) = (vault.names_in_copies("/meta").await, vault.puts("/base/"));
+    let complete = all[0];
+    let repeated = all[1];
+    let deleted = all[2];
+    let metas = vault.names_in_copies("/meta").await;
+    let uploads = vault.puts("/base/");
     let folders = metas.iter().map(|it| it.as_ref().split_once("meta").unwrap().0);
     let folders = Vec::from_iter(folders);
     let mut late = Vec::new();
@@ -157,7 +161,7 @@ async fn late_uploads_of_a_cancelled_copy_are_deleted_unless_they_complete_it() 
         region: None,
         vault: Some("far".to_owned()),
     };
-    restored(node, source, "again", None, RestoreKind::Usual).await;
+    restored(node, source, "again", None, RestoreKind::DefaultSettings).await;
     assert_eq!(content(node, "again", &written).await, written);
     region.stop().await;
 }

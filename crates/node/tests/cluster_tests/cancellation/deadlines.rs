@@ -65,7 +65,7 @@ async fn stalled_operations_are_reported_and_given_up_by_a_later_leader() {
     let failures = [
         Some(failure),
         imported(node, import).await.ended.unwrap().1,
-        node.control.region_state().bulk_puts()[&bulk_put].failure.clone(),
+        node.context.control.region_state().bulk_puts()[&bulk_put].failure.clone(),
     ];
     assert_eq!(failures.map(|it| it.unwrap().code), ["DeadlineExceeded"; 3]);
     assert!(
@@ -82,8 +82,10 @@ async fn stalled_operations_are_reported_and_given_up_by_a_later_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backfill_is_given_up_only_outside_an_outage() {
-    let cluster = Cluster::start_with(3, |it| it.operation_deadline = Duration::from_secs(2)).await;
-    let (source, node) = (cluster.node(1), cluster.node(2));
+    let cluster =
+        Cluster::start_with(3, |it| it.options.operation_deadline = Duration::from_secs(2)).await;
+    let source = cluster.node(1);
+    let node = cluster.node(2);
     cluster.make_table().await;
     cluster.put(1, "k", "x").await;
     for node in [source, node] {
@@ -109,27 +111,28 @@ async fn many_stalled_copies_cause_few_listings_and_one_finding() {
     stage.suspend("vault copies").await;
     for plan in 1..=3 {
         let run = Command::Run(RunCommand::Begin(NewRun {
-            table: node.control.region_state().tables().get("t").unwrap().id,
+            table: node.context.control.region_state().tables().get("t").unwrap().id,
             name: "planned".to_owned(),
-            run: ScheduledRun { plan, scheduled_ms: node.options.clock.now_ms() },
+            run: ScheduledRun { plan, scheduled_ms: node.context.options.clock.now_ms() },
             previous_ms: None,
             follows_gap: false,
             vault: Some("far".to_owned()),
             expires_copy: true,
             items: 0,
             bytes: 0,
-            at_ms: node.options.clock.now_ms(),
+            at_ms: node.context.options.clock.now_ms(),
             received_ms: None,
             may_share: false,
         }));
         // A repetition is refused.
-        let _ = answered(async || node.control.region(&run).await).await;
+        let _ = answered(async || node.context.control.region(&run).await).await;
     }
     let mut requested = Vec::new();
     for number in 0..9 {
         requested.push(begin_backup(node, &format!("requested-{number}")).await);
     }
-    let are_available = || node.control.region_state().backups().all(|it| it.is_available());
+    let are_available =
+        || node.context.control.region_state().backups().all(|it| it.is_available());
     eventually("the backups are available", async || are_available()).await;
     for backup in &requested {
         request_copy(node, *backup).await;
@@ -137,7 +140,8 @@ async fn many_stalled_copies_cause_few_listings_and_one_finding() {
     stage.vault.take_lists();
 
     eventually("the plans' copies share a record, and all copies a finding", async || {
-        let (state, stalled) = (node.control.region_state(), status(node).await.stalled_operations);
+        let state = node.context.control.region_state();
+        let stalled = status(node).await.stalled_operations;
         let stalls = &state.operation_notes().stalls;
         stalls.len() == requested.len() + 1
             && stalls.values().all(|it| it.idle_ms >= 3_000)

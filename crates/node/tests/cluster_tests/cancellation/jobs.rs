@@ -77,7 +77,7 @@ async fn backup(stage: &Stage, phase: JobPhase) -> String {
     if phase != JobPhase::BackupSharing {
         let step = ManifestStep::CopyInFull;
         let command = Command::Backup(BackupCommand::Manifest { backup, step });
-        answered(async || node.control.region(&command).await).await.ok();
+        answered(async || node.context.control.region(&command).await).await.ok();
         let (rejected, objects_min) =
             if phase == JobPhase::BackupCopying { ("base", 1) } else { ("watermark", 4) };
         stage.archive.set(Fault::Rejects(rejected));
@@ -107,11 +107,12 @@ async fn last_backup(stage: &Stage) -> Option<String> {
     .await;
     eventually("it serves", async || node.table("old").is_some_and(|it| it.serves())).await;
     stage.archive.set(Fault::Full);
-    answered(async || node.change_own("old", LocalChange::Recovery(Some(1))).await).await;
+    answered(async || node.change_local_settings("old", LocalChange::Recovery(Some(1))).await)
+        .await;
     delete_table(node, "old").await;
     stage.assert_no_return(Kind::Backup).await;
     answered(async || match node.table("old") {
-        Some(_) => node.change_own("old", LocalChange::Recovery(None)).await.map(drop),
+        Some(_) => node.change_local_settings("old", LocalChange::Recovery(None)).await.map(drop),
         None => Ok(()),
     })
     .await;
@@ -119,7 +120,8 @@ async fn last_backup(stage: &Stage) -> Option<String> {
 }
 
 async fn export(stage: &Stage, phase: JobPhase) -> String {
-    let (node, at_ms) = (stage.node(), stage.archived_ms);
+    let node = stage.node();
+    let at_ms = stage.archived_ms;
     let other = "out/AWSDynamoDB/data/other.json.gz";
     stage.bucket.put(&other.into(), "of another export".into()).await.unwrap();
     stage.bucket.set(Fault::Rejects("manifest-summary"));
@@ -177,7 +179,7 @@ async fn import(stage: &Stage, phase: JobPhase) -> String {
     if phase != JobPhase::ImportQueued {
         eventually("an item is written", async || {
             let Some(table) = node.table("new") else { return false };
-            let known = node.contents(table.partitions.clone()).await;
+            let known = node.context.collect_contents(table.partitions.clone()).await;
             known.values().any(|it| it.sizes.first().is_some_and(|(items, _)| *items > 0))
         })
         .await;
@@ -225,7 +227,8 @@ pub async fn start_bulk_put(stage: &Stage, write_units_per_s_max: u64) -> JobId 
 }
 
 async fn bulk_put(stage: &Stage, phase: JobPhase) -> String {
-    let (node, is_loading) = (stage.node(), phase == JobPhase::BulkPutLoading);
+    let node = stage.node();
+    let is_loading = phase == JobPhase::BulkPutLoading;
     let job = start_bulk_put(stage, 256).await;
     if is_loading {
         eventually("an item is written", async || strong_get(node, "t", "in0").await.is_some())
@@ -234,7 +237,7 @@ async fn bulk_put(stage: &Stage, phase: JobPhase) -> String {
     let id = stage.cancel(Kind::BulkPut).await;
     await_state(node, &id, OperationState::Cancelled).await;
     // The last leader cannot know how many rows its predecessors wrote.
-    let progress = node.control.region_state().bulk_puts()[&job].progress.clone();
+    let progress = node.context.control.region_state().bulk_puts()[&job].progress.clone();
     assert_eq!(progress.processed_items + progress.uncounted_items_max > 0, is_loading);
     id
 }

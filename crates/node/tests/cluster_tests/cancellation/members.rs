@@ -46,7 +46,7 @@ pub async fn check_node(stage: &Stage, kind: Kind, phase: NodePhase) {
     stage.suspend("planner").await;
     stage.suspend("node lifecycles").await;
     let id = NodeId(if phase == NodePhase::Joining { 4 } else { 3 });
-    let lifecycle = || node.control.region_state().nodes()[&id].lifecycle();
+    let lifecycle = || node.context.control.region_state().nodes()[&id].lifecycle();
     // The address of a node that never responds.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     if phase == NodePhase::Joining {
@@ -54,7 +54,7 @@ pub async fn check_node(stage: &Stage, kind: Kind, phase: NodePhase) {
         let addresses = NodeAddresses { peer, client: String::new(), admin: String::new() };
         let add =
             Command::AddNode { node: id, zone: "z".to_owned(), addresses, at_ms: node.now_ms() };
-        answered(async || node.control.region(&add).await).await.unwrap();
+        answered(async || node.context.control.region(&add).await).await.unwrap();
     } else {
         let intent = if phase == NodePhase::Draining { Intent::Draining } else { Intent::Removing };
         answered(async || node.membership.set_intent(id, lifecycle(), intent).await).await;
@@ -69,7 +69,8 @@ pub async fn check_node(stage: &Stage, kind: Kind, phase: NodePhase) {
 pub async fn request_replica(node: &Node, region: &str) {
     let create = vec![ReplicaChange::Create(region.to_owned())];
     let is_added = || {
-        node.control
+        node.context
+            .control
             .global_state()
             .tables()
             .get("t")
@@ -82,7 +83,7 @@ pub async fn request_replica(node: &Node, region: &str) {
 pub async fn assert_no_replica(cluster: &Cluster) {
     eventually("the table is regional", async || {
         let is_regional = cluster.node(1).table("t").unwrap().global.is_none();
-        let hosted = cluster.node(1).hosting.partitions();
+        let hosted = cluster.node(1).context.hosting.partitions();
         let retains = hosted.iter().any(|it| {
             it.replica
                 .marks()
@@ -112,7 +113,8 @@ pub async fn check_region(kind: Kind, phase: RegionPhase) {
 }
 
 async fn status_change(cluster: &Cluster, kind: Kind) {
-    let (node, subject) = (cluster.node(1), cluster.node(2));
+    let node = cluster.node(1);
+    let subject = cluster.node(2);
     cluster.add_replica(2).await;
     if kind == Kind::Failback {
         answered(async || node.regions.region_fail(SUBJECT, None, true).await).await;
@@ -146,12 +148,13 @@ async fn status_change(cluster: &Cluster, kind: Kind) {
     subject.faults.set_network_faults(&[]);
     let expected =
         if kind == Kind::Failback { RegionStatus::Recovering } else { RegionStatus::Active };
-    assert_eq!(node.control.global_state().regions()[SUBJECT].status, expected);
+    assert_eq!(node.context.control.global_state().regions()[SUBJECT].status, expected);
     cluster.shows(1, "late", "x").await;
 }
 
 async fn filling(cluster: &mut Cluster, kind: Kind) {
-    let (node, is_rebuild) = (Arc::clone(cluster.node(1)), kind == Kind::RebuildRegion);
+    let node = Arc::clone(cluster.node(1));
+    let is_rebuild = kind == Kind::RebuildRegion;
     let region = if is_rebuild { SUBJECT } else { "region-4" };
     if is_rebuild {
         cluster.nodes.remove(1).stop().await;
@@ -180,38 +183,44 @@ async fn removed(cluster: &mut Cluster) {
 }
 
 async fn new_replica(cluster: &Cluster, phase: RegionPhase) {
-    let (node, subject) = (cluster.node(1), cluster.node(2));
+    let node = cluster.node(1);
+    let subject = cluster.node(2);
     let is_early = phase == RegionPhase::ReplicaRequested;
-    subject.tasks.set_suspended("global tables", is_early);
+    subject.context.tasks.set_suspended("global tables", is_early);
     subject.faults.set_network_faults(&[pause_replication(2)]);
     request_replica(node, SUBJECT).await;
     if !is_early {
         eventually("it exists", async || {
-            subject.catalog().table("t").is_some_and(|it| it.serves())
+            subject.context.catalog().table("t").is_some_and(|it| it.serves())
         })
         .await;
     }
     let id = cancel(&cluster.nodes, super::GLOBAL, Kind::AddReplica).await;
-    subject.tasks.set_suspended("global tables", false);
+    subject.context.tasks.set_suspended("global tables", false);
     subject.faults.set_network_faults(&[]);
     await_state(node, &id, OperationState::Cancelled).await;
     assert_no_replica(cluster).await;
 }
 
 async fn leaving_replica(cluster: &Cluster) {
-    let (node, subject) = (cluster.node(1), cluster.node(2));
+    let node = cluster.node(1);
+    let subject = cluster.node(2);
     cluster.add_replica(2).await;
-    subject.tasks.set_suspended("global tables", true);
+    subject.context.tasks.set_suspended("global tables", true);
     let remove = global::Command::RemoveReplica {
         name: "t".to_owned(),
         region: SUBJECT.to_owned(),
         at_ms: node.now_ms(),
     };
     answered(async || {
-        node.change_globally(&node.control.global_state().if_unchanged("t", remove.clone())).await
+        node.context
+            .change_globally(
+                &node.context.control.global_state().if_table_unchanged("t", remove.clone()),
+            )
+            .await
     })
     .await;
     assert_no_return(&cluster.nodes, super::GLOBAL, Kind::RemoveReplica).await;
-    subject.tasks.set_suspended("global tables", false);
+    subject.context.tasks.set_suspended("global tables", false);
     assert_no_replica(cluster).await;
 }

@@ -10,7 +10,7 @@ mod retries;
 mod stage;
 pub(super) mod tables;
 
-use crate::cluster_tests::harness::testing::{answered, eventually};
+use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
 use copies::CopyPhase;
 use jobs::JobPhase;
 use members::{NodePhase, RegionPhase};
@@ -27,8 +27,8 @@ use tables::TablePhase;
 
 /// Finds a node's replica of a control group.
 type Control = fn(&Node) -> Option<Group>;
-const REGION: Control = |node| node.hosting.group(GroupId::Region);
-pub(super) const GLOBAL: Control = |node| node.hosting.global();
+const REGION: Control = |node| node.context.hosting.group(GroupId::Region);
+pub(super) const GLOBAL: Control = |node| node.context.hosting.global();
 
 #[derive(Debug, Clone, Copy)]
 enum Phase {
@@ -116,12 +116,12 @@ async fn await_state(node: &Node, id: &str, state: OperationState) -> Operation 
 pub(super) async fn change_leader(nodes: &[Arc<Node>], control: Control) {
     let groups = || nodes.iter().filter_map(|node| control(node));
     let leader =
-        async || groups().find_map(|it: Group| Some((it.leading()?, it))).ok_or("no leader");
+        async || groups().find_map(|it: Group| Some((it.leader_term()?, it))).ok_or("no leader");
     let (first, _) = answered(async || leader().await).await;
     eventually("another node leads", async || {
         let (term, group) = answered(async || leader().await).await;
         let voters = group.status().voters;
-        let mut others = nodes.iter().map(|node| node.id());
+        let mut others = nodes.iter().map(|node| node.context.id());
         let next = others.find(|id| voters.contains(id) && Some(*id) != group.leader());
         if let Some(next) = next.filter(|_| term <= first) {
             let _ = group.hand_over_and_wait(next, Duration::from_secs(1)).await;
@@ -195,4 +195,30 @@ async fn operations_on_regions_and_replicas_are_cancelled_in_every_phase() {
     let rows = rows(|it| if let Phase::Region(it) = it { Some(it) } else { None });
     futures_util::future::join_all(rows.map(|(kind, phase)| members::check_region(kind, phase)))
         .await;
+}
+
+/// The second command finds the first one applied, as does a command that is proposed again after a change of leader.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_is_cancelled_twice_at_once_is_reported_as_cancelled_twice() {
+    let cluster = Cluster::start(2).await;
+    cluster.make_table().await;
+    let node = cluster.node(1);
+    cluster.node(2).context.tasks.set_suspended("global tables", true);
+    members::request_replica(node, "region-2").await;
+    let id = running(node, Kind::AddReplica).await.id;
+    let cancel = async || {
+        answered(async || match cancel_operation(node, &id).await {
+            Err(AdminError::Unavailable(reason)) if !reason.contains("changed during") => {
+                Err(reason)
+            }
+            // The other cancellation has not yet recorded the end.
+            Err(AdminError::NotFound(reason)) => Err(reason),
+            result => Ok(result),
+        })
+        .await
+    };
+    for result in futures_util::future::join_all([cancel(), cancel()]).await {
+        assert_eq!(result.unwrap().state, OperationState::Cancelled);
+    }
+    cluster.stop().await;
 }

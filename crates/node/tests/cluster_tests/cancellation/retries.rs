@@ -29,7 +29,8 @@ async fn an_index_that_is_added_again_is_not_listed_as_cancelled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_is_added_again_is_not_listed_as_cancelled() {
     let cluster = Cluster::start_with(3, |_| ()).await;
-    let (source, other) = (cluster.node(1), cluster.node(2));
+    let source = cluster.node(1);
+    let other = cluster.node(2);
     cluster.make_table().await;
     cluster.put(1, "k", "x").await;
     for node in [source, other] {

@@ -7,7 +7,7 @@ use crate::cluster_tests::harness::testing::{answered, eventually, make_table, p
 use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
-use meridian_backup::buckets::{Buckets, Place};
+use meridian_backup::buckets::{BucketStorage, Buckets};
 use meridian_node::admin::operations::Kind;
 use meridian_node::{Node, NodeOptions};
 use meridian_partition::Consumer;
@@ -36,7 +36,8 @@ pub struct Stage {
 
 impl Stage {
     pub async fn start(deadline: Duration) -> Stage {
-        let (archive, bucket) = (Arc::new(FaultyStore::new()), Arc::new(FaultyStore::new()));
+        let archive = Arc::new(FaultyStore::new());
+        let bucket = Arc::new(FaultyStore::new());
         let vault = Arc::new(FaultyStore::new());
         let mut fleet = Fleet::new();
         for id in 1..=3 {
@@ -45,14 +46,14 @@ impl Stage {
                 let defaults =
                     ArchiveOptions::new(Arc::clone(&archive) as _, MasterKey::new([7; 32]));
                 options.archive = Some(ArchiveOptions { tail_age: Duration::ZERO, ..defaults });
-                let place = Place::Store(Arc::clone(&bucket) as _);
+                let place = BucketStorage::Store(Arc::clone(&bucket) as _);
                 options.buckets = Buckets::new([("bucket".to_owned(), place)].into(), None);
                 let key = Arc::new(MasterKey::new([99; 32]).into());
                 let far = Vault { store: Arc::clone(&vault) as _, key, storage_class: None };
                 options.vaults = [("far".to_owned(), far)].into();
-                options.seeds = seeds;
-                options.engine = EngineKind::Memory;
-                options.operation_deadline = deadline;
+                options.options.seeds = seeds;
+                options.options.engine = EngineKind::Memory;
+                options.options.operation_deadline = deadline;
             };
             fleet.try_start(id, configure).await.unwrap();
         }
@@ -80,18 +81,18 @@ impl Stage {
 
     /// Stops a task of the region's leader. A new term ends the work that it had begun.
     pub async fn suspend(&self, task: &'static str) {
-        self.fleet.nodes.values().for_each(|node| node.tasks.set_suspended(task, true));
+        self.fleet.nodes.values().for_each(|node| node.context.tasks.set_suspended(task, true));
         super::change_leader(&self.nodes(), super::REGION).await;
     }
 
     pub fn resume(&self, task: &'static str) {
-        self.fleet.nodes.values().for_each(|node| node.tasks.set_suspended(task, false));
+        self.fleet.nodes.values().for_each(|node| node.context.tasks.set_suspended(task, false));
     }
 
     /// Ends all suspensions, faults and cuts.
     pub fn release(&self) {
         SUSPENDABLE.into_iter().for_each(|task| self.resume(task));
-        self.fleet.node(3).options.switch.set(false);
+        self.fleet.node(3).context.options.switch.set(false);
         self.archive.set(Fault::None);
         self.bucket.set(Fault::None);
         self.vault.set(Fault::None);
@@ -112,13 +113,14 @@ impl Stage {
     /// Waits until only table `t` is left, and only the archive retains its change logs.
     pub async fn assert_no_leftovers(&self) {
         answered(async || {
-            self.node().region_as_of_now().await.ok_or("no quorum".to_owned())?;
+            self.node().context.confirmed_region_state().await.ok_or("no quorum".to_owned())?;
             let tables =
-                Vec::from_iter(self.node().control.region_state().tables().keys().cloned());
+                Vec::from_iter(self.node().context.control.region_state().tables().keys().cloned());
             if tables != ["t"] {
                 return Err(format!("{tables:?}"));
             }
-            let hosted = self.fleet.nodes.values().flat_map(|node| node.hosting.partitions());
+            let hosted =
+                self.fleet.nodes.values().flat_map(|node| node.context.hosting.partitions());
             let cursors =
                 hosted.flat_map(|it| Vec::from_iter(it.replica.marks().cursors.keys().copied()));
             let others = Vec::from_iter(cursors.filter(|it| *it != Consumer::Archive));

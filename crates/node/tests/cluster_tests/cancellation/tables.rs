@@ -9,7 +9,7 @@ use meridian_api::backend::Backend;
 use meridian_backup::restore::jobs as restore_jobs;
 use meridian_base::{NodeId, TableId};
 use meridian_control::region::{
-    Command, IndexChange, LaterSettings, PartitionPlacement, RestoreSource, SplitCommand,
+    Command, DeferredSettings, IndexChange, PartitionPlacement, RestoreSource, SplitCommand,
     TableSettings,
 };
 use meridian_control::table::{GlobalIndexDefinition, OnDemandMaximum, TableDefinition};
@@ -36,7 +36,8 @@ pub enum TablePhase {
 
 pub async fn check(stage: &Stage, kind: Kind, phase: TablePhase) {
     use TablePhase::*;
-    let (node, before) = (stage.node(), stage.node().table("t").unwrap());
+    let node = stage.node();
+    let before = stage.node().table("t").unwrap();
     match phase {
         JobQueued | JobFilling | JobComparing => hold_job(stage, kind, phase).await,
         RestoreReading => restore_missing_objects(node).await,
@@ -59,7 +60,7 @@ pub async fn check(stage: &Stage, kind: Kind, phase: TablePhase) {
     let after = node.table("t").unwrap();
     assert_eq!((&after.definition, &after.partitions), (&before.definition, &before.partitions));
     eventually("no job runs", async || {
-        node.control.region_state().restore_jobs().all(|it| !it.is_running())
+        node.context.control.region_state().restore_jobs().all(|it| !it.is_running())
     })
     .await;
 }
@@ -71,20 +72,21 @@ async fn check_split(stage: &Stage) {
     // The claims keep every replica from concluding the split.
     let mut claims = Vec::new();
     for member in stage.nodes() {
-        let claim = || Splitter::claim(&member.splits, &member.hosting.partition(parent)?);
+        let claim = || Splitter::claim(&member.splits, &member.context.hosting.partition(parent)?);
         claims.push(answered(async || claim().ok_or("not hosted")).await);
     }
     let is_splitting = || node.table("t").unwrap().has_split_in_progress();
     eventually("the split has begun", async || {
-        let record = node.control.region_state().partitions().get(&parent).cloned().unwrap();
+        let record =
+            node.context.control.region_state().partitions().get(&parent).cloned().unwrap();
         let begin = SplitCommand::Begin {
             parent,
             expected_epoch: record.epoch,
             key: boundary::by_hash(&record.range).unwrap(),
-            leader: node.id(),
+            leader: node.context.id(),
             is_intermediate: false,
         };
-        let _ = node.control.region(&Command::Split(begin)).await;
+        let _ = node.context.control.region(&Command::Split(begin)).await;
         is_splitting()
     })
     .await;
@@ -95,14 +97,16 @@ async fn check_split(stage: &Stage) {
 }
 
 async fn hold_job(stage: &Stage, kind: Kind, phase: TablePhase) {
-    let (node, name) = (stage.node(), format!("{kind:?}-{phase:?}"));
+    let node = stage.node();
+    let name = format!("{kind:?}-{phase:?}");
     stage.suspend(if phase == TablePhase::JobQueued { "restore jobs" } else { "planner" }).await;
     let purpose = match kind {
         Kind::RebuildArchive => RestorePurpose::Rebuild,
         Kind::VerifyBackup => RestorePurpose::Verify,
         _ => RestorePurpose::Restore,
     };
-    let (sources, at_ms) = ([(name.clone(), "t".to_owned())].into(), Some(stage.archived_ms));
+    let sources = [(name.clone(), "t".to_owned())].into();
+    let at_ms = Some(stage.archived_ms);
     let request = RestoreJobRequest { purpose, sources, at_ms, ..RestoreJobRequest::default() };
     answered(async || restore_jobs::start(&node.restores, request.clone()).await).await;
     if phase != TablePhase::JobQueued {
@@ -125,10 +129,11 @@ pub async fn restore_missing_objects(node: &Node) {
         backup_arn: None,
         backup: None,
         at_ms: node.now_ms(),
-        later: LaterSettings::default(),
+        later: DeferredSettings::default(),
         is_scratch: false,
         job: None,
         test: None,
+        complete_ms: None,
     };
     begin_restore(node, "restored", source).await;
 }
@@ -170,7 +175,7 @@ pub async fn request_index(node: &Node) {
 async fn hold_index(stage: &Stage, phase: TablePhase) {
     let node = stage.node();
     stage.suspend("planner").await;
-    stage.fleet.node(3).options.switch.set(phase == TablePhase::IndexBackfilling);
+    stage.fleet.node(3).context.options.switch.set(phase == TablePhase::IndexBackfilling);
     request_index(node).await;
     eventually("the index is being created", async || {
         let table = node.table("t").unwrap();
@@ -180,12 +185,14 @@ async fn hold_index(stage: &Stage, phase: TablePhase) {
             }
             Some(index) => Command::TableActive { table: index.id },
             None => {
-                let (range, voters, first_leader) = (KeyRange::full(), vec![NodeId(3)], NodeId(3));
+                let range = KeyRange::full();
+                let voters = vec![NodeId(3)];
+                let first_leader = NodeId(3);
                 let partitions = vec![PartitionPlacement { range, voters, first_leader }];
                 Command::MakeIndex { table: table.id, index: "by-v".to_owned(), partitions }
             }
         };
-        let _ = node.control.region(&step).await;
+        let _ = node.context.control.region(&step).await;
         false
     })
     .await;

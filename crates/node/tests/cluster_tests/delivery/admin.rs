@@ -37,7 +37,7 @@ async fn mistakes_are_refused_and_store_nothing() {
     ] {
         refuses(json!({"options": options}), expected).await;
     }
-    assert!(node.control.global_state().triggers().is_empty());
+    assert!(node.context.control.global_state().triggers().is_empty());
     assert_eq!(create(node, json!({})).await.unwrap(), create(node, json!({})).await.unwrap());
     refuses(json!({"origin": true}), "exists with other settings").await;
     cluster.stop().await;
@@ -56,7 +56,7 @@ async fn a_paused_trigger_keeps_its_position_and_a_deleted_one_leaves_nothing() 
     receives(&region.handlers.main, "a b").await;
     call(node, TriggerCall::Delete(DeleteTriggerRequest { name: "main".into() })).await.unwrap();
     let is_clean = async || {
-        node.hosting.partitions().iter().all(|it| it.replica.marks().checkpoints.is_empty())
+        node.context.hosting.partitions().iter().all(|it| it.replica.marks().checkpoints.is_empty())
     };
     eventually("the checkpoints are deleted", is_clean).await;
     region.stop().await;

@@ -52,7 +52,8 @@ async fn what_could_not_be_refused_is_reported() {
     let handlers = Handlers::default();
     let cluster = Cluster::start_with(2, |it| it.destinations = handlers.destinations()).await;
     let node = cluster.node(1);
-    let (dead, live) = (r#"{"dynamodb.Keys.id.S":["k"]}"#, r#"{"dynamodb.Keys.pk.S":["k"]}"#);
+    let dead = r#"{"dynamodb.Keys.id.S":["k"]}"#;
+    let live = r#"{"dynamodb.Keys.pk.S":["k"]}"#;
     let options = json!({"filters": [live, dead]});
     create(node, json!({"origin": true, "allow_missing_stream": true, "options": options}))
         .await

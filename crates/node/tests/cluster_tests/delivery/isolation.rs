@@ -22,7 +22,8 @@ async fn create_four(node: &Node, options: Value) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hung_failure_destination_leaves_the_handler_to_other_triggers() {
     let region = streaming_region().await;
-    let (node, Handlers { main, other, .. }) = (region.node(1), &region.handlers);
+    let node = region.node(1);
+    let Handlers { main, other, .. } = &region.handlers;
     main.respond(|event| match values(list(event, "Records")).contains("poison") {
         true => Err(CallError::Failed("crash".into())),
         false => Ok(Value::Null),
@@ -40,7 +41,8 @@ async fn a_hung_failure_destination_leaves_the_handler_to_other_triggers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn during_a_long_call_the_checkpoint_is_stored_and_the_destination_can_be_replaced() {
     let region = streaming_region().await;
-    let (node, Handlers { main, other, .. }) = (region.node(1), &region.handlers);
+    let node = region.node(1);
+    let Handlers { main, other, .. } = &region.handlers;
     main.hang_on("slow");
     write(node, "a b slow").await;
     create(node, json!({"from_trim_horizon": true, "options": {"batch_size": 1}})).await.unwrap();
@@ -54,7 +56,8 @@ async fn during_a_long_call_the_checkpoint_is_stored_and_the_destination_can_be_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_records_reach_the_failure_destination_while_the_handler_hangs() {
     let region = streaming_region().await;
-    let (node, Handlers { main, other, .. }) = (region.node(1), &region.handlers);
+    let node = region.node(1);
+    let Handlers { main, other, .. } = &region.handlers;
     main.hang_on("aged");
     create_four(node, json!({"on_failure": "other"})).await;
     write(node, "aged").await;
@@ -73,12 +76,14 @@ async fn old_records_reach_the_failure_destination_while_the_handler_hangs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_check_of_one_kinesis_stream_does_not_wait_for_that_of_another() {
     let region = streaming_region().await;
-    let (node, kinesis) = (region.node(1), &region.handlers.kinesis);
+    let node = region.node(1);
+    let kinesis = &region.handlers.kinesis;
     kinesis.hang_on("StreamName");
     eventually("both checks are in progress", async || {
         let _ = node.create_table("u", definition(), Vec::new()).await;
         for table in ["t", "u"].into_iter().filter_map(|name| node.table(name)) {
-            let (stream_arn, at_ms) = (format!("{STREAMS}s"), node.now_ms());
+            let stream_arn = format!("{STREAMS}s");
+            let at_ms = node.now_ms();
             let enable = KinesisChange::Enable { stream_arn, precision: None, at_ms };
             let _ = node.change_kinesis(&table, enable).await;
         }

@@ -19,7 +19,9 @@ use std::time::Duration;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_records_are_repeated_oversized_ones_are_counted_and_disabling_drains() {
     let region = Region::start(EngineKind::Lsm).await;
-    let (node, kinesis, mut puts) = (region.node(1), &region.handlers.kinesis, 0);
+    let node = region.node(1);
+    let kinesis = &region.handlers.kinesis;
+    let mut puts = 0;
     kinesis.respond(move |request| {
         let records = list(request, "Records").len();
         puts += records;
@@ -40,7 +42,8 @@ async fn rejected_records_are_repeated_oversized_ones_are_counted_and_disabling_
         .await;
     };
     write(node, "earlier").await;
-    let (stream_arn, at_ms) = (format!("{STREAMS}s"), node.now_ms());
+    let stream_arn = format!("{STREAMS}s");
+    let at_ms = node.now_ms();
     becomes(KinesisChange::Enable { stream_arn, precision: None, at_ms }, KinesisStatus::Active)
         .await;
     write(node, "a").await;
@@ -54,7 +57,7 @@ async fn rejected_records_are_repeated_oversized_ones_are_counted_and_disabling_
     turn_on(node).await;
     write(node, "b").await;
     assert_eq!(shards::read_all(node).await, "b", "what Kinesis retained is not in the stream");
-    let id = table().live_kinesis().unwrap().id;
+    let id = table().enabled_kinesis_destination().unwrap().id;
     becomes(
         KinesisChange::SetStatus { id, status: KinesisStatus::Disabling },
         KinesisStatus::Disabled,
@@ -68,7 +71,8 @@ async fn rejected_records_are_repeated_oversized_ones_are_counted_and_disabling_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disabling_gives_up_a_backlog_only_when_the_stream_is_deleted() {
     let region = Region::start(EngineKind::Lsm).await;
-    let (node, kinesis) = (region.node(1), &region.handlers.kinesis);
+    let node = region.node(1);
+    let kinesis = &region.handlers.kinesis;
     let stream = json!({"StreamStatus": "ACTIVE", "StreamARN": format!("{STREAMS}s")});
     kinesis.respond(move |_| Ok(json!({"StreamDescription": stream})));
     let table = || node.table("t").unwrap();
@@ -80,7 +84,8 @@ async fn disabling_gives_up_a_backlog_only_when_the_stream_is_deleted() {
         })
         .await;
     };
-    let (stream_arn, at_ms) = (format!("{STREAMS}s"), node.now_ms());
+    let stream_arn = format!("{STREAMS}s");
+    let at_ms = node.now_ms();
     becomes(KinesisChange::Enable { stream_arn, precision: None, at_ms }, KinesisStatus::Active)
         .await;
     let checks = Arc::new(AtomicUsize::new(0));
@@ -91,11 +96,12 @@ async fn disabling_gives_up_a_backlog_only_when_the_stream_is_deleted() {
     });
     write(node, "a").await;
     shows(node, |it| it.backlog == 1).await;
-    let (id, status) = (table().live_kinesis().unwrap().id, KinesisStatus::Disabling);
+    let id = table().enabled_kinesis_destination().unwrap().id;
+    let status = KinesisStatus::Disabling;
     becomes(KinesisChange::SetStatus { id, status: status.clone() }, status.clone()).await;
     eventually("the stream is checked", async || checks.load(Ordering::Relaxed) >= 2).await;
     assert!(is(&status));
-    kinesis.respond(|_| Err(CallError::Failed("status 400 (ResourceNotFoundException)".into())));
+    kinesis.respond(|_| Err(CallError::StreamNotFound("status 400".into())));
     within(Duration::from_secs(20), "it is disabled", async || is(&KinesisStatus::Disabled)).await;
     region.stop().await;
 }

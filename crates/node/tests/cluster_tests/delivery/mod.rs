@@ -25,13 +25,13 @@ use serde_json::{Value, json};
 async fn streaming_region() -> Region {
     let region = Region::start(EngineKind::Lsm).await;
     turn_on(region.node(1)).await;
-    assert!(region.node(1).control.region_state().rolls_shards());
+    assert!(region.node(1).context.control.region_state().has_shard_rollover());
     region
 }
 
 async fn api(node: &Node, operation: Operation, body: &Value) -> Result<Value, ApiError> {
     let context = RequestContext {
-        region: node.options.region.clone(),
+        region: node.context.options.region.clone(),
         endpoint: String::new(),
         require_s3_permissions: false,
     };

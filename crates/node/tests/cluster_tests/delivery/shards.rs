@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 const HOUR_MS: u64 = 3_600_000;
 
 fn arn(node: &Node) -> String {
-    stream_arn(&node.options.region, "t", &node.table("t").unwrap().stream_label().unwrap())
+    stream_arn(&node.context.options.region, "t", &node.table("t").unwrap().stream_label().unwrap())
 }
 
 /// Lists them in pages of three.
 async fn shards(node: &Node, filter: Value) -> Vec<Value> {
-    let (mut all, mut request) =
-        (Vec::new(), json!({"StreamArn": arn(node), "Limit": 3, "ShardFilter": filter}));
+    let mut all = Vec::new();
+    let mut request = json!({"StreamArn": arn(node), "Limit": 3, "ShardFilter": filter});
     loop {
         let mut page =
             ask(node, Operation::DescribeStream, request.clone()).await["StreamDescription"].take();
@@ -45,7 +45,8 @@ fn from_start(node: &Node, shard: &Value) -> Value {
 
 /// Reads the shards in their listed order, and checks their lineage, their ranges and that exactly the closed ones end.
 pub(super) async fn read_all(node: &Node) -> String {
-    let (all, mut records) = (shards(node, Value::Null).await, Vec::new());
+    let all = shards(node, Value::Null).await;
+    let mut records = Vec::new();
     for (at, shard) in all.iter().enumerate() {
         let children = Vec::from_iter(
             all[at..].iter().filter(|it| it["ParentShardId"] == shard["ShardId"]).cloned(),
@@ -83,7 +84,7 @@ async fn shards_roll_over_while_they_sleep_carry_their_creation_time_and_expire(
     let hours = rolled.iter().map(|it| (created_ms(it) - created_ms(&first[0])) / HOUR_MS);
     assert_eq!(Vec::from_iter(hours), [0, 0, 4, 4, 8, 8]);
     assert!(
-        region.nodes.values().all(|it| it.hosting.partitions().is_empty()),
+        region.nodes.values().all(|it| it.context.hosting.partitions().is_empty()),
         "listing wakes nothing"
     );
     assert_eq!(read_all(node).await, "a");

@@ -1,17 +1,19 @@
 //! Consumers of a table whose name goes to another.
 
 use super::{create, receives, shows, streaming_region, write};
-use crate::cluster_tests::harness::handler::STREAMS;
+use crate::cluster_tests::harness::handler::{Handlers, STREAMS};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::stalled_replica::StalledReplica;
 use crate::cluster_tests::harness::testing::{
-    answered, change, definition, eventually, write_with_retries,
+    Cluster, answered, change, definition, eventually, write_with_retries,
 };
 use crate::cluster_tests::list;
+use crate::cluster_tests::tables::streams::turn_on_everywhere;
 use meridian_admin::backend::{AdminBackend, AdminCall};
-use meridian_api::backend::Backend;
+use meridian_api::backend::{Backend, ReplicaChange};
+use meridian_base::{CLOCK_SKEW_MS_MAX, PartitionId};
 use meridian_control::region::{KinesisChange, KinesisStatus};
-use meridian_control::table::{StreamView, TableDefinition};
+use meridian_control::table::{ReplicaStatus, StreamView, TableDefinition};
 use meridian_model::{AttributeValue, Item};
 use meridian_node::Node;
 use meridian_partition::Action;
@@ -37,7 +39,8 @@ async fn swap(node: &Node) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumers_finish_the_old_table_and_follow_the_name_there_and_back() {
     let region = streaming_region().await;
-    let (node, handlers) = (region.node(1), &region.handlers);
+    let node = region.node(1);
+    let handlers = &region.handlers;
     handlers.kinesis.respond(|request| {
         let stream = json!({"StreamStatus": "ACTIVE", "StreamARN": format!("{STREAMS}s")});
         let results = vec![json!({"SequenceNumber": "1"}); list(request, "Records").len()];
@@ -51,7 +54,7 @@ async fn consumers_finish_the_old_table_and_follow_the_name_there_and_back() {
     eventually("the destination is active", async || {
         let table = node.table("t").unwrap();
         let _ = node.change_kinesis(&table, enable.clone()).await;
-        table.live_kinesis().is_some_and(|it| it.status == KinesisStatus::Active)
+        table.enabled_kinesis_destination().is_some_and(|it| it.status == KinesisStatus::Active)
     })
     .await;
     create(node, json!({})).await.unwrap();
@@ -77,9 +80,11 @@ async fn consumers_finish_the_old_table_and_follow_the_name_there_and_back() {
     let numbers = Vec::from_iter(handlers.main.records().iter().map(number));
     assert!(numbers.is_sorted_by(|one, next| one < next), "{numbers:?}");
     eventually("Kinesis has every write", async || handlers.kinesis.records().len() >= 6).await;
-    assert!(node.table("restored").unwrap().live_kinesis().is_none());
-    eventually("no backlog is left", async || node.control.region_state().backlogs().is_empty())
-        .await;
+    assert!(node.table("restored").unwrap().enabled_kinesis_destination().is_none());
+    eventually("no backlog is left", async || {
+        node.context.control.region_state().backlogs().is_empty()
+    })
+    .await;
     region.stop().await;
 }
 
@@ -97,6 +102,115 @@ async fn a_trigger_without_a_stream_follows_a_swap_and_skips_the_earlier_writes(
     write(node, "a").await;
     receives(&region.handlers.main, "a").await;
     region.stop().await;
+}
+
+/// Adds a replica of the table `t` of `home` in region 2, whose node is `replica`.
+async fn replicate(home: &Node, replica: &Node) {
+    let id = home.table("t").unwrap().id;
+    let is_active = |node: &Node| {
+        let global = node.table("t").filter(|it| it.id == id).and_then(|it| it.global.clone());
+        global.is_some_and(|it| it.replicas.values().all(|status| *status == ReplicaStatus::Active))
+    };
+    let addition = vec![ReplicaChange::Create("region-2".to_owned())];
+    eventually("the replica is added", async || {
+        home.update_replicas("t", addition.clone()).await.is_ok()
+            || replica.table("t").is_some_and(|it| it.id == id)
+    })
+    .await;
+    eventually("it is active", async || is_active(home) && is_active(replica)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trigger_receives_the_old_items_of_an_unrelated_table_of_the_same_name() {
+    let handlers = Handlers::default();
+    let cluster =
+        Cluster::start_with(3, |options| options.destinations = handlers.destinations()).await;
+    let home = cluster.node(1);
+    let replica = cluster.node(2);
+    let other = cluster.node(3);
+    let streamed = TableDefinition { stream: Some(StreamView::NewAndOldImages), ..definition() };
+    for node in [home, other] {
+        let create_table = async || node.create_table("t", streamed.clone(), Vec::new()).await;
+        change(create_table, || node.table("t").is_some()).await;
+        eventually("it serves", async || node.table("t").is_some_and(|it| it.serves())).await;
+    }
+    write(other, "unrelated").await;
+    // The versions of a new leader can be ahead of the clock.
+    let written_ms = other.now_ms() + CLOCK_SKEW_MS_MAX;
+    replicate(home, replica).await;
+    create(replica, json!({})).await.unwrap();
+    eventually("that time has passed", async || home.now_ms() > written_ms).await;
+    write(home, "first").await;
+    receives(&handlers.main, "first").await;
+    eventually("the progress is recorded", async || {
+        let global = home.context.control.global_state();
+        global.deliveries().any(|(_, it)| it.version_ms >= Some(written_ms))
+    })
+    .await;
+
+    let removal = vec![ReplicaChange::Delete("region-2".to_owned())];
+    let is_removed = || replica.table("t").is_none();
+    change(async || home.update_replicas("t", removal.clone()).await, is_removed).await;
+    eventually("the table is regional", async || {
+        is_removed() && home.table("t").is_some_and(|it| it.global.is_none())
+    })
+    .await;
+    replicate(other, replica).await;
+    receives(&handlers.main, "first unrelated").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trigger_of_another_region_receives_only_the_writes_that_followed_a_swap() {
+    let handlers = Handlers::default();
+    let cluster =
+        Cluster::start_with(2, |options| options.destinations = handlers.destinations()).await;
+    let home = cluster.node(1);
+    let replica = cluster.node(2);
+    cluster.make_table().await;
+    cluster.add_replica(2).await;
+    turn_on_everywhere(&cluster).await;
+    create(replica, json!({})).await.unwrap();
+    create_successor(home, home.table("t").unwrap().definition.stream).await;
+    let put = async |table: &str, value: &str| {
+        let item = ["pk", "v"].map(|name| (name.to_owned(), AttributeValue::S(value.into())));
+        write_with_retries(home, table, value, &Action::Put(Item::from(item))).await;
+    };
+    put("restored", "restored").await;
+    // The versions of a new leader can be ahead of the clock, and the swap allows for skew too.
+    let written_ms = home.now_ms() + 2 * CLOCK_SKEW_MS_MAX;
+    eventually("that time has passed", async || home.now_ms() > written_ms).await;
+    write(home, "old").await;
+    receives(&handlers.main, "old").await;
+    eventually("the progress is recorded", async || {
+        let global = home.context.control.global_state();
+        global.deliveries().any(|(_, it)| it.version_ms >= Some(written_ms))
+    })
+    .await;
+
+    let removal = vec![ReplicaChange::Delete("region-2".to_owned())];
+    let is_removed = || replica.table("t").is_none();
+    change(async || home.update_replicas("t", removal.clone()).await, is_removed).await;
+    eventually("the table is regional", async || {
+        is_removed() && home.context.control.region_state().check_swap("t", "restored").is_ok()
+    })
+    .await;
+    swap(home).await;
+    eventually("the table keeps its deletes for the trigger", async || {
+        let table = home.table("t").unwrap();
+        let marks = |id: &PartitionId| home.context.hosting.marks(*id);
+        table.partitions.iter().all(|id| marks(id).is_some_and(|it| it.keeps_tombstones))
+    })
+    .await;
+    put("t", "swapped").await;
+    replicate(home, replica).await;
+    receives(&handlers.main, "old swapped").await;
+    // It has the key of the restored item, and therefore follows any event for that.
+    let item = [("pk", "restored"), ("v", "new")]
+        .map(|(name, value)| (name.to_owned(), AttributeValue::S(value.into())));
+    write_with_retries(home, "t", "restored", &Action::Put(Item::from(item))).await;
+    receives(&handlers.main, "old swapped new").await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
@@ -124,7 +238,8 @@ async fn a_node_that_cannot_see_the_stream_of_the_successor_swaps_nothing() {
     create(region.node(1), json!({})).await.unwrap();
     create_successor(region.node(1), None).await;
     let replica = StalledReplica::install(&mut region).await;
-    let (node, before) = (&replica.node, region.node(1).table("t").unwrap().id);
+    let node = &replica.node;
+    let before = region.node(1).table("t").unwrap().id;
     eventually("it knows the trigger", async || {
         node.call(AdminCall::Triggers).await.unwrap().to_string().contains("main")
     })

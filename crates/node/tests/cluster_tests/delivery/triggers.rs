@@ -46,7 +46,8 @@ async fn a_new_trigger_reads_sleeping_ancestors_first_and_continues_after_a_rest
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_poison_record_is_discarded_alone_and_only_once_the_failure_destination_has_it() {
     let region = streaming_region().await;
-    let (node, Handlers { main, other, .. }) = (region.node(1), &region.handlers);
+    let node = region.node(1);
+    let Handlers { main, other, .. } = &region.handlers;
     main.set_down(true);
     other.set_down(true);
     create(node, json!({"options": {"bisect": true, "max_retries": 0, "on_failure": "other"}}))
@@ -77,7 +78,8 @@ async fn a_poison_record_is_discarded_alone_and_only_once_the_failure_destinatio
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_window_collects_matching_records_until_the_batch_is_full_or_the_time_has_passed() {
     let region = streaming_region().await;
-    let (node, main) = (region.node(1), &region.handlers.main);
+    let node = region.node(1);
+    let main = &region.handlers.main;
     let filter = json!({"dynamodb": {"NewImage": {"v": {"S": [{"prefix": "m"}]}}}}).to_string();
     create(node, json!({"options": {"batch_size": 3, "batch_window_s": 300, "filters": [filter]}}))
         .await
@@ -93,7 +95,8 @@ async fn a_window_collects_matching_records_until_the_batch_is_full_or_the_time_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_destination_retains_nothing_beyond_the_stream_and_its_losses_are_counted() {
     let region = streaming_region().await;
-    let (node, Handlers { main, other, .. }) = (region.node(1), &region.handlers);
+    let node = region.node(1);
+    let Handlers { main, other, .. } = &region.handlers;
     main.set_down(true);
     create(node, json!({"options": {"max_record_age_s": 600, "on_failure": "other"}}))
         .await

@@ -47,8 +47,9 @@ impl Stepped {
         let store = Arc::new(object_store::memory::InMemory::new());
         let archive = ArchiveOptions::new(store, MasterKey::new([7; 32]));
         let cluster = Cluster::start_at(level, regions as u64, |options| {
-            let wall = Arc::clone(&options.clock);
-            options.clock = Arc::new(SteppedClock { wall, ahead_ms: Arc::clone(&ahead_ms) });
+            let wall = Arc::clone(&options.options.clock);
+            options.options.clock =
+                Arc::new(SteppedClock { wall, ahead_ms: Arc::clone(&ahead_ms) });
             options.archive = Some(archive.clone());
         });
         let cluster = cluster.await;
@@ -59,8 +60,10 @@ impl Stepped {
     async fn set_ahead(&self, ms: u64) {
         self.ahead_ms.store(ms, Relaxed);
         for node in &self.cluster.nodes {
-            eventually("a node follows its clock", async || node.clock.wall_ahead_ms().abs() < 500)
-                .await;
+            eventually("a node follows its clock", async || {
+                node.context.clock.wall_ahead_ms().abs() < 500
+            })
+            .await;
         }
     }
 
@@ -90,9 +93,10 @@ impl Stepped {
     }
 
     async fn await_parked(&self, origin: usize, target: usize) {
-        let (origin, name) = (self.cluster.node(origin), format!("region-{target}"));
+        let origin = self.cluster.node(origin);
+        let name = format!("region-{target}");
         eventually("the change is parked", async || {
-            !origin.replication.standing_of(&name).await.parked.is_empty()
+            !origin.replication.status_of_region(&name).await.parked.is_empty()
         })
         .await;
     }
@@ -149,7 +153,7 @@ async fn a_parked_change_counts_as_lag_and_prevents_planned_moves() {
     let lags = Lags::from_json(&stepped.admin(2, AdminCall::Lag).await).unwrap();
     assert!(lags.lag[0].lag_ms > Some(HOUR_MS / 2), "{lags:?}");
     eventually("the health report shows the lag", async || {
-        stepped.cluster.node(2).performance.lag_ms().values().any(|ms| *ms > HOUR_MS / 2)
+        stepped.cluster.node(2).context.performance.lag_ms().values().any(|ms| *ms > HOUR_MS / 2)
     })
     .await;
     assert_eq!(stepped.tables_ahead(1).await, [TABLE]);
@@ -177,10 +181,10 @@ async fn an_abort_is_refused_while_forwarded_writes_are_parked() {
     let stepped = Stepped::start(FeatureLevel::LATEST, 2).await;
     stepped.clock_error(HOUR_MS).await;
     let node = stepped.cluster.node(1);
-    let record = || node.control.global_state().regions()["region-1"].clone();
+    let record = || node.context.control.global_state().regions()["region-1"].clone();
     let draining = RegionStatus::Draining { target: "region-2".into() };
     answered(async || {
-        node.replication.move_region("region-1", draining.clone(), record().epoch).await
+        node.replication.set_region_status("region-1", draining.clone(), record().epoch).await
     })
     .await;
     stepped.deposit(2).await;
@@ -214,7 +218,8 @@ async fn a_new_replica_is_not_complete_while_its_items_are_parked() {
     stepped.request(1, Operation::UpdateTable, body).await;
     stepped.await_parked(1, 3).await;
     let node = stepped.cluster.node(3);
-    let is_incomplete = || node.control.region_state().is_incomplete(&node.table(TABLE).unwrap());
+    let is_incomplete =
+        || node.context.control.region_state().is_incomplete(&node.table(TABLE).unwrap());
     rt::sleep(Duration::from_secs(3)).await;
     assert!(is_incomplete());
     stepped.set_ahead(HOUR_MS).await;
@@ -286,7 +291,7 @@ async fn the_backup_of_a_deleted_table_has_the_writes_that_are_ahead() {
     stepped.clock_error(HOUR_MS).await;
     stepped.request(1, Operation::DeleteTable, json!({"TableName": TABLE})).await;
     eventually("its time follows the last write", async || {
-        let state = node.control.region_state();
+        let state = node.context.control.region_state();
         state.all_backups().values().any(|backup| backup.at_ms > node.now_ms() + HOUR_MS / 2)
     })
     .await;
@@ -318,8 +323,10 @@ async fn a_partition_that_sleeps_during_the_correction_is_marked_too() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_writes_do_not_postpone_the_parked_ones_of_a_region_that_stays_ahead() {
     let cluster = Cluster::start_with(2, |options| {
-        let ahead_ms = Arc::new(AtomicU64::new(if options.node.0 == 1 { 4_000 } else { 0 }));
-        options.clock = Arc::new(SteppedClock { wall: Arc::clone(&options.clock), ahead_ms });
+        let ahead_ms =
+            Arc::new(AtomicU64::new(if options.options.node.0 == 1 { 4_000 } else { 0 }));
+        options.options.clock =
+            Arc::new(SteppedClock { wall: Arc::clone(&options.options.clock), ahead_ms });
     });
     let cluster = cluster.await;
     create(&cluster, 2, &[TABLE]).await;

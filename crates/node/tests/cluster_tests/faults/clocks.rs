@@ -13,24 +13,24 @@ const MINUTES: u64 = 600_000;
 async fn one_wrong_clock_stamps_nothing_and_leads_nothing_until_it_is_right() {
     let region = Region::start(EngineKind::Memory).await;
     let one = region.node(1);
-    let before_ms = one.clock.now_ms();
+    let before_ms = one.context.clock.now_ms();
     region.own_ahead_ms[&1].store(MINUTES, Ordering::Relaxed);
-    eventually("the node knows", async || one.clock.is_wrong()).await;
+    eventually("the node knows", async || one.context.clock.is_wrong()).await;
     eventually("it leads nothing", async || {
-        one.hosting.groups().iter().all(|group| group.leading().is_none())
+        one.context.hosting.groups().iter().all(|group| group.leader_term().is_none())
     })
     .await;
     put(one, "k", "meanwhile").await;
     for node in region.nodes.values() {
-        let now_ms = node.clock.now_ms();
+        let now_ms = node.context.clock.now_ms();
         assert!((before_ms..before_ms + MINUTES).contains(&now_ms), "{now_ms}");
-        for hosted in node.hosting.partitions() {
+        for hosted in node.context.hosting.partitions() {
             let last_ms = hosted.replica.header().last.ms();
             assert!(last_ms < before_ms + MINUTES, "stamped {last_ms}");
         }
     }
     region.own_ahead_ms[&1].store(0, Ordering::Relaxed);
-    eventually("its clock is right", async || !one.clock.is_wrong()).await;
+    eventually("its clock is right", async || !one.context.clock.is_wrong()).await;
     assert_eq!(get(one, "k").await.as_deref(), Some("meanwhile"));
     region.stop().await;
 }
@@ -39,7 +39,7 @@ async fn one_wrong_clock_stamps_nothing_and_leads_nothing_until_it_is_right() {
 async fn clocks_that_are_set_right_together_are_followed() {
     let region = Region::start(EngineKind::Memory).await;
     region.pass(MINUTES).await;
-    assert!(region.nodes.values().all(|node| !node.clock.is_wrong()));
+    assert!(region.nodes.values().all(|node| !node.context.clock.is_wrong()));
     region.stop().await;
 }
 
@@ -49,7 +49,7 @@ async fn injected_clock_faults_do_not_move_the_agreed_time() {
     let fault =
         |target| Fault { id: "f".into(), kind: FaultKind::Clock { offset_ms: 600_000 }, target };
     let [first, second] = [1, 2].map(|node| fault(Target::Node { node }));
-    let whole = fault(Target::Region { region: region.node(1).options.region.clone() });
+    let whole = fault(Target::Region { region: region.node(1).context.options.region.clone() });
     eventually("one node is accepted", async || {
         region.node(1).faults.check_fault(&first).await.is_ok()
     })
@@ -61,11 +61,13 @@ async fn injected_clock_faults_do_not_move_the_agreed_time() {
         checked.is_err_and(|error| error.to_string().contains("node 1 is already wrong"))
     })
     .await;
-    eventually("the node knows", async || region.node(1).clock.is_wrong()).await;
+    eventually("the node knows", async || region.node(1).context.clock.is_wrong()).await;
     // Like a faulty region that is cut off from the others: all clocks that it hears agree.
-    let before_ms = region.node(1).clock.now_ms();
+    let before_ms = region.node(1).context.clock.now_ms();
     region.nodes.values().for_each(|node| node.faults.set_faults(std::slice::from_ref(&whole)));
-    eventually("it has compared again", async || !region.node(1).clock.is_wrong()).await;
-    assert!(region.nodes.values().all(|node| node.clock.now_ms() < before_ms + MINUTES / 2));
+    eventually("it has compared again", async || !region.node(1).context.clock.is_wrong()).await;
+    assert!(
+        region.nodes.values().all(|node| node.context.clock.now_ms() < before_ms + MINUTES / 2)
+    );
     region.stop().await;
 }

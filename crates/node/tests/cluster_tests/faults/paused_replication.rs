@@ -9,7 +9,7 @@ use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::fault::FaultKind;
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_node::admin::regions::lags;
-use meridian_replication::progress::{ALL_TABLES, Heard};
+use meridian_replication::progress::{ALL_TABLES, LastAnnouncement};
 use std::time::Duration;
 
 async fn lag_ms(cluster: &Cluster, region: usize) -> Option<u64> {
@@ -37,7 +37,10 @@ async fn either_side_alone_stops_both_directions_and_nothing_is_lost() {
         })
         .await;
         assert_eq!((cluster.get(1, &key(2)).await, cluster.get(2, &key(1)).await), (None, None));
-        eventually("it is not silence", async || cluster.node(1).region_answers("region-2")).await;
+        eventually("it is not silence", async || {
+            cluster.node(1).context.is_region_alive("region-2")
+        })
+        .await;
 
         let other_table = FaultKind::PauseReplication { tables: vec!["other".into()] };
         cluster.node(enforcing).faults.set_network_faults(&[region_fault(other_table, 2)]);
@@ -68,24 +71,25 @@ async fn operations_that_would_wait_for_a_pause_are_refused() {
     assert!(is_refused(error.to_string()), "{error}");
     let error = node.delete_table("t").await.map(drop).unwrap_err();
     assert!(is_refused(error.to_string()), "{error}");
-    assert!(node.control.global_state().regions().values().all(|it| it.status.is_active()));
+    assert!(node.context.control.global_state().regions().values().all(|it| it.status.is_active()));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_former_receiver_without_a_replica_does_not_overstate_the_lag() {
     let cluster = Cluster::start_with(6, |options| {
-        options.region = format!("region-{}", options.node.0.min(2));
-        options.partitions = 1;
+        options.options.region = format!("region-{}", options.options.node.0.min(2));
+        options.options.partitions = 1;
     });
     let cluster = cluster.await;
-    let (origin, targets) = (cluster.node(1), &cluster.nodes[1..]);
+    let origin = cluster.node(1);
+    let targets = &cluster.nodes[1..];
     cluster.make_table().await;
     let add =
         async || origin.update_replicas("t", vec![ReplicaChange::Create("region-2".into())]).await;
     change(add, || targets[0].table("t").is_some()).await;
     let heard_by = |node: &meridian_node::Node| {
-        let all = node.replication.regions.replication_progress.heard(&ALL_TABLES);
+        let all = node.replication.regions.replication_progress.last_announcements(&ALL_TABLES);
         all.into_iter().find(|it| it.received.closed.0 > 0)
     };
     let mut heard = None;
@@ -96,10 +100,10 @@ async fn a_former_receiver_without_a_replica_does_not_overstate_the_lag() {
     })
     .await;
 
-    let heard = Heard { silent: Duration::from_secs(3), ..heard.unwrap() };
+    let heard = LastAnnouncement { silent: Duration::from_secs(3), ..heard.unwrap() };
     let mut others = targets.iter().filter(|node| heard_by(node).is_none());
-    let former = others.find(|node| node.replication.marks_to_notify(&heard).is_empty()).unwrap();
-    former.replication.regions.replication_progress.remember(heard, former.now_ms());
+    let former = others.find(|node| node.replication.overlapping_marks(&heard).is_empty()).unwrap();
+    former.replication.regions.replication_progress.keep_announcement(heard, former.now_ms());
     within(Duration::from_secs(45), "it learns that another node receives", async || {
         // The partition stays awake.
         put(origin, "k", "v").await;

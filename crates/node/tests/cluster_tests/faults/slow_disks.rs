@@ -15,13 +15,14 @@ use meridian_storage::EngineKind;
 use std::os::unix::fs::MetadataExt;
 
 fn leads(node: &Node) -> usize {
-    node.hosting.groups().iter().filter(|group| group.leading().is_some()).count()
+    node.context.hosting.groups().iter().filter(|group| group.leader_term().is_some()).count()
 }
 
 /// A directory that is not on the device of the nodes' data, if this machine has one.
 fn other_device() -> Option<tempfile::TempDir> {
     let dir = tempfile::tempdir_in("/dev/shm").ok()?;
-    let (other, data) = (dir.path().metadata().ok()?, std::env::temp_dir().metadata().ok()?);
+    let other = dir.path().metadata().ok()?;
+    let data = std::env::temp_dir().metadata().ok()?;
     (other.dev() != data.dev()).then_some(dir)
 }
 
@@ -36,25 +37,25 @@ async fn reported(node: &Node, region: &str) -> RegionHealth {
 async fn an_idle_node_whose_disk_hangs_gives_up_its_leaderships() {
     let region = Region::start(EngineKind::Lsm).await;
     let slow = region.nodes.values().max_by_key(|node| leads(node)).unwrap();
-    let other = region.nodes.values().find(|node| node.id() != slow.id()).unwrap();
+    let other = region.nodes.values().find(|node| node.context.id() != slow.context.id()).unwrap();
     let disk = HungDisk::of(slow);
     eventually("it is evicted", async || {
-        other.performance.is_evicted(slow.id()) && leads(slow) == 0
+        other.context.performance.is_evicted(slow.context.id()) && leads(slow) == 0
     })
     .await;
-    assert_eq!(slow.performance.probe().verdict, Verdict::Stalled);
+    assert_eq!(slow.context.performance.probe().verdict, Verdict::Stalled);
     for n in 0..20 {
         put(if n % 2 == 0 { slow } else { other }, &format!("k{n}"), "v").await;
     }
     let ranges = meridian_model::KeyRange::full().split_evenly(8);
     eventually("it leads no new partition", async || {
-        let placed = other.placement(&ranges).await;
-        placed.is_some_and(|placed| placed.iter().all(|it| it.first_leader != slow.id()))
+        let placed = other.context.placement(&ranges).await;
+        placed.is_some_and(|placed| placed.iter().all(|it| it.first_leader != slow.context.id()))
     })
     .await;
     drop(disk);
     eventually("it is on probation", async || {
-        slow.performance.probe().verdict == Verdict::SlowDisk
+        slow.context.performance.probe().verdict == Verdict::SlowDisk
     })
     .await;
     region.is_whole().await;
@@ -78,7 +79,7 @@ async fn a_slow_engine_volume_beside_a_fast_log_gets_a_verdict() {
     let disk = HungDisk::at(&engine);
     let slow = region.node(3);
     eventually("it is evicted for its disk", async || {
-        let health = slow.performance.node(slow.id());
+        let health = slow.context.performance.node(slow.context.id());
         health.is_some_and(|it| it.is_evicted && it.sync_ms >= 2_000) && leads(slow) == 0
     })
     .await;
@@ -91,14 +92,16 @@ async fn partitions_sleep_through_an_eviction_and_wake_under_another_leader() {
     let region = Region::start(EngineKind::Lsm).await;
     put(region.node(1), "k", "before").await;
     fall_asleep(region.nodes.values()).await;
-    let last_leader = region.node(1).hosting.sleeping_partitions()[0].status.leader.unwrap();
-    let (slow, other) = (region.node(last_leader.0), region.node(last_leader.0 % 3 + 1));
+    let last_leader =
+        region.node(1).context.hosting.sleeping_partitions()[0].status.leader.unwrap();
+    let slow = region.node(last_leader.0);
+    let other = region.node(last_leader.0 % 3 + 1);
     let disk = HungDisk::of(slow);
     eventually("it is evicted", async || {
-        other.performance.is_evicted(last_leader) && leads(slow) == 0
+        other.context.performance.is_evicted(last_leader) && leads(slow) == 0
     })
     .await;
-    assert!(region.nodes.values().all(|node| node.hosting.partitions().is_empty()));
+    assert!(region.nodes.values().all(|node| node.context.hosting.partitions().is_empty()));
     assert_eq!(strong_get(other, "t", "k").await.as_deref(), Some("before"));
     for n in 0..20 {
         put(other, &format!("k{n}"), "v").await;
@@ -115,13 +118,14 @@ async fn a_region_without_disk_space_is_degraded_but_keeps_its_traffic_if_it_is_
     (1..=3).for_each(|id| region.set_free(id, FREE_MIN - 1));
     let node = region.node(1);
     eventually("it is degraded", async || {
-        let health = reported(node, &node.options.region).await;
+        let health = reported(node, &node.context.options.region).await;
         (health.condition, health.cause) == (Condition::Degraded, Some(Cause::FullDisks))
             && region_ready(node).is_ok()
     })
     .await;
     region.set_free(2, 2 * FREE_MIN);
-    eventually("it has recovered", async || node.performance.probe().degraded_ms.is_none()).await;
+    eventually("it has recovered", async || node.context.performance.probe().degraded_ms.is_none())
+        .await;
     region.stop().await;
 }
 
@@ -129,18 +133,19 @@ async fn a_region_without_disk_space_is_degraded_but_keeps_its_traffic_if_it_is_
 async fn a_region_whose_disks_hang_withdraws_while_another_can_replace_it() {
     let dir = tempfile::TempDir::new().unwrap();
     let cluster = Cluster::start_with(2, |options| {
-        options.data = DataDir::Path(dir.path().join(options.node.to_string()));
+        options.options.data = DataDir::Path(dir.path().join(options.options.node.to_string()));
     })
     .await;
     cluster.make_table().await;
     cluster.add_replica(2).await;
     cluster.put(1, "k", "v").await;
     cluster.shows(2, "k", "v").await;
-    let (first, second) = (cluster.node(1), cluster.node(2));
+    let first = cluster.node(1);
+    let second = cluster.node(2);
     let disk = HungDisk::of(first);
     eventually("it has withdrawn", async || {
-        let degraded_ms = first.performance.probe().degraded_ms;
-        degraded_ms.is_some_and(|ms| second.performance.probe().can_replace("region-1", ms))
+        let degraded_ms = first.context.performance.probe().degraded_ms;
+        degraded_ms.is_some_and(|ms| second.context.performance.probe().can_replace("region-1", ms))
             && region_ready(first) == Err("the region is degraded by slow or hung disks".into())
             && reported(second, "region-1").await.condition == Condition::Degraded
     })
@@ -149,7 +154,7 @@ async fn a_region_whose_disks_hang_withdraws_while_another_can_replace_it() {
 
     let disks = [disk, HungDisk::of(second)];
     eventually("both are degraded, and both serve", async || {
-        second.performance.probe().degraded_ms.is_some()
+        second.context.performance.probe().degraded_ms.is_some()
             && region_ready(first).and(region_ready(second)).is_ok()
     })
     .await;
@@ -162,7 +167,7 @@ async fn a_region_that_a_router_has_left_withdraws_unless_the_other_was_left_too
     let cluster = Cluster::global_table(2).await;
     let first = cluster.node(1);
     let leave = |region: &str| {
-        let record = first.control.global_state().regions()[region].clone();
+        let record = first.context.control.global_state().regions()[region].clone();
         let notice = Notice {
             group: vec!["region-1".to_owned(), "region-2".to_owned()],
             region: region.to_owned(),
@@ -172,7 +177,7 @@ async fn a_region_that_a_router_has_left_withdraws_unless_the_other_was_left_too
             withdrawn: false,
             reason: "silent".to_owned(),
         };
-        first.notices.add(vec![notice]).unwrap();
+        first.context.notices.add(vec![notice]).unwrap();
     };
     leave("region-1");
     eventually("it has withdrawn", async || {

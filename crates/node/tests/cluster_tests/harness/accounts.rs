@@ -2,10 +2,11 @@
 
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, definition, eventually};
 use meridian_api::backend::{Backend, ReplicaChange};
-use meridian_api::{RequestContext, handle};
+use meridian_api::{RequestContext, RequestError, handle_with_tokens};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::table::ReplicaStatus::Active;
 use meridian_node::Node;
+use meridian_routing::fencing::Tokens;
 use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
 
@@ -18,7 +19,8 @@ pub type Request = (Operation, Value);
 /// A cluster whose first `replicas` regions have the tables.
 pub async fn start(level: FeatureLevel, regions: u64, replicas: usize, tables: &[&str]) -> Cluster {
     let cluster = Cluster::start_at(level, regions, |options| {
-        options.partitions = [2, 3, 1][usize::try_from(options.node.0).unwrap() - 1];
+        options.options.partitions =
+            [2, 3, 1][usize::try_from(options.options.node.0).unwrap() - 1];
     });
     let cluster = cluster.await;
     create(&cluster, replicas, tables).await;
@@ -58,13 +60,24 @@ pub async fn send(cluster: &Cluster, region: usize, request: &Request) -> Result
 }
 
 pub async fn send_to(node: &Node, request: &Request) -> Result<Value, ApiError> {
+    send_with_tokens(node, request, None).await.map_err(|failure| failure.error)
+}
+
+/// Sends a request as a router does, if it has tokens.
+pub async fn send_with_tokens(
+    node: &Node,
+    request: &Request,
+    tokens: Option<&Tokens>,
+) -> Result<Value, RequestError> {
     let context = RequestContext {
-        region: node.options.region.clone(),
+        region: node.context.options.region.clone(),
         endpoint: String::new(),
         require_s3_permissions: true,
     };
-    let (target, body) = (request.0.target(), request.1.to_string());
-    let response = handle(node, &context, None, &target, body.as_bytes(), None).await?;
+    let target = request.0.target();
+    let body = request.1.to_string();
+    let response =
+        handle_with_tokens(node, &context, None, &target, body.as_bytes(), None, tokens).await?;
     Ok(serde_json::from_slice(&response).unwrap())
 }
 

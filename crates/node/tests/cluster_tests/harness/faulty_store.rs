@@ -52,7 +52,8 @@ impl fmt::Display for FaultyStore {
 
 impl FaultyStore {
     pub fn new() -> Self {
-        let (fault, reads) = (Mutex::new(Fault::None), Mutex::default());
+        let fault = Mutex::new(Fault::None);
+        let reads = Mutex::default();
         FaultyStore {
             inner: InMemory::new(),
             fault,
@@ -87,6 +88,13 @@ impl FaultyStore {
     pub async fn names_in_copies(&self, part: &str) -> Vec<Path> {
         let mut names = self.names(part).await;
         names.retain(|name| name.as_ref().contains("/backups/"));
+        names
+    }
+
+    /// The same among the objects of an archive's tables and backups, which leaves out those of the region itself.
+    pub async fn names_in_tables(&self, part: &str) -> Vec<Path> {
+        let mut names = self.names(part).await;
+        names.retain(|name| !name.as_ref().contains("/tables/0/"));
         names
     }
 

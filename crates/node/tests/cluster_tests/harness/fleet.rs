@@ -55,7 +55,7 @@ impl Fleet {
     /// Starts a node, for the first time or again, with other nodes as its seeds.
     pub async fn start(&mut self, id: u64, seeds: &[u64]) {
         let seeds = seeds.iter().map(|seed| self.addresses[seed].clone()).collect();
-        self.try_start(id, |options| options.seeds = seeds).await.unwrap();
+        self.try_start(id, |options| options.options.seeds = seeds).await.unwrap();
     }
 
     /// The same with `auto_join`.
@@ -67,8 +67,9 @@ impl Fleet {
     pub async fn start_auto_with(&mut self, id: u64, seeds: &[u64], silence: Duration) {
         let seeds = seeds.iter().map(|seed| self.addresses[seed].clone()).collect();
         let joining = |options: &mut NodeOptions| {
-            (options.auto_join, options.seeds) = (true, seeds);
-            options.predecessor_silence = silence;
+            options.options.auto_join = true;
+            options.options.seeds = seeds;
+            options.options.predecessor_silence = silence;
         };
         self.try_start(id, joining).await.unwrap();
     }
@@ -87,12 +88,12 @@ impl Fleet {
 
     fn options(&self, id: u64, peer: String) -> NodeOptions {
         let mut options = options(id, peer);
-        options.region = format!("region-{}", if id >= FAR { FAR } else { 1 });
-        options.zone = format!("zone-{id}");
-        options.data = DataDir::Path(self.data(id));
-        options.engine = EngineKind::Lsm;
+        options.options.region = format!("region-{}", if id >= FAR { FAR } else { 1 });
+        options.options.zone = format!("zone-{id}");
+        options.options.data = DataDir::Path(self.data(id));
+        options.options.engine = EngineKind::Lsm;
         // These nodes start one at a time, and no check may be skipped on a busy machine.
-        options.rollback_check_timeout = Duration::from_secs(20);
+        options.options.rollback_check_timeout = Duration::from_secs(20);
         options
     }
 
@@ -125,11 +126,12 @@ impl Fleet {
     /// Waits until the control groups and all partitions of `region-1` have three voters there, for all its nodes.
     pub async fn has_three_voters(&self) {
         let has_three = |node: &Arc<Node>| {
-            let region = node.hosting.group(GroupId::Region).map(|group| group.status());
-            let state = node.control.region_state();
-            region.is_some_and(|s| s.members_settled && s.configs.len() == 1 && s.voters.len() == 3)
-                && state.partitions().values().all(|one| one.replicas.voters.len() == 3)
-                && global_voters(node).1
+            let region = node.context.hosting.group(GroupId::Region).map(|group| group.status());
+            let state = node.context.control.region_state();
+            region.is_some_and(|s| {
+                s.is_membership_applied && s.configs.len() == 1 && s.voters.len() == 3
+            }) && state.partitions().values().all(|one| one.replicas.voters.len() == 3)
+                && global_voters(&node.context).1
         };
         let near = || self.nodes.range(..FAR).map(|(_, node)| node);
         eventually("all groups have three voters", async || near().all(has_three)).await;

@@ -12,7 +12,7 @@ pub struct HungDisk(PathBuf);
 
 impl HungDisk {
     pub fn of(node: &Node) -> HungDisk {
-        let DataDir::Path(dir) = &node.options.data else { panic!("the node has no disk") };
+        let DataDir::Path(dir) = &node.context.options.data else { panic!("the node has no disk") };
         HungDisk::at(dir)
     }
 

@@ -76,12 +76,12 @@ impl Region {
     pub async fn start_with(
         engine: EngineKind,
         store: Arc<dyn ObjectStore>,
-        check_every: Duration,
+        readback_interval: Duration,
     ) -> Region {
         let defaults = ArchiveOptions::new(store, MasterKey::new([7; 32]));
         Region::start_archiving(
             engine,
-            ArchiveOptions { check_every, tail_age: Duration::ZERO, ..defaults },
+            ArchiveOptions { readback_interval, tail_age: Duration::ZERO, ..defaults },
         )
         .await
     }
@@ -105,7 +105,8 @@ impl Region {
     ) -> Region {
         let folder = tempfile::tempdir().unwrap();
         let free = (1..=NODES).map(|id| (id, Arc::new(AtomicU64::new(u64::MAX)))).collect();
-        let (addresses, nodes) = (BTreeMap::new(), BTreeMap::new());
+        let addresses = BTreeMap::new();
+        let nodes = BTreeMap::new();
         let buckets = Buckets::in_memory();
         let mut region = Region {
             folder,
@@ -129,11 +130,14 @@ impl Region {
         for id in 1..=NODES {
             region.start_node(id).await;
         }
-        let founders: BTreeMap<u64, BootstrapNode> =
-            region.nodes.values().map(|node| (node.id().0, node.founder())).collect();
+        let founders: BTreeMap<u64, BootstrapNode> = region
+            .nodes
+            .values()
+            .map(|node| (node.context.id().0, node.context.bootstrap_node()))
+            .collect();
         let founded = record::plan(founders, cluster, 1);
         for node in region.nodes.values() {
-            node.membership.groups.found(&founded).await.unwrap();
+            node.membership.groups.store_bootstrap_and_open(&founded).await.unwrap();
         }
         region.is_ready().await;
         region
@@ -143,8 +147,10 @@ impl Region {
     pub async fn set_ahead(&self, ms: u64) {
         self.ahead_ms.store(ms, Ordering::Relaxed);
         for node in self.nodes.values() {
-            eventually("a node goes by its clock", async || node.clock.wall_ahead_ms().abs() < 100)
-                .await;
+            eventually("a node goes by its clock", async || {
+                node.context.clock.wall_ahead_ms().abs() < 100
+            })
+            .await;
         }
     }
 
@@ -170,8 +176,9 @@ impl Region {
 
     /// The node that leads the region group.
     pub async fn region_leader(&self) -> u64 {
-        let leads =
-            |node: &Arc<Node>| node.hosting.group(meridian_base::GroupId::Region)?.leading();
+        let leads = |node: &Arc<Node>| {
+            node.context.hosting.group(meridian_base::GroupId::Region)?.leader_term()
+        };
         let find = async || {
             self.nodes.iter().find(|(_, node)| leads(node).is_some()).map(|(id, _)| *id).ok_or(())
         };
@@ -187,21 +194,21 @@ impl Region {
     pub async fn try_start_node(&mut self, id: u64) -> Result<(), StartError> {
         let (listener, peer) = listen_again(&mut self.addresses, id).await;
         let mut options = options(id, peer);
-        options.region = "region-1".into();
-        options.data = DataDir::Path(self.data(id));
-        options.engine = self.engine;
-        options.seeds = self.seeds.clone();
+        options.options.region = "region-1".into();
+        options.options.data = DataDir::Path(self.data(id));
+        options.options.engine = self.engine;
+        options.options.seeds = self.seeds.clone();
         let own = Arc::clone(self.own_ahead_ms.entry(id).or_default());
-        options.clock = Arc::new(Ahead(Arc::clone(&self.ahead_ms), own));
+        options.options.clock = Arc::new(Ahead(Arc::clone(&self.ahead_ms), own));
         options.archive = Some(self.archive.clone());
         options.buckets = self.buckets.clone();
         options.vaults = self.vaults.clone();
         options.destinations = self.handlers.destinations();
-        options.disk_free_bytes_min = FREE_MIN;
+        options.options.disk_free_bytes_min = FREE_MIN;
         let free = Arc::clone(self.free.entry(id).or_insert_with(|| Arc::new(u64::MAX.into())));
-        options.free_bytes = Arc::new(move |_| Ok(free.load(Ordering::Relaxed)));
-        options.repair_delay_ms = self.repair_delay_ms;
-        options.snapshot_bytes_per_s_max = self.snapshot_bytes_per_s_max;
+        options.options.free_bytes = Arc::new(move |_| Ok(free.load(Ordering::Relaxed)));
+        options.options.repair_delay_ms = self.repair_delay_ms;
+        options.options.snapshot_bytes_per_s_max = self.snapshot_bytes_per_s_max;
         options.master_key = self.master_key.clone();
         options.named_keys = self.named_keys.clone();
         options.require_named_keys = self.require_named_keys;
@@ -248,10 +255,10 @@ impl Region {
 
     /// Lets every log of a node go behind what its engine holds.
     pub async fn release(&self, id: u64) {
-        for group in self.node(id).hosting.groups() {
+        for group in self.node(id).context.hosting.groups() {
             eventually("a log is purged", async || {
                 let Some(applied) = group.status().applied else { return false };
-                group.release(applied).await.is_ok() && group.log_bounds().0.is_some()
+                group.purge_log(applied).await.is_ok() && group.log_bounds().0.is_some()
             })
             .await;
         }
@@ -260,15 +267,15 @@ impl Region {
     /// The replicas of every partition hold the same, and each has three voters.
     pub async fn is_whole(&self) {
         eventually("the replicas are whole and equal", async || {
-            let partitions = self.node(1).control.region_state().partitions().clone();
+            let partitions = self.node(1).context.control.region_state().partitions().clone();
             !partitions.is_empty()
                 && partitions.values().all(|record| {
                     let replicas = self.nodes.values().filter_map(|node| {
                         // One that the test has not used sleeps after some seconds.
-                        if node.hosting.sleeping_partition(record.id).is_some() {
-                            node.hosting.want(record.id, true);
+                        if node.context.hosting.sleeping_partition(record.id).is_some() {
+                            node.context.hosting.request_wake(record.id, true);
                         }
-                        let hosted = node.hosting.partition(record.id)?;
+                        let hosted = node.context.hosting.partition(record.id)?;
                         let replica = hosted.replica.lock();
                         Some((replica.applied(), replica.state_hash().ok()?))
                     });

@@ -9,11 +9,19 @@ use tokio::sync::watch;
 
 /// The node's request routing, with a catalog that never changes.
 pub fn routing_by(node: &Node, catalog: Arc<Catalog>) -> Items {
-    let (global, region) = (node.control.watch_global(), node.control.watch_region());
-    let (hosting, peers) = (node.hosting.clone(), node.peers.clone());
+    let global = node.context.control.watch_global();
+    let region = node.context.control.watch_region();
+    let hosting = node.context.hosting.clone();
+    let peers = node.context.peers.clone();
     let catalog = watch::channel(catalog).1;
-    let control =
-        ControlClient::new(node.id(), hosting.clone(), peers.clone(), global, region, catalog);
+    let control = ControlClient::new(
+        node.context.id(),
+        hosting.clone(),
+        peers.clone(),
+        global,
+        region,
+        catalog,
+    );
     let gate = node.replication.regions.clone();
-    Items::new(&node.options, hosting, peers, control, gate, Arc::default(), Arc::default())
+    Items::new(&node.context.options, hosting, peers, control, gate, Arc::default(), Arc::default())
 }

@@ -33,11 +33,15 @@ impl StalledReplica {
             None
         }));
         let no_change = Command::DropRestoring { table: TableId(0) };
-        answered(async || region.node(1).control.region(&no_change).await).await.unwrap_err();
+        answered(async || region.node(1).context.control.region(&no_change).await)
+            .await
+            .unwrap_err();
         eventually("both others have applied an entry", async || others.borrow().len() == 2).await;
 
-        let (is_stalled, command) = (watch::Sender::new(false), Rc::new(Cell::new(None)));
-        let (stall, awaited) = (is_stalled.clone(), Rc::clone(&command));
+        let is_stalled = watch::Sender::new(false);
+        let command = Rc::new(Cell::new(None));
+        let stall = is_stalled.clone();
+        let awaited = Rc::clone(&command);
         rt::set_interceptor(Box::new(move |point| match point {
             rt::Point::Proposal(bytes) => {
                 if awaited.get().is_some_and(|text| String::from_utf8_lossy(bytes).contains(text)) {
@@ -73,6 +77,6 @@ impl StalledReplica {
     pub async fn resume(&self) {
         self.command.set(None);
         self.is_stalled.send_replace(false);
-        answered(async || self.node.await_region_quorum().await).await;
+        answered(async || self.node.context.await_region_quorum().await).await;
     }
 }

@@ -3,7 +3,7 @@
 use meridian_admin::fault::{Fault, FaultKind, Target};
 use meridian_api::backend::{Backend, BackendError, Consistency, ReplicaChange};
 use meridian_backup::buckets::Buckets;
-use meridian_base::NodeId;
+use meridian_base::{CLOCK_SKEW_MS_MAX, NodeId, PartitionId};
 use meridian_control::NodeAddresses;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{LocalChange, TableRecord};
@@ -15,6 +15,7 @@ use meridian_node::NodeOptions;
 use meridian_partition::{Action, GetOutcome, Returns, Write, WriteOutcome};
 use meridian_replica::identity::{Bootstrap, BootstrapNode};
 use meridian_replica::options::{DataDir, Options, SystemClock, system_resolver};
+use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 use meridian_transport::{Delays, Switch};
@@ -77,6 +78,7 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
     };
     NodeOptions {
         file_keys: Arc::new(|_| None),
+        clients: meridian_node::ClientService::default(),
         options,
         archive: None,
         buckets: Buckets::default(),
@@ -134,10 +136,10 @@ impl Cluster {
             nodes.push(Node::start(options, listener).await.unwrap());
         }
         let founders: BTreeMap<u64, BootstrapNode> =
-            nodes.iter().map(|node| (node.id().0, node.founder())).collect();
+            nodes.iter().map(|node| (node.context.id().0, node.context.bootstrap_node())).collect();
         let founded = Bootstrap { feature_level, ..record::plan(founders, new_cluster_id(), 1) };
         for node in &nodes {
-            node.membership.groups.found(&founded).await.unwrap();
+            node.membership.groups.store_bootstrap_and_open(&founded).await.unwrap();
         }
         let cluster = Cluster { nodes };
         for node in &cluster.nodes {
@@ -158,7 +160,8 @@ impl Cluster {
 
     /// Adds a replica of it, and waits until all of its regions show it Active.
     pub async fn add_replica(&self, region: usize) {
-        let (node, name) = (self.node(1), format!("region-{region}"));
+        let node = self.node(1);
+        let name = format!("region-{region}");
         let create = vec![ReplicaChange::Create(name.clone())];
         let is_added = || {
             let table = node.table("t").unwrap();
@@ -251,7 +254,8 @@ pub async fn delete(node: &Node, key: &str) {
 
 /// Writes, again where a leader went: what was written already is not written twice.
 pub async fn write_with_retries(node: &Node, table: &str, key: &str, action: &Action) {
-    let (table, deadline) = (node.table(table).unwrap(), rt::now() + TIMEOUT);
+    let table = node.table(table).unwrap();
+    let deadline = rt::now() + TIMEOUT;
     loop {
         let write = Write {
             key: Key { partition: AttributeValue::S(key.to_owned()), sort: None },
@@ -259,7 +263,7 @@ pub async fn write_with_retries(node: &Node, table: &str, key: &str, action: &Ac
             condition: None,
             returns: Returns::default(),
         };
-        let done = node.write(&table, write).await;
+        let done = node.write(&table, write, None).await;
         if matches!(done, Ok(WriteOutcome::Done(_))) {
             return;
         }
@@ -271,7 +275,7 @@ pub async fn write_with_retries(node: &Node, table: &str, key: &str, action: &Ac
 /// Turns point-in-time recovery on, for so many days, or off.
 pub async fn set_recovery(node: &Node, days: Option<u32>) {
     eventually("recovery is set", async || {
-        node.change_own("t", LocalChange::Recovery(days)).await.is_ok()
+        node.change_local_settings("t", LocalChange::Recovery(days)).await.is_ok()
     })
     .await;
 }
@@ -280,7 +284,7 @@ pub async fn set_recovery(node: &Node, days: Option<u32>) {
 pub async fn get(node: &Node, key: &str) -> Option<String> {
     let table = node.table("t")?;
     let key = Key { partition: AttributeValue::S(key.to_owned()), sort: None };
-    value(node.get(&table, key, Consistency::Eventual).await.ok()?)
+    value(node.get(&table, key, Consistency::Eventual, None).await.ok()?)
 }
 
 /// What a table of the region holds under a key, whichever node has it.
@@ -288,7 +292,7 @@ pub async fn strong_get(node: &Node, table: &str, key: &str) -> Option<String> {
     let key = Key { partition: AttributeValue::S(key.to_owned()), sort: None };
     let found = answered(async || {
         let Some(table) = node.table(table) else { return Err(BackendError::ResourceNotFound) };
-        node.get(&table, key.clone(), Consistency::Strong).await
+        node.get(&table, key.clone(), Consistency::Strong, None).await
     });
     value(found.await)
 }
@@ -353,6 +357,18 @@ pub fn new_cluster_id() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
+/// The node's replica of a partition, which is woken if it sleeps. An unused partition falls asleep within seconds.
+pub async fn awake(node: &Node, id: PartitionId) -> Arc<HostedPartition> {
+    answered(async || node.context.hosting.wake(id).await.ok_or("it is not open")).await
+}
+
+/// Returns a time that is later than every timestamp closed so far. A new leader closes timestamps ahead of its clock.
+pub async fn after_closed_timestamps(node: &Node) -> u64 {
+    let closed_ms = node.now_ms() + CLOCK_SKEW_MS_MAX;
+    eventually("that time has passed", async || node.now_ms() > closed_ms).await;
+    node.now_ms()
+}
+
 /// Waits for a condition.
 pub async fn eventually(what: &str, holds: impl AsyncFnMut() -> bool) {
     within(TIMEOUT, what, holds).await;
@@ -370,7 +386,7 @@ pub async fn within(timeout: Duration, what: &str, mut holds: impl AsyncFnMut() 
 /// Suspends or resumes the tasks that place replicas and complete the operations on tables.
 pub fn suspend_planner(node: &Node, is_suspended: bool) {
     for task in ["planner", "global planner", "table operations", "restore jobs"] {
-        node.tasks.set_suspended(task, is_suspended);
+        node.context.tasks.set_suspended(task, is_suspended);
     }
 }
 

@@ -11,7 +11,7 @@ async fn nodes_that_all_moved_find_each_other_by_a_seed() {
     region.stop_and_move().await;
     for id in 1..=3 {
         region.start_node(id).await;
-        region.seeds = vec![region.node(1).options.addresses.peer.clone()];
+        region.seeds = vec![region.node(1).context.options.addresses.peer.clone()];
     }
     region.is_ready().await;
     region.is_whole().await;
@@ -19,11 +19,10 @@ async fn nodes_that_all_moved_find_each_other_by_a_seed() {
     put(region.node(2), "k", "after").await;
     eventually("the list says where they are", async || {
         region.nodes.values().all(|node| {
-            let state = node.control.global_state();
-            region
-                .nodes
-                .values()
-                .all(|one| state.nodes()[&one.id()].addresses == one.options.addresses)
+            let state = node.context.control.global_state();
+            region.nodes.values().all(|one| {
+                state.nodes()[&one.context.id()].addresses == one.context.options.addresses
+            })
         })
     })
     .await;

@@ -31,7 +31,7 @@ async fn nodes_wait_for_init_and_later_ones_join_together() {
     fleet.is_ready().await;
     fleet.node(2).membership.callers.lock().unwrap().clear();
     assert!(answered(async || fleet.node(2).membership.node_add(3).await).await.added);
-    assert!(fleet.nodes.values().all(|node| node.peers.identity().incarnation() == 0));
+    assert!(fleet.nodes.values().all(|node| node.context.peers.identity().incarnation() == 0));
     fleet.stop().await;
 }
 
@@ -59,7 +59,8 @@ async fn a_new_region_needs_region_add_and_an_evacuated_one_does_not() {
     answered(async || fleet.node(1).regions.region_add("region-9", false).await).await;
     fleet.is_ready().await;
 
-    let status = || fleet.node(1).control.global_state().regions()["region-1"].status.clone();
+    let status =
+        || fleet.node(1).context.control.global_state().regions()["region-1"].status.clone();
     let evacuate = AdminCall::RegionEvacuate {
         region: "region-1".into(),
         target: None,
@@ -82,9 +83,12 @@ async fn a_node_does_not_choose_between_clusters_or_join_one_that_is_not_finaliz
         Cluster::start_at(FeatureLevel::BASELINE, 1, |_| ()),
         Fleet::bootstrap(&[FAR])
     );
-    let (mut fleet, seed) = (Fleet::new(), old.node(1).options.addresses.peer.clone());
+    let mut fleet = Fleet::new();
+    let seed = old.node(1).context.options.addresses.peer.clone();
     let with_seeds = |seeds: Vec<String>| {
-        |options: &mut NodeOptions| (options.auto_join, options.seeds) = (true, seeds)
+        |options: &mut NodeOptions| {
+            (options.options.auto_join, options.options.seeds) = (true, seeds)
+        }
     };
     let both = vec![seed.clone(), other.addresses[&FAR].clone()];
     fleet.try_start(2, with_seeds(both)).await.unwrap();
@@ -96,7 +100,7 @@ async fn a_node_does_not_choose_between_clusters_or_join_one_that_is_not_finaliz
     }
     fleet.stop_node(2).await;
     answered(async || old.node(1).membership.node_add(3).await).await;
-    assert_eq!(old.node(1).control.global_state().nodes()[&NodeId(3)].claim, None);
+    assert_eq!(old.node(1).context.control.global_state().nodes()[&NodeId(3)].claim, None);
     answered(async || old.node(1).upgrade.finalize_upgrade().await).await;
     fleet.is_ready().await;
     tokio::join!(fleet.stop(), other.stop(), old.stop());
@@ -108,22 +112,23 @@ async fn an_initial_member_waits_for_an_interrupted_init_to_be_repeated() {
     fleet.start(1, &[]).await;
     fleet.start(2, &[1]).await;
     fleet.start_auto(3, &[1]).await;
-    let nodes = fleet.nodes.iter().map(|(id, node)| (*id, node.founder())).collect();
+    let nodes = fleet.nodes.iter().map(|(id, node)| (*id, node.context.bootstrap_node())).collect();
     let directories = [(3, fleet.node(3).membership.guard.starts.directory())].into();
     let record = Bootstrap { directories, ..record::plan(nodes, new_cluster_id(), 1) };
     for id in [1, 2] {
-        fleet.node(id).membership.groups.found(&record).await.unwrap();
+        fleet.node(id).membership.groups.store_bootstrap_and_open(&record).await.unwrap();
     }
     fleet.waits_for(3, "the bootstrap is not complete").await;
     answered(async || fleet.node(3).membership.cluster_init(Some(3)).await).await;
     fleet.is_ready().await;
-    assert_eq!(fleet.node(3).peers.identity().incarnation(), 0);
+    assert_eq!(fleet.node(3).context.peers.identity().incarnation(), 0);
     fleet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_of_a_new_region_that_restarted_before_its_invitation_gets_no_replica_and_rejoins() {
-    let (mut fleet, late) = (Fleet::bootstrap(&[1]).await, NodeId(FAR + 1));
+    let mut fleet = Fleet::bootstrap(&[1]).await;
+    let late = NodeId(FAR + 1);
     fleet.start_auto(FAR, &[1]).await;
     fleet.waits_for(FAR, "region add region-9").await;
     let first = Arc::clone(fleet.node(1));
@@ -136,12 +141,12 @@ async fn a_node_of_a_new_region_that_restarted_before_its_invitation_gets_no_rep
     })
     .await;
     let earlier = Claim { process: 1, incarnation: 0 };
-    let claim = record::claim_command(late, &fleet.node(late.0).founder(), earlier);
-    answered(async || first.control.global(&claim).await).await.unwrap();
+    let claim = record::claim_command(late, &fleet.node(late.0).context.bootstrap_node(), earlier);
+    answered(async || first.context.control.global(&claim).await).await.unwrap();
 
     let restart = async {
         let is_listed = async || {
-            let global = first.control.global_state();
+            let global = first.context.control.global_state();
             global.last_addition("region-9").is_some_and(|it| it.nodes.contains_key(&late.0))
         };
         eventually("the addition lists it", is_listed).await;
@@ -149,7 +154,8 @@ async fn a_node_of_a_new_region_that_restarted_before_its_invitation_gets_no_rep
     };
     let add = answered(async || first.regions.region_add("region-9", false).await);
     futures_util::future::join(add, restart).await;
-    let state = || fleet.node(FAR).control.region_state().nodes().get(&late).map(|it| it.state);
+    let state =
+        || fleet.node(FAR).context.control.region_state().nodes().get(&late).map(|it| it.state);
     eventually("the region knows it", async || state().is_some()).await;
     assert_eq!(state(), Some(NodeState::Joining));
     fleet.stop_node(late.0).await;

@@ -41,7 +41,7 @@ async fn a_new_node_fills_at_the_snapshot_rate_and_sheds_when_its_disk_fills() {
     .await;
 
     let votes = || {
-        let state = node.control.region_state();
+        let state = node.context.control.region_state();
         state.partitions().values().filter(|one| one.replicas.voters.contains(&NodeId(4))).count()
     };
     let began = rt::now();
@@ -54,6 +54,6 @@ async fn a_new_node_fills_at_the_snapshot_rate_and_sheds_when_its_disk_fills() {
 
     region.set_free(4, FREE_MIN + 50_000);
     eventually("node 4 sheds its replica", async || votes() == 0).await;
-    assert!(!region.node(4).disk_space.is_short());
+    assert!(!region.node(4).context.disk_space.is_short());
     region.stop().await;
 }

@@ -16,7 +16,7 @@ use meridian_storage::EngineKind;
 use std::sync::Arc;
 
 fn status(node: &Node, region: &str) -> RegionStatus {
-    node.control.global_state().regions()[region].status.clone()
+    node.context.control.global_state().regions()[region].status.clone()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -24,15 +24,17 @@ async fn a_removed_node_gives_up_its_leaderships_without_the_planner() {
     let region = Region::start(EngineKind::Memory).await;
     region.is_whole().await;
     region.nodes.values().for_each(|node| suspend_planner(node, true));
-    let leads = |node: &Node| node.hosting.group(GroupId::Region).unwrap().leading().is_some();
+    let leads =
+        |node: &Node| node.context.hosting.group(GroupId::Region).unwrap().leader_term().is_some();
     let leader =
         answered(async || region.nodes.values().find(|it| leads(it)).ok_or("no leader")).await;
-    let (node, intent) = (leader.id(), Intent::Removed);
+    let node = leader.context.id();
+    let intent = Intent::Removed;
     let remove = Command::SetIntent { node, expected_version: 0, intent, at_ms: 1 };
     // A repeated command is refused.
-    let _ = answered(async || leader.control.region(&remove).await).await;
+    let _ = answered(async || leader.context.control.region(&remove).await).await;
     eventually("another node leads the region group", async || {
-        region.nodes.values().any(|other| other.id() != node && leads(other))
+        region.nodes.values().any(|other| other.context.id() != node && leads(other))
     })
     .await;
     region.stop().await;
@@ -52,8 +54,8 @@ async fn a_living_node_is_drained_before_it_is_removed() {
     let remove = region.node(1).call(AdminCall::NodeRemove { node: 3, force: false });
     let (removed, ()) = futures_util::future::join(remove, writing).await;
     assert_eq!(removed.unwrap()["state"], "Removed");
-    let state = region.node(1).control.region_state();
-    assert!(state.partitions().values().all(|one| !one.replicas.holds(gone.id())));
+    let state = region.node(1).context.control.region_state();
+    assert!(state.partitions().values().all(|one| !one.replicas.holds(gone.context.id())));
     put(region.node(2), "k", "after").await;
     eventually("it says that it was removed", async || {
         gone.ready().is_err_and(|why| why.contains("removed")) && gone.out_of_service().is_some()
@@ -77,8 +79,11 @@ async fn regions_are_left_only_where_others_can_serve() {
         matches!(&healthy, Err(AdminError::Refused(why)) if why.contains("--force")),
         "{healthy:?}"
     );
-    cluster.node(3).options.switch.set(true);
-    eventually("the others notice", async || !cluster.node(1).answers(cluster.node(3).id())).await;
+    cluster.node(3).context.options.switch.set(true);
+    eventually("the others notice", async || {
+        !cluster.node(1).context.is_alive(cluster.node(3).context.id())
+    })
+    .await;
     for target in [Some(name(3)), Some(name(2))] {
         let evacuate = AdminCall::RegionEvacuate {
             region: name(1),
@@ -93,7 +98,7 @@ async fn regions_are_left_only_where_others_can_serve() {
     cluster.put(1, "k", "served").await;
     cluster.node(1).call(fail(3, false)).await.unwrap();
     assert_eq!(status(cluster.node(1), &name(3)), RegionStatus::Lost);
-    cluster.node(3).options.switch.set(false);
+    cluster.node(3).context.options.switch.set(false);
     assert_eq!(get(cluster.node(1), "k").await.as_deref(), Some("served"));
     cluster.stop().await;
 }

@@ -25,14 +25,16 @@ async fn cloned() -> Fleet {
     copy(&fleet.data(3), &fleet.data(COPY));
     fleet.start(3, &[]).await;
     fleet.is_ready().await;
-    eventually("it is connected", async || [1, 2].iter().all(|id| fleet.node(*id).answers(THREE)))
-        .await;
+    eventually("it is connected", async || {
+        [1, 2].iter().all(|id| fleet.node(*id).context.is_alive(THREE))
+    })
+    .await;
     fleet
 }
 
 /// Node 3 has its place in the cluster, and its next start is not mistaken for a rollback.
 async fn original_is_unharmed(mut fleet: Fleet) {
-    let record = fleet.node(1).control.global_state().nodes()[&THREE].clone();
+    let record = fleet.node(1).context.control.global_state().nodes()[&THREE].clone();
     assert_eq!((record.state, record.returned), (NodeState::Active, None));
     assert_eq!(record.addresses.peer, fleet.addresses[&3]);
     assert_eq!(fleet.node(3).out_of_service(), None);
@@ -51,8 +53,9 @@ async fn a_copy_of_a_running_node_does_not_start() {
     // With an address of its own, and with the unchanged configuration of a cloned machine.
     for advertised in [None, Some(original.clone())] {
         let as_three = |options: &mut NodeOptions| {
-            options.node = THREE;
-            options.addresses.peer = advertised.unwrap_or(options.addresses.peer.clone());
+            options.options.node = THREE;
+            options.options.addresses.peer =
+                advertised.unwrap_or(options.options.addresses.peer.clone());
         };
         let refusal = fleet.try_start(COPY, as_three).await.unwrap_err();
         assert!(matches!(refusal, StartError::Check(CheckError::Duplicate(_))), "{refusal}");
@@ -68,13 +71,13 @@ async fn a_copy_that_started_without_a_network_ends_when_it_gets_one() {
     let switch = Switch::new();
     switch.set(true);
     let cut_off = |options: &mut NodeOptions| {
-        options.node = THREE;
-        options.switch = switch.clone();
-        options.rollback_check_timeout = ROLLBACK_CHECK_TIMEOUT;
+        options.options.node = THREE;
+        options.options.switch = switch.clone();
+        options.options.rollback_check_timeout = ROLLBACK_CHECK_TIMEOUT;
     };
     fleet.try_start(COPY, cut_off).await.unwrap();
     switch.set(false);
-    let why = rt::timeout(TIMEOUT, fleet.node(COPY).broken()).await.unwrap();
+    let why = rt::timeout(TIMEOUT, fleet.node(COPY).await_fatal_error()).await.unwrap();
     assert!(why.contains("node 3 is already running"), "{why}");
     assert_eq!(fleet.node(COPY).out_of_service(), Some(why));
     fleet.stop_node(COPY).await;
@@ -86,10 +89,13 @@ async fn a_node_with_another_name_for_its_address_is_no_copy_of_itself() {
     let mut fleet = Fleet::bootstrap(&[1, 2, 3]).await;
     fleet.stop_node(3).await;
     let renamed = format!("localhost:{}", fleet.addresses[&3].rsplit(':').next().unwrap());
-    fleet.try_start(3, |options| options.addresses.peer.clone_from(&renamed)).await.unwrap();
+    fleet
+        .try_start(3, |options| options.options.addresses.peer.clone_from(&renamed))
+        .await
+        .unwrap();
     eventually("its record has the new name", async || {
         assert_eq!(fleet.node(3).membership.guard.duplicate.get(), None);
-        fleet.node(1).control.global_state().nodes()[&THREE].addresses.peer == renamed
+        fleet.node(1).context.control.global_state().nodes()[&THREE].addresses.peer == renamed
     })
     .await;
     fleet.stop().await;

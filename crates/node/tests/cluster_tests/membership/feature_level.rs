@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 fn has_level(node: &Arc<Node>, level: FeatureLevel) -> bool {
-    (node.feature_level(), node.identity_file.feature_level()) == (level, level)
+    (node.context.feature_level(), node.context.identity_file.feature_level()) == (level, level)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -29,8 +29,8 @@ async fn a_new_cluster_serves_at_the_highest_level() {
 async fn finalizing_requires_every_node_and_otherwise_changes_nothing() {
     let cluster = Cluster::start_at(FeatureLevel::BASELINE, 3, |_| ()).await;
     let node = cluster.node(1);
-    cluster.node(3).options.switch.set(true);
-    eventually("node 3 is cut off", async || !node.answers(NodeId(3))).await;
+    cluster.node(3).context.options.switch.set(true);
+    eventually("node 3 is cut off", async || !node.context.is_alive(NodeId(3))).await;
     let refusal = node.call(AdminCall::FinalizeUpgrade).await;
     assert!(
         matches!(&refusal, Err(AdminError::Refused(text)) if text.contains("node 3 does not respond")),
@@ -42,11 +42,11 @@ async fn finalizing_requires_every_node_and_otherwise_changes_nothing() {
     assert_eq!(status["nodes"][0]["version"], env!("CARGO_PKG_VERSION"));
     assert!(status["nodes"][2]["version"].is_null(), "{status}");
 
-    cluster.node(3).options.switch.set(false);
+    cluster.node(3).context.options.switch.set(false);
     eventually("it is finalized", async || node.call(AdminCall::FinalizeUpgrade).await.is_ok())
         .await;
     for node in &cluster.nodes {
-        assert_eq!(node.identity_file.feature_level(), FeatureLevel::LATEST);
+        assert_eq!(node.context.identity_file.feature_level(), FeatureLevel::LATEST);
         eventually("the level is known", async || has_level(node, FeatureLevel::LATEST)).await;
     }
     cluster.stop().await;
@@ -55,7 +55,7 @@ async fn finalizing_requires_every_node_and_otherwise_changes_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_finalization_completes_unaided() {
     let cluster = Cluster::start_at(FeatureLevel::BASELINE, 3, |_| ()).await;
-    store_feature_level(cluster.node(2), FeatureLevel::LATEST).unwrap();
+    store_feature_level(&cluster.node(2).context, FeatureLevel::LATEST).unwrap();
     for node in &cluster.nodes {
         eventually("it is finalized", async || has_level(node, FeatureLevel::LATEST)).await;
     }
@@ -70,7 +70,7 @@ async fn a_leader_refuses_to_propose_a_command_that_it_cannot_decode() {
     let request = ControlRequest::Propose { group: GroupId::Region.to_u64(), command };
     let request = Bytes::from(encode(&request));
     eventually("it is refused", async || {
-        let peers = &cluster.node(2).peers;
+        let peers = &cluster.node(2).context.peers;
         let sent = peers.call(NodeId(1), Kind::Control, request.clone(), Duration::from_secs(5));
         matches!(sent.await, Err(CallError::Refused(why)) if why.contains("control value"))
     })
@@ -85,10 +85,10 @@ async fn a_node_that_fails_the_handshake_is_not_registered() {
     let node = cluster.node(1);
     // Its address leads to a listener that never completes a handshake.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut caller = node.founder();
+    let mut caller = node.context.bootstrap_node();
     caller.addresses.peer = listener.local_addr().unwrap().to_string();
     node.membership.callers.lock().unwrap().insert(2, caller);
     assert!(node.call(AdminCall::NodeAdd { node: 2 }).await.is_err());
-    assert!(!node.control.global_state().nodes().contains_key(&NodeId(2)));
+    assert!(!node.context.control.global_state().nodes().contains_key(&NodeId(2)));
     cluster.stop().await;
 }

@@ -44,7 +44,7 @@ struct Relay {
 #[async_trait]
 impl Handler for Relay {
     async fn handle(&self, from: NodeId, kind: Kind, payload: Bytes) -> Result<Bytes, String> {
-        let id = self.node.id().0;
+        let id = self.node.context.id().0;
         let request = decode(&payload).ok().filter(|_| kind == Kind::Control);
         let fails = match request {
             Some(ControlRequest::Hello { .. }) => self.step == Step::Hello(id),
@@ -56,25 +56,28 @@ impl Handler for Relay {
         if fails && self.step == Step::Request(id) {
             return Err("lost".into());
         }
-        let response = PeerHandler(Arc::clone(&self.node)).handle(from, kind, payload).await;
+        let response =
+            PeerHandler { node: Arc::clone(&self.node) }.handle(from, kind, payload).await;
         if fails { Err("lost".into()) } else { response }
     }
 }
 
 /// Three nodes after an attempt of node 1 that failed at `step`.
 async fn interrupted(step: Step) -> (Fleet, Vec<PeerServer>) {
-    let (mut fleet, mut relays) = (Fleet::new(), Vec::new());
+    let mut fleet = Fleet::new();
+    let mut relays = Vec::new();
     fleet.start(1, &[]).await;
     for id in [2, 3] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, seed) = (listener.local_addr().unwrap(), fleet.addresses[&1].clone());
+        let address = listener.local_addr().unwrap();
+        let seed = fleet.addresses[&1].clone();
         let relayed = |options: &mut NodeOptions| {
-            options.addresses.peer = address.to_string();
-            options.seeds = vec![seed];
+            options.options.addresses.peer = address.to_string();
+            options.options.seeds = vec![seed];
         };
         fleet.try_start(id, relayed).await.unwrap();
         let node = Arc::clone(fleet.node(id));
-        let config = PeerConfig::new(node.peers.identity().clone());
+        let config = PeerConfig::new(node.context.peers.identity().clone());
         let relay = Relay { node, step, has_failed: AtomicBool::new(false) };
         relays.push(serve(listener, Arc::new(relay), config).unwrap());
     }
@@ -93,7 +96,7 @@ async fn interrupted(step: Step) -> (Fleet, Vec<PeerServer>) {
 }
 
 fn records(fleet: &Fleet) -> Vec<Bootstrap> {
-    fleet.nodes.values().filter_map(|node| node.identity_file.founding()).collect()
+    fleet.nodes.values().filter_map(|node| node.context.identity_file.bootstrap_record()).collect()
 }
 
 /// Repeats the command at a node; node 1 is restarted first, and so remembers nothing of its attempt.
@@ -103,7 +106,7 @@ async fn repeat(step: Step, at: u64) {
     fleet.stop_node(1).await;
     fleet.start(1, &[]).await;
     // As configured seeds would, for a node that forgot who has called it.
-    let others = [2, 3].map(|id| (id, fleet.node(id).founder()));
+    let others = [2, 3].map(|id| (id, fleet.node(id).context.bootstrap_node()));
     fleet.node(1).membership.callers.lock().unwrap().extend(others);
 
     let result = answered(async || fleet.node(at).membership.cluster_init(Some(3)).await).await;
@@ -132,16 +135,18 @@ async fn a_repeated_init_keeps_the_feature_level_of_the_first_attempt() {
     let mut fleet = Fleet::new();
     fleet.start(1, &[]).await;
     fleet.start(2, &[1]).await;
-    let nodes = fleet.nodes.iter().map(|(id, node)| (*id, node.founder())).collect();
+    let nodes = fleet.nodes.iter().map(|(id, node)| (*id, node.context.bootstrap_node())).collect();
     let first = Bootstrap {
         feature_level: FeatureLevel::BASELINE,
         directories: [(2, fleet.node(2).membership.guard.starts.directory())].into(),
         ..record::plan(nodes, new_cluster_id(), 1)
     };
-    fleet.node(1).membership.groups.found(&first).await.unwrap();
+    fleet.node(1).membership.groups.store_bootstrap_and_open(&first).await.unwrap();
     answered(async || fleet.node(2).membership.cluster_init(None).await).await;
     fleet.is_ready().await;
-    assert!(fleet.nodes.values().all(|node| node.feature_level() == FeatureLevel::BASELINE));
+    assert!(
+        fleet.nodes.values().all(|node| node.context.feature_level() == FeatureLevel::BASELINE)
+    );
     fleet.stop().await;
 }
 
@@ -158,7 +163,7 @@ async fn init_does_not_make_a_founder_that_lost_its_directory_a_voter_again() {
         })
         .await;
     }
-    assert_eq!(fleet.node(3).identity_file.founding(), None);
+    assert_eq!(fleet.node(3).context.identity_file.bootstrap_record(), None);
     fleet.stop().await;
 }
 
@@ -167,9 +172,9 @@ async fn start_with_name(fleet: &mut Fleet, ids: &[u64], addresses: &Arc<Mutex<V
     for id in ids {
         let addresses = Arc::clone(addresses);
         let by_name = |options: &mut NodeOptions| {
-            addresses.lock().unwrap().push(options.addresses.peer.parse().unwrap());
-            options.seeds = vec!["all.test:8200".to_owned()];
-            options.resolver = Arc::new(move |_| Ok(addresses.lock().unwrap().clone()));
+            addresses.lock().unwrap().push(options.options.addresses.peer.parse().unwrap());
+            options.options.seeds = vec!["all.test:8200".to_owned()];
+            options.options.resolver = Arc::new(move |_| Ok(addresses.lock().unwrap().clone()));
         };
         fleet.try_start(*id, by_name).await.unwrap();
     }
@@ -181,7 +186,8 @@ async fn one_name_of_all_nodes_is_enough_as_a_seed() {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let dead = socket.local_addr().unwrap();
-    let (mut fleet, addresses) = (Fleet::new(), Arc::new(Mutex::new(vec![dead])));
+    let mut fleet = Fleet::new();
+    let addresses = Arc::new(Mutex::new(vec![dead]));
     start_with_name(&mut fleet, &[1, 2, 3], &addresses).await;
     // Without a count, the dead address may be a node that would be left out.
     for count in [None, Some(4)] {

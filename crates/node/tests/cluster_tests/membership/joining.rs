@@ -23,7 +23,7 @@ const NOT_FOUND: Result<(), &str> = Err("ResourceNotFoundException");
 /// The name of the error of a request.
 async fn request(node: &Node, operation: &str, body: &str) -> Result<(), &'static str> {
     let context = RequestContext {
-        region: node.options.region.clone(),
+        region: node.context.options.region.clone(),
         endpoint: String::new(),
         require_s3_permissions: false,
     };
@@ -79,7 +79,8 @@ async fn a_new_node_is_unavailable_until_it_knows_tables_and_access_keys() {
     let never_wrong = async {
         loop {
             let is_ready = new.ready().is_ok();
-            let (found, known) = (get_item(new, "notes").await, new.identities.access_key(&key));
+            let found = get_item(new, "notes").await;
+            let known = new.identities.access_key(&key);
             assert!(found != NOT_FOUND && !matches!(known, Ok(None)));
             if is_ready {
                 return assert!(known.is_ok() && new.table("notes").is_some());
@@ -121,17 +122,21 @@ async fn without_a_quorum_a_restarted_node_serves_what_it_knows_and_denies_nothi
 async fn a_new_table_avoids_a_node_whose_addition_was_interrupted() {
     let mut fleet = Fleet::bootstrap(&[1, 2, 3]).await;
     fleet.start(4, &[1]).await;
-    let (member, new) = (fleet.node(1), fleet.node(4));
-    let register = record::upsert_command(new.id(), &new.founder());
-    answered(async || member.control.global(&register).await).await.unwrap();
+    let member = fleet.node(1);
+    let new = fleet.node(4);
+    let register = record::upsert_command(new.context.id(), &new.context.bootstrap_node());
+    answered(async || member.context.control.global(&register).await).await.unwrap();
     eventually("the new node is registered and responds", async || {
-        observe_region(member, &Scope::All).await.room_bytes.contains_key(&new.id())
+        observe_region(&member.context, &Scope::All)
+            .await
+            .spare_bytes
+            .contains_key(&new.context.id())
     })
     .await;
     let ranges = meridian_model::KeyRange::full().split_evenly(8);
     eventually("a table avoids it", async || {
-        let placed = member.placement(&ranges).await;
-        placed.is_some_and(|all| all.iter().all(|one| !one.voters.contains(&new.id())))
+        let placed = member.context.placement(&ranges).await;
+        placed.is_some_and(|all| all.iter().all(|one| !one.voters.contains(&new.context.id())))
     })
     .await;
     answered(async || member.membership.node_add(4).await).await;
@@ -143,12 +148,13 @@ async fn a_new_table_avoids_a_node_whose_addition_was_interrupted() {
 async fn an_uninvited_node_gets_no_vote_although_it_is_active() {
     let mut fleet = Fleet::bootstrap(&[1, 2]).await;
     fleet.start(3, &[1]).await;
-    let (node, new) = (fleet.node(3).id(), fleet.node(3).founder());
+    let node = fleet.node(3).context.id();
+    let new = fleet.node(3).context.bootstrap_node();
     // Below feature level 3, an addition that is interrupted before the invitation leaves these records.
     let register = record::upsert_command(node, &new);
     let join = Command::JoinNode { node, zone: new.zone, addresses: new.addresses };
-    answered(async || fleet.node(1).control.region(&join).await).await.unwrap();
-    answered(async || fleet.node(1).control.global(&register).await).await.unwrap();
+    answered(async || fleet.node(1).context.control.region(&join).await).await.unwrap();
+    answered(async || fleet.node(1).context.control.global(&register).await).await.unwrap();
     make_table(fleet.node(1)).await;
     fleet.stop_node(3).await;
     update(fleet.node(1), &added("by-v")).await;
@@ -156,7 +162,7 @@ async fn an_uninvited_node_gets_no_vote_although_it_is_active() {
         fleet.node(1).table("t").unwrap().index("by-v").is_some()
     })
     .await;
-    assert!(!fleet.node(1).has_vote(node));
+    assert!(!fleet.node(1).context.has_vote(node));
     fleet.add(3).await;
     fleet.has_three_voters().await;
     fleet.stop().await;

@@ -18,7 +18,7 @@ use std::time::Duration;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_replica_acknowledged_outlives_it() {
     let far = Delays::to_others(Duration::from_millis(100));
-    let cluster = Cluster::start_with(3, |options| options.delays = far.clone()).await;
+    let cluster = Cluster::start_with(3, |options| options.options.delays = far.clone()).await;
     cluster.make_table().await;
     cluster.add_replica(2).await;
     cluster.add_replica(3).await;
@@ -53,7 +53,7 @@ async fn protection_holds_against_another_region() {
     cluster.node(2).update_table("t", protect).await.unwrap();
     let delete = vec![ReplicaChange::Delete("region-2".to_owned())];
     let refused = cluster.node(1).update_replicas("t", delete).await;
-    assert!(matches!(refused, Err(ChangeError::ProtectedThere(_))), "{refused:?}");
+    assert!(matches!(refused, Err(ChangeError::ReplicaDeletionProtected(_))), "{refused:?}");
     assert!(cluster.node(2).delete_table("t").await.is_err());
     assert!(cluster.node(2).table("t").is_some_and(|table| table.serves()));
     cluster.stop().await;
@@ -72,13 +72,14 @@ impl Handler for Starting {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn protection_holds_while_its_region_is_starting() {
     let cluster = Cluster::global_table(3).await;
-    let (asking, starting) = (cluster.node(1), cluster.node(3));
+    let asking = cluster.node(1);
+    let starting = cluster.node(3);
     let protect = TableSettings { deletion_protection: Some(true), ..TableSettings::default() };
     starting.update_table("t", protect).await.unwrap();
     starting.stop().await;
-    let mut addresses = [(3, starting.options.addresses.peer.clone())].into();
+    let mut addresses = [(3, starting.context.options.addresses.peer.clone())].into();
     let config = PeerConfig {
-        identity: starting.peers.identity().clone(),
+        identity: starting.context.peers.identity().clone(),
         secret: None,
         delays: Delays::default(),
         switch: Switch::new(),
@@ -89,8 +90,12 @@ async fn protection_holds_while_its_region_is_starting() {
     let listener = listen_again(&mut addresses, 3).await.0;
     let server = meridian_transport::serve(listener, Arc::new(Starting), config).unwrap();
     eventually("it refuses calls", async || {
-        let call =
-            asking.peers.call(starting.id(), Kind::Control, Bytes::new(), Duration::from_secs(1));
+        let call = asking.context.peers.call(
+            starting.context.id(),
+            Kind::Control,
+            Bytes::new(),
+            Duration::from_secs(1),
+        );
         matches!(call.await, Err(CallError::Refused(text)) if text.contains("starting"))
     })
     .await;
@@ -98,7 +103,8 @@ async fn protection_holds_while_its_region_is_starting() {
 
     let delete = vec![ReplicaChange::Delete("region-3".to_owned())];
     assert!(asking.update_replicas("t", delete).await.is_err());
-    let status = asking.control.global_state().tables().get("t").unwrap().status_in("region-3");
+    let status =
+        asking.context.control.global_state().tables().get("t").unwrap().status_in("region-3");
     assert_eq!(status, Some(ReplicaStatus::Active));
     server.stop(Duration::ZERO).await;
     tokio::join!(asking.stop(), cluster.node(2).stop());
@@ -107,7 +113,7 @@ async fn protection_holds_while_its_region_is_starting() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_table_stays_while_a_leaving_replica_has_writes_for_it() {
     let far = Delays::to_others(Duration::from_millis(300));
-    let cluster = Cluster::start_with(2, |options| options.delays = far.clone()).await;
+    let cluster = Cluster::start_with(2, |options| options.options.delays = far.clone()).await;
     cluster.make_table().await;
     cluster.add_replica(2).await;
     put(cluster.node(2), "k", "kept").await;
@@ -126,16 +132,16 @@ async fn a_table_stays_while_a_leaving_replica_has_writes_for_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_replica_leaves_while_another_region_is_silent() {
     let cluster = Cluster::global_table(3).await;
-    cluster.node(3).options.switch.set(true);
-    eventually("it is missed", async || !cluster.node(1).region_answers("region-3")).await;
+    cluster.node(3).context.options.switch.set(true);
+    eventually("it is missed", async || !cluster.node(1).context.is_region_alive("region-3")).await;
     for region in ["region-2", "region-3"] {
         let delete = vec![ReplicaChange::Delete(region.to_owned())];
         let refused = cluster.node(1).update_replicas("t", delete).await;
-        let is_silent = |why: &ChangeError| matches!(why, ChangeError::SilentThere(region) if region == "region-3");
+        let is_silent = |why: &ChangeError| matches!(why, ChangeError::ReplicaUnreachable(region) if region == "region-3");
         assert!(refused.as_ref().is_err_and(is_silent), "{refused:?}");
     }
     assert!(cluster.node(2).table("t").is_some_and(|table| table.serves()));
-    cluster.node(3).options.switch.set(false);
+    cluster.node(3).context.options.switch.set(false);
     cluster.stop().await;
 }
 
@@ -151,10 +157,10 @@ async fn a_node_that_lags_in_the_global_group_does_not_delete_a_global_table_as_
     let node = cluster.node(1);
     let shown = Command::SetGlobal { table: node.table("t").unwrap().id, global };
     let shown = Command::AtRevision {
-        revision: node.control.global_state().revision() + 10,
+        revision: node.context.control.global_state().revision() + 10,
         command: Box::new(shown),
     };
-    answered(async || node.control.region(&shown).await).await.unwrap();
+    answered(async || node.context.control.region(&shown).await).await.unwrap();
     assert!(node.delete_table("t").await.is_err());
     cluster.put(1, "k", "kept").await;
     node.stop().await;

@@ -14,7 +14,7 @@ use meridian_control::planner::Step;
 use meridian_model::{AttributeValue, Key};
 use meridian_node::NodeOptions;
 use meridian_node::StartError;
-use meridian_placement::planner::passes::carry_out;
+use meridian_placement::planner::passes::execute_step;
 use meridian_runtime as rt;
 use std::fs;
 use std::time::Duration;
@@ -33,8 +33,10 @@ async fn with_item(ids: &[u64]) -> Fleet {
 async fn claim_three(fleet: &mut Fleet, slot: u64, silence: Duration) {
     let seeds = vec![fleet.addresses[&1].clone()];
     let as_three = |options: &mut NodeOptions| {
-        (options.node, options.seeds) = (THREE, seeds);
-        (options.auto_join, options.predecessor_silence) = (true, silence);
+        options.options.node = THREE;
+        options.options.seeds = seeds;
+        options.options.auto_join = true;
+        options.options.predecessor_silence = silence;
     };
     fleet.try_start(slot, as_three).await.unwrap();
 }
@@ -62,12 +64,12 @@ async fn an_empty_disk_rejoins_and_the_old_one_is_refused_after_all_nodes_restar
     detach(&mut fleet, 3).await;
     fleet.start_auto(3, &[1]).await;
     fleet.is_ready().await;
-    let state = fleet.node(3).control.region_state();
+    let state = fleet.node(3).context.control.region_state();
     assert!(state.partitions().values().all(|one| one.replicas.voters.contains(&THREE)));
     fleet.stop_node(3).await;
     fleet.start_auto(3, &[1]).await;
     assert_eq!(quarantined_at(&fleet.data(3), "log"), None, "mistaken for a rollback");
-    assert_eq!(fleet.node(3).peers.identity().incarnation(), 1);
+    assert_eq!(fleet.node(3).context.peers.identity().incarnation(), 1);
     fleet.is_ready().await;
     fleet.has_three_voters().await;
     assert_eq!(strong_get(fleet.node(3), "t", "k").await.as_deref(), Some("first"));
@@ -89,7 +91,7 @@ async fn a_predecessor_that_never_restarted_serves_nothing_and_ends() {
     let mut fleet = with_item(&[1, 2, 3]).await;
     assert_eq!(strong_get(fleet.node(3), "t", "k").await.as_deref(), Some("first"));
     let old = fleet.nodes.remove(&3).unwrap();
-    old.options.switch.set(true);
+    old.context.options.switch.set(true);
     claim_three(&mut fleet, 4, Duration::ZERO).await;
     fleet.is_ready().await;
     fleet.has_three_voters().await;
@@ -102,22 +104,22 @@ async fn a_predecessor_that_never_restarted_serves_nothing_and_ends() {
     let reads_fail = async || {
         let reads = [&old, fleet.node(1)].map(async |node| {
             let table = node.table("t").unwrap();
-            let read = node.get(&table, key.clone(), Consistency::Strong);
+            let read = node.get(&table, key.clone(), Consistency::Strong, None);
             matches!(rt::timeout(Duration::from_secs(1), read).await, Ok(Ok(_)))
         });
         assert_eq!(futures_util::future::join_all(reads).await, [false, false]);
     };
-    old.options.switch.set(false);
+    old.context.options.switch.set(false);
     eventually("the old process is out of service", async || {
         reads_fail().await;
         old.out_of_service().is_some()
     })
     .await;
     reads_fail().await;
-    let why = rt::timeout(TIMEOUT, old.broken()).await.unwrap();
+    let why = rt::timeout(TIMEOUT, old.await_fatal_error()).await.unwrap();
     assert!(why.contains("node 3 was replaced by incarnation 1"), "{why}");
     eventually("no link is left", async || {
-        !fleet.node(1).answers(THREE) && !old.answers(NodeId(1))
+        !fleet.node(1).context.is_alive(THREE) && !old.context.is_alive(NodeId(1))
     })
     .await;
 
@@ -134,7 +136,7 @@ async fn a_live_predecessor_keeps_its_id_and_one_of_two_claimants_gets_it_afterw
     fleet.stop_node(3).await;
     fleet.waits_for(4, "has been silent for 120 s").await;
     fleet.stop_node(4).await;
-    assert_eq!(fleet.node(1).peers.identity().latest_incarnation(THREE), 0);
+    assert_eq!(fleet.node(1).context.peers.identity().latest_incarnation(THREE), 0);
 
     for slot in [4, 5] {
         claim_three(&mut fleet, slot, Duration::from_secs(1)).await;
@@ -147,8 +149,8 @@ async fn a_live_predecessor_keeps_its_id_and_one_of_two_claimants_gets_it_afterw
     };
     eventually("one of them is node 3", async || has_won(4, 5) || has_won(5, 4)).await;
     assert_ne!(
-        fleet.node(4).peers.identity().incarnation(),
-        fleet.node(5).peers.identity().incarnation()
+        fleet.node(4).context.peers.identity().incarnation(),
+        fleet.node(5).context.peers.identity().incarnation()
     );
     fleet.stop().await;
 }
@@ -172,8 +174,8 @@ async fn a_node_that_crashes_while_rejoining_opens_no_group_before_it_has_left_t
         fleet.start_auto(3, &[1]).await;
         fleet.waits_for(3, "still counts it as a member").await;
         answered(async || fleet.node(1).membership.node_add(3).await).await;
-        assert!(fleet.node(3).hosting.groups().is_empty());
-        assert_eq!(fleet.node(3).peers.identity().incarnation(), 2);
+        assert!(fleet.node(3).context.hosting.groups().is_empty());
+        assert_eq!(fleet.node(3).context.peers.identity().incarnation(), 2);
         fleet.stop_node(3).await;
     }
     suspend_planners(&fleet, false);
@@ -190,22 +192,22 @@ async fn a_node_rejoins_if_only_the_global_group_has_recorded_its_return() {
     fleet.wipe(3).await;
     fleet.start_auto(3, &[1]).await;
     fleet.waits_for(3, "still counts it as a member").await;
-    let loss = fleet.node(3).identity_file.loss().unwrap();
+    let loss = fleet.node(3).context.identity_file.log_loss_id().unwrap();
     fleet.stop_node(3).await;
     suspend_planners(&fleet, false);
-    let global = |id| fleet.node(id).hosting.global().unwrap();
+    let global = |id| fleet.node(id).context.hosting.global().unwrap();
     eventually("it has left the global group", async || {
         let status = global(1).status();
         status.configs == [[NodeId(1), NodeId(2)].into()] && status.learners.is_empty()
     })
     .await;
     let back = GlobalCommand::ReturnNode { node: THREE, loss };
-    answered(async || fleet.node(1).control.global(&back).await).await.unwrap();
+    answered(async || fleet.node(1).context.control.global(&back).await).await.unwrap();
     // The planner takes this step as soon as the node runs.
     eventually("it is a learner", async || {
         for id in [1, 2] {
             let step = Step::AddLearner { group: global(id).id(), node: THREE };
-            carry_out(fleet.node(id), step, &Default::default()).await;
+            execute_step(&fleet.node(id).context, step, &Default::default()).await;
         }
         [1, 2].iter().all(|id| global(*id).status().learners.contains(&THREE))
     })
@@ -223,7 +225,8 @@ async fn a_node_rejoins_once_it_can_record_that() {
     fleet.wipe(3).await;
     fleet.start_auto(3, &[1]).await;
     fleet.waits_for(3, "still counts it as a member").await;
-    let applied = fleet.node(1).hosting.group(GroupId::Region).unwrap().last_applied().unwrap();
+    let applied =
+        fleet.node(1).context.hosting.group(GroupId::Region).unwrap().last_applied().unwrap();
     // A directory takes the name of the temporary file.
     let obstacle = fleet.data(3).join("node.json.new");
     std::fs::create_dir(&obstacle).unwrap();
@@ -232,7 +235,7 @@ async fn a_node_rejoins_once_it_can_record_that() {
 
     std::fs::remove_dir(&obstacle).unwrap();
     fleet.is_ready().await;
-    let hosting = &fleet.node(3).hosting;
+    let hosting = &fleet.node(3).context.hosting;
     assert!(hosting.group(GroupId::Region).unwrap().floor() > applied);
     assert!(hosting.global().unwrap().floor() > (0, 0));
     fleet.stop().await;
@@ -262,7 +265,7 @@ async fn a_majority_of_empty_disks_neither_rejoins_nor_bootstraps() {
             )
         })
         .await;
-        assert_eq!(fleet.node(id).identity_file.founding(), None);
+        assert_eq!(fleet.node(id).context.identity_file.bootstrap_record(), None);
     }
     // One of the old disks is enough for the rest to heal.
     reattach(&mut fleet, 2).await;
@@ -276,13 +279,16 @@ async fn a_majority_of_empty_disks_neither_rejoins_nor_bootstraps() {
 async fn an_old_disk_that_a_partition_needs_is_not_superseded() {
     let mut fleet = Fleet::bootstrap(&[1, 2, 3, 4, 5]).await;
     for node in fleet.nodes.values() {
-        eventually("it reaches all", async || (1..=5).all(|id| node.answers(NodeId(id)))).await;
+        eventually("it reaches all", async || (1..=5).all(|id| node.context.is_alive(NodeId(id))))
+            .await;
     }
     make_table(fleet.node(1)).await;
     fleet.nodes.values().for_each(|node| suspend_planner(node, true));
-    let state = fleet.node(1).control.region_state();
+    let state = fleet.node(1).context.control.region_state();
     let voters = &state.partitions().values().next().unwrap().replicas.voters;
-    let (first, second, survivor) = (voters[0].0, voters[1].0, voters[2].0);
+    let first = voters[0].0;
+    let second = voters[1].0;
+    let survivor = voters[2].0;
     fleet.wipe(first).await;
     fleet.wipe(second).await;
     for id in [first, second] {
@@ -290,8 +296,11 @@ async fn an_old_disk_that_a_partition_needs_is_not_superseded() {
     }
     for id in [first, second] {
         fleet.waits_for(id, &format!("has no majority without node {id}")).await;
-        assert_eq!(fleet.node(survivor).peers.identity().latest_incarnation(NodeId(id)), 0);
-        eventually("it counts as down", async || !fleet.node(survivor).answers(NodeId(id))).await;
+        assert_eq!(fleet.node(survivor).context.peers.identity().latest_incarnation(NodeId(id)), 0);
+        eventually("it counts as down", async || {
+            !fleet.node(survivor).context.is_alive(NodeId(id))
+        })
+        .await;
     }
     fleet.stop().await;
 }

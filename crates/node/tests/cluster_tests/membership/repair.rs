@@ -2,18 +2,18 @@
 
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::suspend_planner;
-use crate::cluster_tests::harness::testing::{answered, eventually, put};
+use crate::cluster_tests::harness::testing::{answered, awake, eventually, put};
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::planner::Step;
 use meridian_control::region::{Command, Learner, Replicas};
 use meridian_placement::planner::confirm::has_voters;
-use meridian_placement::planner::passes::carry_out;
+use meridian_placement::planner::passes::execute_step;
 use meridian_placement::planner::promotion::confirm_learner;
 use meridian_placement::planner::steps::step_here;
 use meridian_placement::sleep::{Idle, sleep_idle_partitions};
-use meridian_replica::messages::control::{ControlAnswer, GroupChange, GroupStep};
+use meridian_replica::messages::control::{ControlResponse, GroupChange, GroupStep};
 use meridian_storage::EngineKind;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,7 +30,8 @@ async fn an_idle_partition_keeps_its_log_for_a_member_that_is_away() {
     for key in keys {
         put(region.node(1), key, "meanwhile").await;
     }
-    let hosted: Vec<_> = region.nodes.values().flat_map(|node| node.hosting.partitions()).collect();
+    let hosted: Vec<_> =
+        region.nodes.values().flat_map(|node| node.context.hosting.partitions()).collect();
     let purged = || hosted.iter().map(|one| one.group.log_bounds().0).collect::<Vec<_>>();
     let before = purged();
     for _ in 0..10 {
@@ -42,7 +43,7 @@ async fn an_idle_partition_keeps_its_log_for_a_member_that_is_away() {
     // The limit on the size of the log does not wait for the member.
     for one in &hosted {
         let applied = one.group.applied().unwrap();
-        one.group.release(applied).await.unwrap();
+        one.group.purge_log(applied).await.unwrap();
         let is_purged = async || one.group.log_bounds().0.is_some_and(|id| id.index >= applied.0);
         eventually("the log is purged", is_purged).await;
     }
@@ -78,14 +79,14 @@ async fn a_node_that_died_before_the_others_restarted_is_replaced() {
     eventually("node 4 is added", async || node.call(AdminCall::NodeAdd { node: 4 }).await.is_ok())
         .await;
     eventually("node 4 has taken the place of node 3", async || {
-        let state = node.control.region_state();
+        let state = node.context.control.region_state();
         let mut partitions = state.partitions().values();
         partitions.all(|one| one.replicas.voters == [1, 2, 4].map(NodeId))
     })
     .await;
     region.is_whole().await;
     for id in node.table("t").unwrap().partitions.iter().copied() {
-        let floor = region.node(4).hosting.wake(id).await.unwrap().group.floor();
+        let floor = awake(region.node(4), id).await.group.floor();
         assert!(floor.0 > 1, "the new replica knows an entry of the leader after the restart");
     }
     region.stop().await;
@@ -97,10 +98,12 @@ async fn voters_are_recorded_only_if_a_majority_confirms_them() {
     region.is_whole().await;
     region.nodes.values().for_each(|node| suspend_planner(node, true));
     let partition = region.node(1).table("t").unwrap().partitions[0];
-    let (group, all) = (GroupId::Partition(partition), BTreeSet::from([1, 2, 3]));
+    let group = GroupId::Partition(partition);
+    let all = BTreeSet::from([1, 2, 3]);
     let leader = answered(async || {
         for id in 1..=3 {
-            if has_voters(region.node(id), region.node(id).id(), group, &all).await {
+            if has_voters(&region.node(id).context, region.node(id).context.id(), group, &all).await
+            {
                 return Ok(id);
             }
         }
@@ -109,19 +112,25 @@ async fn voters_are_recorded_only_if_a_majority_confirms_them() {
     .await;
 
     // The step that follows from the report of a leader that has missed a change, planned on it and on another node.
-    let (second, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let second = leader % 3 + 1;
+    let third = (leader + 1) % 3 + 1;
     for planner in [leader, second].map(|id| region.node(id)) {
-        let record = || planner.control.region_state().partitions()[&partition].clone();
-        let (expected_epoch, mut replicas) = (record().epoch, record().replicas.clone());
+        let record = || planner.context.control.region_state().partitions()[&partition].clone();
+        let expected_epoch = record().epoch;
+        let mut replicas = record().replicas.clone();
         replicas.voters.retain(|voter| voter.0 != third);
         let stale = Command::PartitionReplicas { partition, expected_epoch, replicas };
-        carry_out(planner, Step::Propose(stale), &[(group, NodeId(leader))].into()).await;
+        execute_step(&planner.context, Step::Propose(stale), &[(group, NodeId(leader))].into())
+            .await;
         assert_eq!(record().epoch, expected_epoch);
     }
 
     region.stop_node(second).await;
     region.stop_node(third).await;
-    assert!(!has_voters(region.node(leader), region.node(leader).id(), group, &all).await);
+    assert!(
+        !has_voters(&region.node(leader).context, region.node(leader).context.id(), group, &all)
+            .await
+    );
     region.stop().await;
 }
 
@@ -131,23 +140,26 @@ async fn a_withdrawn_learner_cannot_be_promoted() {
     region.is_whole().await;
     region.nodes.values().for_each(|node| suspend_planner(node, true));
     let partition = region.node(1).table("t").unwrap().partitions[0];
-    let (group, voters) = (GroupId::Partition(partition), BTreeSet::from([NodeId(1), NodeId(2)]));
+    let group = GroupId::Partition(partition);
+    let voters = BTreeSet::from([NodeId(1), NodeId(2)]);
     let leader_of = async |group| {
-        let leads = |id: &u64| region.node(*id).hosting.group(group).and_then(|it| it.leading());
+        let leads = |id: &u64| {
+            region.node(*id).context.hosting.group(group).and_then(|it| it.leader_term())
+        };
         answered(async || (1..=3).find(|id| leads(id).is_some()).ok_or("no leader")).await
     };
     let run = async |planner: u64, step: Step| {
         let leaders = [(group, NodeId(leader_of(group).await))].into();
-        carry_out(region.node(planner), step, &leaders).await;
+        execute_step(&region.node(planner).context, step, &leaders).await;
     };
-    let record = || region.node(1).control.region_state().partitions()[&partition].clone();
+    let record = || region.node(1).context.control.region_state().partitions()[&partition].clone();
     let recording = |learners: &[Learner]| {
         let replicas =
             Replicas { voters: Vec::from_iter(voters.clone()), learners: learners.into() };
         Command::PartitionReplicas { partition, expected_epoch: record().epoch, replicas }
     };
     let status =
-        async || region.node(leader_of(group).await).hosting.group(group).unwrap().status();
+        async || region.node(leader_of(group).await).context.hosting.group(group).unwrap().status();
 
     eventually("node 3 is a learner", async || {
         if leader_of(group).await == 3 {
@@ -169,16 +181,18 @@ async fn a_withdrawn_learner_cannot_be_promoted() {
     })
     .await;
     let learner = Learner { node: NodeId(3), replaces: None };
-    let _ = answered(async || region.node(1).control.region(&recording(&[learner])).await).await;
+    let _ = answered(async || region.node(1).context.control.region(&recording(&[learner])).await)
+        .await;
     eventually("the learner is recorded", async || record().replicas.learners == [learner]).await;
 
     // A promotion that has begun invalidates the withdrawals that were planned before it.
-    let (stale, epoch) = (recording(&[]), record().epoch);
-    answered(async || confirm_learner(region.node(1), partition, NodeId(3)).await).await;
-    let result = answered(async || region.node(1).control.region(&stale).await).await;
+    let stale = recording(&[]);
+    let epoch = record().epoch;
+    answered(async || confirm_learner(&region.node(1).context, partition, NodeId(3)).await).await;
+    let result = answered(async || region.node(1).context.control.region(&stale).await).await;
     assert!(result.is_err() && record().epoch > epoch, "{result:?}");
     let all: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
-    let leader = region.node(leader_of(group).await).hosting.group(group).unwrap();
+    let leader = region.node(leader_of(group).await).context.hosting.group(group).unwrap();
     let promotion = answered(async || leader.prepare_voters(|_| Ok(all.clone()))).await;
 
     eventually("the learner is withdrawn", async || {
@@ -190,7 +204,7 @@ async fn a_withdrawn_learner_cannot_be_promoted() {
     eventually("the learner is added again", async || {
         run(1, Step::AddLearner { group, node: NodeId(3) }).await;
         let status = status().await;
-        status.members_settled && status.learners.contains(&NodeId(3))
+        status.is_membership_applied && status.learners.contains(&NodeId(3))
     })
     .await;
     assert!(leader.commit_voters(promotion).await.is_err());
@@ -208,11 +222,13 @@ async fn a_leader_that_has_removed_itself_accepts_no_change_of_members() {
     region.is_whole().await;
     region.nodes.values().for_each(|node| suspend_planner(node, true));
     let id = GroupId::Partition(region.node(1).table("t").unwrap().partitions[0]);
-    let (node, removed) = (region.node(1), NodeId(1));
-    let group = node.hosting.wake_group(id).await.unwrap();
+    let node = region.node(1);
+    let removed = NodeId(1);
+    let group = node.context.hosting.wake_group(id).await.unwrap();
     eventually("node 1 has removed itself", async || {
         if let Some(leader) = group.leader().filter(|leader| *leader != removed) {
-            let _ = region.node(leader.0).hosting.group(id).unwrap().hand_over(removed).await;
+            let _ =
+                region.node(leader.0).context.hosting.group(id).unwrap().hand_over(removed).await;
         }
         let _ = group.change_voters(&[NodeId(2), NodeId(3)].into(), false).await;
         !group.status().voters.contains(&removed)
@@ -220,8 +236,8 @@ async fn a_leader_that_has_removed_itself_accepts_no_change_of_members() {
     .await;
     let step =
         GroupStep { group: id.to_u64(), change: GroupChange::AddLearner(removed.0), before: None };
-    let response = step_here(node, removed, step).await;
-    assert!(matches!(response, Ok(ControlAnswer::NotLeader { .. })), "{response:?}");
+    let response = step_here(&node.context, removed, step).await;
+    assert!(matches!(response, Ok(ControlResponse::NotLeader { .. })), "{response:?}");
     drop(group);
     region.stop().await;
 }

@@ -39,12 +39,13 @@ async fn a_node_that_lost_its_log_rejoins_through_nodes_that_came_later() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_older_than_all_region_peers_is_detected_through_another_region() {
     let mut fleet = Fleet::bootstrap(&[1, FAR]).await;
-    let (data, snapshot) = (fleet.data(1), fleet.data(101));
+    let data = fleet.data(1);
+    let snapshot = fleet.data(101);
     fleet.stop_node(1).await;
     copy(&data, &snapshot);
     fleet.start(1, &[]).await;
     grow(&mut fleet).await;
-    let members = || fleet.node(FAR).identity_file.members().len();
+    let members = || fleet.node(FAR).context.identity_file.members().len();
     eventually("the other region knows all nodes", async || members() == 4).await;
     fleet.stop_node(1).await;
     // A restart ensures that both peers have recorded a later start than the snapshot's.
@@ -54,7 +55,7 @@ async fn a_disk_older_than_all_region_peers_is_detected_through_another_region()
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&snapshot, &data).unwrap();
     eventually("the region has a leader without it", async || {
-        fleet.node(2).region_as_of_now().await.is_some()
+        fleet.node(2).context.confirmed_region_state().await.is_some()
     })
     .await;
     fleet.start(1, &[FAR]).await;
@@ -65,9 +66,9 @@ async fn a_disk_older_than_all_region_peers_is_detected_through_another_region()
 async fn control_groups_are_rebuilt_from_nodes_that_came_later() {
     let mut fleet = Fleet::bootstrap(&[1]).await;
     grow(&mut fleet).await;
-    let group = fleet.node(1).hosting.group(GroupId::Region).unwrap();
+    let group = fleet.node(1).context.hosting.group(GroupId::Region).unwrap();
     eventually("its log is purged", async || {
-        group.release(group.status().applied.unwrap()).await.is_ok()
+        group.purge_log(group.status().applied.unwrap()).await.is_ok()
             && group.log_bounds().0.is_some()
     })
     .await;
@@ -76,7 +77,7 @@ async fn control_groups_are_rebuilt_from_nodes_that_came_later() {
     fs::remove_dir_all(fleet.data(1).join("engine")).unwrap();
     fleet.start(1, &[]).await;
     fleet.is_ready().await;
-    assert!(fleet.node(1).catalog().table("t").is_some());
+    assert!(fleet.node(1).context.catalog().table("t").is_some());
     fleet.stop().await;
 }
 
@@ -85,7 +86,8 @@ async fn the_last_node_of_a_region_keeps_its_data_when_its_log_is_lost() {
     let mut fleet = Fleet::bootstrap(&[1, 2]).await;
     let remove = AdminCall::NodeRemove { node: 2, force: false };
     answered(async || fleet.node(1).call(remove.clone()).await).await;
-    eventually("it is alone", async || fleet.node(1).identity_file.members().len() == 1).await;
+    eventually("it is alone", async || fleet.node(1).context.identity_file.members().len() == 1)
+        .await;
     fleet.stop_node(1).await;
     fs::remove_dir_all(fleet.data(1).join("log")).unwrap();
     let refused = fleet.try_start(1, |_| ()).await;
@@ -120,8 +122,8 @@ async fn a_node_is_removed_if_only_the_region_group_has_recorded_its_drain() {
         intent: meridian_control::node::Intent::Draining,
         at_ms: 1,
     };
-    answered(async || fleet.node(2).control.region(&drain).await).await.unwrap();
+    answered(async || fleet.node(2).context.control.region(&drain).await).await.unwrap();
     answered(async || fleet.node(2).membership.node_remove(1, false).await).await;
-    assert!(!global_voters(fleet.node(2)).0.contains(&NodeId(1)));
+    assert!(!global_voters(&fleet.node(2).context).0.contains(&NodeId(1)));
     fleet.stop().await;
 }

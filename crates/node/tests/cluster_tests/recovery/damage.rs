@@ -6,9 +6,9 @@ use meridian_base::NodeId;
 use meridian_membership::recovery::start_counter::StartCounter;
 use meridian_node::Node;
 use meridian_node::StartError;
-use meridian_replica::health::observe::{Scope, observed_here};
+use meridian_replica::health::observe::{Scope, local_report};
 use meridian_replica::identity::IdentityFile;
-use meridian_replica::messages::control::ControlAnswer;
+use meridian_replica::messages::control::ControlResponse;
 use meridian_replica::options::DataDir;
 use meridian_storage::fault::set_unreadable;
 use meridian_storage::{EngineKind, StorageError};
@@ -52,7 +52,7 @@ async fn fill(node: &Node, name: &str, count: u32) {
 async fn is_filled(node: &Node, name: &str, count: u32) {
     for n in 0..count {
         let key = format!("{name}-{n}");
-        let what = format!("node {} shows {key}", node.id());
+        let what = format!("node {} shows {key}", node.context.id());
         eventually(&what, async || get(node, &key).await.as_deref() == Some("kept")).await;
     }
 }
@@ -82,11 +82,12 @@ async fn an_unreadable_engine_is_rebuilt_from_the_peers() {
     let mut region = Region::start(EngineKind::Lsm).await;
     fill(region.node(1), "before", 10).await;
     is_filled(region.node(3), "before", 10).await;
-    region.node(3).engine.persist().unwrap();
+    region.node(3).context.engine.persist().unwrap();
     let engine = region.data(3).join("engine");
     set_unreadable(&engine, true);
-    eventually("the scrub finds damage", async || region.node(3).engine.damage().is_some()).await;
-    assert!(region.node(3).broken().await.contains("stays unreadable"));
+    eventually("the scrub finds damage", async || region.node(3).context.engine.damage().is_some())
+        .await;
+    assert!(region.node(3).await_fatal_error().await.contains("stays unreadable"));
     region.stop_node(3).await;
     set_unreadable(&engine, false);
     region.start_node(3).await;
@@ -102,18 +103,19 @@ async fn a_node_with_an_unreadable_block_is_no_source_for_a_rebuild() {
     fill(region.node(1), "before", 10).await;
     is_filled(region.node(3), "before", 10).await;
     let is_intact = |node: &Node| {
-        let answer = observed_here(node, &Scope::Some(Vec::new()));
-        matches!(answer, ControlAnswer::Observed { is_intact: true, .. })
+        let answer = local_report(&node.context, &Scope::Some(Vec::new()));
+        matches!(answer, ControlResponse::Observed { is_intact: true, .. })
     };
     eventually("it is intact", async || is_intact(region.node(3))).await;
     region.stop_node(2).await;
-    let (node, engine) = (region.node(3), region.data(3).join("engine"));
-    node.engine.persist().unwrap();
+    let node = region.node(3);
+    let engine = region.data(3).join("engine");
+    node.context.engine.persist().unwrap();
     set_unreadable(&engine, true);
-    eventually("a read fails", async || node.engine.read_failure().is_some()).await;
+    eventually("a read fails", async || node.context.engine.read_failure().is_some()).await;
     assert!(!is_intact(node));
     meridian_runtime::sleep(std::time::Duration::from_secs(2)).await;
-    assert!(node.engine.damage().is_none(), "a voter is down");
+    assert!(node.context.engine.damage().is_none(), "a voter is down");
     set_unreadable(&engine, false);
     region.stop().await;
 }
@@ -131,13 +133,14 @@ async fn a_node_that_lost_its_log_comes_back_as_a_learner() {
     let lost = Arc::clone(region.node(2));
     let ready = lost.ready();
     let waits = ready.as_ref().is_err_and(|why| why.contains("log was lost"));
-    assert!(waits || lost.identity_file.loss().is_none(), "{ready:?}");
-    eventually("it has returned", async || lost.identity_file.loss().is_none()).await;
+    assert!(waits || lost.context.identity_file.log_loss_id().is_none(), "{ready:?}");
+    eventually("it has returned", async || lost.context.identity_file.log_loss_id().is_none())
+        .await;
     region.is_ready().await;
     region.is_whole().await;
     is_filled(region.node(2), "before", 40).await;
     is_filled(region.node(2), "meanwhile", 20).await;
-    let state = region.node(1).control.region_state();
+    let state = region.node(1).context.control.region_state();
     assert_eq!(state.nodes()[&NodeId(2)].returned, Some(loss));
     // It counts again: one of the others can be missed.
     drop(lost);
@@ -170,12 +173,12 @@ async fn a_loss_that_was_noted_and_no_more_takes_the_engine_along() {
     let data = DataDir::Path(region.data(2));
     std::fs::remove_dir_all(region.data(2).join("log")).unwrap();
     // The process exited immediately after this.
-    IdentityFile::open(&data, NodeId(2), "region-1").unwrap().lose_log(7).unwrap();
+    IdentityFile::open(&data, NodeId(2), "region-1").unwrap().record_log_loss(7).unwrap();
     region.start_node(2).await;
     assert!(quarantined_at(&region.data(2), "engine").is_some());
     region.is_ready().await;
     region.is_whole().await;
-    assert_eq!(region.node(1).control.region_state().nodes()[&NodeId(2)].returned, Some(7));
+    assert_eq!(region.node(1).context.control.region_state().nodes()[&NodeId(2)].returned, Some(7));
     region.stop().await;
 }
 
@@ -185,7 +188,7 @@ async fn the_interrupted_quarantine_of_a_readable_log_is_resumed() {
     region.stop_node(2).await;
     // The process detected a rollback, and exited immediately after recording it.
     let data = DataDir::Path(region.data(2));
-    IdentityFile::open(&data, NodeId(2), "region-1").unwrap().lose_log(7).unwrap();
+    IdentityFile::open(&data, NodeId(2), "region-1").unwrap().record_log_loss(7).unwrap();
     region.start_node(2).await;
     assert!(["log", "engine"].iter().all(|what| quarantined_at(&region.data(2), what).is_some()));
     region.is_ready().await;
@@ -199,9 +202,9 @@ async fn a_node_without_peers_keeps_its_damaged_log() {
     let start = async || {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut options = options(1, listener.local_addr().unwrap().to_string());
-        options.data = DataDir::Path(folder.path().to_owned());
-        options.engine = EngineKind::Lsm;
-        options.alone = true;
+        options.options.data = DataDir::Path(folder.path().to_owned());
+        options.options.engine = EngineKind::Lsm;
+        options.options.alone = true;
         Node::start(options, listener).await
     };
     let node = start().await.unwrap();
@@ -234,7 +237,8 @@ async fn a_directory_that_went_back_in_time_takes_part_in_nothing() {
     let mut region = Region::start(EngineKind::Lsm).await;
     fill(region.node(1), "before", 20).await;
     region.stop_node(3).await;
-    let (data, kept) = (region.data(3), region.data(3).with_extension("kept"));
+    let data = region.data(3);
+    let kept = region.data(3).with_extension("kept");
     copy(&data, &kept);
     region.start_node(3).await;
     region.is_ready().await;
@@ -247,7 +251,8 @@ async fn a_directory_that_went_back_in_time_takes_part_in_nothing() {
     region.start_node(3).await;
     assert!(quarantined_at(&data, "log").is_some() && quarantined_at(&data, "engine").is_some());
     let back = Arc::clone(region.node(3));
-    eventually("it has returned", async || back.identity_file.loss().is_none()).await;
+    eventually("it has returned", async || back.context.identity_file.log_loss_id().is_none())
+        .await;
     drop(back);
     region.is_ready().await;
     region.is_whole().await;
@@ -262,14 +267,14 @@ async fn a_snapshot_of_a_running_node_is_detected_without_a_leader_that_remember
     // The log stays complete, so only the counter is evidence.
     let file = region.data(3).join("starts.json");
     let snapshot = std::fs::read(&file).unwrap();
-    let counted = region.node(3).membership.guard.starts.own().unwrap();
+    let counted = region.node(3).membership.guard.starts.own_mark().unwrap();
     eventually("a peer has a later value", async || {
         region
             .node(1)
             .membership
             .guard
             .starts
-            .remembered(3)
+            .last_mark_of(3)
             .is_some_and(|mark| mark.counter > counted.counter)
     })
     .await;

@@ -12,7 +12,7 @@ use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 
 fn leads(node: &Node) -> usize {
-    node.hosting.groups().iter().filter(|group| group.leading().is_some()).count()
+    node.context.hosting.groups().iter().filter(|group| group.leader_term().is_some()).count()
 }
 
 async fn try_put(node: &Node, key: &str) -> Result<WriteOutcome, BackendError> {
@@ -30,7 +30,7 @@ async fn try_write(node: &Node, key: &str, action: Action) -> Result<WriteOutcom
     };
     let table = node.table("t").unwrap();
     answered(async || {
-        match rt::timeout(TIMEOUT, node.write(&table, write.clone())).await.unwrap() {
+        match rt::timeout(TIMEOUT, node.write(&table, write.clone(), None)).await.unwrap() {
             Err(why @ (BackendError::Timeout | BackendError::Unavailable { .. })) => Err(why),
             answer => Ok(answer),
         }
@@ -43,7 +43,7 @@ async fn a_node_short_of_disk_leads_nothing_and_the_region_goes_on() {
     let region = Region::start(EngineKind::Memory).await;
     region.set_free(2, FREE_MIN - 1);
     eventually("it leads nothing", async || {
-        region.node(2).disk_space.refuses() && leads(region.node(2)) == 0
+        region.node(2).context.disk_space.refuses_writes() && leads(region.node(2)) == 0
     })
     .await;
     // Through it, too: it forwards, and stores what the leaders send.
@@ -69,8 +69,10 @@ async fn a_region_short_of_disk_refuses_writes_reads_on_and_resumes_by_itself() 
     for id in 1..=3 {
         region.set_free(id, FREE_MIN - 1);
     }
-    eventually("all refuse", async || region.nodes.values().all(|node| node.disk_space.refuses()))
-        .await;
+    eventually("all refuse", async || {
+        region.nodes.values().all(|node| node.context.disk_space.refuses_writes())
+    })
+    .await;
     for id in 1..=3 {
         let refused = try_put(region.node(id), "refused").await;
         assert_eq!(refused, Err(BackendError::ShortOfDisk), "{id}");
@@ -100,9 +102,9 @@ async fn deletes_are_accepted_while_half_of_the_reserve_is_left() {
         (1..=3).for_each(|id| region.set_free(id, free));
         eventually("all refuse", async || region.nodes.values().all(|it| is_refusing(it))).await;
     };
-    shrink(FREE_MIN / 2, |node| node.disk_space.refuses()).await;
+    shrink(FREE_MIN / 2, |node| node.context.disk_space.refuses_writes()).await;
     assert!(try_write(region.node(2), "first", Action::Delete).await.is_ok());
-    shrink(FREE_MIN / 2 - 1, |node| node.disk_space.refuses_deletes()).await;
+    shrink(FREE_MIN / 2 - 1, |node| node.context.disk_space.refuses_deletes()).await;
     let refused = try_write(region.node(2), "second", Action::Delete).await;
     assert_eq!(refused, Err(BackendError::ShortOfDisk));
     assert_eq!(get(region.node(1), "first").await, None);
@@ -115,15 +117,15 @@ async fn a_disk_that_is_full_while_the_engine_persists_stops_no_replica() {
     let region = Region::start(EngineKind::Lsm).await;
     put(region.node(1), "k", "before").await;
     meridian_storage::fault::set_full(&region.data(3), true);
-    let groups = region.node(3).hosting.groups();
+    let groups = region.node(3).context.hosting.groups();
     for group in &groups {
-        group.persist_soon().await;
+        group.trigger_persist().await;
     }
     for n in 0..20 {
         put(region.node(1), &format!("k{n}"), "meanwhile").await;
     }
     meridian_storage::fault::set_full(&region.data(3), false);
     region.is_whole().await;
-    assert!(groups.iter().all(|group| group.stopped().is_none()));
+    assert!(groups.iter().all(|group| group.stop_reason().is_none()));
     region.stop().await;
 }

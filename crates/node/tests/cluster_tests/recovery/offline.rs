@@ -25,7 +25,8 @@ async fn a_declared_loss_keeps_a_node_from_voting_without_any_witness() {
     assert_eq!(fleet.recover(2).unwrap().declare_lost_peer(NodeId(3)), Ok(Takeover::default()));
     fleet.start(3, &[]).await;
     assert!(
-        fleet.node(3).readiness.is_waiting_to_rejoin() && fleet.node(3).hosting.groups().is_empty()
+        fleet.node(3).readiness.is_waiting_to_rejoin()
+            && fleet.node(3).context.hosting.groups().is_empty()
     );
     assert!(quarantined_at(&fleet.data(3), "log").is_some());
     fleet.start(2, &[]).await;
@@ -68,7 +69,8 @@ async fn a_running_node_a_missing_directory_and_the_only_copy_are_refused() {
 async fn each_of_two_voters_survives_the_loss_of_the_other_with_every_write() {
     let mut fleet = Fleet::bootstrap(&[1, 2]).await;
     make_table(fleet.node(1)).await;
-    let (groups, mut keys) = (fleet.node(1).hosting.ids_of(|_| true).len() + 2, Vec::new());
+    let groups = fleet.node(1).context.hosting.partition_ids_of(|_| true).len() + 2;
+    let mut keys = Vec::new();
     for (survivor, lost) in [(1, 2), (2, 1)] {
         for key in (0..8).map(|number| format!("{lost}-{number}")) {
             put(fleet.node(lost), &key, "kept").await;
@@ -77,8 +79,8 @@ async fn each_of_two_voters_survives_the_loss_of_the_other_with_every_write() {
         fleet.stop_node(lost).await;
         if survivor == 2 {
             // Only the engine has the memberships.
-            for group in fleet.node(2).hosting.groups() {
-                group.release(group.applied().unwrap()).await.unwrap();
+            for group in fleet.node(2).context.hosting.groups() {
+                group.purge_log(group.applied().unwrap()).await.unwrap();
             }
         }
         fleet.stop_node(survivor).await;
@@ -106,9 +108,10 @@ async fn each_of_two_voters_survives_the_loss_of_the_other_with_every_write() {
         fleet.start_auto(lost, &[survivor]).await;
         fleet.is_ready().await;
         eventually("both vote again", async || {
-            let groups = fleet.node(lost).hosting.groups();
+            let groups = fleet.node(lost).context.hosting.groups();
             let mut statuses = groups.iter().map(|group| group.status());
-            statuses.all(|it| it.members_settled && it.configs.len() == 1 && it.voters.len() == 2)
+            statuses
+                .all(|it| it.is_membership_applied && it.configs.len() == 1 && it.voters.len() == 2)
         })
         .await;
     }
@@ -119,9 +122,9 @@ async fn each_of_two_voters_survives_the_loss_of_the_other_with_every_write() {
 async fn a_replica_below_its_floor_is_reported_and_left_as_it_is() {
     let mut fleet = Fleet::bootstrap(&[1, 2]).await;
     make_table(fleet.node(1)).await;
-    let partition = fleet.node(1).catalog().table("t").unwrap().partitions[0];
+    let partition = fleet.node(1).context.catalog().table("t").unwrap().partitions[0];
     let command = Command::PartitionFloor { partition, floor: (1000, 1000) };
-    answered(async || fleet.node(1).control.region(&command).await).await.unwrap();
+    answered(async || fleet.node(1).context.control.region(&command).await).await.unwrap();
     fleet.wipe(2).await;
     fleet.stop_node(1).await;
     // The floor is then only in the log.
@@ -151,7 +154,8 @@ async fn two_survivors_stop_when_they_meet_until_one_is_chosen() {
         put(fleet.node(1), "k", "kept").await;
         let Err(refusal) = fleet.try_start(2, |_| ()).await else { panic!("node 2 has started") };
         assert!(refusal.to_string().contains("keep both directories"), "{refusal}");
-        assert!(fleet.node(1).membership.out_of_service().is_some());
+        let has_stopped = async || fleet.node(1).membership.out_of_service_reason().is_some();
+        eventually("node 1 has stopped serving", has_stopped).await;
         fleet.stop_node(1).await;
         closed(&fleet.data(2)).await;
     }

@@ -27,11 +27,11 @@ async fn a_group_that_writes_little_does_not_hold_the_log() {
     }
     for id in 1..=3 {
         let node = region.node(id);
-        assert!(node.log.held().bytes > BYTES, "{}", node.log.held().bytes);
+        assert!(node.context.log.usage().bytes > BYTES, "{}", node.context.log.usage().bytes);
         eventually("its old segments go", async || {
             // A segment goes with the next write.
             put(node, "last", "v").await;
-            trim_log(node, BYTES).await <= BYTES
+            trim_log(&node.context, BYTES).await <= BYTES
         })
         .await;
     }

@@ -44,7 +44,7 @@ async fn a_new_table_takes_no_node_out_of_service() {
 async fn an_election_in_the_region_group_takes_no_node_out_of_service() {
     let region = Region::start(EngineKind::Lsm).await;
     region.is_ready().await;
-    let group = |id| region.node(id).hosting.group(GroupId::Region).unwrap();
+    let group = |id| region.node(id).context.hosting.group(GroupId::Region).unwrap();
     let transfers = async {
         loop {
             for id in 1..=3 {
@@ -89,14 +89,14 @@ async fn a_node_without_a_majority_is_not_ready_until_it_has_one_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_restarts_below_a_control_floor_serves_nothing() {
     let mut region = Region::start(EngineKind::Lsm).await;
-    let reached = control_floors(region.node(3));
+    let reached = control_floors(&region.node(3).context);
     assert_eq!(reached.len(), 2);
     region.stop_nodes().await;
     region.start_node(3).await;
     for behind in reached.keys().map(Some).chain([None]) {
         let mut floors = reached.clone();
         floors.extend(behind.map(|group| (*group, (1000, 1000))));
-        region.node(3).identity_file.forget_loss(&floors).unwrap();
+        region.node(3).context.identity_file.clear_log_loss(&floors).unwrap();
         region.stop_node(3).await;
         region.start_node(3).await;
         if behind.is_some() {

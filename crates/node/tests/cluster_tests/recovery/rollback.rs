@@ -32,19 +32,17 @@ pub async fn meet_witness(fleet: &mut Fleet) {
     // As if it had waited for five minutes.
     (0..60).for_each(|_| fleet.node(3).membership.guard.starts.advance());
     fleet.start(2, &[]).await;
-    let why = rt::timeout(TIMEOUT, fleet.node(3).broken()).await.unwrap();
+    let why = rt::timeout(TIMEOUT, fleet.node(3).await_fatal_error()).await.unwrap();
     assert!(why.contains("rolled back (node 2 remembers"), "{why}");
     eventually("the link is refused", async || {
-        let link = fleet.node(2).peers.link(NodeId(3));
+        let link = fleet.node(2).context.peers.link(NodeId(3));
         assert!(!link.connected);
         link.problem.is_some_and(|why| why.contains("node 3 was rolled back"))
     })
     .await;
-    let (mark, starts) = (
-        fleet.node(2).membership.guard.starts.remembered(3).unwrap(),
-        &fleet.node(3).membership.guard.starts,
-    );
-    assert!(mark.counter < starts.own().unwrap().counter && starts.lacks(mark));
+    let mark = fleet.node(2).membership.guard.starts.last_mark_of(3).unwrap();
+    let starts = &fleet.node(3).membership.guard.starts;
+    assert!(mark.counter < starts.own_mark().unwrap().counter && starts.lacks_mark(mark));
     fleet.stop_node(3).await;
 }
 
@@ -69,6 +67,6 @@ async fn returning_peers_refuse_a_directory_whose_counter_has_caught_up() {
     fleet.is_ready().await;
     fleet.has_three_voters().await;
     assert_eq!(strong_get(fleet.node(3), "t", "k").await.as_deref(), Some("new"));
-    assert_eq!(fleet.node(3).membership.guard.starts.evidence(), None);
+    assert_eq!(fleet.node(3).membership.guard.starts.rollback_evidence(), None);
     fleet.stop().await;
 }

@@ -2,7 +2,7 @@
 
 use super::handover::{increment, lost_among};
 use crate::cluster_tests::harness::accounts::{
-    KEYS, TABLES, add, balance, deposit, key, send, start, succeeds,
+    KEYS, TABLES, add, balance, deposit, key, send, send_with_tokens, start, succeeds,
 };
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, eventually, pause_replication, region_fault,
@@ -11,11 +11,11 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_admin::types::PromoteRequest;
 use meridian_api::backend::{Backend, ReplicaChange};
-use meridian_api::fencing::{self, Tokens};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::TableRecord;
 use meridian_control::table::ReplicaStatus;
 use meridian_replica::network::is_alive;
+use meridian_routing::fencing::Tokens;
 use meridian_wire::{ApiError, Operation};
 use serde_json::json;
 
@@ -76,16 +76,16 @@ async fn requests_are_forwarded_and_the_takeover_loses_no_increment() {
         1
     );
 
-    let transaction = async {
-        assert!(is_refused(&cluster, 2, &deposit("first", &KEYS)).await);
-        fencing::take_redirect().unwrap()
-    };
-    let (redirect, _) = fencing::scope(Some(Tokens::default()), transaction).await;
+    let transaction = deposit("first", &KEYS);
+    assert!(is_refused(&cluster, 2, &transaction).await);
+    let routed = send_with_tokens(cluster.node(2), &transaction, Some(&Tokens::default())).await;
+    let redirect = routed.unwrap_err().redirect.unwrap();
     assert_eq!(redirect.to_string(), "region-1;table/accounts=0");
     assert!(!cluster.node(2).is_complete(&cluster.node(2).table(TABLE).unwrap()).await);
 
     assert_eq!(lost_among(&cluster, &[2], finish_backfill(&cluster, 2)).await, 0);
-    let (late, _) = fencing::scope(Some(redirect.tokens), send(&cluster, 1, &increment())).await;
+    let late = send_with_tokens(cluster.node(1), &increment(), Some(&redirect.tokens)).await;
+    let late = late.map_err(|failure| failure.error);
     assert!(matches!(late, Err(ApiError::ServiceUnavailable(_))), "{late:?}");
     cluster.stop().await;
 }
@@ -127,7 +127,7 @@ async fn requests_do_not_return_to_a_source_that_has_failed() {
 
     faults.set_network_faults(&[pause_replication(1)]);
     eventually("the first source responds again", async || {
-        is_alive(&cluster.node(3).peers, cluster.node(1).id())
+        is_alive(&cluster.node(3).context.peers, cluster.node(1).context.id())
     })
     .await;
     assert_eq!(balance(&cluster, 3, TABLE, "a").await, served);

@@ -8,13 +8,13 @@ use crate::cluster_tests::harness::testing::{
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::fault::{Fault, FaultKind, Traffic};
 use meridian_api::backend::Backend;
-use meridian_api::fencing::{Hold, Tokens};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{AutomaticLoss, RegionStatus};
 use meridian_control::health::Currency;
 use meridian_node::Node;
 use meridian_node::admin::health::region_ready;
 use meridian_replica::currency::Pause;
+use meridian_routing::fencing::{Hold, Tokens};
 use meridian_wire::Operation;
 use serde_json::json;
 
@@ -27,11 +27,11 @@ pub(crate) fn set_faults(cluster: &Cluster, faults: &[Fault]) {
 }
 
 fn currency(node: &Node) -> Currency {
-    node.items.currency.assessment().reported.currency
+    node.context.items.currency.assessment().reported.currency
 }
 
 fn has_gap(node: &Node, origin: &str) -> bool {
-    node.items.currency.assessment().reported.gaps.contains(origin)
+    node.context.items.currency.assessment().reported.gaps.contains(origin)
 }
 
 /// Isolates region 1, and increments the counter in region 2 once both have noticed.
@@ -43,7 +43,7 @@ async fn write_while_isolated(cluster: &Cluster) {
     .await;
     eventually("region 2 has kept serving", async || {
         succeeds(cluster, 2, &increment()).await;
-        cluster.node(2).items.currency.assessment().reported.has_kept_serving
+        cluster.node(2).context.items.currency.assessment().reported.has_kept_serving
     })
     .await;
 }
@@ -52,7 +52,8 @@ async fn write_while_isolated(cluster: &Cluster) {
 async fn a_returning_region_holds_routed_writes_until_it_has_caught_up() {
     // The rule needs no stored format, so it also protects a cluster that is not finalized.
     let cluster = start(FeatureLevel(4), 2, 2, &TABLES[..1]).await;
-    let (returning, survivor) = (cluster.node(1), cluster.node(2));
+    let returning = cluster.node(1);
+    let survivor = cluster.node(2);
     let create_regional =
         async || returning.create_table("regional", definition(), Vec::new()).await;
     eventually("a regional table serves", async || {
@@ -88,9 +89,9 @@ async fn a_returning_region_holds_routed_writes_until_it_has_caught_up() {
 /// Region 1 has three nodes and the majority of the global group, and region 2 has one node.
 async fn primary_and_standby(level: FeatureLevel) -> Cluster {
     let cluster = Cluster::start_at(level, 4, |options| {
-        options.auto_fail_ms = Some(3_000);
-        if options.node.0 > 2 {
-            options.region = "region-1".into();
+        options.options.auto_fail_ms = Some(3_000);
+        if options.options.node.0 > 2 {
+            options.options.region = "region-1".into();
         }
     })
     .await;
@@ -99,7 +100,7 @@ async fn primary_and_standby(level: FeatureLevel) -> Cluster {
 }
 
 fn standby_status(cluster: &Cluster) -> (RegionStatus, Option<AutomaticLoss>) {
-    let global = cluster.node(1).control.global_state();
+    let global = cluster.node(1).context.control.global_state();
     let record = &global.regions()["region-2"];
     (record.status.clone(), record.automatic_loss)
 }
@@ -128,18 +129,19 @@ async fn background_writers_wait_until_an_operator_confirms_the_decision_of_one_
     let cluster = primary_and_standby(FeatureLevel::LATEST).await;
     let primary = cluster.node(1);
     let table = primary.table(TABLES[0]).unwrap().id;
-    answered(async || primary.confirm_current(table).await).await;
+    answered(async || primary.context.confirm_current(table).await).await;
     set_faults(&cluster, &[isolate(1)]);
     eventually("the primary marks the standby Lost", async || {
         standby_status(&cluster) == (RegionStatus::Lost, Some(AutomaticLoss::OneRegion))
     })
     .await;
     eventually("the writers are paused", async || {
-        primary.items.currency.check_background(table) == Err(Pause::CutOff("region-2".to_owned()))
+        primary.context.items.currency.check_background_writes(table)
+            == Err(Pause::CutOff("region-2".to_owned()))
     })
     .await;
     fail_region_2(primary).await;
-    answered(async || primary.confirm_current(table).await).await;
+    answered(async || primary.context.confirm_current(table).await).await;
     cluster.stop().await;
 }
 
@@ -161,10 +163,11 @@ async fn background_writers_pause_while_a_majority_could_reactivate_a_lost_regio
     set_faults(&cluster, &[isolate(2)]);
     eventually("the survivor notices", async || has_gap(survivor, "region-2")).await;
     fail_region_2(survivor).await;
-    answered(async || survivor.confirm_current(table).await).await;
+    answered(async || survivor.context.confirm_current(table).await).await;
     set_faults(&cluster, &[isolate(1)]);
     eventually("the writers are paused", async || {
-        survivor.items.currency.check_background(table) == Err(Pause::CutOff("region-2".to_owned()))
+        survivor.context.items.currency.check_background_writes(table)
+            == Err(Pause::CutOff("region-2".to_owned()))
     })
     .await;
     cluster.stop().await;

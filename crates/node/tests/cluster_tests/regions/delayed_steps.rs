@@ -16,7 +16,8 @@ use std::time::Duration;
 
 /// Whether every partition of the table is frozen in `epoch`, or thawed for `None`.
 fn is_frozen_in(node: &Node, epoch: Option<u64>) -> bool {
-    let frozen_in = |id| node.hosting.marks(id).map(|marks| marks.freeze.map(|it| it.epoch));
+    let frozen_in =
+        |id| node.context.hosting.marks(id).map(|marks| marks.freeze.map(|it| it.epoch));
     node.table("t").unwrap().partitions.iter().all(|id| frozen_in(*id) == Some(epoch))
 }
 
@@ -28,19 +29,20 @@ fn described_status(cluster: &Cluster) -> Option<ReplicaStatus> {
 
 /// The result is ignored, because a retry after an unknown outcome is refused.
 async fn propose(node: &Node, command: Command) {
-    let command = if node.is_fenced() {
+    let command = if node.context.has_conditional_commands() {
         Command::If { expected: Vec::new(), commands: vec![command] }
     } else {
         command
     };
-    let _ = answered(async || node.control.global(&command).await).await;
+    let _ = answered(async || node.context.control.global(&command).await).await;
 }
 
 /// Starts to remove the replica of region 2, which cannot deliver its last write and therefore stays frozen.
 async fn begin_removal(cluster: &Cluster) {
     cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&[pause_replication(2)]));
     cluster.put(2, "k", "last").await;
-    let (name, region) = ("t".to_owned(), "region-2".to_owned());
+    let name = "t".to_owned();
+    let region = "region-2".to_owned();
     propose(cluster.node(1), Command::RemoveReplica { name, region, at_ms: 1 }).await;
     eventually("the replica is frozen", async || is_frozen_in(cluster.node(2), Some(1))).await;
 }
@@ -49,11 +51,11 @@ async fn begin_removal(cluster: &Cluster) {
 async fn a_leader_with_a_stale_global_state_does_not_thaw_a_replica_that_is_being_removed() {
     let cluster = Cluster::global_table(2).await;
     let node = cluster.node(2);
-    let stale = node.control.global_state();
+    let stale = node.context.control.global_state();
     begin_removal(&cluster).await;
-    node.options.switch.set(true);
+    node.context.options.switch.set(true);
     eventually("it is isolated", async || !node.replication.confirm_global().await).await;
-    node.membership.groups.global_shown.send_replace(stale);
+    node.membership.groups.global_state_sender.send_replace(stale);
     rt::sleep(Duration::from_secs(1)).await;
     assert!(is_frozen_in(node, Some(1)));
     cluster.stop().await;
@@ -71,7 +73,8 @@ async fn the_freeze_of_a_removal_follows_the_epoch_and_ends_with_the_other_repli
         propose(node, Command::SetRegionState { region, to, expected_epoch, at_ms: 2 }).await;
     }
     eventually("the freeze is renewed", async || is_frozen_in(node, Some(4))).await;
-    propose(node, node.control.global_state().removal_of("t", "region-1")).await;
+    propose(node, node.context.control.global_state().replica_removal_command("t", "region-1"))
+        .await;
     eventually("the regional table is thawed", async || is_frozen_in(node, None)).await;
     cluster.put(2, "k", "regional").await;
     cluster.stop().await;
@@ -86,14 +89,16 @@ async fn a_late_deletion_spares_a_later_table_and_requires_its_term() {
     change(async || node.delete_table("t").await, || node.table("t").is_none()).await;
     eventually("the name is released", async || node.table("t").is_none()).await;
     cluster.make_table().await;
-    let leading = || node.hosting.group(GroupId::Region)?.leading();
+    let leading = || node.context.hosting.group(GroupId::Region)?.leader_term();
     let term = answered(async || leading().ok_or("no leader")).await;
 
-    let global = node.control.global_state();
-    assert!(node.delete_replica(&earlier, &global, term).await.is_err());
-    assert!(node.delete_regional(&earlier).await.is_err());
-    assert!(node.delete_replica(&node.table("t").unwrap(), &global, term - 1).await.is_err());
-    assert_eq!(node.control.region_state().tables()["t"].status, TableStatus::Active);
+    let global = node.context.control.global_state();
+    assert!(node.context.delete_replica(&earlier, &global, term).await.is_err());
+    assert!(node.context.delete_regional(&earlier).await.is_err());
+    assert!(
+        node.context.delete_replica(&node.table("t").unwrap(), &global, term - 1).await.is_err()
+    );
+    assert_eq!(node.context.control.region_state().tables()["t"].status, TableStatus::Active);
     cluster.stop().await;
 }
 
@@ -101,11 +106,13 @@ async fn a_late_deletion_spares_a_later_table_and_requires_its_term() {
 async fn a_first_replica_that_is_refused_leaves_no_global_record() {
     let cluster = Cluster::start_at(FeatureLevel::BASELINE, 3, |_| ()).await;
     cluster.make_table().await;
-    let (node, region) = (cluster.node(1), "region-3".to_owned());
-    let (create, to) = (vec![ReplicaChange::Create(region.clone())], RegionStatus::Lost);
+    let node = cluster.node(1);
+    let region = "region-3".to_owned();
+    let create = vec![ReplicaChange::Create(region.clone())];
+    let to = RegionStatus::Lost;
     propose(node, Command::SetRegionState { region, to, expected_epoch: 1, at_ms: 2 }).await;
     assert!(node.update_replicas("t", create).await.is_err());
-    assert!(node.control.global_state().tables().is_empty());
+    assert!(node.context.control.global_state().tables().is_empty());
     cluster.stop().await;
 }
 
@@ -115,17 +122,18 @@ async fn a_removal_that_was_checked_before_a_failback_removes_nothing() {
         let cluster = Cluster::start_at(level, 3, |_| ()).await;
         cluster.make_table().await;
         cluster.add_replica(3).await;
-        let (node, region) = (cluster.node(1), "region-3");
+        let node = cluster.node(1);
+        let region = "region-3";
         let set_status = async |to, expected_epoch| {
             let region = region.to_owned();
             propose(node, Command::SetRegionState { region, to, expected_epoch, at_ms: 2 }).await;
         };
         let counts = || {
-            let state = node.control.global_state();
+            let state = node.context.control.global_state();
             (state.tables_of(region).count(), state.nodes_of(region).count())
         };
         set_status(RegionStatus::Lost, 1).await;
-        let checked = node.control.global_state();
+        let checked = node.context.control.global_state();
         set_status(RegionStatus::Recovering, 2).await;
         eventually("the removal is refused", async || {
             matches!(
@@ -146,7 +154,7 @@ async fn a_removal_that_was_checked_before_a_failback_removes_nothing() {
 async fn a_replica_that_is_added_again_gets_the_writes_of_a_region_that_missed_its_removal() {
     let cluster = Cluster::global_table(3).await;
     let node = cluster.node(1);
-    let status = || node.control.global_state().tables()["t"].status_in("region-2");
+    let status = || node.context.control.global_state().tables()["t"].status_in("region-2");
     let update = async |change| node.update_replicas("t", vec![change]).await;
     // Only the first replica in region 2 acknowledges this write, and region 3 does not learn of its removal.
     let isolated = region_fault(FaultKind::Isolate { traffic: Traffic::Control }, 3);
@@ -176,7 +184,8 @@ async fn a_replica_whose_only_source_is_lost_stays_incomplete_until_that_returns
     cluster.make_table().await;
     cluster.put(1, "k", "v").await;
     cluster.node(1).faults.set_network_faults(&[pause_replication(2)]);
-    let status = || cluster.node(2).control.global_state().tables().get("t")?.status_in("region-2");
+    let status =
+        || cluster.node(2).context.control.global_state().tables().get("t")?.status_in("region-2");
     let create = vec![ReplicaChange::Create("region-2".into())];
     change(
         async || cluster.node(1).update_replicas("t", create.clone()).await,
@@ -206,12 +215,12 @@ async fn a_table_is_either_deleted_or_gets_its_first_replica() {
     let node = cluster.node(1);
     for delay_ms in (0..).map(|round: u64| round * round) {
         cluster.make_table().await;
-        let (table, create) =
-            (node.table("t").unwrap(), vec![ReplicaChange::Create("region-2".into())]);
+        let table = node.table("t").unwrap();
+        let create = vec![ReplicaChange::Create("region-2".into())];
         // The last step of a deletion that has seen no replica.
         let deletion = async {
             rt::sleep(Duration::from_millis(delay_ms)).await;
-            node.delete_regional(&table).await
+            node.context.delete_regional(&table).await
         };
         let (added, deleted) = tokio::join!(node.update_replicas("t", create), deletion);
         if added.is_ok() || deleted.is_err() {
@@ -219,7 +228,7 @@ async fn a_table_is_either_deleted_or_gets_its_first_replica() {
             break;
         }
         eventually("the name is released", async || node.table("t").is_none()).await;
-        assert!(node.control.global_state().tables().is_empty());
+        assert!(node.context.control.global_state().tables().is_empty());
     }
     cluster.stop().await;
 }

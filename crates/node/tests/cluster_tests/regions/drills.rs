@@ -34,7 +34,8 @@ async fn is_granted(node: &Node, request: DrillCall) -> bool {
 }
 
 fn acquire(id: &str, duration_ms: u64) -> DrillCall {
-    let (id, scenario) = (id.to_owned(), "test".to_owned());
+    let id = id.to_owned();
+    let scenario = "test".to_owned();
     DrillCall::Acquire(AcquireLeaseRequest { id, scenario, is_unattended: true, duration_ms })
 }
 
@@ -81,14 +82,14 @@ async fn runs(node: &Node) -> Vec<Run> {
 
 async fn await_undo(node: &Node) -> Run {
     eventually("the undo ends", async || {
-        node.control.global_state().drills().ended.as_deref() == Some(DRILL)
+        node.context.control.global_state().drills().ended.as_deref() == Some(DRILL)
     })
     .await;
     runs(node).await.remove(0)
 }
 
 fn status(node: &Node) -> RegionStatus {
-    node.control.global_state().regions()[REGION].status.clone()
+    node.context.control.global_state().regions()[REGION].status.clone()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -100,19 +101,22 @@ async fn a_silent_drill_is_undone_across_a_change_of_leader() {
     let pin = async || node.replication.move_tables(tables.clone(), Some(REGION.to_owned())).await;
     answered(pin).await;
     // The lease must not expire before the region is evacuated, however slow the machine is.
-    cluster.nodes.iter().for_each(|node| node.tasks.set_suspended("drill lease", true));
+    cluster.nodes.iter().for_each(|node| node.context.tasks.set_suspended("drill lease", true));
     assert!(is_granted(node, acquire(DRILL, 1_000)).await);
     assert!(is_granted(node, claim_evacuation()).await);
     assert!(!is_granted(node, acquire(NEXT, LONG_MS)).await);
     evacuate(node).await;
-    cluster.nodes.iter().for_each(|node| node.tasks.set_suspended("drill lease", false));
-    eventually("it expires", async || node.control.global_state().drills().is_over(DRILL)).await;
+    cluster.nodes.iter().for_each(|node| node.context.tasks.set_suspended("drill lease", false));
+    eventually("it expires", async || {
+        node.context.control.global_state().drills().has_lease_ended(DRILL)
+    })
+    .await;
     change_leader(&cluster.nodes, GLOBAL).await;
 
     let run = await_undo(node).await;
     assert_eq!((run.verdict, run.is_undo_abandoned), (RunVerdict::Undone, false));
     assert_eq!(status(node), RegionStatus::Active);
-    let global = node.control.global_state();
+    let global = node.context.control.global_state();
     assert!(global.tables().get(TABLE).unwrap().write_region.is(REGION));
     eventually("the drill's table is gone", async || {
         cluster.nodes.iter().all(|node| node.table(DRILL).is_none())
@@ -169,7 +173,8 @@ async fn runs_are_recorded_from_feature_level_4() {
         rto_ms: Some(900),
         ..TableResult::default()
     };
-    let (id, region) = ("one".to_owned(), Some(REGION.to_owned()));
+    let id = "one".to_owned();
+    let region = Some(REGION.to_owned());
     let run = Run { id, region, began_ms: 5, ended_ms: 9, tables: vec![result], ..Run::default() };
     let record = async |run: Run| call::<serde_json::Value>(node, DrillCall::Record(run)).await;
     assert!(!call::<DrillLease>(node, DrillCall::Lease).await.unwrap().is_supported);

@@ -1,7 +1,7 @@
 //! Handovers of traffic that returns to region 1, and evacuations that keep regional tables.
 
 use crate::cluster_tests::harness::accounts::{
-    KEYS, Request, TABLES, add, balance, deposit, key, send, start, succeeds,
+    KEYS, Request, TABLES, add, balance, deposit, key, send, send_with_tokens, start, succeeds,
 };
 use crate::cluster_tests::harness::hung_disk::HungDisk;
 use crate::cluster_tests::harness::testing::{
@@ -12,20 +12,21 @@ use futures_util::future::join_all;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::fault::FaultKind;
 use meridian_admin::notice::Notice;
+use meridian_api::RequestError;
 use meridian_api::backend::{Backend, ReplicaChange};
-use meridian_api::fencing::{self, Hold, Tokens};
 use meridian_base::{Cause, Change, Hlc, Incarnation, Origin, Position, Version, VersionVector};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionRecord, RegionStatus};
 use meridian_model::{AttributeValue, Key};
-use meridian_partition::transact::{Place, Transact, TransactId, TransactRef};
+use meridian_partition::transact::{Participant, Transact, TransactId, TransactRef};
 use meridian_partition::{Action, Returns, Write};
 use meridian_replica::items::RegionGate;
 use meridian_replica::messages::items::ItemRequest;
 use meridian_replica::messages::regions::RegionsRequest;
 use meridian_replica::options::DataDir;
 use meridian_replica::partitions::hosting::HostedPartition;
-use meridian_replica::partitions::pipeline::Order;
+use meridian_replica::partitions::pipeline::InternalRequest;
+use meridian_routing::fencing::{Hold, Tokens};
 use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -40,7 +41,7 @@ async fn two_regions() -> Cluster {
 }
 
 fn record(cluster: &Cluster) -> RegionRecord {
-    cluster.node(2).control.global_state().regions()[TARGET].clone()
+    cluster.node(2).context.control.global_state().regions()[TARGET].clone()
 }
 
 fn evacuate(abort: bool, keep_regional: bool) -> AdminCall {
@@ -48,7 +49,8 @@ fn evacuate(abort: bool, keep_regional: bool) -> AdminCall {
 }
 
 fn evacuate_second(target: Option<&str>) -> AdminCall {
-    let (region, target) = ("region-2".into(), target.map(Into::into));
+    let region = "region-2".into();
+    let target = target.map(Into::into);
     AdminCall::RegionEvacuate { region, target, abort: false, keep_regional: false }
 }
 
@@ -57,7 +59,7 @@ fn fail_back(cluster: &Cluster, force: bool) -> AdminCall {
     cluster
         .nodes
         .iter()
-        .for_each(|node| node.notices.add_abandoned([(TARGET.into(), u64::MAX)].into()));
+        .for_each(|node| node.context.notices.add_abandoned([(TARGET.into(), u64::MAX)].into()));
     AdminCall::RegionRestore { region: TARGET.into(), force }
 }
 
@@ -69,11 +71,11 @@ async fn drain(cluster: &Cluster) {
     let draining = RegionStatus::Draining { target: "region-2".into() };
     let replication = &cluster.node(2).replication;
     answered(async || {
-        replication.move_region(TARGET, draining.clone(), record(cluster).epoch).await
+        replication.set_region_status(TARGET, draining.clone(), record(cluster).epoch).await
     })
     .await;
     eventually("the partitions are frozen", async || {
-        let hosted = cluster.node(1).hosting.partitions();
+        let hosted = cluster.node(1).context.hosting.partitions();
         hosted.iter().all(|hosted| hosted.replica.marks().freeze.is_some())
     })
     .await;
@@ -92,12 +94,12 @@ pub(super) async fn held(
     tokens: &Tokens,
     request: &Request,
 ) -> Option<Hold> {
-    answered(async || {
-        match fencing::scope(Some(tokens.clone()), send(cluster, region, request)).await {
-            (Ok(_), None) => Ok(None),
-            (Err(ApiError::ServiceUnavailable(_)), Some(hold)) => Ok(Some(hold)),
-            other => Err(other),
+    answered(async || match send_with_tokens(cluster.node(region), request, Some(tokens)).await {
+        Ok(_) => Ok(None),
+        Err(RequestError { error: ApiError::ServiceUnavailable(_), hold: Some(hold), .. }) => {
+            Ok(Some(hold))
         }
+        other => Err(other),
     })
     .await
 }
@@ -117,7 +119,8 @@ pub(super) async fn lost_among(
     regions: &[usize],
     operation: impl Future<Output = ()>,
 ) -> usize {
-    let (is_over, acknowledged) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let is_over = AtomicBool::new(false);
+    let acknowledged = AtomicUsize::new(0);
     let client = async |region: usize| {
         let mut values = Vec::new();
         while !is_over.load(Relaxed) {
@@ -169,8 +172,8 @@ async fn a_failback_loses_no_forwarded_increment() {
 async fn no_write_is_forwarded_before_its_freeze_is_committed() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_with(2, |options| {
-        options.data = DataDir::Path(dir.path().join(options.node.to_string()));
-        options.partitions = 1;
+        options.options.data = DataDir::Path(dir.path().join(options.options.node.to_string()));
+        options.options.partitions = 1;
     });
     let cluster = cluster.await;
     cluster.make_table().await;
@@ -178,9 +181,10 @@ async fn no_write_is_forwarded_before_its_freeze_is_committed() {
     cluster.put(1, "k", "before").await;
     cluster.shows(2, "k", "before").await;
 
-    let hosted = cluster.node(1).hosting.partitions().remove(0);
+    let hosted = cluster.node(1).context.hosting.partitions().remove(0);
     // The leader does not thaw a freeze of a future epoch.
-    let (epoch, target) = (record(&cluster).epoch + 1, cluster.node(2).region_id().unwrap());
+    let epoch = record(&cluster).epoch + 1;
+    let target = cluster.node(2).context.region_id().unwrap();
     let disk = HungDisk::of(cluster.node(1));
     let observe = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -188,7 +192,8 @@ async fn no_write_is_forwarded_before_its_freeze_is_committed() {
         assert_eq!(cluster.get(2, "k").await.as_deref(), Some("before"));
         drop(disk);
     };
-    let freeze = answered(async || hosted.order(Order::Freeze { epoch, target }).await);
+    let freeze =
+        answered(async || hosted.execute_internal(InternalRequest::Freeze { epoch, target }).await);
     tokio::join!(biased; freeze, cluster.put(1, "k", "after"), observe);
     cluster.shows(2, "k", "after").await;
     cluster.stop().await;
@@ -205,7 +210,7 @@ async fn a_write_that_was_held_until_an_abort_stays_in_its_region() {
         let freeze = it.replica.marks().freeze.filter(|freeze| freeze.position > Position(0))?;
         Some((it.spec.partition, freeze))
     };
-    let (partition, freeze) = node.hosting.partitions().iter().find_map(written).unwrap();
+    let (partition, freeze) = node.context.hosting.partitions().iter().find_map(written).unwrap();
     let abort = async {
         admin(&cluster, evacuate(true, false)).await;
         succeeds(&cluster, 1, &increment()).await;
@@ -230,7 +235,8 @@ async fn an_evacuation_waits_for_the_writes_that_preceded_the_last_failback() {
         admin(fail_back(&cluster, false)).await;
         let evacuation = async {
             let began = Instant::now();
-            let (region, target) = (TARGET.into(), Some("region-3".into()));
+            let region = TARGET.into();
+            let target = Some("region-3".into());
             let response = admin(AdminCall::RegionEvacuate {
                 region,
                 target,
@@ -286,7 +292,10 @@ async fn a_fence_stops_only_the_traffic_that_has_moved() {
     fall_asleep(&cluster.nodes).await;
     let before = record(&cluster);
     admin(&cluster, AdminCall::RegionHandover { region: TARGET.into(), token: 0 }).await;
-    assert!(cluster.node(2).hosting.partitions().is_empty(), "sleeping partitions were woken");
+    assert!(
+        cluster.node(2).context.hosting.partitions().is_empty(),
+        "sleeping partitions were woken"
+    );
     let after = record(&cluster);
     assert_eq!((after.epoch, after.restored_ms), (before.epoch, None), "it is no failback");
 
@@ -298,7 +307,8 @@ async fn a_fence_stops_only_the_traffic_that_has_moved() {
     let scan = (Operation::Scan, json!({"TableName": TABLES[0], "ConsistentRead": true}));
     let statement = json!({"Statement": "INSERT INTO accounts VALUE {'pk': 'z'}"});
     let batch = (Operation::BatchExecuteStatement, json!({"Statements": [statement]}));
-    let (single, two_phase) = (deposit("one", &KEYS[..1]), deposit("all", &KEYS));
+    let single = deposit("one", &KEYS[..1]);
+    let two_phase = deposit("all", &KEYS);
     for request in [increment(), read(true), scan, batch, single, two_phase.clone()] {
         assert_eq!(held(&cluster, 2, &stale, &request).await, Some(Hold::Fence), "{request:?}");
     }
@@ -331,14 +341,16 @@ async fn a_fenced_region_forwards_nothing_to_a_target_without_that_fence() {
     let count = async || balance(&cluster, 2, TABLES[0], "a").await;
     // On a busy machine, the fence may be cancelled before the request arrives.
     eventually("a forwarded request is held", async || {
-        let (before, epoch) = (count().await, record(&cluster).handover.epoch);
+        let before = count().await;
+        let epoch = record(&cluster).handover.epoch;
         let fence = RegionsRequest::Fence { region: TARGET.into(), epoch };
-        answered(async || cluster.node(1).replication.answer_regions(fence.clone()).await).await;
+        answered(async || cluster.node(1).replication.handle_regions_request(fence.clone()).await)
+            .await;
         let is_held = held(&cluster, 1, &tokens, &increment()).await == Some(Hold::Fence);
         is_held && count().await == before
     })
     .await;
-    assert!(cluster.node(2).catalog().state().handover_fences().is_empty());
+    assert!(cluster.node(2).context.catalog().state().handover_fences().is_empty());
     cluster.stop().await;
 }
 
@@ -349,13 +361,16 @@ async fn an_unproven_failback_leaves_the_traffic_unless_it_is_forced() {
     let table = node.table(TABLES[0]).unwrap().id;
     let hold = async |name: &str, action| {
         let key = Key { partition: AttributeValue::S(name.into()), sort: None };
-        let partition = node.catalog().partition_at(table, &key.encode().into_bytes()).unwrap().id;
+        let partition =
+            node.context.catalog().partition_at(table, &key.encode().into_bytes()).unwrap().id;
         // Recovery leaves it alone, because it began in the future.
         let began_ms = node.now_ms() + 3_600_000;
-        let head = TransactRef { id: TransactId(7), home: Place { table, partition }, began_ms };
+        let head =
+            TransactRef { id: TransactId(7), home: Participant { table, partition }, began_ms };
         let write = Write { key, action, condition: None, returns: Returns::default() };
         let prepare = ItemRequest::Transact(Box::new(Transact::Prepare(head, vec![write])));
-        answered(async || node.items.at_partition(table, partition, &prepare).await).await;
+        answered(async || node.context.items.send_to_partition(table, partition, &prepare).await)
+            .await;
     };
     hold("checked", Action::Check).await;
 
@@ -388,9 +403,10 @@ pub(super) async fn deliver_deletion(
     ahead_ms: u64,
     is_late: bool,
 ) {
-    let (region, table) = (origin.region_id().unwrap(), node.table(table).unwrap().id);
+    let region = origin.context.region_id().unwrap();
+    let table = node.table(table).unwrap().id;
     let key = Key { partition: AttributeValue::S("a".into()), sort: None }.encode().into_bytes();
-    let partition = node.catalog().partition_at(table, &key).unwrap().id;
+    let partition = node.context.catalog().partition_at(table, &key).unwrap().id;
     let commit_ms = node.now_ms() + ahead_ms;
     let change = Change {
         key: key.clone(),
@@ -402,7 +418,7 @@ pub(super) async fn deliver_deletion(
         commit_ms,
     };
     let replicate = ItemRequest::Replicate(vec![change], is_late, None);
-    answered(async || node.items.at_key(table, &key, &replicate).await).await;
+    answered(async || node.context.items.send_by_key(table, &key, &replicate).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -442,11 +458,11 @@ async fn an_evacuation_avoids_a_target_that_the_routers_have_abandoned() {
         withdrawn: false,
         reason: "silent".into(),
     };
-    cluster.node(2).notices.add(vec![notice]).unwrap();
+    cluster.node(2).context.notices.add(vec![notice]).unwrap();
     let error = cluster.node(2).call(evacuate_second(Some(TARGET))).await.unwrap_err();
     assert!(error.to_string().contains("region failback region-1"), "{error}");
     admin(&cluster, evacuate_second(None)).await;
-    let global = cluster.node(2).control.global_state();
+    let global = cluster.node(2).context.control.global_state();
     assert_eq!(global.regions()["region-2"].handover.evacuated_to.as_deref(), Some("region-3"));
     cluster.stop().await;
 }
@@ -468,7 +484,8 @@ async fn a_parked_change_prevents_a_handover() {
 async fn a_fence_without_a_coordinator_is_cancelled() {
     let cluster = two_regions().await;
     let fence = RegionsRequest::Fence { region: TARGET.into(), epoch: 0 };
-    answered(async || cluster.node(2).replication.answer_regions(fence.clone()).await).await;
+    answered(async || cluster.node(2).replication.handle_regions_request(fence.clone()).await)
+        .await;
     eventually("the epoch advances", async || record(&cluster).handover.epoch == 1).await;
     assert_eq!(record(&cluster).handover.completed, None);
     assert_eq!(held(&cluster, 2, &token(1), &increment()).await, None);
@@ -482,7 +499,7 @@ async fn a_failback_warns_below_feature_level_3() {
     assert!(response["warnings"][0].as_str().unwrap().contains("upgrade finalize"), "{response}");
     let restored = record(&cluster);
     assert!(restored.restored_ms.is_some() && restored.handover == Default::default());
-    assert!(cluster.node(2).catalog().state().handover_fences().is_empty());
+    assert!(cluster.node(2).context.catalog().state().handover_fences().is_empty());
     cluster.stop().await;
 }
 
@@ -513,7 +530,7 @@ async fn an_evacuation_can_keep_regional_tables_and_asks_routers_to_hold_transac
 async fn an_interrupted_request_for_a_first_replica_does_not_block_a_failback() {
     let cluster = two_regions().await;
     cluster.make_table().await;
-    let control = &cluster.node(1).control;
+    let control = &cluster.node(1).context.control;
     let table = control.region_state().tables()["t"].clone();
     let first_step = Command::CreateGlobalTable {
         name: "t".to_owned(),
@@ -525,7 +542,7 @@ async fn an_interrupted_request_for_a_first_replica_does_not_block_a_failback() 
     let first_step = Command::If { expected: Vec::new(), commands: vec![first_step] };
     eventually("the table has a global record", async || {
         let _ = control.global(&first_step).await;
-        cluster.node(2).control.global_state().tables().contains_key("t")
+        cluster.node(2).context.control.global_state().tables().contains_key("t")
     })
     .await;
     assert_eq!(admin(&cluster, fail_back(&cluster, false)).await["handover"], "proven");
@@ -538,8 +555,9 @@ async fn a_table_that_is_being_backfilled_cannot_be_kept() {
     cluster.make_table().await;
     // The backfill waits for the pause, of which only the target knows.
     cluster.node(2).faults.set_network_faults(&[pause_replication(2)]);
-    let (node, create) = (cluster.node(1), vec![ReplicaChange::Create("region-2".into())]);
-    let is_added = || node.control.global_state().tables_of("region-2").next().is_some();
+    let node = cluster.node(1);
+    let create = vec![ReplicaChange::Create("region-2".into())];
+    let is_added = || node.context.control.global_state().tables_of("region-2").next().is_some();
     change(async || node.update_replicas("t", create.clone()).await, is_added).await;
     eventually("the refusal names the backfill", async || {
         node.call(evacuate(false, true)).await.unwrap_err().to_string().contains("being backfilled")

@@ -14,7 +14,7 @@ use meridian_api::backend::Backend;
 use meridian_base::{Hlc, Position, RegionId, Version};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Key};
-use meridian_partition::transact::{KEPT_MS, Token, TokenRecord, Transact};
+use meridian_partition::transact::{DECISION_RETENTION_MS, Token, TokenRecord, Transact};
 use meridian_partition::{ReadLimits, layout, read_token_log};
 use meridian_replica::messages::items::ItemRequest;
 use meridian_wire::{ApiError, Operation};
@@ -48,7 +48,7 @@ async fn put(cluster: &Cluster, region: usize, name: &str, n: u64) {
 
 fn token_records(cluster: &Cluster, region: usize) -> usize {
     let limits = ReadLimits { records: usize::MAX, bytes: usize::MAX };
-    let partitions = cluster.node(region).hosting.partitions();
+    let partitions = cluster.node(region).context.hosting.partitions();
     let counts = partitions.iter().map(|hosted| {
         let range = layout::token_log(hosted.spec.partition, Position(0), Position(u64::MAX));
         read_token_log(hosted.engine.as_ref(), range, limits).unwrap().entries.len()
@@ -147,7 +147,8 @@ async fn effects_that_arrive_through_a_third_region_bring_their_token() {
 
     cluster.node(1).faults.set_network_faults(&[pause_replication(3)]);
     cluster.node(3).faults.set_network_faults(&[pause_replication(1)]);
-    let (built_on, relayed) = (deposit("built-on", &["x"]), deposit("relayed", &KEYS));
+    let built_on = deposit("built-on", &["x"]);
+    let relayed = deposit("relayed", &KEYS);
     for request in [&relayed, &built_on] {
         succeeds(&cluster, 1, request).await;
     }
@@ -161,7 +162,7 @@ async fn effects_that_arrive_through_a_third_region_bring_their_token() {
     let records = 1 + KEYS.len() + 2;
     eventually("the records are forwarded", async || token_records(&cluster, 3) == records).await;
     is_in_progress(&cluster, 3, &relayed).await;
-    cluster.node(1).options.switch.set(true);
+    cluster.node(1).context.options.switch.set(true);
     cluster.node(3).faults.set_network_faults(&[]);
     let fail = || AdminCall::RegionFail {
         region: "region-1".to_owned(),
@@ -232,13 +233,13 @@ async fn more_records_than_one_message_holds_precede_the_next_write_and_expired_
         };
         let step = Transact::StoreTokenRecords((0..count).map(record).collect());
         let request = ItemRequest::Transact(Box::new(step));
-        answered(async || node.items.at_key(table, &key, &request).await).await;
+        answered(async || node.context.items.send_by_key(table, &key, &request).await).await;
         put(&cluster, 1, "a", count as u64).await;
     };
     store("brief", 2_500, 2_000).await;
     // Records that are logged at one position expire in the order of their tokens.
     reach(&cluster, 2, &["a"], 2_500).await;
-    store("lasting", LASTING, KEPT_MS).await;
+    store("lasting", LASTING, DECISION_RETENTION_MS).await;
     reach(&cluster, 2, &["a"], LASTING as u64).await;
     assert!(token_records(&cluster, 2) >= LASTING);
     for region in [1, 2] {

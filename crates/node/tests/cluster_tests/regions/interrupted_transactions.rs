@@ -1,9 +1,11 @@
 //! A transaction that is resolved after another region has written its item.
 
-use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
+use crate::cluster_tests::harness::testing::{Cluster, answered, awake, eventually};
 use meridian_api::backend::Backend;
 use meridian_model::{AttributeValue, Item, Key};
-use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
+use meridian_partition::transact::{
+    Participant, Transact, TransactId, TransactRef, TransactResponse,
+};
 use meridian_partition::{Action, Returns, Write};
 use meridian_replica::partitions::pipeline::TableSettings;
 use meridian_replica::sleep::closed_replicas::SleepingPartition;
@@ -15,24 +17,29 @@ async fn an_interrupted_transaction_does_not_overwrite_a_later_write() {
     let cluster = Cluster::global_table(2).await;
     cluster.put(1, "k", "first").await;
     cluster.shows(2, "k", "first").await;
-    let (node, text) = (cluster.node(1), |text: &str| AttributeValue::S(text.to_owned()));
-    let (table, key) = (node.table("t").unwrap().id, Key { partition: text("k"), sort: None });
-    let partition = node.catalog().partition_at(table, key.encode().as_bytes()).unwrap().id;
-    let hosted = node.hosting.partition(partition).unwrap();
+    let node = cluster.node(1);
+    let text = |text: &str| AttributeValue::S(text.to_owned());
+    let table = node.table("t").unwrap().id;
+    let key = Key { partition: text("k"), sort: None };
+    let partition = node.context.catalog().partition_at(table, key.encode().as_bytes()).unwrap().id;
+    let hosted = awake(node, partition).await;
     let send = async |step: Transact| answered(async || hosted.transact(step.clone()).await).await;
     let item = Item::from([("pk".to_owned(), text("k")), ("v".to_owned(), text("interrupted"))]);
     let write =
         Write { key, action: Action::Put(item), condition: None, returns: Returns::default() };
     // Recovery leaves a transaction alone until its start time is in the past.
     let began_ms = node.now_ms() + 3_600_000;
-    let head = TransactRef { id: TransactId(1), home: Place { table, partition }, began_ms };
+    let head = TransactRef { id: TransactId(1), home: Participant { table, partition }, began_ms };
     let is_closed_asleep = || {
-        let (replica, settings) = (hosted.replica.lock(), TableSettings::default());
-        SleepingPartition::of(&node.log, node.id(), &replica, settings, 0).unwrap().is_followed()
+        let replica = hosted.replica.lock();
+        let settings = TableSettings::default();
+        SleepingPartition::of(&node.context.log, node.context.id(), &replica, settings, 0)
+            .unwrap()
+            .is_followed()
     };
     eventually("the cursor is stored", async || is_closed_asleep()).await;
     let prepared = send(Transact::Prepare(head, vec![write])).await;
-    let TransactAnswer::Held(_, held_ms) = prepared else { panic!("{prepared:?}") };
+    let TransactResponse::Prepared(_, held_ms) = prepared else { panic!("{prepared:?}") };
     assert!(!is_closed_asleep(), "liveness rounds would close the reserved version");
 
     // The versions of a new leader are ahead of its clock.

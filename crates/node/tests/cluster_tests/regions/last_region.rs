@@ -3,6 +3,7 @@
 use super::drills::begin_evacuation_drill;
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually, pause_replication};
 use meridian_admin::backend::AdminError;
+use meridian_api::backend::Backend;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{AutomaticLoss, RegionRecord, RegionStatus, STANDBY_LAG_MS_MAX};
 use std::time::Duration;
@@ -12,7 +13,8 @@ const SERVING: &str = "region-2";
 const SILENT_MS_MIN: u64 = 3_000;
 
 async fn start(level: FeatureLevel, auto_fail_ms: Option<u64>) -> Cluster {
-    let cluster = Cluster::start_at(level, 3, |options| options.auto_fail_ms = auto_fail_ms).await;
+    let cluster =
+        Cluster::start_at(level, 3, |options| options.options.auto_fail_ms = auto_fail_ms).await;
     cluster.make_table().await;
     cluster.add_replica(2).await;
     cluster
@@ -22,15 +24,23 @@ async fn evacuate(cluster: &Cluster) {
     answered(async || cluster.node(1).replication.evacuate(STANDBY, None, false).await).await;
     cluster.put(2, "k", "before").await;
     cluster.shows(1, "k", "before").await;
+    // One item proves nothing about the other partitions, which announce their progress by themselves.
+    let node = cluster.node(1);
+    eventually("the standby is current", async || {
+        let global = node.context.control.global_state();
+        let standby = node.replication.find_standby(&global, SERVING, node.now_ms()).await;
+        standby.is_some_and(|standby| standby.is_current)
+    })
+    .await;
 }
 
 fn record(cluster: &Cluster, region: &str) -> RegionRecord {
-    cluster.node(1).control.global_state().regions()[region].clone()
+    cluster.node(1).context.control.global_state().regions()[region].clone()
 }
 
 async fn stop_serving_region(cluster: &Cluster) {
     cluster.node(2).stop().await;
-    eventually("it is silent", async || !cluster.node(1).region_answers(SERVING)).await;
+    eventually("it is silent", async || !cluster.node(1).context.is_region_alive(SERVING)).await;
 }
 
 async fn assert_reactivated(cluster: &Cluster) {
@@ -65,7 +75,7 @@ async fn the_standby_of_a_drill_is_reactivated_under_the_manual_policy() {
     stop_serving_region(&cluster).await;
     assert_reactivated(&cluster).await;
     eventually("the reports are withdrawn", async || {
-        cluster.node(1).control.global_state().silences().is_empty()
+        cluster.node(1).context.control.global_state().silences().is_empty()
     })
     .await;
     cluster.stop().await;
@@ -93,7 +103,7 @@ async fn a_standby_that_fell_behind_is_reactivated_only_by_force() {
     tokio::time::sleep(Duration::from_millis(STANDBY_LAG_MS_MAX + 3_000)).await;
     stop_serving_region(&cluster).await;
     eventually("both regions report it", async || {
-        node.control.global_state().silences().get(SERVING).is_some_and(|by| by.len() == 2)
+        node.context.control.global_state().silences().get(SERVING).is_some_and(|by| by.len() == 2)
     })
     .await;
     tokio::time::sleep(Duration::from_secs(3)).await;

@@ -14,6 +14,7 @@ pub(crate) mod lost_quorum;
 mod namesakes;
 pub(crate) mod notices;
 mod operations;
+mod outages;
 mod readiness;
 pub(crate) mod region_members;
 pub(crate) mod rpo_limit;

@@ -17,7 +17,7 @@ const TABLE: &str = TABLES[0];
 
 /// Tells every node that the routers have left the first region.
 async fn post_notice(cluster: &Cluster) -> Notice {
-    let record = cluster.node(1).control.global_state().regions()["region-1"].clone();
+    let record = cluster.node(1).context.control.global_state().regions()["region-1"].clone();
     let notice = Notice {
         group: vec!["region-1".to_owned(), "region-2".to_owned()],
         region: "region-1".to_owned(),
@@ -60,11 +60,12 @@ async fn a_failback_lists_what_arrived_under_a_notice_and_voids_the_notice() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_notice_strands_no_write_of_a_table_that_stays_in_its_write_region() {
     let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
-    let (home, target) = (cluster.node(1), cluster.node(2));
+    let home = cluster.node(1);
+    let target = cluster.node(2);
     let to = || Some("region-1".to_owned());
     answered(async || home.replication.move_tables(vec![TABLE.to_owned()], to()).await).await;
     eventually("the other region knows the write region", async || {
-        target.control.global_state().tables()[TABLE].write_region.is("region-1")
+        target.context.control.global_state().tables()[TABLE].write_region.is("region-1")
     })
     .await;
     post_notice(&cluster).await;
@@ -87,7 +88,7 @@ async fn a_notice_strands_no_write_of_a_table_that_stays_in_its_write_region() {
 
 /// Sends a request while no pipeline of the first region accepts work, as behind a slow disk.
 async fn send_queued(cluster: &Cluster, request: &Request) -> Result<(), ApiError> {
-    let partitions = cluster.node(1).hosting.partitions();
+    let partitions = cluster.node(1).context.hosting.partitions();
     let mut full = Vec::new();
     for hosted in &partitions {
         full.push(hosted.queue.reserve_many(hosted.queue.max_capacity()).await);

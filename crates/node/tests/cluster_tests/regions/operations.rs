@@ -25,7 +25,7 @@ async fn interrupt<T>(
     kind: Kind,
     command: impl AsyncFnMut() -> Result<T, AdminError>,
 ) {
-    let mut states = node.control.watch_global();
+    let mut states = node.context.control.watch_global();
     tokio::select! {
         biased;
         _ = states.wait_for(|state| state.running_operation(REGION, kind).is_some()) => {}
@@ -42,7 +42,7 @@ async fn await_state(node: &Node, id: &str, state: OperationState) {
 }
 
 fn record(node: &Node) -> (RegionStatus, u64) {
-    let known = node.control.global_state().regions()[REGION].clone();
+    let known = node.context.control.global_state().regions()[REGION].clone();
     (known.status, known.epoch)
 }
 
@@ -51,7 +51,8 @@ async fn an_evacuation_outlives_its_executor_and_is_reported_again() {
     let mut cluster = Cluster::start(3).await;
     cluster.make_table().await;
     cluster.add_replica(2).await;
-    let (executor, node) = (cluster.nodes.pop().unwrap(), cluster.node(2));
+    let executor = cluster.nodes.pop().unwrap();
+    let node = cluster.node(2);
     interrupt(&executor, Kind::Evacuate, async || {
         executor.replication.evacuate(REGION, None, false).await
     })
@@ -88,14 +89,14 @@ async fn an_interrupted_failback_completes_and_keeps_its_stranded_writes() {
     );
 
     // A node that has not seen the end of the failback yet sends another write as stranded.
-    let restored_ms = node.control.global_state().regions()[REGION].restored_ms;
+    let restored_ms = node.context.control.global_state().regions()[REGION].restored_ms;
     eventually("the clock has advanced", async || Some(node.now_ms()) > restored_ms).await;
     deliver_deletion([cluster.node(1), node], "t", 0, true).await;
     assert!(answered(failback).await.stranded.contains(&again.stranded[0]));
 
     // A router without `follow_routers` leaves the region.
-    let restored_ms = node.control.global_state().regions()[REGION].restored_ms.unwrap();
-    node.notices.add_abandoned([(REGION.into(), restored_ms)].into());
+    let restored_ms = node.context.control.global_state().regions()[REGION].restored_ms.unwrap();
+    node.context.notices.add_abandoned([(REGION.into(), restored_ms)].into());
     assert_eq!(answered(failback).await.epoch, 6);
     assert!(answered(failback).await.unchanged);
     cluster.stop().await;
@@ -135,13 +136,13 @@ async fn an_interrupted_rebuild_restores_exactly_the_former_tables() {
     await_state(&node, "rebuild/region-1", OperationState::Completed).await;
     assert_eq!(get(&new, "k").await.as_deref(), Some("kept"));
     assert_eq!(new.table_names(None, 9), ["t"]);
-    assert!(node.control.global_state().has_completed_rebuild(REGION));
+    assert!(node.context.control.global_state().has_completed_rebuild(REGION));
     assert_eq!(answered(rebuild).await.tables.unwrap(), ["t"]);
 
     let misspelled = || Selection::Named(vec!["none".into()]);
     answered(async || node.regions.region_add_and_fill(REGION, true, misspelled()).await).await;
     await_state(&node, "rebuild/region-1", OperationState::Failed).await;
-    assert!(!node.control.global_state().has_completed_rebuild(REGION));
+    assert!(!node.context.control.global_state().has_completed_rebuild(REGION));
     assert_eq!(
         status(&node).await.incomplete_regions[0].progress,
         "no other region has a table none"
@@ -164,7 +165,7 @@ async fn an_addition_during_a_rebuild_keeps_the_former_tables() {
     })
     .await;
     eventually("it has ended", async || {
-        node.control.global_state().running_operation(REGION, Kind::Add).is_none()
+        node.context.control.global_state().running_operation(REGION, Kind::Add).is_none()
     })
     .await;
     assert_eq!(new.table_names(None, 9), ["t"]);
@@ -187,11 +188,14 @@ async fn concurrent_additions_of_a_region_choose_one_founder() {
     };
     tokio::join!(add(1), add(2));
     assert_eq!(
-        new.iter().filter(|it| it.identity_file.founding().unwrap().founds_region).count(),
+        new.iter()
+            .filter(|it| it.context.identity_file.bootstrap_record().unwrap().founds_region)
+            .count(),
         1
     );
-    let voters =
-        |node: &Arc<Node>| node.hosting.group(GroupId::Region).map(|it| it.status().voters.len());
+    let voters = |node: &Arc<Node>| {
+        node.context.hosting.group(GroupId::Region).map(|it| it.status().voters.len())
+    };
     eventually("they form one group", async || new.iter().all(|it| voters(it) == Some(2))).await;
     cluster.nodes.extend(new);
     cluster.stop().await;

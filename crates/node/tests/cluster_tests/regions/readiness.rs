@@ -9,7 +9,8 @@ use meridian_node::admin::readiness::evidence;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_table_that_is_predicted_to_need_an_operator_is_named_in_the_outage() {
     let cluster = Cluster::global_table(3).await;
-    let (replication, writer) = (&cluster.node(1).replication, "region-2");
+    let replication = &cluster.node(1).replication;
+    let writer = "region-2";
     answered(async || replication.move_tables(vec!["t".into()], Some(writer.into())).await).await;
     cluster.put(2, "k", "v").await;
     answered(async || {

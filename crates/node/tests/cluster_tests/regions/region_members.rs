@@ -10,7 +10,7 @@ use meridian_control::global::{Command, RegionStatus};
 use meridian_membership::bootstrap::record;
 use meridian_node::Node;
 use meridian_node::NodeOptions;
-use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
+use meridian_replica::messages::regions::{RegionsRequest, RegionsResponse};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -28,15 +28,16 @@ pub(super) async fn empty_node_with(
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = listener.local_addr().unwrap().to_string();
     let mut options = options(id, peer);
-    options.region = region.to_owned();
-    options.seeds = vec![seed.options.addresses.peer.clone()];
+    options.options.region = region.to_owned();
+    options.options.seeds = vec![seed.context.options.addresses.peer.clone()];
     change(&mut options);
     Node::start(options, listener).await.unwrap()
 }
 
 /// Gives a command until it is taken.
 pub(super) async fn call_with_retries(node: &Node, call: AdminCall) -> Value {
-    let (mut done, mut last) = (None, None);
+    let mut done = None;
+    let mut last = None;
     eventually("an operator's command is done", async || {
         match node.call(call.clone()).await {
             Ok(answer) => done = Some(answer),
@@ -75,7 +76,7 @@ async fn a_region_without_disks_is_rebuilt_and_another_is_added() {
         cluster.shows(reader, "gone", "before").await;
     }
     let lost = cluster.nodes.remove(0);
-    lost.options.switch.set(true);
+    lost.context.options.switch.set(true);
     let region = || "region-1".to_owned();
     let survivor = Arc::clone(&cluster.nodes[0]);
     let fail = AdminCall::RegionFail {
@@ -114,7 +115,7 @@ async fn a_region_without_disks_is_rebuilt_and_another_is_added() {
 
     // The old nodes come back: nothing of them arrives, and they serve nobody.
     put(&lost, "gone", "again").await;
-    lost.options.switch.set(false);
+    lost.context.options.switch.set(false);
     eventually("the old node knows", async || lost.ready().is_err()).await;
     assert_eq!(cluster.get(2, "gone").await, None);
 
@@ -140,16 +141,18 @@ async fn with_a_witness_either_of_two_regions_can_be_lost() {
     let add = AdminCall::RegionAdd { region: "witness".to_owned(), rebuild: false };
     call_with_retries(&survivor, add).await;
     eventually("the witness votes", async || {
-        let group = witness.hosting.global();
+        let group = witness.context.hosting.global();
         let status = group.map(|group| group.status());
         // While the voters change, the earlier ones decide too.
         status.is_some_and(|s| {
-            s.members_settled && s.configs.len() == 1 && s.voters.contains(&witness.id())
+            s.is_membership_applied
+                && s.configs.len() == 1
+                && s.voters.contains(&witness.context.id())
         })
     })
     .await;
     // The one that has had the majority.
-    cluster.nodes[0].options.switch.set(true);
+    cluster.nodes[0].context.options.switch.set(true);
     let fail = AdminCall::RegionFail {
         region: "region-1".to_owned(),
         override_epoch: None,
@@ -161,7 +164,7 @@ async fn with_a_witness_either_of_two_regions_can_be_lost() {
         .create_table("later", crate::cluster_tests::harness::testing::definition(), Vec::new())
         .await
         .unwrap();
-    cluster.nodes[0].options.switch.set(false);
+    cluster.nodes[0].context.options.switch.set(false);
     let restore = AdminCall::RegionRestore { region: "region-1".to_owned(), force: false };
     let restored = call_with_retries(&survivor, restore).await;
     assert_eq!(restored["made_meanwhile"], serde_json::json!(["later"]));
@@ -173,7 +176,8 @@ async fn with_a_witness_either_of_two_regions_can_be_lost() {
 async fn regions_are_not_rebuilt_or_removed_on_an_unconfirmed_global_state() {
     let cluster = Cluster::start(3).await;
     futures_util::future::join(cluster.node(2).stop(), cluster.node(3).stop()).await;
-    let (node, began) = (cluster.node(1), std::time::Instant::now());
+    let node = cluster.node(1);
+    let began = std::time::Instant::now();
     for done in [
         node.regions.region_add("region-2", true).await.map(drop),
         node.regions.region_remove("region-2", false).await.map(drop),
@@ -195,12 +199,13 @@ async fn a_recovering_region_takes_over_when_the_last_active_one_fails() {
         force: true,
     };
     let epoch = call_with_retries(node, fail(1)).await["epoch"].as_u64().unwrap();
-    let recover =
-        async || node.replication.move_region("region-1", RegionStatus::Recovering, epoch).await;
-    let status = || node.control.global_state().regions()["region-1"].status.clone();
+    let recover = async || {
+        node.replication.set_region_status("region-1", RegionStatus::Recovering, epoch).await
+    };
+    let status = || node.context.control.global_state().regions()["region-1"].status.clone();
     change(recover, || status() == RegionStatus::Recovering).await;
     call_with_retries(node, fail(2)).await;
-    cluster.node(3).options.switch.set(true);
+    cluster.node(3).context.options.switch.set(true);
     assert_eq!(call_with_retries(node, fail(3)).await["state"], "Lost");
     assert_eq!(status(), RegionStatus::Active);
     cluster.put(1, "k", "served").await;
@@ -215,20 +220,22 @@ async fn a_failback_that_replaces_the_last_active_region_lists_its_stranded_writ
         async |region| answered(async || node.regions.region_fail(region, None, true).await).await;
     fail("region-1").await;
     fail("region-2").await;
-    cluster.node(3).options.switch.set(true);
+    cluster.node(3).context.options.switch.set(true);
     eventually("the others have a quorum", async || {
-        !node.region_answers("region-3") && node.replication.confirm_global().await
+        !node.context.is_region_alive("region-3") && node.replication.confirm_global().await
     })
     .await;
     // Only now is it certain that region 3 has stopped receiving.
     cluster.put(1, "left-behind", "v").await;
     let written = tokio::time::Instant::now();
-    let known = || node.control.global_state().regions()["region-1"].clone();
+    let known = || node.context.control.global_state().regions()["region-1"].clone();
     let force = async {
         eventually("it has begun", async || known().status == RegionStatus::Recovering).await;
         // The two steps of a forced failure, far enough apart for the failback to notice the first.
         let activate = async || {
-            node.replication.move_region("region-1", RegionStatus::Active, known().epoch).await
+            node.replication
+                .set_region_status("region-1", RegionStatus::Active, known().epoch)
+                .await
         };
         change(activate, || known().status == RegionStatus::Active).await;
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
@@ -240,7 +247,7 @@ async fn a_failback_that_replaces_the_last_active_region_lists_its_stranded_writ
 
     // A write that arrives from an Active region within 2 s has only lagged, and is not stranded.
     tokio::time::sleep_until(written + std::time::Duration::from_millis(2_500)).await;
-    cluster.node(3).options.switch.set(false);
+    cluster.node(3).context.options.switch.set(false);
     answered(async || node.replication.fail_back("region-3", false).await).await;
     let repeated = answered(async || node.replication.fail_back("region-1", false).await).await;
     assert!(format!("{:?}", repeated.stranded).contains("left-behind"), "{repeated:?}");
@@ -251,8 +258,9 @@ async fn a_failback_that_replaces_the_last_active_region_lists_its_stranded_writ
 async fn a_node_without_a_catalog_does_not_deny_a_table() {
     let mut cluster = Cluster::global_table(2).await;
     let empty = empty_node(11, "region-1", cluster.node(1)).await;
-    let answer = empty.replication.answer_regions(RegionsRequest::Table { name: "t".into() }).await;
-    assert!(matches!(answer, Ok(RegionsAnswer::NotHere)));
+    let answer =
+        empty.replication.handle_regions_request(RegionsRequest::Table { name: "t".into() }).await;
+    assert!(matches!(answer, Ok(RegionsResponse::NotHere)));
     cluster.nodes.push(empty);
     cluster.stop().await;
 }
@@ -272,7 +280,7 @@ async fn one_call_removes_a_region_with_its_replicas() {
     let cluster = Cluster::global_table(3).await;
     let survivor = cluster.node(2);
     remove_first_region(survivor).await;
-    assert_eq!(survivor.control.global_state().tables()["t"].status_in("region-1"), None);
+    assert_eq!(survivor.context.control.global_state().tables()["t"].status_in("region-1"), None);
     cluster.stop().await;
 }
 
@@ -281,9 +289,10 @@ async fn an_incomplete_replica_becomes_regional_when_its_only_source_is_removed(
     // Later levels keep the replica until it is promoted.
     let cluster = Cluster::start_at(FeatureLevel(3), 3, |_| ()).await;
     cluster.make_table().await;
-    let (survivor, table) = (cluster.node(2), cluster.node(1).table("t").unwrap());
+    let survivor = cluster.node(2);
+    let table = cluster.node(1).table("t").unwrap();
     // Otherwise the replica would be backfilled.
-    cluster.node(3).options.switch.set(true);
+    cluster.node(3).context.options.switch.set(true);
     let share = Command::CreateGlobalTable {
         name: "t".to_owned(),
         table: table.id,
@@ -293,8 +302,9 @@ async fn an_incomplete_replica_becomes_regional_when_its_only_source_is_removed(
     };
     let add = Command::AddReplica { name: "t".to_owned(), region: "region-3".to_owned(), at_ms: 2 };
     let command = Command::If { expected: Vec::new(), commands: vec![share, add] };
-    let _ = answered(async || survivor.control.global(&command).await).await;
-    let record = || survivor.control.global_state().tables().get("t").map(|it| it.replicas.len());
+    let _ = answered(async || survivor.context.control.global(&command).await).await;
+    let record =
+        || survivor.context.control.global_state().tables().get("t").map(|it| it.replicas.len());
     eventually("the replica is recorded", async || record() == Some(2)).await;
 
     remove_first_region(survivor).await;
@@ -307,7 +317,7 @@ async fn a_region_is_not_reported_as_filled_on_an_unconfirmed_state() {
     let cluster = Cluster::global_table(3).await;
     let node = cluster.node(2);
     filled(node, "region-1").await;
-    node.options.switch.set(true);
+    node.context.options.switch.set(true);
     eventually("it cannot be confirmed", async || !node.replication.confirm_global().await).await;
     let response = node.replication.fill("region-1", None, None).await.unwrap();
     let table = &response.tables[0];
@@ -315,7 +325,7 @@ async fn a_region_is_not_reported_as_filled_on_an_unconfirmed_state() {
     let response =
         node.replication.fill("new-region", Some(vec!["newer".into()]), None).await.unwrap();
     assert!(response.problem.is_some(), "the list may be incomplete: {response:?}");
-    node.options.switch.set(false);
+    node.context.options.switch.set(false);
     filled(node, "region-1").await;
     cluster.stop().await;
 }
@@ -326,11 +336,11 @@ async fn a_region_is_not_reported_as_lost_on_an_unconfirmed_state() {
     let node = cluster.node(2);
     let fail = async || node.regions.region_fail("region-1", None, true).await;
     answered(fail).await;
-    node.options.switch.set(true);
+    node.context.options.switch.set(true);
     eventually("it cannot be confirmed", async || !node.replication.confirm_global().await).await;
     let response = fail().await;
     assert!(matches!(response, Err(AdminError::Unavailable(_))), "{response:?}");
-    node.options.switch.set(false);
+    node.context.options.switch.set(false);
     assert_eq!(answered(fail).await.state.as_str(), "Lost");
     cluster.stop().await;
 }
@@ -338,12 +348,15 @@ async fn a_region_is_not_reported_as_lost_on_an_unconfirmed_state() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rebuild_names_a_waiting_node_whose_id_was_used() {
     let mut cluster = Cluster::start(3).await;
-    let (node, region) = (Arc::clone(&cluster.nodes[1]), "region-4");
+    let node = Arc::clone(&cluster.nodes[1]);
+    let region = "region-4";
     // The state after a failed invitation.
     let first = empty_node(11, region, &node).await;
     let add = Command::AddRegion { region: region.to_owned(), at_ms: 1 };
-    for command in [add, record::upsert_command(first.id(), &first.founder())] {
-        let _ = answered(async || node.control.global(&command).await).await;
+    for command in
+        [add, record::upsert_command(first.context.id(), &first.context.bootstrap_node())]
+    {
+        let _ = answered(async || node.context.control.global(&command).await).await;
     }
     answered(async || node.regions.region_fail(region, None, true).await).await;
 
@@ -367,7 +380,8 @@ async fn a_rebuild_names_a_waiting_node_whose_id_was_used() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_rebuild_of_a_region_that_is_lost_again_continues_after_a_failback() {
     let mut cluster = Cluster::global_table(3).await;
-    let (survivor, region) = (Arc::clone(cluster.node(2)), "region-1");
+    let survivor = Arc::clone(cluster.node(2));
+    let region = "region-1";
     cluster.nodes.remove(0).stop().await;
     remove_first_region(&survivor).await;
     cluster.nodes.push(empty_node(11, region, &survivor).await);
@@ -376,7 +390,8 @@ async fn an_interrupted_rebuild_of_a_region_that_is_lost_again_continues_after_a
     answered(rebuild).await;
     answered(async || survivor.regions.region_fail(region, None, true).await).await;
 
-    eventually("the new node responds", async || survivor.replication.region_answers(region)).await;
+    eventually("the new node responds", async || survivor.replication.node.is_region_alive(region))
+        .await;
     let refusal = answered(async || match rebuild().await {
         Err(AdminError::Unavailable(reason)) => Err(reason),
         result => Ok(result.unwrap_err()),

@@ -4,7 +4,8 @@ use crate::cluster_tests::harness::accounts::{
     KEYS, Request, TABLES, add, balance, deposit, send, start, succeeds, transaction,
 };
 use crate::cluster_tests::harness::testing::{
-    Cluster, answered, change, definition, eventually, pause_replication, region_fault,
+    Cluster, after_closed_timestamps, answered, awake, change, definition, eventually,
+    pause_replication, region_fault,
 };
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::cluster_tests::splits::split_all;
@@ -16,7 +17,7 @@ use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::Command;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_control::table::GlobalSnapshot;
-use meridian_partition::transact::{Transact, TransactAnswer};
+use meridian_partition::transact::{Transact, TransactResponse};
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::rpo_gate::RpoPeers;
 use meridian_runtime as rt;
@@ -33,8 +34,9 @@ fn set_rpo(table: &str, limit: Option<RpoLimit>) -> AdminCall {
 }
 
 fn open_partitions(cluster: &Cluster, table: &str) -> Vec<Arc<HostedPartition>> {
-    let (node, id) = (cluster.node(1), cluster.node(1).table(table).unwrap().id);
-    node.hosting.partitions().into_iter().filter(|it| it.spec.table == id).collect()
+    let node = cluster.node(1);
+    let id = cluster.node(1).table(table).unwrap().id;
+    node.context.hosting.partitions().into_iter().filter(|it| it.spec.table == id).collect()
 }
 
 /// Sets the limit, and waits until the first region enforces it.
@@ -74,7 +76,8 @@ async fn is_refused(cluster: &Cluster, request: &Request) {
 }
 
 async fn fail(cluster: &Cluster, region: usize, through: usize) {
-    let (region, node) = (format!("region-{region}"), cluster.node(through));
+    let region = format!("region-{region}");
+    let node = cluster.node(through);
     let call = AdminCall::RegionFail {
         region,
         override_epoch: None,
@@ -181,7 +184,7 @@ async fn a_refused_commit_cannot_take_effect_later() {
         let interfere = async {
             while prepared.is_none() {
                 for home in open_partitions(&cluster, BOUNDED) {
-                    let held = home.abandoned(u64::MAX).await.unwrap_or_default().held;
+                    let held = home.abandoned_transactions(u64::MAX).await.unwrap_or_default().held;
                     prepared = held.first().map(|head| (home, *head)).or(prepared.take());
                 }
             }
@@ -194,7 +197,10 @@ async fn a_refused_commit_cannot_take_effect_later() {
             response = send(&cluster, 1, &request) => response,
             never = interfere => never,
         };
-        let (Err(ApiError::RpoLimitReached(_)), Some((home, head))) = (response, prepared) else {
+        let Err(ApiError::RpoLimitReached(_)) = response else {
+            return false;
+        };
+        let Some((home, head)) = prepared else {
             return false;
         };
         for table in TABLES {
@@ -202,7 +208,7 @@ async fn a_refused_commit_cannot_take_effect_later() {
         }
         set_gates(BOUNDED, None);
         let delayed = Transact::Commit(head, None, Vec::new(), head.began_ms);
-        home.transact(delayed).await == Ok(TransactAnswer::Aborted)
+        home.transact(delayed).await == Ok(TransactResponse::Aborted)
     })
     .await;
     cluster.stop().await;
@@ -212,12 +218,12 @@ async fn a_refused_commit_cannot_take_effect_later() {
 async fn the_limit_is_waived_while_the_only_other_replica_is_lost_and_ends_with_that_replica() {
     let cluster = bounded(3, 2, &[BOUNDED]).await;
     let node = cluster.node(1);
-    cluster.node(2).options.switch.set(true);
+    cluster.node(2).context.options.switch.set(true);
     await_refusals(&cluster).await;
     fail(&cluster, 2, 1).await;
     succeeds(&cluster, 1, &deposit("alone", &KEYS)).await;
 
-    cluster.node(2).options.switch.set(false);
+    cluster.node(2).context.options.switch.set(false);
     answered(async || {
         node.call(AdminCall::RegionRestore { region: "region-2".into(), force: false }).await
     })
@@ -259,11 +265,13 @@ async fn leaders_that_were_never_acknowledged_start_from_the_stored_timestamp() 
     succeeds(&cluster, 1, &deposit("connected", &KEYS)).await;
     eventually("the acknowledgements are stored", async || {
         let partitions = node.table(BOUNDED).unwrap().partitions.clone();
-        partitions.iter().all(|id| node.hosting.marks(*id).unwrap().acknowledged.contains_key(&2))
+        partitions
+            .iter()
+            .all(|id| node.context.hosting.marks(*id).unwrap().acknowledged.contains_key(&2))
     })
     .await;
     cluster.node(2).stop().await;
-    let stopped_ms = node.now_ms();
+    let stopped_ms = after_closed_timestamps(node).await;
     // Like a restarted replica, a child has only its marks.
     split_all(node, BOUNDED).await;
     succeeds(&cluster, 1, &deposit("alone", &KEYS)).await;
@@ -275,7 +283,7 @@ async fn leaders_that_were_never_acknowledged_start_from_the_stored_timestamp() 
 
 /// The oldest timestamp that the second region has acknowledged for a sleeping partition of the first, ms.
 fn acknowledged_in_sleep_ms(cluster: &Cluster) -> Option<u64> {
-    let sleeping = cluster.node(1).hosting.sleeping_partitions();
+    let sleeping = cluster.node(1).context.hosting.sleeping_partitions();
     sleeping.iter().map(|one| one.acknowledged().get(&2).map(|closed| closed.ms())).min().flatten()
 }
 
@@ -289,12 +297,12 @@ async fn a_waking_leader_starts_from_the_last_acknowledged_roster() {
     let is_renewed = async || acknowledged_in_sleep_ms(&cluster) > Some(slept_ms);
     eventually("a roster is acknowledged", is_renewed).await;
     cluster.node(2).stop().await;
-    let stopped_ms = node.now_ms();
+    let stopped_ms = after_closed_timestamps(node).await;
 
     let partition = node.table(BOUNDED).unwrap().partitions[0];
     // The second round shows that the timestamp survives another sleep without any roster.
     for _ in 0..2 {
-        let hosted = answered(async || node.hosting.wake(partition).await.ok_or("asleep")).await;
+        let hosted = awake(node, partition).await;
         let start_ms = || hosted.rpo_gate.version_limit().unwrap().ms() - RpoLimit::MAX.ms();
         eventually("the gate opens", async || start_ms() > slept_ms).await;
         assert!(start_ms() <= stopped_ms, "it did not start from its own clock");
@@ -312,7 +320,7 @@ async fn rosters_do_not_renew_the_limit_of_a_lost_or_paused_region() {
         fall_asleep([node]).await;
         // A response that was under way may still arrive, with an earlier timestamp.
         let since_ms = node.now_ms();
-        let has_rounds = async || node.liveness_round.borrow().closed_ms > since_ms + 2_000;
+        let has_rounds = async || node.context.liveness_round.borrow().closed_ms > since_ms + 2_000;
         eventually("more rosters were sent", has_rounds).await;
         assert!(acknowledged_in_sleep_ms(&cluster) <= Some(since_ms));
     };
@@ -343,14 +351,15 @@ fn isolate_control(cluster: &Cluster, region: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_leader_with_a_stale_global_state_keeps_the_limit() {
     let cluster = start(FeatureLevel(2), 3, 2, &[BOUNDED]).await;
-    let (node, table) = (cluster.node(1), cluster.node(1).table(BOUNDED).unwrap());
+    let node = cluster.node(1);
+    let table = cluster.node(1).table(BOUNDED).unwrap();
     isolate_control(&cluster, 1);
     // What a previous leader of the region has recorded.
     let known = table.global.clone().unwrap();
     let newer =
         GlobalSnapshot { version: known.version + 1, rpo_limit: Some(RpoLimit::MIN), ..known };
     let record = Command::SetGlobal { table: table.id, global: Some(newer) };
-    answered(async || node.control.region(&record).await).await.unwrap();
+    answered(async || node.context.control.region(&record).await).await.unwrap();
     let limit = || node.table(BOUNDED).unwrap().rpo_limit();
     eventually("the catalog has it", async || limit().is_some()).await;
     rt::sleep(Duration::from_secs(3)).await;

@@ -29,9 +29,9 @@ async fn stand_still(time: Duration) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_is_lost_when_it_is_silent_and_not_when_all_stood_still() {
     let cluster =
-        Cluster::start_with(3, |options| options.auto_fail_ms = Some(SILENT_MS_MIN)).await;
+        Cluster::start_with(3, |options| options.options.auto_fail_ms = Some(SILENT_MS_MIN)).await;
     let lost = || {
-        let state = cluster.node(1).control.global_state();
+        let state = cluster.node(1).context.control.global_state();
         let mut regions = state.regions().iter();
         regions
             .find(|(_, region)| region.status == RegionStatus::Lost)
@@ -50,19 +50,21 @@ async fn a_region_is_lost_when_it_is_silent_and_not_when_all_stood_still() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_silence_of_a_region_counts_only_from_when_its_nodes_are_known() {
     let cluster =
-        Cluster::start_with(1, |options| options.auto_fail_ms = Some(SILENT_MS_MIN)).await;
-    let (node, limit) = (cluster.node(1), Duration::from_millis(SILENT_MS_MIN));
+        Cluster::start_with(1, |options| options.options.auto_fail_ms = Some(SILENT_MS_MIN)).await;
+    let node = cluster.node(1);
+    let limit = Duration::from_millis(SILENT_MS_MIN);
     tokio::time::sleep(limit).await;
     let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let (mut member, began) = (node.founder(), std::time::Instant::now());
+    let mut member = node.context.bootstrap_node();
+    let began = std::time::Instant::now();
     (member.region, member.addresses.peer) =
         ("new".to_owned(), unresponsive.local_addr().unwrap().to_string());
     let add = Command::AddRegion { region: member.region.clone(), at_ms: 1 };
     for command in [add, claim_command(NodeId(2), &member, Claim { process: 1, incarnation: 0 })] {
-        answered(async || node.control.global(&command).await).await.unwrap();
+        answered(async || node.context.control.global(&command).await).await.unwrap();
     }
     eventually("it is lost", async || {
-        node.control.global_state().regions()["new"].status == RegionStatus::Lost
+        node.context.control.global_state().regions()["new"].status == RegionStatus::Lost
     })
     .await;
     assert!(began.elapsed() >= limit, "{:?}", began.elapsed());

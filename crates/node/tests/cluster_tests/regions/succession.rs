@@ -36,7 +36,7 @@ async fn start(handlers: &Handlers) -> Cluster {
 }
 
 async fn lose_first_region(cluster: &Cluster) {
-    cluster.node(1).options.switch.set(true);
+    cluster.node(1).context.options.switch.set(true);
     answered(async || cluster.node(2).regions.region_fail("region-1", None, true).await).await;
 }
 
@@ -49,7 +49,8 @@ async fn rebuild(
     cluster.node(1).stop().await;
     let survivor = Arc::clone(cluster.node(2));
     let new = empty_node_with(11, "region-1", &survivor, |options| {
-        (options.destinations, options.archive) = (handlers.destinations(), archive.clone());
+        options.destinations = handlers.destinations();
+        options.archive = archive.clone();
     });
     cluster.nodes[0] = new.await;
     let rebuilt = call_with_retries(
@@ -83,13 +84,13 @@ async fn configure(cluster: &Cluster) -> RegionalSettings {
         LocalChange::Insights(Some(InsightsMode::ThrottledKeys)),
         LocalChange::Recovery(Some(9)),
     ] {
-        answered(async || node.change_own(TABLE, change.clone()).await).await;
+        answered(async || node.change_local_settings(TABLE, change.clone()).await).await;
     }
     let protect = TableSettings { deletion_protection: Some(true), ..TableSettings::default() };
     answered(async || node.update_table(TABLE, protect.clone()).await).await;
     eventually("the settings are copied", async || {
-        let global = cluster.node(2).control.global_state();
-        global.settings_to_copy(&node.control.region_state(), |_| true, 0).is_none()
+        let global = cluster.node(2).context.control.global_state();
+        global.settings_to_copy(&node.context.control.region_state(), |_| true, 0).is_none()
     })
     .await;
     settings(node).unwrap()
@@ -119,9 +120,10 @@ async fn a_replica_without_its_policy_serves_nothing_until_that_is_waived() {
     // The copy of a region that has found no room for its policy.
     let reduced =
         RegionalSettings { policy: None, missing: [MissingSetting::Policy].into(), ..before };
-    let (control, table) = (&cluster.node(2).control, cluster.node(2).table(TABLE).unwrap().id);
-    let (region, tables) =
-        (control.global_state().regions()["region-1"].id, [(table, Some(reduced))].into());
+    let control = &cluster.node(2).context.control;
+    let table = cluster.node(2).table(TABLE).unwrap().id;
+    let region = control.global_state().regions()["region-1"].id;
+    let tables = [(table, Some(reduced))].into();
     let copy = Command::Settings(SettingsCommand::Copy {
         region,
         applied: u64::MAX,
@@ -162,7 +164,8 @@ fn events(handlers: &Handlers) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trigger_receives_what_it_missed_and_not_the_rest_of_the_backfill() {
-    let (earlier, later) = (Handlers::default(), Handlers::default());
+    let earlier = Handlers::default();
+    let later = Handlers::default();
     let mut cluster = start(&earlier).await;
     turn_on_everywhere(&cluster).await;
     create(cluster.node(1), json!({"region": "region-1"})).await.unwrap();
@@ -171,7 +174,7 @@ async fn a_trigger_receives_what_it_missed_and_not_the_rest_of_the_backfill() {
     }
     let written_ms = cluster.node(2).now_ms() + 1;
     let progress = || {
-        let global = cluster.node(2).control.global_state();
+        let global = cluster.node(2).context.control.global_state();
         global.deliveries().map(|(_, it)| it.clone()).next().unwrap_or_default()
     };
     eventually("the progress is recorded", async || progress().version_ms >= Some(written_ms))

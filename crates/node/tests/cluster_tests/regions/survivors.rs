@@ -33,14 +33,14 @@ async fn survivors_have_what_either_had_of_a_lost_region() {
     cluster.put(1, "newer", "from 1").await;
     cluster.shows(2, "newer", "from 1").await;
     eventually("the delete arrives in 2", async || cluster.get(2, "gone").await.is_none()).await;
-    cluster.node(1).options.switch.set(true);
+    cluster.node(1).context.options.switch.set(true);
     cluster.put(3, "newer", "from 3").await;
     cluster.shows(2, "newer", "from 3").await;
     assert_eq!(cluster.get(3, "k0").await, None);
     assert_eq!(cluster.get(3, "gone").await.as_deref(), Some("before"));
 
     eventually("the others notice", async || {
-        !cluster.node(2).peers.link(cluster.node(1).id()).connected
+        !cluster.node(2).context.peers.link(cluster.node(1).context.id()).connected
     })
     .await;
     let region = || "region-1".to_owned();
@@ -66,7 +66,7 @@ async fn survivors_have_what_either_had_of_a_lost_region() {
 
     // When the region returns, only what nobody had was stranded, and what region 3 had not seen when it wrote.
     cluster.put(1, "stranded", "only in 1").await;
-    cluster.node(1).options.switch.set(false);
+    cluster.node(1).context.options.switch.set(false);
     cluster.node(1).faults.set_network_faults(&[]);
     let mut restored = serde_json::Value::Null;
     eventually("it is restored", async || {
@@ -93,7 +93,7 @@ async fn a_region_is_not_removed_while_a_second_lost_region_lacks_its_writes() {
     cluster.shows(2, "k", "only in 2").await;
     fail_reachable(&cluster, 3).await;
     fail_reachable(&cluster, 1).await;
-    cluster.node(1).options.switch.set(true);
+    cluster.node(1).context.options.switch.set(true);
     eventually("the removal is refused", async || {
         let refusal = node.regions.region_remove("region-1", false).await.unwrap_err();
         refusal.to_string().contains("region failback region-3")
@@ -123,7 +123,7 @@ async fn fail_reachable(cluster: &Cluster, number: u16) {
     };
     answered(async || cluster.node(2).call(fail.clone()).await).await;
     eventually("region 2 knows it", async || {
-        cluster.node(2).replication.regions.lost(table(cluster)).contains(&number)
+        cluster.node(2).replication.regions.lost_regions(table(cluster)).contains(&number)
     })
     .await;
 }
@@ -140,8 +140,9 @@ async fn write_and_delete(cluster: &Cluster) {
 
 /// Whether region 2 has a tombstone after a round of cleaning.
 async fn keeps_tombstone(cluster: &Cluster) -> bool {
-    let (node, mut count) = (cluster.node(2), 0);
-    for hosted in node.hosting.partitions() {
+    let node = cluster.node(2);
+    let mut count = 0;
+    for hosted in node.context.hosting.partitions() {
         let mut cleaner = Cleaner::new(Arc::clone(&node.replication), Arc::clone(&hosted));
         cleaner.schedule_now();
         cleaner.clean().await;
@@ -154,12 +155,18 @@ async fn keeps_tombstone(cluster: &Cluster) -> bool {
 /// Waits until the timestamps that region 2 sends and receives would allow it to drop its tombstones.
 async fn await_stable(cluster: &Cluster) {
     let node = cluster.node(2);
-    let deleted = Hlc::from_ms(node.options.clock.now_ms() + 1_000);
+    let deleted = Hlc::from_ms(node.context.options.clock.now_ms() + 1_000);
     eventually("the stable timestamps pass the delete", async || {
         let heard = node.replication.regions.received_of(table(cluster));
-        let own = node.hosting.partitions().into_iter().map(|it| node.replication.stable(&it.spec));
+        let own = node
+            .context
+            .hosting
+            .partitions()
+            .into_iter()
+            .map(|it| node.replication.stable_timestamp(&it.spec));
         let received = ReceivedTimestamps::new(&heard);
-        let others = [1, 3].map(|region| received.stable(region, &[], None).unwrap_or_default());
+        let others =
+            [1, 3].map(|region| received.stable_timestamp(region, &[], None).unwrap_or_default());
         own.chain(others).all(|stable| stable > deleted)
     })
     .await;
@@ -173,14 +180,16 @@ async fn tombstones_stay_while_a_reachable_region_is_lost() {
     await_stable(&cluster).await;
     fail_reachable(&cluster, 1).await;
     write_and_delete(&cluster).await;
-    for hosted in node.hosting.partitions() {
-        assert_eq!(node.replication.stable(&hosted.spec), Hlc(0));
+    for hosted in node.context.hosting.partitions() {
+        assert_eq!(node.replication.stable_timestamp(&hosted.spec), Hlc(0));
     }
     assert!(keeps_tombstone(&cluster).await);
 
-    let region = || node.control.global_state().regions()["region-1"].clone();
+    let region = || node.context.control.global_state().regions()["region-1"].clone();
     let recover = async || {
-        node.replication.move_region("region-1", RegionStatus::Recovering, region().epoch).await
+        node.replication
+            .set_region_status("region-1", RegionStatus::Recovering, region().epoch)
+            .await
     };
     change(recover, || region().status == RegionStatus::Recovering).await;
     await_stable(&cluster).await;
@@ -254,7 +263,7 @@ async fn a_removed_replica_without_generations_is_not_added_again_while_a_third_
     cluster.add_replica(3).await;
     let node = cluster.node(1);
     cluster.put(3, "k", "from 3").await;
-    let status = || node.control.global_state().tables()["t"].status_in("region-2");
+    let status = || node.context.control.global_state().tables()["t"].status_in("region-2");
     let update = async |change| node.update_replicas("t", vec![change]).await;
     let remove = async || update(ReplicaChange::Delete("region-2".into())).await;
     change(remove, || status().is_none()).await;
@@ -265,11 +274,11 @@ async fn a_removed_replica_without_generations_is_not_added_again_while_a_third_
         .nodes
         .iter()
         .for_each(|node| node.faults.set_network_faults(std::slice::from_ref(&fault)));
-    eventually("the region is silent", async || !node.region_answers("region-3")).await;
+    eventually("the region is silent", async || !node.context.is_region_alive("region-3")).await;
     // The global group may have to elect a leader first.
     eventually("the refusal names the region", async || {
         let refusal = update(ReplicaChange::Create("region-2".into())).await.unwrap_err();
-        matches!(refusal, ChangeError::SilentThere(region) if region == "region-3")
+        matches!(refusal, ChangeError::ReplicaUnreachable(region) if region == "region-3")
     })
     .await;
 
@@ -282,13 +291,16 @@ async fn a_removed_replica_without_generations_is_not_added_again_while_a_third_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn survivors_differ_until_a_late_or_parked_change_is_relayed() {
     let cluster = Cluster::global_table(3).await;
-    let (lost, node) = (cluster.node(1), cluster.node(2));
+    let lost = cluster.node(1);
+    let node = cluster.node(2);
     cluster.put(2, "a", "before").await;
     cluster.shows(3, "a", "before").await;
-    lost.options.switch.set(true);
+    lost.context.options.switch.set(true);
     answered(async || node.regions.region_fail("region-1", None, true).await).await;
     let are_equal = async || {
-        node.replication.survivors_are_equal(&node.control.global_state(), "region-1").await
+        node.replication
+            .survivors_have_same_changes(&node.context.control.global_state(), "region-1")
+            .await
     };
     eventually("they are equal", are_equal).await;
 

@@ -12,7 +12,6 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::fault::FaultKind;
 use meridian_admin::types::{OperationState, TablesMoved};
 use meridian_api::backend::Backend;
-use meridian_api::fencing::{Hold, Tokens};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::operations::{TableMove, Work};
 use meridian_control::table_route::WriteRegion;
@@ -20,11 +19,12 @@ use meridian_node::admin::operations::cancel_operation;
 use meridian_node::admin::operations::list_operations;
 use meridian_node::admin::regions::list_conflicts;
 use meridian_partition::Generations;
-use meridian_replica::partitions::pipeline::Order;
+use meridian_replica::partitions::pipeline::InternalRequest;
 use meridian_replica::refused::Refused;
 use meridian_replication::executions::Execution;
 use meridian_replication::failover::table_move::MoveEnd;
 use meridian_replication::operations::take_over;
+use meridian_routing::fencing::{Hold, Tokens};
 use meridian_wire::{ApiError, Operation};
 use serde_json::json;
 
@@ -63,7 +63,7 @@ async fn begin(cluster: &Cluster, to: usize) -> Execution {
     let execution = replication.start_execution();
     let command = replication.begin_command(&execution, &name(to), work);
     eventually("the move begins", async || {
-        let _ = replication.control.global(&command).await;
+        let _ = replication.node.control.global(&command).await;
         writer(cluster, 1).is_moving
     })
     .await;
@@ -177,15 +177,16 @@ async fn a_move_wakes_sleeping_partitions_and_binds_leaders_with_an_older_catalo
     let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
     fall_asleep(&cluster.nodes).await;
     move_to(&cluster, Some(1)).await;
-    let (node, epoch) = (cluster.node(1), writer(&cluster, 1).epoch);
+    let node = cluster.node(1);
+    let epoch = writer(&cluster, 1).epoch;
     for id in node.table(TABLE).unwrap().partitions.clone() {
-        let generations = node.hosting.marks(id).unwrap().generations.clone();
+        let generations = node.context.hosting.marks(id).unwrap().generations.clone();
         assert!(generations.revision >= epoch);
         // As if another leader had recorded a later move.
         let later = Generations { revision: generations.revision + 1_000, ..generations };
         answered(async || {
-            let hosted = node.hosting.wake(id).await.ok_or(Refused::Retry)?;
-            hosted.order(Order::Generations(later.clone())).await
+            let hosted = node.context.hosting.wake(id).await.ok_or(Refused::Retry)?;
+            hosted.execute_internal(InternalRequest::Generations(later.clone())).await
         })
         .await;
     }
@@ -267,12 +268,14 @@ async fn a_move_needs_feature_level_3() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_is_cancelled_after_a_change_of_its_executor_until_it_has_completed() {
     let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
-    let (first, second) = (&cluster.node(1).replication, &cluster.node(2).replication);
-    let latest = || first.control.global_state().operations().last().unwrap().clone();
-    let (_deposed, successor) = (begin(&cluster, 2).await, second.start_execution());
+    let first = &cluster.node(1).replication;
+    let second = &cluster.node(2).replication;
+    let latest = || first.node.control.global_state().operations().last().unwrap().clone();
+    let _deposed = begin(&cluster, 2).await;
+    let successor = second.start_execution();
     let listed = latest();
     let resume = take_over(&listed, &successor, None);
-    answered(async || first.control.global(&resume).await).await.ok();
+    answered(async || first.node.control.global(&resume).await).await.ok();
     answered(async || first.cancel_move(listed.id).await).await;
     let Work::Move(work) = &listed.work else { panic!("{listed:?}") };
     assert_ne!(second.finish_move(work, &successor).await, MoveEnd::Completed);
@@ -292,7 +295,8 @@ async fn a_new_global_group_releases_the_tables_of_an_interrupted_move() {
     eventually("region 2 holds the table", async || writer(&cluster, 2).is_moving).await;
     cluster.nodes.remove(0).stop().await;
     drop(execution);
-    let (region, override_epoch) = (name(1), None);
+    let region = name(1);
+    let override_epoch = None;
     let fail =
         AdminCall::RegionFail { region, override_epoch, without_majority: true, force: false };
     answered(async || cluster.node(1).call(fail.clone()).await).await;

@@ -10,7 +10,7 @@ use crate::cluster_tests::harness::testing::{
 use crate::cluster_tests::list;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, ReplicaChange};
-use meridian_base::{Founding, GroupId, NodeId};
+use meridian_base::{GlobalGroupId, GroupId, NodeId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_control::table::ReplicaStatus;
@@ -45,12 +45,15 @@ impl Two {
         for id in FIRST.into_iter().chain(SECOND) {
             two.start_node(id).await;
         }
-        let founders: BTreeMap<u64, BootstrapNode> =
-            two.nodes.values().map(|node| (node.id().0, node.founder())).collect();
+        let founders: BTreeMap<u64, BootstrapNode> = two
+            .nodes
+            .values()
+            .map(|node| (node.context.id().0, node.context.bootstrap_node()))
+            .collect();
         let founded = record::plan(founders, new_cluster_id(), 1);
         assert_eq!(founded.global_voters, [1, 2, 3], "the first region has the majority");
         for node in two.nodes.values() {
-            node.membership.groups.found(&founded).await.unwrap();
+            node.membership.groups.store_bootstrap_and_open(&founded).await.unwrap();
         }
         for node in two.nodes.values() {
             eventually("a node is ready", async || node.ready().is_ok()).await;
@@ -60,7 +63,7 @@ impl Two {
         let is_there = || two.node(3).table("t").is_some();
         change(async || two.node(1).update_replicas("t", create.clone()).await, is_there).await;
         let serves = |node: &Arc<Node>| {
-            let global = node.control.global_state();
+            let global = node.context.control.global_state();
             let status = global.tables().get("t").and_then(|table| table.status_in("region-2"));
             status == Some(ReplicaStatus::Active) && node.table("t").is_some_and(|it| it.serves())
         };
@@ -75,16 +78,17 @@ impl Two {
     async fn start_node(&mut self, id: u64) {
         let (listener, peer) = listen_again(&mut self.addresses, id).await;
         let mut options = options(id, peer);
-        options.region = if FIRST.contains(&id) { "region-1" } else { "region-2" }.to_owned();
-        options.data = DataDir::Path(self.folder.path().join(id.to_string()));
-        options.engine = EngineKind::Lsm;
+        options.options.region =
+            if FIRST.contains(&id) { "region-1" } else { "region-2" }.to_owned();
+        options.options.data = DataDir::Path(self.folder.path().join(id.to_string()));
+        options.options.engine = EngineKind::Lsm;
         self.nodes.insert(id, Node::start(options, listener).await.unwrap());
     }
 
     async fn stop_nodes(&mut self, ids: impl IntoIterator<Item = u64>) {
         let nodes: Vec<_> = ids.into_iter().filter_map(|id| self.nodes.remove(&id)).collect();
         futures_util::future::join_all(nodes.iter().map(|node| node.stop())).await;
-        let ids: Vec<NodeId> = nodes.iter().map(|node| node.id()).collect();
+        let ids: Vec<NodeId> = nodes.iter().map(|node| node.context.id()).collect();
         drop(nodes);
         for id in ids {
             closed(&self.folder.path().join(id.to_string())).await;
@@ -102,7 +106,7 @@ fn fail(region: &str) -> AdminCall {
 }
 
 fn status(node: &Node, region: &str) -> RegionStatus {
-    node.control.global_state().regions()[region].status.clone()
+    node.context.control.global_state().regions()[region].status.clone()
 }
 
 async fn fail_back(node: &Node, region: &str) -> Value {
@@ -134,7 +138,8 @@ async fn the_region_without_the_majority_goes_on_alone_and_takes_the_other_back(
     let survivor = Arc::clone(two.node(3));
     let is_over = Arc::new(AtomicBool::new(false));
     let load = {
-        let (survivor, is_over) = (Arc::clone(&survivor), Arc::clone(&is_over));
+        let survivor = Arc::clone(&survivor);
+        let is_over = Arc::clone(&is_over);
         rt::spawn(async move {
             let mut acknowledged = 0;
             while !is_over.load(Ordering::Relaxed) {
@@ -148,22 +153,27 @@ async fn the_region_without_the_majority_goes_on_alone_and_takes_the_other_back(
 
     // The command is interrupted after one node has entered the group that the other was to
     // bootstrap.
-    let old = two.node(4).identity_file.global_group();
-    let cut_off = GlobalGroup::later(GroupId::Global(Founding::later(5)), &[old], NodeId(3));
+    let old = two.node(4).context.identity_file.global_group();
+    let cut_off =
+        GlobalGroup::replacing(GroupId::Global(GlobalGroupId::later(5)), &[old], NodeId(3));
     two.node(4).membership.groups.enter_global_group(&cut_off).await.unwrap();
     two.stop_nodes([4]).await;
     let alone = survivor.call(fail("region-1")).await;
     assert!(matches!(alone, Err(AdminError::Unavailable(_))), "no majority here: {alone:?}");
     two.start_node(4).await;
-    assert!(two.node(4).identity_file.global_group() == cut_off, "it is on disk");
+    assert!(two.node(4).context.identity_file.global_group() == cut_off, "it is on disk");
     eventually("the command is done", async || survivor.call(fail("region-1")).await.is_ok()).await;
     for id in SECOND {
         let is_lost = async || status(two.node(id), "region-1") == RegionStatus::Lost;
         eventually("a node knows", is_lost).await;
     }
-    let group = survivor.identity_file.global_group();
+    let group = survivor.context.identity_file.global_group();
     assert_eq!(survivor.call(fail("region-1")).await.unwrap()["state"], "Lost");
-    assert_eq!(survivor.identity_file.global_group(), group, "given again, it changes nothing");
+    assert_eq!(
+        survivor.context.identity_file.global_group(),
+        group,
+        "given again, it changes nothing"
+    );
     survivor.create_table("later", definition(), Vec::new()).await.unwrap();
     is_over.store(true, Ordering::Relaxed);
     let acknowledged = load.await.unwrap();
@@ -178,7 +188,7 @@ async fn the_region_without_the_majority_goes_on_alone_and_takes_the_other_back(
     assert!(stranded.iter().any(|one| one["key"]["pk"]["S"] == "stranded"), "{back}");
     for node in two.nodes.values() {
         eventually("a node is in the new group", async || {
-            node.identity_file.global_group() == group
+            node.context.identity_file.global_group() == group
                 && status(node, "region-1") == RegionStatus::Active
         })
         .await;
@@ -193,28 +203,29 @@ async fn the_region_without_the_majority_goes_on_alone_and_takes_the_other_back(
             assert!(shows(&format!("during-{n}")).await, "an acknowledged write is lost: {n}");
         }
     }
-    eventually("the votes are spread again", async || global_voters(&survivor).1).await;
-    assert_eq!(global_voters(&survivor).0.len(), 3);
+    eventually("the votes are spread again", async || global_voters(&survivor.context).1).await;
+    assert_eq!(global_voters(&survivor.context).0.len(), 3);
     two.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_two_regions_that_both_went_on_alone_an_operator_chooses_one() {
     let cluster = Cluster::global_table(2).await;
-    let (one, other) = (cluster.node(1), cluster.node(2));
+    let one = cluster.node(1);
+    let other = cluster.node(2);
     cluster.put(1, "k", "before").await;
     cluster.shows(2, "k", "before").await;
-    other.options.switch.set(true);
+    other.context.options.switch.set(true);
     eventually("they miss each other", async || {
-        !one.region_answers("region-2") && !other.region_answers("region-1")
+        !one.context.is_region_alive("region-2") && !other.context.is_region_alive("region-1")
     })
     .await;
     let (first, second) =
         futures_util::future::join(one.call(fail("region-2")), other.call(fail("region-1"))).await;
     assert_eq!([&first.unwrap()["state"], &second.unwrap()["state"]], ["Lost", "Lost"]);
     let add = Command::AddRegion { region: "of-2".to_owned(), at_ms: 1 };
-    other.control.global(&add).await.unwrap().unwrap();
-    other.options.switch.set(false);
+    other.context.control.global(&add).await.unwrap().unwrap();
+    other.context.options.switch.set(false);
     for node in [one, other] {
         eventually("they say so", async || {
             let regions = node.call(AdminCall::Regions { survivors: false }).await.unwrap();
@@ -231,7 +242,7 @@ async fn of_two_regions_that_both_went_on_alone_an_operator_chooses_one() {
     assert_eq!(one.call(fail("region-2")).await.unwrap()["state"], "Lost");
     eventually("the other one follows", async || {
         status(other, "region-1") == RegionStatus::Active
-            && !other.control.global_state().regions().contains_key("of-2")
+            && !other.context.control.global_state().regions().contains_key("of-2")
     })
     .await;
     fail_back(one, "region-2").await;
@@ -244,7 +255,7 @@ async fn of_two_regions_that_both_went_on_alone_an_operator_chooses_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_inquiry_about_the_own_group_reports_no_rival() {
     let two = Two::start().await;
-    let own = two.node(1).identity_file.global_group().id();
+    let own = two.node(1).context.identity_file.global_group().id();
     two.node(1).membership.groups.consider_global_group(NodeId(3), own).await;
     assert!(two.node(1).membership.groups.rivals.lock().unwrap().is_empty());
     two.stop().await;
@@ -253,15 +264,17 @@ async fn a_late_inquiry_about_the_own_group_reports_no_rival() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_that_replaces_a_finalized_one_returns_to_its_feature_level() {
     let cluster = Cluster::start_at(FeatureLevel::BASELINE, 2, |_| ()).await;
-    let (one, other) = (cluster.node(1), cluster.node(2));
-    other.options.switch.set(true);
-    eventually("the first region is silent", async || !other.region_answers("region-1")).await;
+    let one = cluster.node(1);
+    let other = cluster.node(2);
+    other.context.options.switch.set(true);
+    eventually("the first region is silent", async || !other.context.is_region_alive("region-1"))
+        .await;
     other.call(fail("region-1")).await.unwrap();
     // The earlier group finalized the upgrade, and the replica from which its successor began had not learned that.
     for node in [one, other] {
-        store_feature_level(node, FeatureLevel::LATEST).unwrap();
+        store_feature_level(&node.context, FeatureLevel::LATEST).unwrap();
     }
-    other.options.switch.set(false);
+    other.context.options.switch.set(false);
     for node in [one, other] {
         eventually("the level is restored", async || node.feature_level() == FeatureLevel::LATEST)
             .await;
@@ -281,29 +294,37 @@ async fn a_founder_that_lost_its_disk_does_not_bootstrap_its_group_again() {
     })
     .await;
     let has_three = |node: &Arc<Node>| {
-        let status = node.hosting.global().map(|group| group.status());
-        status.is_some_and(|it| it.members_settled && it.configs == [survivors.map(NodeId).into()])
+        let status = node.context.hosting.global().map(|group| group.status());
+        status.is_some_and(|it| {
+            it.is_membership_applied && it.configs == [survivors.map(NodeId).into()]
+        })
     };
     eventually("all vote", async || fleet.nodes.values().all(has_three)).await;
-    let is_founder = |node: &Node| node.identity_file.global_group().is_founded_by(node.id());
+    let is_founder =
+        |node: &Node| node.context.identity_file.global_group().is_founded_by(node.context.id());
     let founder = survivors.into_iter().find(|id| is_founder(fleet.node(*id))).unwrap();
     fleet.wipe(founder).await;
     fleet.start_auto(founder, &survivors).await;
     let node = fleet.node(founder);
-    eventually("it enters the group", async || !node.identity_file.global_group().is_first()).await;
+    eventually("it enters the group", async || {
+        !node.context.identity_file.global_group().is_first()
+    })
+    .await;
     assert!(!is_founder(node));
-    eventually("it has the state", async || node.membership.not_joined().is_none()).await;
+    eventually("it has the state", async || node.membership.not_joined_reason().is_none()).await;
     fleet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_has_no_state_of_its_new_group_can_enter_a_rival_of_it() {
     let cluster = Cluster::start(1).await;
-    let (node, first) = (cluster.node(1), [GlobalGroup::default()]);
+    let node = cluster.node(1);
+    let first = [GlobalGroup::default()];
     for id in [5, 6] {
-        let group = GlobalGroup::later(GroupId::Global(Founding::later(id)), &first, NodeId(2));
+        let group =
+            GlobalGroup::replacing(GroupId::Global(GlobalGroupId::later(id)), &first, NodeId(2));
         node.membership.groups.enter_global_group(&group).await.unwrap();
-        assert_eq!(node.hosting.global().unwrap().id(), group.id());
+        assert_eq!(node.context.hosting.global().unwrap().id(), group.id());
     }
     cluster.stop().await;
 }
@@ -312,16 +333,17 @@ async fn a_node_that_has_no_state_of_its_new_group_can_enter_a_rival_of_it() {
 async fn a_rival_is_replaced_although_a_node_of_its_region_has_entered_the_other_group() {
     let fleet = Fleet::bootstrap(&[1, 2, 3, FAR]).await;
     for (node, id, founder) in [(1, 5, 99), (2, 5, 99), (3, 6, FAR), (FAR, 6, FAR)] {
-        let (id, first) = (GroupId::Global(Founding::later(id)), [GlobalGroup::default()]);
+        let id = GroupId::Global(GlobalGroupId::later(id));
+        let first = [GlobalGroup::default()];
         fleet
             .node(node)
             .membership
             .groups
-            .enter_global_group(&GlobalGroup::later(id, &first, NodeId(founder)))
+            .enter_global_group(&GlobalGroup::replacing(id, &first, NodeId(founder)))
             .await
             .unwrap();
     }
-    let group = |id| fleet.node(id).identity_file.global_group().id();
+    let group = |id| fleet.node(id).context.identity_file.global_group().id();
     eventually("one group remains", async || {
         let result = fleet.node(FAR).call(fail("region-1")).await;
         assert!(!format!("{result:?}").contains("still responds through node 3:"), "{result:?}");

@@ -30,7 +30,7 @@ async fn a_witness_gets_no_tables_and_no_traffic() {
     let witness = cluster.node(2);
     answered(async || witness.regions.set_role(WITNESS, true).await).await;
     eventually("every node knows the role", async || {
-        cluster.nodes.iter().all(|node| node.control.global_state().is_witness(WITNESS))
+        cluster.nodes.iter().all(|node| node.context.control.global_state().is_witness(WITNESS))
     })
     .await;
     assert!(witness.region_ready().await.unwrap_err().contains("witness"));
@@ -64,7 +64,7 @@ async fn an_undeclared_witness_is_not_the_default_target_of_an_evacuation() {
     assert!(refusal(&cluster, WITNESS).await.contains("upgrade finalize"));
     let node = cluster.node(3);
     answered(async || node.replication.evacuate("region-1", None, false).await).await;
-    let global = node.control.global_state();
+    let global = node.context.control.global_state();
     assert_eq!(global.regions()["region-1"].handover.evacuated_to.as_deref(), Some("region-3"));
     cluster.stop().await;
 }

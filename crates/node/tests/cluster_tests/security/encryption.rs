@@ -28,7 +28,7 @@ pub fn holds(dir: &Path, text: &str) -> bool {
 }
 
 pub fn plain_bytes(node: &Node) -> u64 {
-    node.log.held().plain_bytes + node.engine.plain_bytes()
+    node.context.log.usage().plain_bytes + node.context.engine.plain_bytes()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,7 +70,7 @@ async fn a_region_begins_to_encrypt_node_by_node() {
     }
 
     // Another master key takes over, and the data is there.
-    region.master_key = Some(wrong.after(vec![key]));
+    region.master_key = Some(wrong.with_previous_keys(vec![key]));
     for id in 1..=3 {
         region.start_node(id).await;
     }

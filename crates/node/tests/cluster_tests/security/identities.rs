@@ -29,15 +29,16 @@ async fn a_region_that_is_cut_off_goes_on_with_the_identities_that_it_knows() {
     let cluster = Cluster::start(3).await;
     let [one, two, three] = [1, 2, 3].map(|region| cluster.node(region));
     let add = || IdentityCall::Change(Change::Add { holder: alice(), admin: BTreeSet::new() });
-    three.options.switch.set(true);
-    eventually("the others notice", async || !one.peers.link(three.id()).connected).await;
+    three.context.options.switch.set(true);
+    eventually("the others notice", async || !one.context.peers.link(three.context.id()).connected)
+        .await;
     let early = change(one, add()).await;
     let named = "node 3 of region-3 is not connected";
     assert!(matches!(&early, Err(AdminError::Refused(why)) if why.contains(named)), "{early:?}");
-    three.options.switch.set(false);
+    three.context.options.switch.set(false);
     eventually("there is a user", async || {
         // One that was added though the answer was lost is refused the second time.
-        let has_user = || one.control.global_state().identities().of(Kind::User).len() == 1;
+        let has_user = || one.context.control.global_state().identities().of(Kind::User).len() == 1;
         change(one, add()).await.is_ok() || has_user()
     })
     .await;
@@ -50,8 +51,9 @@ async fn a_region_that_is_cut_off_goes_on_with_the_identities_that_it_knows() {
         eventually("and how old that is", async || node.identities.keys.age().is_some()).await;
     }
 
-    three.options.switch.set(true);
-    eventually("the others notice", async || !one.peers.link(three.id()).connected).await;
+    three.context.options.switch.set(true);
+    eventually("the others notice", async || !one.context.peers.link(three.context.id()).connected)
+        .await;
     let later = new_key(two).await;
     let off = Change::SwitchKey { id: known.clone(), is_on: false };
     answered(async || change(one, IdentityCall::Change(off.clone())).await).await;
@@ -71,7 +73,7 @@ async fn a_region_that_is_cut_off_goes_on_with_the_identities_that_it_knows() {
     assert!(
         three.identities.keys.key(&known).is_some() && three.identities.keys.key(&later).is_none()
     );
-    three.options.switch.set(false);
+    three.context.options.switch.set(false);
     eventually("it learns the rest", async || {
         three.identities.keys.key(&known).is_none()
             && three.identities.keys.key(&later).is_some()
@@ -101,7 +103,7 @@ async fn a_reset_replaces_only_access_keys_that_cannot_be_decrypted() {
         Change::AddKey { id: "OLD".to_owned(), key },
     ] {
         let command = Command::ChangeIdentities(earlier);
-        let _ = answered(async || node.control.global(&command).await).await;
+        let _ = answered(async || node.context.control.global(&command).await).await;
     }
     eventually("the key is unreadable", async || node.identities.keys.is_unreadable("OLD")).await;
 
@@ -109,30 +111,32 @@ async fn a_reset_replaces_only_access_keys_that_cannot_be_decrypted() {
     assert_eq!(reset["removed"][0]["access_key_id"], "OLD");
     let id = new_key(node).await;
     eventually("the new key works", async || node.identities.keys.key(&id).is_some()).await;
-    assert!(!node.control.global_state().identities().keys().contains_key("OLD"));
+    assert!(!node.context.control.global_state().identities().keys().contains_key("OLD"));
     assert!(matches!(change(node, IdentityCall::ResetKeys).await, Err(AdminError::Refused(_))));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reset_is_refused_while_another_node_has_the_identity_key() {
-    let (cluster, source) = (Cluster::start(2).await, Cluster::start(1).await);
+    let cluster = Cluster::start(2).await;
+    let source = Cluster::start(1).await;
     let add = Change::Add { holder: alice(), admin: BTreeSet::new() };
-    let state = || source.node(1).control.global_state();
+    let state = || source.node(1).context.control.global_state();
     eventually("there is an identity key", async || {
         let _ = change(source.node(1), IdentityCall::Change(add.clone())).await;
         state().identities().identity_key().is_some()
     })
     .await;
     // A leader with the key would rewrap it for the other node.
-    let leads = cluster.node(1).hosting.global().is_some_and(|group| group.leading().is_some());
+    let leads =
+        cluster.node(1).context.hosting.global().is_some_and(|group| group.leader_term().is_some());
     let regions = if leads { [1, 2] } else { [2, 1] };
     let [asked, holder] = regions.map(|region| cluster.node(region));
     // A node keeps a key that it has opened, whatever wraps it later.
     assert!(holder.identities.keys.open(state().identities()).is_ok());
     let lost = MasterKey::derived("a lost", "secret").wrap(&DataKey::new(1, [1; 32]), [0; 12]);
     let begin = Command::ChangeIdentities(Change::Begin { identity_key: Sealed(lost) });
-    let _ = answered(async || asked.control.global(&begin).await).await;
+    let _ = answered(async || asked.context.control.global(&begin).await).await;
 
     eventually("the reset is refused", async || {
         let reset = change(asked, IdentityCall::ResetKeys).await;

@@ -47,7 +47,8 @@ async fn request(node: &Node, operation: Operation, members: &str) -> Result<Str
         endpoint: String::new(),
         require_s3_permissions: true,
     };
-    let (target, body) = (operation.target(), format!(r#"{{"TableName":"named"{members}}}"#));
+    let target = operation.target();
+    let body = format!(r#"{{"TableName":"named"{members}}}"#);
     let response = handle(node, &context, None, &target, body.as_bytes(), None).await?;
     Ok(String::from_utf8(response).unwrap())
 }
@@ -85,14 +86,25 @@ async fn write(node: &Node) {
 
 /// The numbers of the data keys that a node has chosen for groups.
 fn chosen(node: &Node) -> Vec<u32> {
-    node.options.cipher.as_ref().unwrap().choice().unwrap().groups.values().copied().collect()
+    node.context
+        .options
+        .cipher
+        .as_ref()
+        .unwrap()
+        .choice()
+        .unwrap()
+        .groups
+        .values()
+        .copied()
+        .collect()
 }
 
 /// Waits until a node has nothing that a named key encrypts.
 async fn is_without(region: &Region, id: u64, name: &str) {
-    let (node, number) = (region.node(id), cipher_of(&region.data(id), name).number());
+    let node = region.node(id);
+    let number = cipher_of(&region.data(id), name).number();
     eventually("the key is not chosen", async || !chosen(node).contains(&number)).await;
-    node.log.write_durably(Vec::new()).await.unwrap();
+    node.context.log.write_durably(Vec::new()).await.unwrap();
     eventually("everything is re-encrypted", async || plain_bytes(node) == 0).await;
 }
 
@@ -109,7 +121,7 @@ fn cipher_of(dir: &Path, name: &str) -> Cipher {
     let opened: Vec<_> =
         file.windows(81).filter_map(|one| key(name).unwrap("", one).ok()).collect();
     let [one] = opened.as_slice() else { panic!("{name} opens {opened:?}") };
-    Cipher::new(&DataKey { number: one.number(), secret: *one.secret() }, &[], rt::fill)
+    Cipher::new(&DataKey { number: one.number(), secret: *one.secret() }, &[], rt::fill_random)
 }
 
 /// Whether a key reads a text in the log, and in the table files. It goes by the documented formats alone, and so
@@ -210,7 +222,7 @@ async fn a_node_without_the_key_takes_no_replica_and_keeps_what_it_has_as_it_is(
     make(region.node(1)).await;
     assert_eq!(strong_get(region.node(3), "named", "k").await.as_deref(), Some(SECRET));
     let table = region.node(1).table("named").unwrap();
-    assert!(table.partitions.iter().all(|id| !region.node(3).hosting.holds(*id)));
+    assert!(table.partitions.iter().all(|id| !region.node(3).context.hosting.has_replica(*id)));
     region.stop_node(3).await;
     let dir = region.data(3);
     assert!(!holds(&dir, SECRET));
@@ -264,7 +276,8 @@ async fn a_key_is_refused_while_a_node_lacks_it_and_not_enabled_while_one_may() 
         described.is_ok_and(|it| it.contains(&format!(r#""SSEType":"KMS","Status":"{status}""#)))
     };
     let node = region.node(1);
-    eventually("node 2 reports", async || node.performance.named_keys(NodeId(2)).is_some()).await;
+    eventually("node 2 reports", async || node.context.performance.named_keys(NodeId(2)).is_some())
+        .await;
     eventually("the key is not confirmed", async || shows(node, "UPDATING").await).await;
     start(&mut region, &["a", "b"]).await;
     eventually("the key is confirmed", async || shows(region.node(1), "ENABLED").await).await;

@@ -3,14 +3,15 @@
 use crate::cluster_tests::backup::archive::{latest_ms, names_of, objects_of, restore};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
-    Cluster, answered, delete, eventually, pause_replication, put, set_recovery, strong_get,
+    Cluster, after_closed_timestamps, answered, awake, delete, eventually, pause_replication, put,
+    set_recovery, strong_get,
 };
 use crate::cluster_tests::list;
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::cluster_tests::tables::indexes;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::{Backend, ReplicaChange};
-use meridian_backup::inventory::content;
+use meridian_backup::inventory::read_content;
 use meridian_control::region::LocalSettings;
 use meridian_control::stored::Stored;
 use meridian_node::Node;
@@ -29,7 +30,8 @@ async fn passes_in_sleep(nodes: &[&Arc<Node>], reached_ms: impl AsyncFn() -> u64
     // On a busy machine a liveness round may be missed, which wakes partitions.
     eventually("time goes on while they sleep", async || {
         fall_asleep(nodes.iter().copied()).await;
-        let editions = || nodes.iter().map(|node| node.hosting.edition()).collect::<Vec<_>>();
+        let editions =
+            || nodes.iter().map(|node| node.context.hosting.edition()).collect::<Vec<_>>();
         let before = editions();
         since_ms = nodes[0].now_ms();
         eventually("time goes on", async || reached_ms().await > since_ms).await;
@@ -59,7 +61,7 @@ async fn archived_in_sleep(region: &Region) -> u64 {
 async fn next_liveness_round(node: &Node) {
     let now_ms = node.now_ms();
     eventually("a liveness round has run", async || {
-        node.liveness_round.borrow().closed_ms > now_ms
+        node.context.liveness_round.borrow().closed_ms > now_ms
     })
     .await;
 }
@@ -81,7 +83,10 @@ async fn a_table_is_restored_to_moments_at_which_it_slept() {
     set_recovery(region.node(1), Some(3)).await;
     eventually("the archive describes the table as it is", async || {
         let meta = objects.meta(u64::MAX).await.unwrap().unwrap();
-        LocalSettings::decode(&meta.own).unwrap().recovery.is_some_and(|kept| kept.days == 3)
+        LocalSettings::decode(&meta.local_settings)
+            .unwrap()
+            .recovery
+            .is_some_and(|kept| kept.days == 3)
     })
     .await;
 
@@ -103,7 +108,7 @@ async fn a_table_is_restored_to_moments_at_which_it_slept() {
             region.archive.store.put(newest, "damaged".into()).await.unwrap();
         }
     }
-    let times = content(&objects).await.unwrap().unwrap().times.unwrap();
+    let times = read_content(&objects).await.unwrap().unwrap().times.unwrap();
     assert!(times.latest_ms > last_ms);
 }
 
@@ -114,19 +119,23 @@ async fn a_node_that_is_cut_off_closes_no_time() {
     for node in region.nodes.values() {
         next_liveness_round(node).await;
     }
-    let spoken = |id: &u64| region.node(*id).liveness_round.borrow().partitions.len();
+    let spoken = |id: &u64| region.node(*id).context.liveness_round.borrow().partitions.len();
     let cut = (1..=3).max_by_key(spoken).unwrap();
-    let (cut, other) = (region.node(cut), region.node(cut % 3 + 1));
-    cut.options.switch.set(true);
+    let other = region.node(cut % 3 + 1);
+    let cut = region.node(cut);
+    cut.context.options.switch.set(true);
     next_liveness_round(cut).await;
-    assert!(cut.liveness_round.borrow().partitions.is_empty(), "the others may write without it");
+    assert!(
+        cut.context.liveness_round.borrow().partitions.is_empty(),
+        "the others may write without it"
+    );
     let cut_ms = other.now_ms();
     eventually("the archive goes on", async || latest_ms(other).await > cut_ms).await;
     for key in KEYS {
         put(other, key, "new").await;
     }
     let written_ms = other.now_ms() + 1;
-    cut.options.switch.set(false);
+    cut.context.options.switch.set(false);
     eventually("it has the writes", async || latest_ms(other).await > written_ms).await;
     restore(other, "again", written_ms).await;
     for key in KEYS {
@@ -138,7 +147,8 @@ async fn a_node_that_is_cut_off_closes_no_time() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_archive_of_a_table_that_sleeps_is_maintained_and_outlives_it() {
     let region = archived_region().await;
-    let (node, slept_ms) = (region.node(1), archived_in_sleep(&region).await);
+    let node = region.node(1);
+    let slept_ms = archived_in_sleep(&region).await;
     let objects = objects_of(node);
     let segments = async || {
         let mut all = Vec::new();
@@ -152,21 +162,23 @@ async fn the_archive_of_a_table_that_sleeps_is_maintained_and_outlives_it() {
     // awake when the clock jumps.
     for _ in 0..4 {
         region.pass(2 * 24 * 3600 * 1000).await;
-        eventually("it wakes", async || !node.hosting.partitions().is_empty()).await;
+        eventually("it wakes", async || !node.context.hosting.partitions().is_empty()).await;
         archived_in_sleep(&region).await;
         if segments().await.is_empty() {
             break;
         }
     }
     assert_eq!(segments().await, []);
-    let times = content(&objects).await.unwrap().unwrap().times.unwrap();
+    let times = read_content(&objects).await.unwrap().unwrap().times.unwrap();
     assert!(times.latest_ms > slept_ms);
     eventually("the table is gone", async || {
         let _ = node.delete_table("t").await;
         node.table("t").is_none()
     })
     .await;
-    assert!(node.control.region_state().all_backups().values().any(|one| one.is_available()));
+    assert!(
+        node.context.control.region_state().all_backups().values().any(|one| one.is_available())
+    );
     region.stop().await;
 }
 
@@ -177,7 +189,8 @@ async fn a_time_that_clocks_closed_while_they_were_ahead_hides_no_later_write() 
     region.set_ahead(600_000).await;
     archived_in_sleep(&region).await;
     region.set_ahead(0).await;
-    let (objects, table) = (objects_of(region.node(1)), region.node(1).table("t").unwrap());
+    let objects = objects_of(region.node(1));
+    let table = region.node(1).table("t").unwrap();
     let archived = async || {
         let mut changes = 0;
         for partition in &table.partitions {
@@ -188,7 +201,7 @@ async fn a_time_that_clocks_closed_while_they_were_ahead_hides_no_later_write() 
     let before = archived().await;
     put(region.node(1), "a", "new").await;
     eventually("it is archived", async || archived().await > before).await;
-    let clock = Arc::clone(&region.node(1).clock);
+    let clock = Arc::clone(&region.node(1).context.clock);
     region.stop_nodes().await;
     // Lists are read only for watermarks that are not young.
     clock.move_by(10_000);
@@ -270,7 +283,8 @@ async fn a_region_that_sleeps_is_evacuated_and_returns() {
     cluster.put(1, "a", "here").await;
     assert_eq!(cluster.get(1, "a").await.as_deref(), Some("here"));
     cluster.shows(2, "a", "here").await;
-    let (hosting, table) = (&cluster.node(1).hosting, cluster.node(1).table("t").unwrap());
+    let hosting = &cluster.node(1).context.hosting;
+    let table = cluster.node(1).table("t").unwrap();
     eventually("those that nobody asks for are thawed too", async || {
         table.partitions.iter().all(|id| hosting.marks(*id).unwrap().freeze.is_none())
     })
@@ -281,7 +295,7 @@ async fn a_region_that_sleeps_is_evacuated_and_returns() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_sleeping_partitions_than_the_window_holds_are_frozen_and_thawed() {
     let cluster = Cluster::start_with(2, |options| {
-        options.partitions = if options.node.0 == 1 { 160 } else { 1 }
+        options.options.partitions = if options.options.node.0 == 1 { 160 } else { 1 }
     })
     .await;
     cluster.make_table().await;
@@ -295,7 +309,8 @@ async fn more_sleeping_partitions_than_the_window_holds_are_frozen_and_thawed() 
     };
     let answer = cluster.node(2).call(evacuate).await.unwrap();
     println!("evacuated in {} ms", answer["took_ms"]);
-    let (hosting, table) = (&cluster.node(1).hosting, cluster.node(1).table("t").unwrap());
+    let hosting = &cluster.node(1).context.hosting;
+    let table = cluster.node(1).table("t").unwrap();
     let frozen = || table.partitions.iter().filter_map(|id| hosting.marks(*id)?.freeze).count();
     assert_eq!((list(&answer, "proof").len(), frozen()), (160, 160));
     fall_asleep(&cluster.nodes).await;
@@ -310,7 +325,7 @@ async fn a_pause_on_either_side_stops_the_closed_timestamps_of_sleeping_partitio
     replicated_in_sleep(&cluster).await;
     for enforcing in [1, 2] {
         cluster.node(enforcing).faults.set_network_faults(&[pause_replication(2)]);
-        let paused_ms = cluster.node(1).now_ms();
+        let paused_ms = after_closed_timestamps(cluster.node(1)).await;
         for _ in 0..3 {
             next_liveness_round(cluster.node(1)).await;
         }
@@ -326,6 +341,7 @@ async fn survivors_that_sleep_become_equal_and_the_lost_region_returns() {
     let cluster = Cluster::global_table(3).await;
     replicated_in_sleep(&cluster).await;
     cluster.node(1).faults.set_network_faults(&[pause_replication(3)]);
+    after_closed_timestamps(cluster.node(1)).await;
     cluster.put(1, "a", "only in 2").await;
     let written_ms = cluster.node(1).now_ms();
     cluster.shows(2, "a", "only in 2").await;
@@ -338,7 +354,7 @@ async fn survivors_that_sleep_become_equal_and_the_lost_region_returns() {
         "the lag tells of what is missing"
     );
 
-    cluster.node(1).options.switch.set(true);
+    cluster.node(1).context.options.switch.set(true);
     let fail = || AdminCall::RegionFail {
         region: "region-1".into(),
         override_epoch: None,
@@ -352,22 +368,26 @@ async fn survivors_that_sleep_become_equal_and_the_lost_region_returns() {
     })
     .await;
     assert_eq!(cluster.get(3, "a").await.as_deref(), Some("only in 2"));
-    assert_eq!(cluster.node(2).hosting.sleeping_partitions().len(), 1, "it had nothing to relay");
+    assert_eq!(
+        cluster.node(2).context.hosting.sleeping_partitions().len(),
+        1,
+        "it had nothing to relay"
+    );
 
     // Nor does a read keep it awake for as long as the region is away.
-    let idle = cluster.node(2).hosting.sleeping_partitions()[0].spec.partition;
-    let woken = answered(async || cluster.node(2).hosting.wake(idle).await.ok_or("asleep")).await;
+    let idle = cluster.node(2).context.hosting.sleeping_partitions()[0].spec.partition;
+    let woken = awake(cluster.node(2), idle).await;
     answered(async || woken.close().await).await;
     eventually("it sleeps again", async || {
         sleep_idle_partitions(&cluster.node(2).replicas, &mut Idle::default(), Duration::ZERO)
             .await;
-        cluster.node(2).hosting.sleeping_partition(idle).is_some()
+        cluster.node(2).context.hosting.sleeping_partition(idle).is_some()
     })
     .await;
 
     cluster.put(1, "a", "stranded").await;
     cluster.put(2, "a", "in 2").await;
-    cluster.node(1).options.switch.set(false);
+    cluster.node(1).context.options.switch.set(false);
     cluster.node(1).faults.set_network_faults(&[]);
     eventually("the regions agree", async || {
         cluster.get(1, "a").await == cluster.get(2, "a").await

@@ -12,8 +12,8 @@ use meridian_control::region::{STREAM_KEPT_MS, Setting, TableSettings};
 use meridian_model::{AttributeValue, Item, Number};
 use meridian_node::Node;
 use meridian_partition::{Action, Consumer};
-use meridian_placement::replicas::local::Moving;
-use meridian_placement::replicas::partitions::{Begins, open};
+use meridian_placement::replicas::local::ReplicaGuard;
+use meridian_placement::replicas::partitions::{StartState, open};
 use meridian_placement::sleep::{Duties, Idle, sleep_idle_partitions};
 use meridian_replica::items::written::CATCH_UP_TIMEOUT;
 use meridian_replica::partitions::hosting::HostedPartition;
@@ -34,7 +34,8 @@ pub(crate) async fn fall_asleep(nodes: impl IntoIterator<Item = &Arc<Node>>) {
             sleep_idle_partitions(&node.replicas, &mut Idle::default(), Duration::ZERO).await;
         }
         nodes.iter().all(|node| {
-            node.hosting.partitions().is_empty() && !node.hosting.sleeping_partitions().is_empty()
+            node.context.hosting.partitions().is_empty()
+                && !node.context.hosting.sleeping_partitions().is_empty()
         })
     })
     .await;
@@ -46,13 +47,16 @@ async fn a_replica_that_wakes_while_its_node_stops_is_shut_down() {
     fall_asleep(region.nodes.values()).await;
     let node = region.node(1);
     node.stop().await;
-    let catalog = node.catalog();
+    let catalog = node.context.catalog();
     let record = catalog.partitions().next().unwrap();
     let moving =
-        answered(async || Moving::begin(&node.replicas, record.id).ok_or("it is moving")).await;
-    open(moving, record, catalog.table_by_id(record.table).unwrap(), Begins::Open).await.unwrap();
-    let group = node.hosting.partition(record.id).unwrap().group.clone();
-    eventually("it has stopped", async || group.stopped().is_some()).await;
+        answered(async || ReplicaGuard::begin(&node.replicas, record.id).ok_or("it is moving"))
+            .await;
+    open(moving, record, catalog.table_by_id(record.table).unwrap(), StartState::Open)
+        .await
+        .unwrap();
+    let group = node.context.hosting.partition(record.id).unwrap().group.clone();
+    eventually("it has stopped", async || group.stop_reason().is_some()).await;
     drop(group);
     region.stop().await;
 }
@@ -64,8 +68,9 @@ async fn a_partition_that_sleeps_answers_as_ever() {
         put(region.node(1), key, "old").await;
     }
     fall_asleep(region.nodes.values()).await;
-    let sleeps =
-        |region: &Region| region.nodes.values().all(|node| node.hosting.partitions().is_empty());
+    let sleeps = |region: &Region| {
+        region.nodes.values().all(|node| node.context.hosting.partitions().is_empty())
+    };
     // Any replica may answer these, and none wakes for it.
     for id in 1..=3 {
         assert_eq!(get(region.node(id), "a").await.as_deref(), Some("old"));
@@ -91,7 +96,7 @@ async fn a_partition_that_sleeps_answers_as_ever() {
     assert_eq!(get(region.node(2), "a").await.as_deref(), Some("new"));
     assert!(sleeps(&region));
     let led = |node: &Arc<Node>| {
-        let led = node.hosting.led().into_iter();
+        let led = node.context.hosting.led_groups().into_iter();
         led.filter(|(id, _)| matches!(id, GroupId::Partition(_))).count()
     };
     let leader = *region.nodes.iter().max_by_key(|(_, node)| led(node)).unwrap().0;
@@ -147,8 +152,8 @@ async fn a_table_that_sleeps_is_changed_and_deleted() {
         let _ = region.node(2).delete_table("t").await;
         region.nodes.values().all(|node| {
             node.table("t").is_none()
-                && node.hosting.sleeping_partitions().is_empty()
-                && node.hosting.partitions().is_empty()
+                && node.context.hosting.sleeping_partitions().is_empty()
+                && node.context.hosting.partitions().is_empty()
         })
     })
     .await;
@@ -188,13 +193,13 @@ async fn a_table_with_an_index_a_stream_and_time_to_live_sleeps_until_something_
     indexes::is_active(node, "by-v").await;
     streams::turn_on(node).await;
     let text = |text: &str| AttributeValue::S(text.to_owned());
-    let due = AttributeValue::N(Number::from(node.options.clock.now_ms() / 1000 + LATER_S));
+    let due = AttributeValue::N(Number::from(node.context.options.clock.now_ms() / 1000 + LATER_S));
     let item =
         [("pk".to_owned(), text("goes")), ("v".to_owned(), text("w")), ("at".to_owned(), due)];
     write_with_retries(node, "t", "goes", &Action::Put(Item::from(item))).await;
     indexes::equals_the_table(node, "by-v", 2).await;
 
-    let sleeps = || region.nodes.values().all(|node| node.hosting.partitions().is_empty());
+    let sleeps = || region.nodes.values().all(|node| node.context.hosting.partitions().is_empty());
     fall_asleep(region.nodes.values()).await;
     region.nodes.values().for_each(|node| Duties::now(&node.replicas).wake(|_| true));
     assert!(sleeps(), "nothing is due");
@@ -212,12 +217,12 @@ async fn a_table_with_an_index_a_stream_and_time_to_live_sleeps_until_something_
     region.pass(STREAM_KEPT_MS).await;
     region.nodes.values().for_each(|node| Duties::now(&node.replicas).wake(|_| true));
     eventually("the changes are gone", async || {
-        let open = region.nodes.values().flat_map(|node| node.hosting.partitions());
+        let open = region.nodes.values().flat_map(|node| node.context.hosting.partitions());
         let kept = |one: &Arc<HostedPartition>| {
             let stream = one.cursor(Consumer::Stream);
             stream.is_some_and(|cursor| cursor < one.replica.header().position)
         };
-        let led: Vec<_> = open.filter(|one| one.group.leading().is_some()).collect();
+        let led: Vec<_> = open.filter(|one| one.group.leader_term().is_some()).collect();
         !led.is_empty() && !led.iter().any(kept)
     })
     .await;
@@ -235,12 +240,12 @@ async fn a_leader_that_starts_with_a_purged_log_does_not_accuse_a_lagging_member
     }
     eventually("every log is empty", async || {
         let mut is_empty = true;
-        for one in region.nodes.values().flat_map(|node| node.hosting.partitions()) {
+        for one in region.nodes.values().flat_map(|node| node.context.hosting.partitions()) {
             let status = one.group.status();
             let Some(last) = status.last.filter(|_| status.applied == status.last) else {
                 return false;
             };
-            is_empty &= one.group.settle(last).await.is_ok();
+            is_empty &= one.group.persist_and_purge(last).await.is_ok();
         }
         is_empty
     })

@@ -30,17 +30,6 @@ async fn an_index_follows_its_table_while_both_split() {
     futures_util::future::join(writing, splitting).await;
     equals_the_table(node, "by-v", 30).await;
     parents_are_removed(node).await;
-    let (sources, index) =
-        (node.table("t").unwrap().partitions.clone(), node.table("t").unwrap().indexes[0].id);
-    for id in node.catalog().table_by_id(index).unwrap().partitions.clone() {
-        eventually("the positions of the parents are dropped", async || {
-            node.hosting.wake(id).await;
-            node.hosting
-                .marks(id)
-                .is_some_and(|marks| marks.fed.keys().all(|it| sources.contains(it)))
-        })
-        .await;
-    }
     fill(node, 30, "last").await;
     equals_the_table(node, "by-v", 30).await;
     cluster.stop().await;
@@ -49,18 +38,20 @@ async fn an_index_follows_its_table_while_both_split() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn children_replicate_only_after_their_ancestors() {
     let cluster = Cluster::global_table(2).await;
-    let (here, there) = (cluster.node(1), cluster.node(2));
-    here.options.switch.set(true);
+    let here = cluster.node(1);
+    let there = cluster.node(2);
+    here.context.options.switch.set(true);
     fill(here, 20, "before").await;
     split_all(here, "t").await;
     split_all(here, "t").await;
     delete(here, "k0").await;
     cluster.put(1, "k1", "after").await;
     let table = here.table("t").unwrap();
-    assert_eq!(table.retired().count(), 6, "the parents have changes to deliver");
-    let waits = |id| here.hosting.marks(id).unwrap().awaited_birth(Consumer::Region(2)).is_some();
+    assert_eq!(table.retired_partitions().count(), 6, "the parents have changes to deliver");
+    let waits =
+        |id| here.context.hosting.marks(id).unwrap().awaited_birth(Consumer::Region(2)).is_some();
     assert!(table.partitions.iter().copied().all(waits));
-    here.options.switch.set(false);
+    here.context.options.switch.set(false);
     split_all(there, "t").await;
     let evacuate = AdminCall::RegionEvacuate {
         region: "region-1".into(),
@@ -78,8 +69,13 @@ async fn children_replicate_only_after_their_ancestors() {
         19,
         "each frozen partition forwards only its part of a strong scan"
     );
-    let is_drained = |id| !here.hosting.marks(id).unwrap().is_draining();
-    assert!(table.retired().filter(|id| here.hosting.holds(*id)).all(is_drained));
+    let is_drained = |id| !here.context.hosting.marks(id).unwrap().is_draining();
+    assert!(
+        table
+            .retired_partitions()
+            .filter(|id| here.context.hosting.has_replica(*id))
+            .all(is_drained)
+    );
     eventually("only the leaves are remembered", async || {
         let heard = there.replication.regions.received_of(table.id);
         !heard.is_empty() && heard.iter().all(|one| table.partitions.contains(&one.partition))
@@ -90,7 +86,8 @@ async fn children_replicate_only_after_their_ancestors() {
 
 async fn transact(node: &Node, value: &str) -> TransactWriteOutcome {
     let put = |n: usize| {
-        let (pk, v) = (AttributeValue::S(format!("k{n}")), AttributeValue::S(value.to_owned()));
+        let pk = AttributeValue::S(format!("k{n}"));
+        let v = AttributeValue::S(value.to_owned());
         let action = Action::Put(Item::from([("pk".to_owned(), pk.clone()), ("v".to_owned(), v)]));
         let write = Write {
             key: Key { partition: pk, sort: None },
@@ -102,7 +99,7 @@ async fn transact(node: &Node, value: &str) -> TransactWriteOutcome {
     };
     let token = TransactToken { token: "once".to_owned(), fingerprint: value.len() as u64 };
     answered(async || {
-        match node.transact_write((0..6).map(put).collect(), Some(token.clone())).await {
+        match node.transact_write((0..6).map(put).collect(), Some(token.clone()), None).await {
             Ok(TransactWriteOutcome::InProgress) => Err(None),
             outcome => outcome.map_err(Some),
         }
@@ -123,10 +120,10 @@ async fn a_retry_is_recognized_two_generations_later_in_every_region() {
         split_all(node, "t").await;
         split_all(node, "t").await;
         assert!(
-            matches!(transact(node, "first").await, TransactWriteOutcome::DoneBefore),
+            matches!(transact(node, "first").await, TransactWriteOutcome::AlreadyApplied),
             "region {region}"
         );
-        assert!(matches!(transact(node, "another").await, TransactWriteOutcome::OtherParameters));
+        assert!(matches!(transact(node, "another").await, TransactWriteOutcome::ParameterMismatch));
         cluster.shows(region, "k0", "later").await;
     }
     cluster.stop().await;

@@ -2,6 +2,7 @@
 
 mod consumers;
 mod replicas;
+mod scatter;
 mod whole_table;
 
 use crate::cluster_tests::harness::testing::{answered, eventually, put, strong_get};
@@ -12,8 +13,9 @@ use std::sync::Arc;
 
 /// Splits a partition, and waits until the node routes to its children.
 pub(crate) async fn split(node: &Arc<Node>, id: PartitionId) {
-    let is_routed =
-        || node.catalog().state().tables().values().any(|table| table.partitions.contains(&id));
+    let is_routed = || {
+        node.context.catalog().state().tables().values().any(|table| table.partitions.contains(&id))
+    };
     answered(
         async || if is_routed() { node.splits.split_partition(id).await.map(drop) } else { Ok(()) },
     )
@@ -23,7 +25,8 @@ pub(crate) async fn split(node: &Arc<Node>, id: PartitionId) {
 
 /// Splits each partition of a table once.
 pub(crate) async fn split_all(node: &Arc<Node>, table: &str) {
-    let state = answered(async || node.region_as_of_now().await.ok_or("no leader")).await;
+    let state =
+        answered(async || node.context.confirmed_region_state().await.ok_or("no leader")).await;
     for id in state.tables().get(table).unwrap().partitions.clone() {
         split(node, id).await;
     }

@@ -56,7 +56,7 @@ async fn a_node_misses_two_generations(engine: EngineKind, has_stream: bool, los
     fill(region.node(1), 20, "after").await;
     if !has_stream {
         assert_eq!(
-            region.node(1).table("t").unwrap().retired().count(),
+            region.node(1).table("t").unwrap().retired_partitions().count(),
             6,
             "they wait for the absent member"
         );
@@ -73,8 +73,8 @@ async fn a_node_misses_two_generations(engine: EngineKind, has_stream: bool, los
     }
     let node = region.node(3);
     eventually("nothing is left of removed parents", async || {
-        let listed = BTreeSet::from_iter(node.table("t").unwrap().family());
-        leftovers::partitions_held(node.engine.as_ref()).unwrap() == listed
+        let listed = BTreeSet::from_iter(node.table("t").unwrap().all_partitions());
+        leftovers::stored_partitions(node.context.engine.as_ref()).unwrap() == listed
     })
     .await;
     region.stop_node(1).await;
@@ -94,7 +94,7 @@ async fn a_node_returns_after_the_parents_were_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_growing_table_splits_by_itself_once_the_feature_level_allows_it() {
-    let small = |options: &mut meridian_node::NodeOptions| options.splits.bytes = 2_000;
+    let small = |options: &mut meridian_node::NodeOptions| options.options.splits.bytes = 2_000;
     let cluster = Cluster::start_at(FeatureLevel::BASELINE, 1, small).await;
     cluster.make_table().await;
     let node = cluster.node(1);
@@ -104,11 +104,11 @@ async fn a_growing_table_splits_by_itself_once_the_feature_level_allows_it() {
     let refused =
         node.splits.split_partition(node.table("t").unwrap().partitions[0]).await.unwrap_err();
     assert!(refused.to_string().contains("upgrade finalize"), "{refused}");
-    assert_eq!(node.catalog().partitions().count(), 2);
+    assert_eq!(node.context.catalog().partitions().count(), 2);
     node.upgrade.finalize_upgrade().await.unwrap();
     eventually("no partition is too large", async || {
         let table = node.table("t").unwrap();
-        let sizes = node.contents(table.partitions.clone()).await;
+        let sizes = node.context.collect_contents(table.partitions.clone()).await;
         table.partitions.len() >= 6 && sizes.values().all(|one| one.sizes[0].1 < 2_000)
     })
     .await;
@@ -123,7 +123,7 @@ async fn the_child_of_an_aborted_split_is_never_opened() {
     let node = cluster.node(1);
     turn_on(node).await;
     split_all(node, "t").await;
-    let state = node.control.region_state();
+    let state = node.context.control.region_state();
     let real = &state.partitions()[&node.table("t").unwrap().partitions[0]];
     let pending =
         |id| PartitionRecord { id, stage: Stage::Pending, ..PartitionRecord::clone(real) };

@@ -111,7 +111,8 @@ async fn a_table_split_is_followed_through_a_swap() {
     let started = send(node, None, false).await;
     let swap = || AdminCall::TableSwap { first: "t".to_owned(), second: "u".to_owned() };
     answered(async || node.call(swap()).await).await;
-    let (table, table_id) = ("t".to_owned(), started.table_id.clone());
+    let table = "t".to_owned();
+    let table_id = started.table_id.clone();
     let poll = TableSplitRequest { table, table_id, number: Some(1), acknowledge: false };
     suspend_planner(node, false);
     eventually("it has completed", async || {
@@ -120,5 +121,11 @@ async fn a_table_split_is_followed_through_a_swap() {
     .await;
     let partitions = |name| node.table(name).unwrap().partitions.len();
     assert_eq!(partitions("u"), 2 * partitions("t"));
+    // The unacknowledged outcome stays with the table, under its new name.
+    let repetition = TableSplitRequest { table: "u".to_owned(), ..TableSplitRequest::default() };
+    let repeated = answered(async || table_split(node, &repetition).await).await;
+    assert_eq!(repeated.table_id, started.table_id);
+    assert_eq!(repeated.number, 1);
+    assert_eq!(repeated.state, OperationState::Completed);
     cluster.stop().await;
 }

@@ -27,14 +27,16 @@ async fn begin_conversion(home: &Node) {
 }
 
 fn status_in(node: &Node, number: u64) -> Option<ReplicaStatus> {
-    node.control.global_state().tables().get("t")?.status_in(&region(number))
+    node.context.control.global_state().tables().get("t")?.status_in(&region(number))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_conversion_reserves_its_name_and_continues_after_a_conflict() {
-    let cluster = start(&[1, 2, 3], |it| it.operation_deadline = Duration::from_secs(1)).await;
-    let (home, third) = (cluster.node(1), cluster.node(3));
-    third.tasks.set_suspended("global tables", true);
+    let cluster =
+        start(&[1, 2, 3], |it| it.options.operation_deadline = Duration::from_secs(1)).await;
+    let home = cluster.node(1);
+    let third = cluster.node(3);
+    third.context.tasks.set_suspended("global tables", true);
     begin_conversion(home).await;
     eventually("region 3 knows it", async || status_in(third, 3).is_some()).await;
     let created = third.create_table("t", definition(), Vec::new()).await;
@@ -42,10 +44,10 @@ async fn a_conversion_reserves_its_name_and_continues_after_a_conflict() {
 
     // As if that table had been created before the region knew of the conversion.
     let table = home.table("t").unwrap();
-    let (since_ms, failed) =
-        (table.strong().unwrap().since_ms, StrongChange::Failed { region: region(3) });
+    let since_ms = table.strong().unwrap().since_ms;
+    let failed = StrongChange::Failed { region: region(3) };
     let fail = Command::Strong { name: "t".to_owned(), table: table.id, since_ms, change: failed };
-    answered(async || third.change_globally(&fail).await).await;
+    answered(async || third.context.change_globally(&fail).await).await;
     make_table(third).await;
     eventually("the operation is stalled, and names the conflict", async || {
         let mut listed = list_operations(home).await.operations;
@@ -53,7 +55,7 @@ async fn a_conversion_reserves_its_name_and_continues_after_a_conflict() {
         listed.iter().any(|it| it.cancellable && it.progress.contains("region-3 has another table"))
     })
     .await;
-    third.tasks.set_suspended("global tables", false);
+    third.context.tasks.set_suspended("global tables", false);
     let other = third.table("t").unwrap().id;
     let is_gone = || third.table("t").is_none_or(|it| it.id != other);
     change(async || third.delete_table("t").await, is_gone).await;
@@ -77,7 +79,7 @@ async fn the_timeouts_grow_with_the_round_trip() {
         .await;
     cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&[]));
     eventually("every replica has reopened", async || {
-        let hosted = cluster.nodes.iter().flat_map(|node| node.hosting.partitions());
+        let hosted = cluster.nodes.iter().flat_map(|node| node.context.hosting.partitions());
         let timed = hosted.filter_map(|it| Some(it.strong.as_ref()?.round_trip.as_millis()));
         timed.filter(|ms| *ms > u128::from(before_ms)).count() == 6
     })
@@ -88,7 +90,7 @@ async fn the_timeouts_grow_with_the_round_trip() {
 }
 
 async fn cancel(node: &Node) -> Result<(), String> {
-    let id = format!("convert/{}/t", node.options.region);
+    let id = format!("convert/{}/t", node.context.options.region);
     answered(async || match cancel_operation(node, &id).await {
         Err(AdminError::Unavailable(reason)) => Err(reason),
         done => Ok(done.map(drop).map_err(|error| error.to_string())),
@@ -103,23 +105,29 @@ fn phase(node: &Node) -> Option<Phase> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_conversion_is_cancelled_before_and_while_the_regions_join() {
     let cluster = start(&[1, 2, 3], |_| ()).await;
-    let (home, second, third) = (cluster.node(1), cluster.node(2), cluster.node(3));
+    let home = cluster.node(1);
+    let second = cluster.node(2);
+    let third = cluster.node(3);
     put(home, "k", "kept").await;
     for is_joining in [false, true] {
-        third.tasks.set_suspended("global tables", true);
+        third.context.tasks.set_suspended("global tables", true);
         begin_conversion(home).await;
         if is_joining {
-            eventually("region 2 has replicas", async || second.hosting.partitions().len() == 2)
-                .await;
+            eventually("region 2 has replicas", async || {
+                second.context.hosting.partitions().len() == 2
+            })
+            .await;
         }
         change_leader(&cluster.nodes, GLOBAL).await;
         // The node that receives the command takes no further part.
         cancel(if is_joining { second } else { home }).await.unwrap();
         change_leader(&cluster.nodes, GLOBAL).await;
-        third.tasks.set_suspended("global tables", false);
+        third.context.tasks.set_suspended("global tables", false);
         eventually("only the home region has anything left", async || {
             home.table("t").unwrap().global.is_none()
-                && [second, third].iter().all(|node| node.hosting.ids_of(|_| true).is_empty())
+                && [second, third]
+                    .iter()
+                    .all(|node| node.context.hosting.partition_ids_of(|_| true).is_empty())
         })
         .await;
         assert_eq!(strong_get(home, "t", "k").await.as_deref(), Some("kept"));
@@ -129,13 +137,15 @@ async fn a_conversion_is_cancelled_before_and_while_the_regions_join() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reversal_that_waits_for_the_former_leader_of_its_keeper_is_cancelled() {
+    let _permit = super::admit_large_cluster().await;
     let mut cluster = start(&[1, 1, 1, 2, 2, 3], |_| ()).await;
     begin_conversion(cluster.node(1)).await;
     await_joined(&cluster.nodes).await;
-    let leads = |node: &Arc<Node>| node.region_term().is_some();
+    let leads = |node: &Arc<Node>| node.context.region_term().is_some();
     let leader = answered(async || cluster.nodes[..3].iter().position(leads).ok_or(())).await;
     cluster.nodes.remove(leader).stop().await;
-    let (keeper, other) = (cluster.node(1), cluster.node(3));
+    let keeper = cluster.node(1);
+    let other = cluster.node(3);
     undo(keeper).await;
     eventually("region 2 is leaving", async || phase(other) != Some(Phase::Shared)).await;
     assert!(cancel(other).await.unwrap_err().contains("convert/region-1/t"));
@@ -151,7 +161,7 @@ async fn groups_that_have_shrunk_end_the_cancellation_of_a_reversal_or_grow_agai
     let cluster = three_replicas().await;
     let keeper = cluster.node(2);
     cluster.put(1, "k", "kept").await;
-    keeper.tasks.set_suspended("global tables", true);
+    keeper.context.tasks.set_suspended("global tables", true);
     undo(keeper).await;
     await_voters(&cluster.nodes, [0, 1, 0]).await;
     assert!(cancel(keeper).await.unwrap_err().contains("point of no return"));
@@ -161,11 +171,15 @@ async fn groups_that_have_shrunk_end_the_cancellation_of_a_reversal_or_grow_agai
     let since_ms = table.strong().unwrap().since_ms;
     let resume =
         catalog::Command::Strong(StrongCommand::Resume { table: table.id, since_ms, round: 0 });
-    let propose =
-        async || keeper.change(&resume.clone().derived_from(&keeper.control.global_state())).await;
+    let propose = async || {
+        keeper
+            .context
+            .change(&resume.clone().derived_from(&keeper.context.control.global_state()))
+            .await
+    };
     change(propose, || phase(keeper) == Some(Phase::Shared)).await;
     suspend_planner(cluster.node(1), true);
-    keeper.tasks.set_suspended("global tables", false);
+    keeper.context.tasks.set_suspended("global tables", false);
     eventually("the keeper has joined", async || {
         status_in(keeper, 1) != Some(ReplicaStatus::Deleting)
             && status_in(keeper, 2) == Some(ReplicaStatus::Active)

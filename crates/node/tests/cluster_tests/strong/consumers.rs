@@ -22,7 +22,8 @@ use std::time::Duration;
 
 /// The changes in the stream of the table's current partitions.
 async fn streamed(node: &Node) -> usize {
-    let (table, mut count) = (node.table("t").unwrap(), 0);
+    let table = node.table("t").unwrap();
+    let mut count = 0;
     for id in &table.partitions {
         let read = async |after, limit| {
             answered(async || node.stream_page(&table, *id, StreamRead { after, limit }).await)
@@ -38,7 +39,7 @@ async fn every_replica_region_consumes_the_writes_of_all() {
     let store = Arc::new(object_store::memory::InMemory::new());
     let cluster = start(&[1, 2, 2, 3], |options| {
         options.archive = Some(ArchiveOptions {
-            check_every: Duration::from_millis(500),
+            readback_interval: Duration::from_millis(500),
             ..ArchiveOptions::new(store.clone(), MasterKey::new([7; 32]))
         });
     })
@@ -80,7 +81,7 @@ async fn every_replica_region_consumes_the_writes_of_all() {
     let record = replicas[1].backups().into_iter().find(|it| it.id == backup.id).unwrap();
     let source = RestoreSource {
         backup: Some(backup.id),
-        ..source_at(replicas[1], record.moment_ms().unwrap())
+        ..source_at(replicas[1], record.point_in_time_ms().unwrap())
     };
     restore_from(replicas[1], "from-backup", source).await;
     assert_eq!(strong_get(replicas[1], "from-backup", "k3").await.as_deref(), Some("first"));
@@ -92,9 +93,10 @@ async fn the_stream_of_every_region_follows_a_short_disk_in_one() {
     let cluster = three_replicas().await;
     turn_on_everywhere(&cluster).await;
     for (free, is_short) in [(0, true), (200, false)] {
-        cluster.node(3).disk_space.note(free, 100);
+        cluster.node(3).context.disk_space.record_free_bytes(free, 100);
         for node in &cluster.nodes {
-            let hosted = node.hosting.partition(node.table("t").unwrap().partitions[0]).unwrap();
+            let hosted =
+                node.context.hosting.partition(node.table("t").unwrap().partitions[0]).unwrap();
             let stream = StreamConsumer::new(&node.context, &hosted);
             eventually("the stream follows", async || stream.is_short_of_disk() == is_short).await;
         }
@@ -113,7 +115,8 @@ async fn any_replica_region_runs_a_trigger_and_closes_a_shard() {
     for (number, value) in [(1, "a"), (2, "b"), (3, "c")] {
         cluster.put(number, "k", value).await;
         let node = cluster.node(number);
-        let (table, end_ms) = (node.table("t").unwrap(), node.now_ms() + 1);
+        let table = node.table("t").unwrap();
+        let end_ms = node.now_ms() + 1;
         let close = async |ms| {
             answered(async || node.close_shard(&table, table.partitions[0], ms).await).await
         };
@@ -130,10 +133,11 @@ async fn any_replica_region_runs_a_trigger_and_closes_a_shard() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backlog_is_delivered_without_a_round_trip_between_regions_for_each_batch() {
-    let (handlers, one_way) = (Handlers::default(), Duration::from_millis(100));
+    let handlers = Handlers::default();
+    let one_way = Duration::from_millis(100);
     let cluster = start(&[1, 2, 3], |options| {
         options.destinations = handlers.destinations();
-        options.delays = meridian_transport::Delays::to_others(one_way);
+        options.options.delays = meridian_transport::Delays::to_others(one_way);
     })
     .await;
     convert(&cluster, cluster.node(1), &[2], Some(3)).await;
@@ -155,7 +159,7 @@ async fn a_backlog_is_delivered_without_a_round_trip_between_regions_for_each_ba
 async fn an_origin_trigger_delivers_from_one_region_after_its_table_becomes_strong() {
     let handlers = [(); 3].map(|()| Handlers::default());
     let cluster = start(&[1, 2, 3], |it| {
-        it.destinations = handlers[usize::try_from(it.node.0).unwrap() - 1].destinations();
+        it.destinations = handlers[usize::try_from(it.options.node.0).unwrap() - 1].destinations();
     })
     .await;
     let request = json!({"origin": true, "allow_missing_stream": true});

@@ -27,8 +27,13 @@ pub(super) async fn undo(node: &Node) {
 }
 
 /// Writes new keys until `work` is done, and returns their number.
-async fn write_during(node: &Node, prefix: &str, work: impl Future<Output = ()>) -> usize {
-    let (is_done, mut written) = (AtomicBool::new(false), 0);
+pub(super) async fn write_during(
+    node: &Node,
+    prefix: &str,
+    work: impl Future<Output = ()>,
+) -> usize {
+    let is_done = AtomicBool::new(false);
+    let mut written = 0;
     let write = async {
         while !is_done.load(Ordering::Relaxed) {
             put(node, &format!("{prefix}{written}"), "kept").await;
@@ -43,7 +48,7 @@ async fn write_during(node: &Node, prefix: &str, work: impl Future<Output = ()>)
     written
 }
 
-async fn has_all(node: &Node, prefix: &str, count: usize) {
+pub(super) async fn has_all(node: &Node, prefix: &str, count: usize) {
     for key in (0..count).map(|number| format!("{prefix}{number}")) {
         assert_eq!(strong_get(node, "t", &key).await.as_deref(), Some("kept"), "{key}");
     }
@@ -52,7 +57,8 @@ async fn has_all(node: &Node, prefix: &str, count: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_during_a_conversion_and_its_reversal_are_kept() {
     let cluster = start(&[1, 2, 3], |_| ()).await;
-    let (home, keeper) = (cluster.node(1), cluster.node(2));
+    let home = cluster.node(1);
+    let keeper = cluster.node(2);
     let before = write_during(home, "a", convert(&cluster, home, &[2, 3], None)).await;
     has_all(cluster.node(3), "a", before).await;
     for (writer, reader) in [(1, 2), (2, 3), (3, 1), (3, 2)] {
@@ -80,8 +86,9 @@ async fn writes_during_a_conversion_and_its_reversal_are_kept() {
     assert_eq!(keeper.delete_table("t").await.err(), refusal);
     isolate(&cluster, None);
     eventually("only the keeper has anything left", async || {
-        let has_replicas = |region| !cluster.node(region).hosting.ids_of(|_| true).is_empty();
-        let hosted = keeper.hosting.partitions();
+        let has_replicas =
+            |region| !cluster.node(region).context.hosting.partition_ids_of(|_| true).is_empty();
+        let hosted = keeper.context.hosting.partitions();
         let has_foreign = hosted.iter().any(|it| it.replica.marks().cursors.len() != 1);
         keeper.table("t").unwrap().global.is_none()
             && !has_replicas(1)
@@ -96,7 +103,7 @@ async fn writes_during_a_conversion_and_its_reversal_are_kept() {
     cluster.stop().await;
 }
 
-async fn await_regional(keeper: &Node) {
+pub(super) async fn await_regional(keeper: &Node) {
     undo(keeper).await;
     eventually("the table is regional", async || keeper.table("t").unwrap().global.is_none()).await;
 }
@@ -104,7 +111,8 @@ async fn await_regional(keeper: &Node) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_table_that_is_regional_again_splits_sleeps_and_can_be_converted() {
     let cluster = three_replicas().await;
-    let (home, other) = (cluster.node(1), cluster.node(2));
+    let home = cluster.node(1);
+    let other = cluster.node(2);
     let count = |node: &Node| node.table("t").unwrap().partitions.len();
     let written = write_during(home, "a", async {
         await_regional(home).await;
@@ -131,8 +139,9 @@ async fn a_conversion_gives_a_table_the_partitions_for_its_warm_throughput() {
     let raise = async || home.update_table("t", TableSettings { warm, ..Default::default() }).await;
     change(raise, || home.table("t").unwrap().definition.warm == warm).await;
     convert(&cluster, home, &[2, 3], None).await;
-    let partitions = cluster.node(2).table("t").unwrap().partitions.len();
-    assert!((8..=16).contains(&partitions), "{partitions}");
+    let partitions = || cluster.node(2).table("t").unwrap().partitions.len();
+    eventually("the partitions have split", async || partitions() >= 8).await;
+    assert!(partitions() <= 16, "{}", partitions());
     cluster.stop().await;
 }
 
@@ -177,12 +186,16 @@ async fn a_conversion_needs_the_feature_level_and_three_regions_without_the_tabl
     assert_eq!(third.table_names(None, 10), ["t"]);
     for (node, status) in answered(async || leaders(&cluster.nodes).ok_or(())).await {
         let led = node
+            .context
             .hosting
             .groups()
             .into_iter()
             .filter(|it| it.spans_regions() && it.status().term == status.term);
-        for group in led.filter(|it| it.leading().is_some()) {
-            group.hand_over_and_wait(third.id(), std::time::Duration::from_secs(5)).await.ok();
+        for group in led.filter(|it| it.leader_term().is_some()) {
+            group
+                .hand_over_and_wait(third.context.id(), std::time::Duration::from_secs(5))
+                .await
+                .ok();
         }
     }
     cluster.put(1, "k", "after the witness led").await;
@@ -206,6 +219,7 @@ async fn leaders_follow_the_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_region_gets_no_majority_and_changes_no_foreign_member() {
+    let _permit = super::admit_large_cluster().await;
     let cluster = start(&[1, 1, 1, 2, 3], |_| ()).await;
     convert(&cluster, cluster.node(1), &[2, 3], None).await;
     await_voters(&cluster.nodes, [1, 1, 1]).await;
@@ -220,7 +234,7 @@ async fn a_large_region_gets_no_majority_and_changes_no_foreign_member() {
             let mut refused = false;
             for node in &cluster.nodes {
                 let step = GroupStep { group, change: change.clone(), before: None };
-                refused |= step_here(node, cluster.node(1).id(), step)
+                refused |= step_here(&node.context, cluster.node(1).context.id(), step)
                     .await
                     .is_err_and(|why| why.contains(text));
             }
@@ -236,10 +250,11 @@ async fn a_large_region_gets_no_majority_and_changes_no_foreign_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reversal_does_not_wait_for_a_node_that_is_short_of_disk() {
+    let _permit = super::admit_large_cluster().await;
     let cluster = start(&[1, 2, 2, 2, 3], |options| {
-        if options.node.0 == 4 {
-            options.disk_free_bytes_min = 1;
-            options.free_bytes = std::sync::Arc::new(|_| Ok(0));
+        if options.options.node.0 == 4 {
+            options.options.disk_free_bytes_min = 1;
+            options.options.free_bytes = std::sync::Arc::new(|_| Ok(0));
         }
     });
     let cluster = cluster.await;
@@ -254,7 +269,8 @@ async fn a_reversal_does_not_wait_for_a_node_that_is_short_of_disk() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_voter_waits_for_two_others() {
     let cluster = start(&[1, 2, 3], |_| ()).await;
-    let (home, late) = (cluster.node(1), cluster.node(3));
+    let home = cluster.node(1);
+    let late = cluster.node(3);
     suspend_planner(late, true);
     let observe = async {
         let joining = || leaders(&cluster.nodes).unwrap_or_default().into_iter().map(|(_, it)| it);
@@ -264,7 +280,10 @@ async fn a_single_voter_waits_for_two_others() {
         .await;
         // Its planner asks for the promotion meanwhile.
         meridian_runtime::sleep(std::time::Duration::from_secs(2)).await;
-        assert_eq!(joining().map(|status| status.voters).collect::<Vec<_>>(), [[home.id()]; 2]);
+        assert_eq!(
+            joining().map(|status| status.voters).collect::<Vec<_>>(),
+            [[home.context.id()]; 2]
+        );
         suspend_planner(late, false);
     };
     tokio::join!(convert(&cluster, home, &[2, 3], None), observe);
@@ -274,8 +293,9 @@ async fn a_single_voter_waits_for_two_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_table_splits_in_a_keeper_with_a_lower_id_than_its_home() {
-    let cluster = Cluster::start_with(3, |options| options.partitions = 1).await;
-    let (keeper, home) = (cluster.node(1), cluster.node(3));
+    let cluster = Cluster::start_with(3, |options| options.options.partitions = 1).await;
+    let keeper = cluster.node(1);
+    let home = cluster.node(3);
     make_table(home).await;
     convert(&cluster, home, &[1, 2], None).await;
     let parents = keeper.table("t").unwrap().partitions.clone();
@@ -290,7 +310,7 @@ async fn a_table_splits_in_a_keeper_with_a_lower_id_than_its_home() {
         let is_later = |parent: &PartitionId| child < *parent && child.may_descend_from(*parent);
         assert!(parents.iter().all(is_later));
         eventually("the child has inherited this region's stream", async || {
-            let marks = keeper.hosting.marks(child);
+            let marks = keeper.context.hosting.marks(child);
             marks.is_some_and(|it| it.cursors.keys().eq([&Consumer::Stream]))
         })
         .await;

@@ -27,7 +27,8 @@ use std::sync::Arc;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_region_refuses_all_but_eventual_reads_and_catches_up() {
     let cluster = three_replicas().await;
-    let (isolated, survivor) = (cluster.node(1), cluster.node(2));
+    let isolated = cluster.node(1);
+    let survivor = cluster.node(2);
     cluster.put(1, "k", "before").await;
     cluster.shows(1, "k", "before").await;
     isolate(&cluster, Some(1));
@@ -37,12 +38,12 @@ async fn an_isolated_region_refuses_all_but_eventual_reads_and_catches_up() {
     let table = isolated.table("t").unwrap();
     let key = Key { partition: AttributeValue::S("k".to_owned()), sort: None };
     eventually("strong reads are refused", async || {
-        let read = isolated.get(&table, key.clone(), Consistency::Strong).await;
+        let read = isolated.get(&table, key.clone(), Consistency::Strong, None).await;
         read.expect_err("it would be stale") == BackendError::NoQuorum
     })
     .await;
     let write = Write { key, action: Action::Delete, condition: None, returns: Returns::default() };
-    assert_eq!(isolated.write(&table, write).await.err(), Some(BackendError::NoQuorum));
+    assert_eq!(isolated.write(&table, write, None).await.err(), Some(BackendError::NoQuorum));
     assert_eq!(cluster.get(1, "k").await.as_deref(), Some("before"));
     assert_eq!(isolated.ready(), Ok(()));
 
@@ -82,7 +83,7 @@ async fn a_region_is_evacuated_removed_and_rebuilt() {
     await_joined(&cluster.nodes).await;
     await_voters(&cluster.nodes, [1, 1, 1]).await;
     eventually("only the three regions' streams have cursors", async || {
-        new.hosting.partitions().iter().all(|it| it.replica.marks().cursors.len() == 3)
+        new.context.hosting.partitions().iter().all(|it| it.replica.marks().cursors.len() == 3)
     })
     .await;
     cluster.nodes.remove(0).stop().await;
@@ -93,13 +94,14 @@ async fn a_region_is_evacuated_removed_and_rebuilt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nine_voters_are_repaired_and_survive_a_region_and_a_node() {
+    let _permit = super::admit_large_cluster().await;
     let mut cluster = start(&[1, 1, 1, 2, 2, 2, 2, 3, 3, 3], |_| ()).await;
     convert(&cluster, cluster.node(1), &[2, 3], None).await;
     await_voters(&cluster.nodes, [3, 3, 3]).await;
-    let holds = |at: &usize| !cluster.node(*at).hosting.partitions().is_empty();
+    let holds = |at: &usize| !cluster.node(*at).context.hosting.partitions().is_empty();
     let drained = Arc::clone(cluster.node((4..=7).find(holds).unwrap()));
-    admin(&drained, AdminCall::NodeDrain { node: drained.id().0 }).await;
-    eventually("it has no replica", async || drained.hosting.partitions().is_empty()).await;
+    admin(&drained, AdminCall::NodeDrain { node: drained.context.id().0 }).await;
+    eventually("it has no replica", async || drained.context.hosting.partitions().is_empty()).await;
     await_voters(&cluster.nodes, [3, 3, 3]).await;
 
     for key in 0..8 {
@@ -107,7 +109,7 @@ async fn nine_voters_are_repaired_and_survive_a_region_and_a_node() {
     }
     let mut lost: Vec<_> = cluster.nodes.drain(..3).collect();
     lost.extend(cluster.nodes.pop());
-    lost.iter().for_each(|node| node.options.switch.set(true));
+    lost.iter().for_each(|node| node.context.options.switch.set(true));
     let survivor = cluster.nodes.last().unwrap();
     for key in (0..8).map(|key| format!("k{key}")) {
         assert_eq!(strong_get(survivor, "t", &key).await.as_deref(), Some("acknowledged"));
@@ -119,6 +121,7 @@ async fn nine_voters_are_repaired_and_survive_a_region_and_a_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_can_be_deleted() {
+    let _permit = super::admit_large_cluster().await;
     let mut cluster = start(&[1, 1, 2, 2, 3], |_| ()).await;
     convert(&cluster, cluster.node(1), &[2, 3], None).await;
     let survivor = Arc::clone(cluster.node(1));
@@ -127,12 +130,15 @@ async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_ca
     admin(&survivor, AdminCall::RegionRemove { region: region(3), force: true }).await;
     await_voters(&cluster.nodes, [2, 2, 0]).await;
     admin(cluster.node(3), AdminCall::NodeDrain { node: 4 }).await;
-    eventually("it has no replica", async || cluster.node(4).hosting.partitions().is_empty()).await;
+    eventually("it has no replica", async || {
+        cluster.node(4).context.hosting.partitions().is_empty()
+    })
+    .await;
     cluster.put(1, "k", "v").await;
     assert!(survivor.delete_table("t").await.is_err());
 
     eventually("the global group needs no other region", async || {
-        global_voters(&survivor) == ([1, 2, 3].map(NodeId).into(), true)
+        global_voters(&survivor.context) == ([1, 2, 3].map(NodeId).into(), true)
     })
     .await;
     for node in cluster.nodes.split_off(2) {
@@ -144,7 +150,7 @@ async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_ca
         for node in &cluster.nodes {
             let _ = node.delete_table("t").await;
         }
-        survivor.table("t").is_none() && survivor.control.global_state().tables().is_empty()
+        survivor.table("t").is_none() && survivor.context.control.global_state().tables().is_empty()
     })
     .await;
     cluster.stop().await;
@@ -156,15 +162,18 @@ async fn start_in(fleet: &mut Fleet, regions: &[u64], id: u64) -> Result<(), Sta
     let seeds = others.map(|(_, address)| address.clone()).collect();
     let has_run = fleet.addresses.contains_key(&id);
     let place = |options: &mut NodeOptions| {
-        options.region = region(regions[usize::try_from(id).unwrap() - 1]);
-        (options.seeds, options.auto_join, options.partitions) = (seeds, has_run, 1);
+        options.options.region = region(regions[usize::try_from(id).unwrap() - 1]);
+        options.options.seeds = seeds;
+        options.options.auto_join = has_run;
+        options.options.partitions = 1;
     };
     fleet.try_start(id, place).await
 }
 
 /// Nodes with data directories in these regions, and the strong table `t`.
 async fn strong_fleet(regions: &[u64]) -> Fleet {
-    let (mut fleet, count) = (Fleet::new(), regions.len() as u64);
+    let mut fleet = Fleet::new();
+    let count = regions.len() as u64;
     for id in 1..=count {
         start_in(&mut fleet, regions, id).await.unwrap();
     }
@@ -179,7 +188,7 @@ async fn strong_fleet(regions: &[u64]) -> Fleet {
 /// The only voter that region 1 has in one of the partitions.
 async fn only_voter(fleet: &Fleet) -> u64 {
     answered(async || {
-        let state = fleet.node(1).control.region_state();
+        let state = fleet.node(1).context.control.region_state();
         let strong = state.partitions().values().find(|it| state.is_strong(it.id));
         match strong.map(|it| it.replicas.voters.as_slice()) {
             Some([voter]) => Ok(voter.0),
@@ -192,6 +201,7 @@ async fn only_voter(fleet: &Fleet) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_has_lost_its_log_is_part_of_no_quorum() {
     const REGIONS: &[u64] = &[1, 1, 1, 2, 3];
+    let _permit = super::admit_large_cluster().await;
     let mut fleet = strong_fleet(REGIONS).await;
     let voter = only_voter(&fleet).await;
     // Without the other regions, the group cannot remove the voter, which therefore cannot rejoin.
@@ -200,9 +210,11 @@ async fn a_voter_that_has_lost_its_log_is_part_of_no_quorum() {
     }
     std::fs::remove_dir_all(fleet.data(voter).join("log")).unwrap();
     start_in(&mut fleet, REGIONS, voter).await.unwrap();
-    let (other, voter) = (fleet.node(voter % 3 + 1), NodeId(voter));
+    let other = fleet.node(voter % 3 + 1);
+    let voter = NodeId(voter);
     eventually("it responds, but does not count", async || {
-        other.answers(voter) && check_quorum(other, &[other.id(), voter].into()).is_err()
+        other.context.is_alive(voter)
+            && check_quorum(&other.context, &[other.context.id(), voter].into()).is_err()
     })
     .await;
     fleet.stop().await;
@@ -210,20 +222,27 @@ async fn a_voter_that_has_lost_its_log_is_part_of_no_quorum() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reversal_does_not_leave_two_voters_because_a_node_is_down() {
+    let _permit = super::admit_large_cluster().await;
     let mut fleet = strong_fleet(&[1, 1, 1, 2, 3]).await;
-    let (two, three) = ([1, 2, 4, 5].map(NodeId), [1, 2, 3, 4, 5].map(NodeId));
-    eventually("three suffice", async || has_local_voters(fleet.node(1), &three).await).await;
+    let two = [1, 2, 4, 5].map(NodeId);
+    let three = [1, 2, 3, 4, 5].map(NodeId);
+    eventually("three suffice", async || has_local_voters(&fleet.node(1).context, &three).await)
+        .await;
     fleet.stop_node(3).await;
     let node = fleet.node(1);
-    assert!(!has_local_voters(node, &two).await);
-    eventually("it is silent", async || !node.answers(NodeId(3))).await;
-    assert!(!has_local_voters(node, &two).await && !has_local_voters(node, &three).await);
+    assert!(!has_local_voters(&node.context, &two).await);
+    eventually("it is silent", async || !node.context.is_alive(NodeId(3))).await;
+    assert!(
+        !has_local_voters(&node.context, &two).await
+            && !has_local_voters(&node.context, &three).await
+    );
     fleet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_voter_of_a_region_rejoins_with_an_empty_directory() {
     const REGIONS: &[u64] = &[1, 1, 1, 2, 3];
+    let _permit = super::admit_large_cluster().await;
     let mut fleet = strong_fleet(REGIONS).await;
     put(fleet.node(1), "k", "v").await;
     let voter = only_voter(&fleet).await;
@@ -237,9 +256,11 @@ async fn the_only_voter_of_a_region_rejoins_with_an_empty_directory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_that_was_rolled_back_does_not_vote() {
     const REGIONS: &[u64] = &[1, 2, 3];
+    let _permit = super::admit_large_cluster().await;
     let mut fleet = strong_fleet(REGIONS).await;
-    let (data, snapshot) = (fleet.data(3), fleet.data(30));
-    let before = fleet.node(3).membership.guard.starts.own().unwrap();
+    let data = fleet.data(3);
+    let snapshot = fleet.data(30);
+    let before = fleet.node(3).membership.guard.starts.own_mark().unwrap();
     fleet.stop_node(3).await;
     copy(&data, &snapshot);
     start_in(&mut fleet, REGIONS, 3).await.unwrap();
@@ -249,7 +270,7 @@ async fn a_region_that_was_rolled_back_does_not_vote() {
             .membership
             .guard
             .starts
-            .remembered(3)
+            .last_mark_of(3)
             .is_some_and(|it| it.counter > before.counter)
     };
     assert!(has_heard(1) || has_heard(2), "the start is reported before the node serves");
@@ -267,6 +288,7 @@ async fn a_region_that_was_rolled_back_does_not_vote() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_of_another_region_rejoins_while_a_reversal_waits() {
     const REGIONS: &[u64] = &[1, 1, 1, 2, 2, 2, 3];
+    let _permit = super::admit_large_cluster().await;
     let mut fleet = strong_fleet(REGIONS).await;
     put(fleet.node(1), "k", "v").await;
     fleet.stop_node(3).await;

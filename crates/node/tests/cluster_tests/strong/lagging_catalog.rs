@@ -17,11 +17,14 @@ async fn a_stream_is_read_in_its_own_region_while_the_catalog_lags_behind_a_conv
     let node = cluster.node(1);
     undo(node).await;
     eventually("the table is regional", async || {
-        node.catalog().table("t").unwrap().global.is_none()
-            && cluster.nodes.iter().all(|it| it.control.global_state().tables().get("t").is_none())
+        node.context.catalog().table("t").unwrap().global.is_none()
+            && cluster
+                .nodes
+                .iter()
+                .all(|it| it.context.control.global_state().tables().get("t").is_none())
     })
     .await;
-    let lagging = routing_by(node, node.catalog());
+    let lagging = routing_by(node, node.context.catalog());
     let table = Arc::clone(lagging.catalog().table("t").unwrap());
     convert(&cluster, node, &[2], Some(3)).await;
     await_voters(&cluster.nodes, [1, 1, 1]).await;
@@ -29,14 +32,14 @@ async fn a_stream_is_read_in_its_own_region_while_the_catalog_lags_behind_a_conv
     eventually("another region leads", async || is_led_from(&cluster.nodes[1..], &[2])).await;
     isolate(&cluster, None);
     let partition = table.partitions[0];
-    let replica = node.hosting.partition(partition).unwrap();
-    let follows = || replica.group.leader().is_some_and(|leader| leader != node.id());
+    let replica = node.context.hosting.partition(partition).unwrap();
+    let follows = || replica.group.leader().is_some_and(|leader| leader != node.context.id());
     eventually("the replica knows its leader", async || follows()).await;
 
-    let (before, read) =
-        (replica.uses.load(Ordering::Relaxed), ItemRequest::Changes(Position(0), 0));
+    let before = replica.uses.load(Ordering::Relaxed);
+    let read = ItemRequest::Changes(Position(0), 0);
     for _ in 0..READS {
-        answered(async || lagging.at_partition(table.id, partition, &read).await).await;
+        answered(async || lagging.send_to_partition(table.id, partition, &read).await).await;
     }
     assert!(
         replica.uses.load(Ordering::Relaxed) >= before + READS,

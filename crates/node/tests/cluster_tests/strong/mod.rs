@@ -4,7 +4,10 @@ mod changes;
 mod consumers;
 mod conversion;
 mod failures;
+mod filled;
 mod lagging_catalog;
+mod splits;
+mod transactions;
 
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, region_fault};
 use meridian_admin::backend::{AdminBackend, AdminCall};
@@ -12,7 +15,7 @@ use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_api::backend::Backend;
 use meridian_node::Node;
 use meridian_node::NodeOptions;
-use meridian_placement::strong::members::by_region;
+use meridian_placement::strong::members::voter_counts_by_region;
 use meridian_raft::GroupStatus;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -25,13 +28,21 @@ fn region(number: u64) -> String {
 /// A cluster whose nodes are in these regions, with the regional table `t` in the region of node 1.
 async fn start(regions: &[u64], more: impl Fn(&mut NodeOptions)) -> Cluster {
     let cluster = Cluster::start_with(regions.len() as u64, |options| {
-        options.region = region(regions[usize::try_from(options.node.0).unwrap() - 1]);
-        options.partitions = 1;
+        options.options.region =
+            region(regions[usize::try_from(options.options.node.0).unwrap() - 1]);
+        options.options.partitions = 1;
         more(options);
     });
     let cluster = cluster.await;
     cluster.make_table().await;
     cluster
+}
+
+/// Limits how many tests with five or more nodes run at once. Strong groups never sleep, so eight such clusters starve
+/// each other on a small machine.
+async fn admit_large_cluster() -> tokio::sync::SemaphorePermit<'static> {
+    static LARGE_CLUSTERS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
+    LARGE_CLUSTERS.acquire().await.unwrap()
 }
 
 /// Converts the table in the region of `node`, and waits until all regions have joined.
@@ -45,9 +56,10 @@ async fn convert(cluster: &Cluster, node: &Node, replicas: &[u64], witness: Opti
 async fn await_joined(nodes: &[Arc<Node>]) {
     eventually("every region has joined", async || {
         nodes.iter().all(|node| {
-            let state = node.control.region_state();
+            let state = node.context.control.region_state();
             let mut tables = state.tables().values().filter(|table| table.strong().is_some());
-            tables.any(|table| table.global.as_ref().is_some_and(|it| !it.is_changing_mode()))
+            tables
+                .any(|table| table.global.as_ref().is_some_and(|it| !it.is_changing_consistency()))
         })
     })
     .await;
@@ -63,16 +75,17 @@ async fn three_replicas() -> Cluster {
 /// The leaders of the table's two partitions among these nodes, once both have one.
 fn leaders(nodes: &[Arc<Node>]) -> Option<Vec<(&Arc<Node>, GroupStatus)>> {
     let led = nodes.iter().flat_map(|node| {
-        let hosted = node.hosting.partitions().into_iter();
-        let led =
-            hosted.filter(|it| it.spec.partition.is_cluster_wide() && it.group.leading().is_some());
+        let hosted = node.context.hosting.partitions().into_iter();
+        let led = hosted
+            .filter(|it| it.spec.partition.is_cluster_wide() && it.group.leader_term().is_some());
         led.map(move |it| (node, it.group.status()))
     });
     Some(led.collect::<Vec<_>>()).filter(|led| led.len() == 2)
 }
 
 fn is_led_from(nodes: &[Arc<Node>], regions: &[u64]) -> bool {
-    let is_there = |node: &Node| regions.iter().any(|it| region(*it) == node.options.region);
+    let is_there =
+        |node: &Node| regions.iter().any(|it| region(*it) == node.context.options.region);
     leaders(nodes).is_some_and(|led| led.iter().all(|(node, _)| is_there(node)))
 }
 
@@ -82,10 +95,11 @@ async fn await_voters(nodes: &[Arc<Node>], counts: [usize; 3]) {
     let wanted = names.iter().map(String::as_str).zip(counts).filter(|(_, count)| *count > 0);
     let wanted: BTreeMap<&str, usize> = wanted.collect();
     let has_them = |(node, status): &(&Arc<Node>, GroupStatus)| {
-        status.members_settled
+        status.is_membership_applied
             && status.learners.is_empty()
             && status.configs.len() == 1
-            && by_region(&node.control.global_state(), &status.configs[0]) == wanted
+            && voter_counts_by_region(&node.context.control.global_state(), &status.configs[0])
+                == wanted
     };
     let what = format!("the voters are {counts:?}");
     eventually(&what, async || leaders(nodes).is_some_and(|led| led.iter().all(has_them))).await;
@@ -103,7 +117,8 @@ async fn admin(node: &Node, call: AdminCall) -> Value {
 }
 
 async fn fail(node: &Node, lost: u64) {
-    let (region, override_epoch) = (region(lost), None);
+    let region = region(lost);
+    let override_epoch = None;
     admin(
         node,
         AdminCall::RegionFail { region, override_epoch, without_majority: false, force: true },

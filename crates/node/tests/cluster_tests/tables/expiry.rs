@@ -14,14 +14,14 @@ use meridian_partition::{Action, ReadLimits, read_changes};
 use meridian_runtime as rt;
 use std::time::Duration;
 
-async fn put_until(node: &Node, key: &str, due_s: u64) {
+pub(crate) async fn put_until(node: &Node, key: &str, due_s: u64) {
     let text = |text: &str| AttributeValue::S(text.to_owned());
     let due = AttributeValue::N(Number::from(due_s));
     let item = [("pk".to_owned(), text(key)), ("v".to_owned(), text("x")), ("at".to_owned(), due)];
     write_with_retries(node, "t", key, &Action::Put(Item::from(item))).await;
 }
 
-async fn enable(node: &Node) {
+pub(crate) async fn enable(node: &Node) {
     let settings = TableSettings { ttl: Setting::Set("at".to_owned()), ..TableSettings::default() };
     let is_set = || node.table("t").unwrap().definition.ttl.is_some();
     change(async || node.update_table("t", settings.clone()).await, is_set).await;
@@ -34,13 +34,14 @@ const SOON: usize = 60;
 fn deletions(node: &Node) -> Vec<Cause> {
     let limits = ReadLimits { records: 1000, bytes: 1_000_000 };
     let of = |hosted: &meridian_replica::partitions::hosting::HostedPartition| {
-        let (engine, partition) = (hosted.engine.as_ref(), hosted.spec.partition);
+        let engine = hosted.engine.as_ref();
+        let partition = hosted.spec.partition;
         let trimmed = hosted.replica.header().trimmed;
         let page = read_changes(engine, partition, trimmed.max(Position(0)), limits).unwrap();
         let gone = page.records.into_iter().filter(|record| record.new.is_none());
         gone.map(|record| record.cause).collect::<Vec<_>>()
     };
-    node.hosting.partitions().iter().flat_map(|hosted| of(hosted)).collect()
+    node.context.hosting.partitions().iter().flat_map(|hosted| of(hosted)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,7 +49,7 @@ async fn an_expired_item_goes_where_it_was_written_and_so_everywhere() {
     let cluster = Cluster::global_table(2).await;
     // Retains the change logs, which the test inspects at the end.
     streams::turn_on_everywhere(&cluster).await;
-    let now_s = cluster.node(1).options.clock.now_ms() / 1000;
+    let now_s = cluster.node(1).context.options.clock.now_ms() / 1000;
     // Before time to live is on, and after.
     put_until(cluster.node(1), "early", now_s - 1).await;
     put_until(cluster.node(1), "stays", now_s + 1000).await;

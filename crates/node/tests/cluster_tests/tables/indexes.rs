@@ -1,18 +1,23 @@
 //! Global indexes on whole regions: filled while writes go on, followed over leaders and regions.
 
 use crate::cluster_tests::harness::region::Region;
-use crate::cluster_tests::harness::testing::{Cluster, change, delete, eventually, put};
+use crate::cluster_tests::harness::testing::{
+    Cluster, awake, change, delete, eventually, put, write_with_retries,
+};
 use meridian_api::backend::{Backend, Consistency};
 use meridian_base::limits::PAGE_BYTES_MAX;
+use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{IndexChange, TableSettings};
 use meridian_control::table::{GlobalIndexDefinition, IndexStatus, OnDemandMaximum};
 use meridian_model::{
     AttributeValue, GlobalIndex, IndexProjection, Item, KeyAttribute, KeyAttributes, KeyKind,
 };
 use meridian_node::Node;
-use meridian_partition::PageRequest;
-use meridian_storage::EngineKind;
+use meridian_partition::{Action, Marks, PageRequest, layout};
+use meridian_runtime as rt;
+use meridian_storage::{Control, EngineKind};
 use std::ops::Bound;
+use std::sync::Arc;
 
 pub(crate) fn added(name: &str) -> TableSettings {
     let key = KeyAttribute::new("v", KeyKind::S);
@@ -62,7 +67,7 @@ pub(crate) async fn all(node: &Node, index: Option<&str>) -> Option<Vec<(String,
         vectors: Default::default(),
     };
     let strength = if index.is_some() { Consistency::Eventual } else { Consistency::Strong };
-    let page = node.page(&table, index, request, strength).await.ok()?;
+    let page = node.page(&table, index, request, strength, None).await.ok()?;
     let text = |item: &Item, name| match item.get(name) {
         Some(AttributeValue::S(text)) => text.clone(),
         _ => String::new(),
@@ -131,8 +136,8 @@ async fn an_index_is_filled_while_writes_go_on_and_follows_over_leaders() {
 
     update(region.node(1), &removed("by-v")).await;
     eventually("the index and its partitions are gone", async || {
-        let state = region.node(1).control.region_state();
-        let readers = region.nodes.values().flat_map(|node| node.hosting.partitions());
+        let state = region.node(1).context.control.region_state();
+        let readers = region.nodes.values().flat_map(|node| node.context.hosting.partitions());
         let held = readers.filter(|hosted| hosted.replica.marks().keeps_changes()).count();
         state.tables().len() == 1 && state.partitions().len() == 2 && held == 0
     })
@@ -159,7 +164,7 @@ async fn an_index_is_made_in_every_region_and_follows_what_is_replicated() {
     update(cluster.node(1), &removed("by-v")).await;
     for region in [1, 2] {
         eventually("the index is gone", async || {
-            cluster.node(region).control.region_state().tables().len() == 1
+            cluster.node(region).context.control.region_state().tables().len() == 1
         })
         .await;
     }
@@ -169,7 +174,8 @@ async fn an_index_is_made_in_every_region_and_follows_what_is_replicated() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_knows_what_all_partitions_hold() {
     // Three of the four hold a partition.
-    let cluster = Cluster::start_with(4, |options| options.region = "region-1".into()).await;
+    let cluster =
+        Cluster::start_with(4, |options| options.options.region = "region-1".into()).await;
     cluster.make_table().await;
     update(cluster.node(1), &added("by-v")).await;
     is_active(cluster.node(1), "by-v").await;
@@ -181,11 +187,74 @@ async fn every_node_knows_what_all_partitions_hold() {
     for node in &cluster.nodes {
         eventually("a node knows all", async || {
             let size = node.table_size(&table).await;
-            let contents = node.contents(table.partitions.clone()).await;
+            let contents = node.context.collect_contents(table.partitions.clone()).await;
             let followed = contents.values().filter(|one| one.indexed.contains_key(&index));
             (size.table.items, size.indexes["by-v"].items, followed.count()) == (10, 10, 2)
         })
         .await;
     }
+    cluster.stop().await;
+}
+
+/// Indexes an empty table of two partitions, and returns how many source positions each index partition stores.
+async fn positions_after_an_empty_backfill(level: FeatureLevel) -> Vec<usize> {
+    let cluster = Cluster::start_at(level, 1, |_| ()).await;
+    cluster.make_table().await;
+    let node = cluster.node(1);
+    update(node, &added("by-v")).await;
+    is_active(node, "by-v").await;
+    let index = node.table("t").unwrap().indexes[0].id;
+    let partitions = node.context.catalog().table_by_id(index).unwrap().partitions.clone();
+    let mut counts = Vec::new();
+    for id in partitions {
+        let hosted = awake(node, id).await;
+        let marks = Marks::load(hosted.engine.as_ref(), &hosted.spec).unwrap();
+        let mut count = marks.source_positions.len();
+        let mut visit = |_: &[u8]| {
+            count += 1;
+            Control::Continue(())
+        };
+        hosted.engine.scan_keys(layout::source_positions(id), &mut visit).unwrap();
+        counts.push(count);
+    }
+    cluster.stop().await;
+    counts
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_end_of_a_backfill_is_sent_to_every_index_partition_only_below_level_5() {
+    assert_eq!(positions_after_an_empty_backfill(FeatureLevel(4)).await, [2, 2]);
+    assert_eq!(positions_after_an_empty_backfill(FeatureLevel::LATEST).await, [0, 0]);
+}
+
+/// Every second page fails, so a backfill that began again after a failure would never end.
+#[tokio::test]
+async fn a_backfill_continues_with_the_page_that_failed() {
+    let cluster = Cluster::start_with(1, |options| options.options.partitions = 1).await;
+    cluster.make_table().await;
+    let node = cluster.node(1);
+    for key in ["a", "b", "c"] {
+        let attributes =
+            [("pk", key.to_owned()), ("v", key.to_owned()), ("w", "w".repeat(300_000))];
+        let item = attributes.map(|(name, value)| (name.to_owned(), AttributeValue::S(value)));
+        write_with_retries(node, "t", key, &Action::Put(Item::from(item))).await;
+    }
+    let disk = Arc::clone(&node.context.disk_space);
+    let mut fails = true;
+    rt::set_interceptor(Box::new(move |point| {
+        if matches!(point, rt::Point::Progress(file) if file.ends_with("indexes/backfill.rs")) {
+            fails = !fails;
+            disk.record_free_bytes(0, 1 << 20);
+            disk.start_refusing_writes();
+            if !fails {
+                disk.record_free_bytes(1 << 30, 1 << 20);
+            }
+        }
+        None
+    }));
+    update(node, &added("by-v")).await;
+    is_active(node, "by-v").await;
+    rt::set_interceptor(Box::new(|_| None));
+    equals_the_table(node, "by-v", 3).await;
     cluster.stop().await;
 }

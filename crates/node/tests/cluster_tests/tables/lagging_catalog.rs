@@ -21,11 +21,12 @@ use std::time::Instant;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_catalog_lags_does_not_deny_a_new_table() {
     let region = Region::start(EngineKind::Memory).await;
-    let group = region.node(1).hosting.group(GroupId::Region).unwrap();
+    let group = region.node(1).context.hosting.group(GroupId::Region).unwrap();
     let leader = answered(async || group.leader().ok_or("no leader")).await.0;
-    let (leader, lagging) = (region.node(leader), region.node(leader % 3 + 1));
-    let (kind, target) =
-        (FaultKind::Delay { delay_ms: 200 }, Target::Node { node: lagging.id().0 });
+    let lagging = region.node(leader % 3 + 1);
+    let leader = region.node(leader);
+    let kind = FaultKind::Delay { delay_ms: 200 };
+    let target = Target::Node { node: lagging.context.id().0 };
     lagging.faults.set_network_faults(&[Fault { id: "f1".into(), kind, target }]);
     for name in ["first", "second", "third"] {
         let create = async || leader.create_table(name, definition(), Vec::new()).await;
@@ -37,8 +38,9 @@ async fn a_node_whose_catalog_lags_does_not_deny_a_new_table() {
         assert!(!is_denied || began.elapsed() >= CATALOG_TIMEOUT, "{name} was not waited for");
 
         let tag = LocalChange::Tag([("state".to_owned(), "changed".to_owned())].into());
-        answered(async || leader.change_own(name, tag.clone()).await).await;
-        let arn = format!("arn:aws:dynamodb:{}:000000000000:table/{name}", leader.options.region);
+        answered(async || leader.change_local_settings(name, tag.clone()).await).await;
+        let arn =
+            format!("arn:aws:dynamodb:{}:000000000000:table/{name}", leader.context.options.region);
         let began = Instant::now();
         let tags =
             send_to(lagging, &(Operation::ListTagsOfResource, json!({"ResourceArn": arn}))).await;
@@ -58,14 +60,18 @@ async fn a_node_whose_catalog_lags_does_not_deny_a_new_table() {
 async fn recovery_does_not_take_a_new_table_for_a_deleted_one() {
     let cluster = Cluster::start(1).await;
     let node = cluster.node(1);
-    let lagging = routing_by(node, node.catalog());
+    let lagging = routing_by(node, node.context.catalog());
     cluster.make_table().await;
     let table = node.table("t").unwrap();
     let resolve = ItemRequest::Transact(Box::new(Transact::Resolve(TransactId(1), None)));
-    let answer = lagging.at_partition_confirmed(table.id, table.partitions[0], &resolve).await;
+    let answer = lagging.send_to_partition_confirmed(table.id, table.partitions[0], &resolve).await;
     assert!(matches!(answer, Err(ItemError::Unavailable)), "{answer:?}");
     eventually("a confirmed catalog denies a table", async || {
-        let answer = node.items.at_partition_confirmed(TableId(9), PartitionId(9), &resolve).await;
+        let answer = node
+            .context
+            .items
+            .send_to_partition_confirmed(TableId(9), PartitionId(9), &resolve)
+            .await;
         matches!(answer, Err(ItemError::NoTable))
     })
     .await;
@@ -77,14 +83,15 @@ async fn recovery_does_not_take_a_new_table_for_a_deleted_one() {
 async fn a_change_that_its_node_has_not_applied_is_neither_denied_nor_described_as_before() {
     let mut region = Region::start(EngineKind::Lsm).await;
     let replica = StalledReplica::install(&mut region).await;
-    let (node, table) = (&replica.node, replica.node.table("t").unwrap());
+    let node = &replica.node;
+    let table = replica.node.table("t").unwrap();
     let protection = TableSettings { deletion_protection: Some(true), ..TableSettings::default() };
     let tags = LocalChange::Tag([("team".to_owned(), "shop".to_owned())].into());
     replica.stall_at("").await;
     let results = tokio::join!(
         node.create_table("new", definition(), Vec::new()),
         node.update_table("t", protection),
-        node.change_own("t", tags),
+        node.change_local_settings("t", tags),
         node.create_backup(&table, "backup"),
     );
     for error in [results.0.err(), results.1.err(), results.2.err(), results.3.err()] {

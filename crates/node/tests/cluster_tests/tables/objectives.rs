@@ -39,7 +39,8 @@ async fn shows(node: &Node, rto_ms_max: Option<u64>, rpo_ms_max: Option<u64>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_strictest_limits_apply_and_the_tags_of_one_region_count_in_all() {
     let cluster = Cluster::global_table(2).await;
-    let (first, second) = (cluster.node(1), cluster.node(2));
+    let first = cluster.node(1);
+    let second = cluster.node(2);
     let tagged = Objective {
         name: "tagged".to_owned(),
         tags: [("tier".to_owned(), "g*".to_owned())].into(),
@@ -56,14 +57,14 @@ async fn the_strictest_limits_apply_and_the_tags_of_one_region_count_in_all() {
     shows(second, Some(9000), Some(2000)).await;
 
     let tag = LocalChange::Tag([("tier".to_owned(), "gold".to_owned())].into());
-    answered(async || first.change_own("t", tag.clone()).await).await;
+    answered(async || first.change_local_settings("t", tag.clone()).await).await;
     for node in [first, second] {
         shows(node, Some(5000), Some(2000)).await;
         assert!(listed(node).await.unmatched.is_empty());
     }
 
     let remove = AdminCall::RemoveObjective { name: "named".to_owned() };
-    let is_removed = || !first.control.global_state().objectives().contains_key("named");
+    let is_removed = || !first.context.control.global_state().objectives().contains_key("named");
     change(async || first.call(remove.clone()).await, is_removed).await;
     shows(second, Some(5000), None).await;
     eventually("a second removal is refused", async || {
@@ -71,7 +72,7 @@ async fn the_strictest_limits_apply_and_the_tags_of_one_region_count_in_all() {
     })
     .await;
 
-    second.options.switch.set(true);
+    second.context.options.switch.set(true);
     shows(second, Some(5000), None).await;
     cluster.stop().await;
 }
@@ -116,7 +117,7 @@ async fn from_level_4_a_failed_restore_test_stays_listed_after_a_pass() {
         };
         let run = ScheduledRun { plan: ended_ms.div_ceil(2), scheduled_ms: ended_ms };
         let command = Command::Run(RunCommand::Tested { table, run, result });
-        answered(async || node.control.region(&command).await).await.unwrap();
+        answered(async || node.context.control.region(&command).await).await.unwrap();
     }
     eventually("the tests are listed", async || {
         let response = node.call(AdminCall::RecoveryHistory).await.unwrap();

@@ -6,7 +6,7 @@ use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{answered, eventually, get, put};
 use futures_util::future::join_all;
 use meridian_api::backend::{Backend, Consistency};
-use meridian_backup::buckets::{Buckets, Place};
+use meridian_backup::buckets::{BucketStorage, Buckets};
 use meridian_control::region::{ImportCompression, ImportRequest};
 use meridian_model::{AttributeValue, Key};
 use meridian_node::Node;
@@ -29,7 +29,8 @@ async fn a_client_of_one_node_reads_what_it_wrote() {
     let mut late = 0;
     for round in 0..ROUNDS {
         for (id, node) in &region.nodes {
-            let (key, value) = (format!("k{}", round % 9), format!("{round} by {id}"));
+            let key = format!("k{}", round % 9);
+            let value = format!("{round} by {id}");
             put(node, &key, &value).await;
             let began = Instant::now();
             if get(node, &key).await != Some(value) {
@@ -45,10 +46,11 @@ async fn a_client_of_one_node_reads_what_it_wrote() {
 #[tokio::test]
 async fn a_lagging_replica_does_not_serve_an_imported_table_without_its_items() {
     let (region, keys) = import_without_node_3(false).await;
-    let (node, table) = (region.node(3), region.node(3).table("imported").unwrap());
+    let node = region.node(3);
+    let table = region.node(3).table("imported").unwrap();
     for key in keys {
         let key = Key { partition: AttributeValue::S(key), sort: None };
-        let read = async || node.get(&table, key.clone(), Consistency::Eventual).await;
+        let read = async || node.get(&table, key.clone(), Consistency::Eventual, None).await;
         assert!(answered(read).await.item.is_some(), "the read lacks {key:?}");
     }
     region.stop().await;
@@ -68,8 +70,9 @@ async fn a_restarted_replica_without_its_initial_load_does_not_begin_asleep() {
 /// Imports a table whose replicas on node 3 stop after their first entries, while its catalog stays current. Returns
 /// the keys of the items.
 async fn import_without_node_3(purges_log: bool) -> (Region, Vec<String>) {
-    let (mut region, bucket) = (Region::start(EngineKind::Lsm).await, Arc::new(FaultyStore::new()));
-    let place = Place::Store(Arc::clone(&bucket) as _);
+    let mut region = Region::start(EngineKind::Lsm).await;
+    let bucket = Arc::new(FaultyStore::new());
+    let place = BucketStorage::Store(Arc::clone(&bucket) as _);
     region.buckets = Buckets::new([("bucket".to_owned(), place)].into(), None);
     region.stop_nodes().await;
     for id in 1..=3 {
@@ -84,7 +87,7 @@ async fn import_without_node_3(purges_log: bool) -> (Region, Vec<String>) {
     }
     // A follower learns of a commit only with the next message from its leader.
     eventually("node 3 has applied the writes", async || {
-        let hosted = region.node(3).hosting.partitions();
+        let hosted = region.node(3).context.hosting.partitions();
         hosted.iter().map(|it| it.replica.header().items).sum::<u64>() == keys.len() as u64
     })
     .await;
@@ -96,21 +99,22 @@ async fn import_without_node_3(purges_log: bool) -> (Region, Vec<String>) {
         let node = region.node(3);
         let table = answered(async || node.table("imported").ok_or("it does not exist")).await;
         for id in &table.partitions {
-            let hosted = answered(async || node.hosting.partition(*id).ok_or("not open")).await;
+            let hosted =
+                answered(async || node.context.hosting.partition(*id).ok_or("not open")).await;
             let group = &hosted.group;
             // A replica that has applied nothing refuses reads in any case.
             eventually("the replica follows, and has applied its log", async || {
                 group.step_down(STEP_DOWN_TIMEOUT).await;
                 let status = group.status();
-                status.leader.is_some_and(|leader| leader != node.id())
+                status.leader.is_some_and(|leader| leader != node.context.id())
                     && status.applied.is_some()
                     && status.applied == status.last
             })
             .await;
-            node.hosting.close_group(*id);
+            node.context.hosting.close_group(*id);
             if purges_log {
                 let applied = group.applied().unwrap();
-                answered(async || group.settle(applied).await).await;
+                answered(async || group.persist_and_purge(applied).await).await;
             }
             group.shutdown().await;
             assert_eq!(hosted.replica.header().items, 0);
@@ -133,7 +137,7 @@ async fn restart_without_initial_load(purges_log: bool) {
         region.start_node(id).await;
     }
     eventually("the replicas have caught up", async || {
-        region.node(3).hosting.partitions().iter().all(|it| !it.may_lack_initial_load())
+        region.node(3).context.hosting.partitions().iter().all(|it| !it.may_lack_initial_load())
     })
     .await;
     restart_alone(&mut region).await;
@@ -143,13 +147,17 @@ async fn restart_without_initial_load(purges_log: bool) {
 
 /// Leaves node 3 with everything that it had applied, and without a quorum.
 async fn restart_alone(region: &mut Region) {
-    region.node(3).engine.persist().unwrap();
+    region.node(3).context.engine.persist().unwrap();
     region.stop_nodes().await;
     region.start_node(3).await;
     let node = region.node(3);
     eventually("its replicas are there", async || {
         node.table("imported").is_some_and(|table| table.serves())
-            && node.catalog().partitions().all(|record| node.hosting.holds(record.id))
+            && node
+                .context
+                .catalog()
+                .partitions()
+                .all(|record| node.context.hosting.has_replica(record.id))
     })
     .await;
 }
@@ -159,7 +167,8 @@ async fn read_all(node: &Node, table: &str, keys: &[String]) -> Vec<Option<bool>
     let table = node.table(table).unwrap();
     join_all(keys.iter().map(async |key| {
         let key = Key { partition: AttributeValue::S(key.clone()), sort: None };
-        let read = rt::timeout(READ_ALONE_MAX, node.get(&table, key, Consistency::Eventual)).await;
+        let read =
+            rt::timeout(READ_ALONE_MAX, node.get(&table, key, Consistency::Eventual, None)).await;
         Some(read.ok()?.ok()?.item.is_some())
     }))
     .await

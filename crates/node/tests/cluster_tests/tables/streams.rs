@@ -1,7 +1,7 @@
 //! Streams of whole regions: every change once and in order, over leaders and regions.
 
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
-use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, put};
+use crate::cluster_tests::harness::testing::{Cluster, answered, awake, change, eventually, put};
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use meridian_admin::Body;
 use meridian_api::backend::Backend;
@@ -118,7 +118,8 @@ async fn every_change_is_delivered_once_and_in_order_across_leaders() {
     let mut values: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut write = async |region: &Region, round: u64| {
         for n in 0..12 {
-            let (key, value) = (format!("k{n}"), format!("round-{round}"));
+            let key = format!("k{n}");
+            let value = format!("round-{round}");
             put(region.node(1), &key, &value).await;
             values.entry(key).or_default().push(value);
         }
@@ -172,8 +173,8 @@ async fn no_node_lets_go_of_changes_by_an_older_state_of_its_region() {
     let partition = region.node(1).table("t").unwrap().partitions[0];
     eventually("the stream reads on every node", async || {
         (1..=3).all(|id| {
-            let hosted = region.node(id).hosting.partition(partition);
-            hosted.is_some_and(|hosted| hosted.cursor(Consumer::Stream).is_some())
+            let marks = region.node(id).context.hosting.marks(partition);
+            marks.is_some_and(|marks| marks.cursors.contains_key(&Consumer::Stream))
         })
     })
     .await;
@@ -184,14 +185,14 @@ async fn no_node_lets_go_of_changes_by_an_older_state_of_its_region() {
         answered(async || region.node(1).update_table("t", settings.clone()).await).await;
         for id in 1..=3 {
             let node = region.node(id);
-            let hosted = node.hosting.partition(partition).unwrap();
+            let hosted = awake(node, partition).await;
             let is_older = AtomicBool::new(false);
             let is_wanted = |state: &RegionState| {
                 let table = &state.tables()["t"];
                 is_older.store(table.definition.deletion_protection != protected, Relaxed);
                 true
             };
-            assert!(!node.drop_consumer(&hosted, Consumer::Stream, is_wanted).await);
+            assert!(!node.context.drop_consumer(&hosted, Consumer::Stream, is_wanted).await);
             assert!(!is_older.into_inner(), "round {round}: node {id} decided by an older state");
         }
     }
@@ -220,7 +221,7 @@ async fn a_stream_is_trimmed_early_only_while_a_disk_is_short_and_that_is_report
         retained
     };
     let tick = || {
-        let hosted = region.nodes.values().flat_map(|node| node.hosting.partitions());
+        let hosted = region.nodes.values().flat_map(|node| node.context.hosting.partitions());
         hosted.for_each(|one| one.notify_tasks());
     };
     let written = retained().await;
@@ -230,7 +231,7 @@ async fn a_stream_is_trimmed_early_only_while_a_disk_is_short_and_that_is_report
     assert_eq!((written, retained().await), (12, 12));
     assert!(status(node).await.to_json().get("trimmed_streams").is_none());
 
-    let engine = &region.node(3).engine;
+    let engine = &region.node(3).context.engine;
     engine.persist().unwrap();
     let before = engine.disk_bytes();
     region.set_free(3, FREE_MIN - 1);

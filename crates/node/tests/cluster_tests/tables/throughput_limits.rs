@@ -57,7 +57,7 @@ fn a_put(key: &str) -> Write {
 
 async fn put(node: &Node, key: &str) -> Result<WriteOutcome, BackendError> {
     let table = node.table("t").unwrap();
-    node.write(&table, a_put(key)).await
+    node.write(&table, a_put(key), None).await
 }
 
 /// Asks until there is an answer; no limit may refuse it.
@@ -73,7 +73,8 @@ async fn unlimited<T>(mut ask: impl AsyncFnMut() -> Result<T, BackendError>) {
 /// Writes two items together until a limit cancels it; gives why.
 async fn cancelled(node: &Node) -> Vec<Option<CancelReason>> {
     let table = node.table("t").unwrap();
-    let (start, mut round) = (rt::now(), 0);
+    let start = rt::now();
+    let mut round = 0;
     while rt::now() < start + TIMEOUT {
         // What was not answered may still hold its items.
         round += 1;
@@ -81,7 +82,7 @@ async fn cancelled(node: &Node) -> Vec<Option<CancelReason>> {
             let write = a_put(&format!("{name} {round}"));
             TransactWrite { table: Arc::clone(&table), write }
         };
-        match node.transact_write(vec![write("one"), write("two")], None).await {
+        match node.transact_write(vec![write("one"), write("two")], None, None).await {
             Ok(TransactWriteOutcome::Cancelled(reasons)) => return reasons,
             Ok(_) | Err(BackendError::Timeout | BackendError::Unavailable { .. }) => {}
             Err(error) => panic!("{error:?}"),
@@ -93,7 +94,9 @@ async fn cancelled(node: &Node) -> Vec<Option<CancelReason>> {
 /// Writes as fast as it goes, at least until a limit refuses it; gives how many writes were done,
 /// and the refusal.
 async fn load(node: Arc<Node>) -> (u64, Option<BackendError>) {
-    let (start, mut done, mut refused) = (rt::now(), 0, None);
+    let start = rt::now();
+    let mut done = 0;
+    let mut refused = None;
     loop {
         let limit = if refused.is_some() { LOAD } else { TIMEOUT };
         if rt::now() >= start + limit {
@@ -146,7 +149,7 @@ async fn a_limit_holds_for_the_region_and_not_for_each_node() {
 async fn get(node: &Node) -> Result<(), BackendError> {
     let table = node.table("t").unwrap();
     let key = Key { partition: AttributeValue::S("k".to_owned()), sort: None };
-    node.get(&table, key, Consistency::Strong).await.map(drop)
+    node.get(&table, key, Consistency::Strong, None).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

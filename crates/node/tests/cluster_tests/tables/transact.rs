@@ -13,7 +13,9 @@ use meridian_base::{PartitionId, Position};
 use meridian_expression::{Condition, ExpressionKind, Placeholders, Update};
 use meridian_model::{AttributeValue, Item, Key, Number};
 use meridian_node::Node;
-use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
+use meridian_partition::transact::{
+    Participant, Transact, TransactId, TransactRef, TransactResponse,
+};
 use meridian_partition::{Action, ChangeRecord, ReadLimits, Returns, Write, read_changes};
 use meridian_replica::options::DataDir;
 use meridian_replica::partitions::barrier::Urgency;
@@ -72,7 +74,7 @@ fn transfer(node: &Node, from: u64, to: u64) -> Vec<TransactWrite> {
 async fn fill(node: &Node) {
     for n in 0..ACCOUNTS {
         eventually("an account is made", async || {
-            let made = node.transact_write(vec![set(node, n, EACH)], None).await;
+            let made = node.transact_write(vec![set(node, n, EACH)], None, None).await;
             matches!(made, Ok(TransactWriteOutcome::Done(_)))
         })
         .await;
@@ -87,7 +89,9 @@ async fn balances(node: &Node) -> Option<Vec<u64>> {
 async fn balances_in(node: &Node, table: &str) -> Option<Vec<u64>> {
     let table = node.table(table)?;
     let reads = (0..ACCOUNTS).map(|n| (Arc::clone(&table), key(n))).collect();
-    let Ok(TransactGetOutcome::Items(items)) = node.transact_get(reads).await else { return None };
+    let Ok(TransactGetOutcome::Items(items)) = node.transact_get(reads, None).await else {
+        return None;
+    };
     let of = |item: &Item| match item.get("balance") {
         Some(AttributeValue::N(number)) => number.floor_u64().unwrap(),
         other => panic!("no balance: {other:?}"),
@@ -110,7 +114,7 @@ async fn a_transaction_is_done_whole_once_or_not_at_all() {
         writes.push(act(node, 5, Action::Check, Some(condition)));
         writes
     };
-    let refused = node.transact_write(all("attribute_not_exists(balance)"), None).await;
+    let refused = node.transact_write(all("attribute_not_exists(balance)"), None, None).await;
     let Ok(TransactWriteOutcome::Cancelled(reasons)) = refused else { panic!("{refused:?}") };
     let mut wanted = vec![None; 5];
     wanted.push(Some(CancelReason::ConditionFailed(None)));
@@ -119,20 +123,21 @@ async fn a_transaction_is_done_whole_once_or_not_at_all() {
     assert_eq!(balances_now(node, "t").await, vec![EACH; 12]);
 
     let token = |fingerprint| Some(TransactToken { token: "once".to_owned(), fingerprint });
-    let first = node.transact_write(transfer(node, 0, 1), token(1)).await;
+    let first = node.transact_write(transfer(node, 0, 1), token(1), None).await;
     assert!(matches!(first, Ok(TransactWriteOutcome::Done(_))), "{first:?}");
     for other in [1, 2, 3] {
-        use TransactWriteOutcome::{DoneBefore, InProgress};
+        use TransactWriteOutcome::{AlreadyApplied, InProgress};
         eventually("it is known to be done", async || {
-            let again = region.node(other).transact_write(transfer(node, 0, 1), token(1)).await;
+            let again =
+                region.node(other).transact_write(transfer(node, 0, 1), token(1), None).await;
             // That it ended may be noted a little later.
-            assert!(matches!(again, Ok(DoneBefore | InProgress)), "{again:?}");
-            again == Ok(DoneBefore)
+            assert!(matches!(again, Ok(AlreadyApplied | InProgress)), "{again:?}");
+            again == Ok(AlreadyApplied)
         })
         .await;
     }
-    let other = node.transact_write(transfer(node, 3, 4), token(2)).await;
-    assert_eq!(other, Ok(TransactWriteOutcome::OtherParameters));
+    let other = node.transact_write(transfer(node, 3, 4), token(2), None).await;
+    assert_eq!(other, Ok(TransactWriteOutcome::ParameterMismatch));
     let now = balances_now(node, "t").await;
     assert_eq!(now[..5], [EACH - 1, EACH + 1, EACH, EACH, EACH]);
     region.stop().await;
@@ -141,9 +146,10 @@ async fn a_transaction_is_done_whole_once_or_not_at_all() {
 /// Times at which some partition had written its part of a transfer and another had not.
 fn amid_transfers(region: &Region) -> Vec<u64> {
     let mut logs: BTreeMap<PartitionId, Vec<ChangeRecord>> = BTreeMap::new();
-    for hosted in region.nodes.values().flat_map(|node| node.hosting.partitions()) {
+    for hosted in region.nodes.values().flat_map(|node| node.context.hosting.partitions()) {
         let limits = ReadLimits { records: 100_000, bytes: 1 << 28 };
-        let (engine, partition) = (hosted.engine.as_ref(), hosted.spec.partition);
+        let engine = hosted.engine.as_ref();
+        let partition = hosted.spec.partition;
         let log = read_changes(engine, partition, Position(0), limits).unwrap().records;
         let known = logs.entry(partition).or_default();
         if known.len() < log.len() {
@@ -164,24 +170,28 @@ fn amid_transfers(region: &Region) -> Vec<u64> {
 async fn any_moment_amid_transfers_comes_back_whole() {
     let store = Arc::new(object_store::memory::InMemory::new());
     // Longer than the test takes: it reads the change logs.
-    let check_every = Duration::from_secs(600);
-    let region = Region::start_with(EngineKind::Memory, store, check_every).await;
+    let readback_interval = Duration::from_secs(600);
+    let region = Region::start_with(EngineKind::Memory, store, readback_interval).await;
     let node = region.node(1);
     fill(node).await;
     set_recovery(node, Some(1)).await;
     eventually("the archive has begun", async || latest_ms(node).await > 0).await;
-    let (ends, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let ends = Arc::new(AtomicBool::new(false));
+    let done = Arc::new(AtomicU64::new(0));
     let client = |number: u64| {
-        let (node, ends, done) = (Arc::clone(region.node(1)), Arc::clone(&ends), Arc::clone(&done));
+        let node = Arc::clone(region.node(1));
+        let ends = Arc::clone(&ends);
+        let done = Arc::clone(&done);
         tokio::spawn(async move {
             let mut step = number;
             while !ends.load(Ordering::Relaxed) {
                 step += 7;
-                let (from, to) = (step % ACCOUNTS, (step * 5 + 1) % ACCOUNTS);
+                let from = step % ACCOUNTS;
+                let to = (step * 5 + 1) % ACCOUNTS;
                 let transfer = transfer(&node, from, to);
                 if from != to
                     && let Ok(TransactWriteOutcome::Done(_)) =
-                        node.transact_write(transfer, None).await
+                        node.transact_write(transfer, None, None).await
                 {
                     done.fetch_add(1, Ordering::Relaxed);
                 }
@@ -219,31 +229,35 @@ async fn what_a_coordinator_leaves_behind_is_finished_even_on_full_disks() {
     let table = node.table("t").unwrap();
     let place_of = |n| {
         let encoded = key(n).encode().into_bytes();
-        let partition = node.catalog().partition_at(table.id, &encoded).unwrap().id;
-        Place { table: table.id, partition }
+        let partition = node.context.catalog().partition_at(table.id, &encoded).unwrap().id;
+        Participant { table: table.id, partition }
     };
     let home = place_of(0);
     let elsewhere = (1..ACCOUNTS).find(|n| place_of(*n) != home).unwrap();
-    let send = async |place: Place, step: Transact| transact_at(node, place, step).await.unwrap();
+    let send = async |place: Participant, step: Transact| {
+        transact_at(&node.context, place, step).await.unwrap()
+    };
     let set_short_of_disk = async |is_short: bool| {
         (1..=3).for_each(|id| region.set_free(id, if is_short { 0 } else { 100 * FREE_MIN }));
-        let all = async || region.nodes.values().all(|node| node.disk_space.refuses() == is_short);
+        let all = async || {
+            region.nodes.values().all(|node| node.context.disk_space.refuses_writes() == is_short)
+        };
         eventually("every node has checked its disk", all).await;
     };
     for (id, commits) in [(1u128, true), (2, false)] {
-        let began_ms = node.options.clock.now_ms();
+        let began_ms = node.context.options.clock.now_ms();
         let head = TransactRef { id: TransactId(id), home, began_ms };
         for n in [0, elsewhere] {
             let write = set(node, n, 5).write;
             let held = send(place_of(n), Transact::Prepare(head, vec![write])).await;
-            assert!(matches!(held, TransactAnswer::Held(..)), "{held:?}");
+            assert!(matches!(held, TransactResponse::Prepared(..)), "{held:?}");
         }
-        let plain = node.write(&table, set(node, 0, 9).write).await;
+        let plain = node.write(&table, set(node, 0, 9).write, None).await;
         assert_eq!(plain, Ok(meridian_partition::WriteOutcome::Conflict));
         if commits {
             let places = vec![home, place_of(elsewhere)];
             let committed = send(home, Transact::Commit(head, None, places, began_ms)).await;
-            assert!(matches!(committed, TransactAnswer::Committed(_)), "{committed:?}");
+            assert!(matches!(committed, TransactResponse::Committed(_)), "{committed:?}");
         }
         set_short_of_disk(true).await;
         // Nobody resolves it; the coordinator is gone.
@@ -255,25 +269,25 @@ async fn what_a_coordinator_leaves_behind_is_finished_even_on_full_disks() {
         .await;
         set_short_of_disk(false).await;
         for n in [0, elsewhere] {
-            let done = node.transact_write(vec![set(node, n, 6)], None).await;
+            let done = node.transact_write(vec![set(node, n, 6)], None, None).await;
             assert!(matches!(done, Ok(TransactWriteOutcome::Done(_))), "{done:?}");
         }
     }
     set_short_of_disk(true).await;
-    answered(async || transact_at(node, home, Transact::Close).await).await;
+    answered(async || transact_at(&node.context, home, Transact::Close).await).await;
     region.stop().await;
 }
 
 /// One node with a disk, and the only partition of its table.
 async fn single_partition(dir: &Path) -> (Cluster, Arc<HostedPartition>) {
     let cluster = Cluster::start_with(1, |options| {
-        options.data = DataDir::Path(dir.join("node"));
-        options.partitions = 1;
+        options.options.data = DataDir::Path(dir.join("node"));
+        options.options.partitions = 1;
     });
     let cluster = cluster.await;
     cluster.make_table().await;
     cluster.put(1, "k", "v").await;
-    let hosted = cluster.node(1).hosting.partitions().remove(0);
+    let hosted = cluster.node(1).context.hosting.partitions().remove(0);
     (cluster, hosted)
 }
 
@@ -281,17 +295,19 @@ async fn single_partition(dir: &Path) -> (Cluster, Arc<HostedPartition>) {
 async fn recovery_sees_no_decision_before_it_is_committed() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, hosted) = single_partition(dir.path()).await;
-    let home = Place { table: hosted.spec.table, partition: hosted.spec.partition };
+    let home = Participant { table: hosted.spec.table, partition: hosted.spec.partition };
     let head = TransactRef { id: TransactId(1), home, began_ms: cluster.node(1).now_ms() };
     let disk = HungDisk::of(cluster.node(1));
     let observe = async {
-        let listed = tokio::time::timeout(Duration::from_secs(1), hosted.abandoned(u64::MAX)).await;
+        let listed =
+            tokio::time::timeout(Duration::from_secs(1), hosted.abandoned_transactions(u64::MAX))
+                .await;
         assert!(!matches!(&listed, Ok(Ok(left)) if !left.unfinished.is_empty()), "{listed:?}");
         drop(disk);
     };
     let commit = hosted.transact(Transact::Commit(head, None, vec![home], head.began_ms));
     let (committed, ()) = tokio::join!(biased; commit, observe);
-    assert!(matches!(committed, Ok(TransactAnswer::Committed(_))), "{committed:?}");
+    assert!(matches!(committed, Ok(TransactResponse::Committed(_))), "{committed:?}");
     cluster.stop().await;
 }
 
@@ -299,10 +315,10 @@ async fn recovery_sees_no_decision_before_it_is_committed() {
 async fn a_result_is_confirmed_only_in_the_term_that_computed_it() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, hosted) = single_partition(dir.path()).await;
-    let term = hosted.group.leading().unwrap();
+    let term = hosted.group.leader_term().unwrap();
     for urgency in [Urgency::Immediate, Urgency::Batched] {
-        answered(async || hosted.barrier.pass_in(term, urgency).await).await;
-        assert!(hosted.barrier.pass_in(term - 1, urgency).await.is_err());
+        answered(async || hosted.barrier.pass_in_term(term, urgency).await).await;
+        assert!(hosted.barrier.pass_in_term(term - 1, urgency).await.is_err());
     }
     cluster.stop().await;
 }

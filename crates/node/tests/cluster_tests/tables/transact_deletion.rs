@@ -1,13 +1,17 @@
 //! Deleting the table that holds a transaction's decision leaves the transaction atomic in the other tables.
 
 use crate::cluster_tests::harness::accounts;
-use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, strong_get};
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, awake, change, eventually, strong_get,
+};
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Item, Key};
 use meridian_node::Node;
-use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
+use meridian_partition::transact::{
+    Participant, Transact, TransactId, TransactRef, TransactResponse,
+};
 use meridian_partition::{Action, Returns, Write};
 use meridian_transactions::transact_at;
 use serde_json::json;
@@ -16,7 +20,10 @@ const TABLES: [&str; 3] = ["home", "second", "third"];
 
 async fn start() -> Cluster {
     let cluster = accounts::start(FeatureLevel::LATEST, 1, 1, &TABLES).await;
-    eventually("it is fenced", async || cluster.node(1).control.region_state().is_fenced()).await;
+    eventually("it is fenced", async || {
+        cluster.node(1).context.control.region_state().has_conditional_commands()
+    })
+    .await;
     cluster
 }
 
@@ -33,14 +40,18 @@ async fn a_deletion_waits_for_the_transactions_that_its_table_has_committed() {
     let text = |text: &str| AttributeValue::S(text.to_owned());
     let key = Key { partition: text("k"), sort: None };
     let places = TABLES.map(|name| {
-        let (table, key) = (node.table(name).unwrap().id, key.encode().into_bytes());
-        Place { table, partition: node.catalog().partition_at(table, &key).unwrap().id }
+        let table = node.table(name).unwrap().id;
+        let key = key.encode().into_bytes();
+        Participant {
+            table,
+            partition: node.context.catalog().partition_at(table, &key).unwrap().id,
+        }
     });
     let item = Item::from([("pk".to_owned(), text("k")), ("v".to_owned(), text("new"))]);
     let put =
         Write { key, action: Action::Put(item), condition: None, returns: Returns::default() };
     let send = async |place, step: Transact| {
-        answered(async || transact_at(node, place, step.clone()).await).await
+        answered(async || transact_at(&node.context, place, step.clone()).await).await
     };
     // A time in the future defers the recovery until the deletion has begun.
     let head =
@@ -50,7 +61,7 @@ async fn a_deletion_waits_for_the_transactions_that_its_table_has_committed() {
     }
     let decision =
         send(head.home, Transact::Commit(head, None, places.into(), head.began_ms)).await;
-    let TransactAnswer::Committed(at_ms) = decision else { panic!("{decision:?}") };
+    let TransactResponse::Committed(at_ms) = decision else { panic!("{decision:?}") };
     send(places[1], Transact::Resolve(head.id, Some(at_ms))).await;
 
     delete_home(node).await;
@@ -70,7 +81,7 @@ async fn only_an_operator_ends_a_deletion_that_waits_for_an_unavailable_partitio
     };
     assert!(matches!(answered(force).await, Err(AdminError::Refused(_))));
     let partition = node.table("home").unwrap().partitions[0];
-    let hosted = node.hosting.partition(partition).unwrap();
+    let hosted = awake(node, partition).await;
     eventually("its pipeline has stopped", async || hosted.stop_if_idle().await).await;
     drop(hosted);
     change(async || node.delete_table("home").await, || !node.table("home").unwrap().serves())

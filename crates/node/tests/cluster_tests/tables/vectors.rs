@@ -32,7 +32,8 @@ async fn add_index(node: &Node) {
 }
 
 async fn put(node: &Node, key: u64, at: u64) {
-    let (key, vector) = (key.to_string(), vec![AttributeValue::N(Number::from(at))]);
+    let key = key.to_string();
+    let vector = vec![AttributeValue::N(Number::from(at))];
     let item = Item::from([
         ("pk".into(), AttributeValue::S(key.clone())),
         ("e".into(), AttributeValue::L(vector)),
@@ -56,12 +57,12 @@ async fn finds(node: &Node, keys: impl IntoIterator<Item = u64>) {
     is_active(node, "near").await;
     let table = node.table("t").unwrap();
     eventually("the search returns the expected items", async || {
-        let found = node.search_vectors(&table, &table.indexes[0], request.clone()).await;
+        let found = node.search_vectors(&table, &table.indexes[0], request.clone(), None).await;
         found.is_ok_and(|page| {
             page.hits
                 .iter()
                 .flat_map(|hit| &hit.item)
-                .map(|it| meridian_model::item_of(it).unwrap()["pk"].clone())
+                .map(|it| meridian_model::decode_image(it).unwrap()["pk"].clone())
                 .eq(expected.clone())
         })
     })
@@ -71,7 +72,7 @@ async fn finds(node: &Node, keys: impl IntoIterator<Item = u64>) {
 async fn caches(node: &Node, keys: std::ops::Range<u64>) {
     eventually("the vectors are cached", async || {
         finds(node, keys.clone()).await;
-        node.hosting.vector_caches.vectors() == keys.clone().count()
+        node.context.hosting.vector_caches.vectors() == keys.clone().count()
     })
     .await;
 }
@@ -86,9 +87,9 @@ async fn caches_follow_writes_through_sleep_splits_and_restarts() {
     caches(region.node(1), 0..40).await;
 
     fall_asleep(region.nodes.values()).await;
-    assert_eq!(region.node(1).hosting.vector_caches.vectors(), 40);
+    assert_eq!(region.node(1).context.hosting.vector_caches.vectors(), 40);
     caches(region.node(2), 0..40).await;
-    assert!(region.node(2).hosting.partitions().is_empty(), "a search wakes no partition");
+    assert!(region.node(2).context.hosting.partitions().is_empty(), "a search wakes no partition");
     put(region.node(1), 40, 40).await;
     delete(region.node(1), "0").await;
     caches(region.node(1), 1..41).await;
@@ -107,7 +108,7 @@ async fn caches_follow_writes_through_sleep_splits_and_restarts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_region_has_the_index_within_its_memory_limit() {
-    let cluster = Cluster::start_with(2, |options| options.vector_cache_bytes = 4000).await;
+    let cluster = Cluster::start_with(2, |options| options.options.vector_cache_bytes = 4000).await;
     cluster.make_table().await;
     add_index(cluster.node(1)).await;
     cluster.add_replica(2).await;
@@ -116,7 +117,7 @@ async fn every_region_has_the_index_within_its_memory_limit() {
     }
     for node in &cluster.nodes {
         finds(node, 0..100).await;
-        let caches = &node.hosting.vector_caches;
+        let caches = &node.context.hosting.vector_caches;
         eventually("the cache is full", async || caches.bytes() > 3000).await;
         finds(node, 0..100).await;
         assert!(caches.bytes() <= 4000 && caches.vectors() < 30, "{}", caches.bytes());
@@ -132,7 +133,8 @@ async fn an_unfinalized_cluster_refuses_a_vector_index() {
         "AttributeDefinitions":[{"AttributeName":"pk","AttributeType":"S"}],
         "VectorIndexes":[{"IndexName":"near","VectorAttribute":{"AttributeName":"e"},"Dimensions":1,
             "DistanceFunction":"COSINE","Projection":{"ProjectionType":"ALL"}}]}"#;
-    let (node, target) = (&**cluster.node(1), Operation::CreateTable.target());
+    let node = &**cluster.node(1);
+    let target = Operation::CreateTable.target();
     let error =
         meridian_api::handle(node, &context(0), None, &target, body, None).await.unwrap_err();
     assert!(

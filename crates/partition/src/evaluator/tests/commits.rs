@@ -4,8 +4,8 @@ use crate::evaluator::{ClosedCommitTime, Evaluated};
 use crate::header::Consumer;
 use crate::record::ChangeRecord;
 use crate::testing::{Leader, put};
-use crate::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
-use crate::{Command, ReadLimits, Sealed, read_changes};
+use crate::transact::{Participant, Transact, TransactId, TransactRef, TransactResponse};
+use crate::{Command, ReadLimits, SealedBatch, read_changes};
 use meridian_base::{Hlc, Incarnation, PartitionId, Position, TableId};
 use proptest::prelude::*;
 use std::collections::VecDeque;
@@ -47,7 +47,7 @@ fn step() -> impl Strategy<Value = Step> {
 fn commits(leader: &Leader) -> Vec<(Position, u64, u64)> {
     let spec = leader.replica.spec();
     let page = read_changes(leader.replica.engine().as_ref(), spec.partition, Position(0), ALL);
-    let times = |one: &ChangeRecord| (one.position, one.commit_ms, one.counts_from_ms());
+    let times = |one: &ChangeRecord| (one.position, one.commit_ms, one.effective_ms());
     page.unwrap().records.iter().map(times).collect()
 }
 
@@ -69,8 +69,11 @@ proptest! {
         let mut leader = Leader::new(1);
         leader.evaluator.start_consumer(Consumer::Archive).unwrap();
         leader.flush();
-        let (mut true_ms, mut behind_ms, mut n) = (2_000u64, 0, 0);
-        let (mut sealed, mut held) = (Vec::<Sealed>::new(), VecDeque::new());
+        let mut true_ms = 2_000u64;
+        let mut behind_ms = 0;
+        let mut n = 0;
+        let mut sealed = Vec::<SealedBatch>::new();
+        let mut held = VecDeque::new();
         let mut closed: Vec<ClosedCommitTime> = Vec::new();
         for step in steps {
             leader.now_ms = true_ms - behind_ms;
@@ -93,18 +96,18 @@ proptest! {
                 }
                 Step::Hold(key) => {
                     n += 1;
-                    let home = Place { table: TableId(7), partition: PartitionId(16) };
+                    let home = Participant { table: TableId(7), partition: PartitionId(16) };
                     let id = TransactId(n as u128);
                     let head = TransactRef { id, home, began_ms: true_ms };
                     let prepare = Transact::Prepare(head, vec![put(key, "held")]);
                     let prepared = leader.evaluator.transact(prepare, leader.now_ms).unwrap();
-                    if let Evaluated::Write { outcome: TransactAnswer::Held(_, ms), .. } = prepared {
+                    if let Evaluated::Write { outcome: TransactResponse::Prepared(_, ms), .. } = prepared {
                         held.push_back((id, ms));
                     }
                 }
                 Step::Resolve(later_ms) => {
-                    if let Some((id, held_ms)) = held.pop_front() {
-                        let committed_ms = later_ms.map(|ms| held_ms + ms);
+                    if let Some((id, prepared_ms)) = held.pop_front() {
+                        let committed_ms = later_ms.map(|ms| prepared_ms + ms);
                         let resolve = Transact::Resolve(id, committed_ms);
                         leader.evaluator.transact(resolve, leader.now_ms).unwrap();
                     }

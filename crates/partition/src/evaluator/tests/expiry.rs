@@ -1,6 +1,6 @@
 //! Time to live: what is kept, and what is taken away.
 
-use crate::evaluator::{Due, due_items, unscheduled};
+use crate::evaluator::{ExpiryEntry, due_items, find_unindexed_expiries};
 use crate::header::Consumer;
 use crate::testing::{Leader, delete, number, put, update};
 use crate::{Evaluated, WriteOutcome, read_changes};
@@ -20,12 +20,12 @@ fn at(n: i64, due: u64) -> crate::Write {
     update(n, "SET dies = :d", &[(":d", number(i64::try_from(due).unwrap()))])
 }
 
-fn kept(leader: &Leader) -> Vec<Due> {
+fn kept(leader: &Leader) -> Vec<ExpiryEntry> {
     let view = leader.replica.engine().view().unwrap();
     due_items(view.as_ref(), leader.replica.spec().partition, u64::MAX, usize::MAX).unwrap()
 }
 
-fn expire(leader: &mut Leader, due: Vec<Due>) -> Option<Sequence> {
+fn expire(leader: &mut Leader, due: Vec<ExpiryEntry>) -> Option<Sequence> {
     let sequence = leader.evaluator.expire(due, leader.now_ms).unwrap();
     leader.flush();
     sequence
@@ -104,16 +104,45 @@ fn items_of_before_are_found_and_kept() {
     }
     assert_eq!(kept(&leader), []);
     leader.evaluator.set_ttl(Some("dies".to_owned()));
-    let (mut after, mut scans) = (None, 0);
+    let mut after = None;
+    let mut scans = 0;
     loop {
         let view = leader.replica.engine().view().unwrap();
         let spec = leader.replica.spec().clone();
-        let (found, next) = unscheduled(view.as_ref(), &spec, "dies", after.as_deref(), 2).unwrap();
-        leader.evaluator.schedule(found).unwrap();
+        let (found, next) =
+            find_unindexed_expiries(view.as_ref(), &spec, "dies", after.as_deref(), 2).unwrap();
+        leader.evaluator.index_expiries(found).unwrap();
         leader.flush();
         scans += 1;
         let Some(next) = next else { break };
         after = Some(next);
     }
     assert_eq!((kept(&leader).len(), scans), (5, 3));
+}
+
+#[test]
+fn the_setting_in_the_marks_overrides_an_older_definition() {
+    let setting = |version, attribute: Option<&str>, is_swept| {
+        Some(crate::TimeToLive { version, attribute: attribute.map(str::to_owned), is_swept })
+    };
+    let mut leader = leader();
+    leader.evaluator.record_time_to_live(setting(5, Some("dies"), true));
+    leader.evaluator.record_time_to_live(setting(6, Some("dies"), false));
+    leader.done(&at(1, NOW_S - 1));
+    assert_eq!(leader.replica.marks().time_to_live, setting(6, Some("dies"), true));
+
+    leader.evaluator.record_time_to_live(setting(7, None, false));
+    assert_eq!(leader.evaluator.record_time_to_live(setting(6, Some("dies"), true)), None);
+    leader.flush();
+    let due = kept(&leader);
+    assert_eq!(due.len(), 1);
+    expire(&mut leader, due);
+    assert!(leader.get(1).is_some());
+
+    // A leader whose catalog has no time to live yet must keep the expiry index complete.
+    leader.evaluator.set_ttl(None);
+    leader.evaluator.record_time_to_live(setting(8, Some("dies"), false));
+    leader.done(&at(2, NOW_S + 1));
+    assert_eq!(kept(&leader).len(), 1);
+    assert_eq!(leader.replica.marks().time_to_live, setting(8, Some("dies"), false));
 }

@@ -21,7 +21,8 @@ fn archived(region: u16) -> Leader {
 }
 
 fn log(leader: &Leader, after: Position) -> Vec<ChangeRecord> {
-    let (engine, spec) = (leader.replica.engine(), leader.replica.spec());
+    let engine = leader.replica.engine();
+    let spec = leader.replica.spec();
     read_changes(engine.as_ref(), spec.partition, after, ALL).unwrap().records
 }
 
@@ -32,7 +33,7 @@ fn missed(leader: &Leader) -> Vec<MissedWrite> {
 }
 
 fn deliver(leader: &mut Leader, change: Change) {
-    leader.evaluator.replicated(change, false, leader.now_ms).unwrap();
+    leader.evaluator.evaluate_replicated(change, false, leader.now_ms).unwrap();
     leader.flush();
 }
 
@@ -54,7 +55,8 @@ fn origin() -> Leader {
 #[test]
 fn only_an_archived_partition_at_the_feature_level_records_and_only_what_is_out_of_order() {
     let changes = outgoing(log(&origin(), Position(0)), false);
-    let (mut unarchived, mut earlier_level) = (Leader::new(2), archived(2));
+    let mut unarchived = Leader::new(2);
+    let mut earlier_level = archived(2);
     unarchived.evaluator.set_records_missed_writes(true);
     earlier_level.evaluator.set_records_missed_writes(false);
     for (mut leader, order, expected) in [
@@ -71,7 +73,8 @@ fn only_an_archived_partition_at_the_feature_level_records_and_only_what_is_out_
 
 #[test]
 fn a_copy_may_hide_the_state_at_any_earlier_time() {
-    let (origin, mut receiver) = (origin(), archived(2));
+    let origin = origin();
+    let mut receiver = archived(2);
     let view = origin.replica.engine().view().unwrap();
     let page = copy_page(view.as_ref(), origin.replica.spec(), &CopyFrom::default(), ALL).unwrap();
     receiver.now_ms = 5000;
@@ -88,7 +91,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (region, rarely) = (|| 0..3usize, || prop::bool::weighted(0.2));
+    let region = || 0..3usize;
+    let rarely = || prop::bool::weighted(0.2);
     prop_oneof![
         (region(), 1..7u64, rarely()).prop_map(|(region, tenths, deletes)| Step::Write {
             region,
@@ -107,7 +111,8 @@ fn step() -> impl Strategy<Value = Step> {
 /// Runs the steps on one item in three regions, and then delivers the rest.
 fn run(steps: Vec<Step>) -> [Leader; 3] {
     let mut regions = [1, 2, 3].map(archived);
-    let (mut sent, mut in_flight) = ([[Position(0); 3]; 3], Vec::new());
+    let mut sent = [[Position(0); 3]; 3];
+    let mut in_flight = Vec::new();
     let links = [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)];
     let rest = links.map(|(from, to)| Step::Send { from, to, coalesces: true });
     for step in steps.into_iter().chain(rest) {

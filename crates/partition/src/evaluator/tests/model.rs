@@ -23,7 +23,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (n, v) = (0i64..4, 0u8..3);
+    let n = 0i64..4;
+    let v = 0u8..3;
     prop_oneof![
         4 => (n.clone(), v.clone()).prop_map(|(n, v)| Step::Put(n, v)),
         3 => (n.clone(), v.clone()).prop_map(|(n, v)| Step::PutNew(n, v)),
@@ -70,7 +71,7 @@ struct Checked {
     /// What is applied, what is decided, and what is decided up to each sequence in flight.
     applied: Items,
     decided: Items,
-    in_flight: VecDeque<(Sealed, Items)>,
+    in_flight: VecDeque<(SealedBatch, Items)>,
 }
 
 impl Checked {
@@ -78,7 +79,7 @@ impl Checked {
         let old = self.decided.get(&n).cloned();
         let (outcome, after) = match self.leader.write(write) {
             Evaluated::Write { outcome, sequence } => (outcome, Some(sequence)),
-            Evaluated::Answer { outcome, after } => (outcome, after),
+            Evaluated::ReadOnly { outcome, after } => (outcome, after),
             other => panic!("{other:?}"),
         };
         match (outcome, expected) {
@@ -162,7 +163,8 @@ proptest! {
             leader.evaluator.start_consumer(Consumer::Region(2)).unwrap();
             leader.flush();
         }
-        let (applied, decided) = (Items::new(), Items::new());
+        let applied = Items::new();
+        let decided = Items::new();
         let mut checked = Checked { leader, applied, decided, in_flight: VecDeque::new() };
         for step in steps {
             match naive(&step, &checked.decided) {
@@ -187,7 +189,8 @@ proptest! {
         leader.evaluator.start_consumer(Consumer::Region(2)).unwrap();
         leader.flush();
         let mut in_flight = VecDeque::new();
-        let (mut closed, mut highest) = (Vec::new(), 0);
+        let mut closed = Vec::new();
+        let mut highest = 0;
         for (at, (step, jitter)) in steps.into_iter().enumerate() {
             leader.now_ms = 1_000 + jitter;
             match step {
@@ -196,7 +199,7 @@ proptest! {
                 3 => if let Some(sealed) = in_flight.pop_front() { leader.commit(&sealed); },
                 _ => {
                     highest = highest.max(leader.now_ms);
-                    closed.push(leader.evaluator.close(leader.now_ms));
+                    closed.push(leader.evaluator.close_timestamp(leader.now_ms));
                     if jitter % 3 == 0 {
                         in_flight.clear();
                         leader.now_ms = highest;

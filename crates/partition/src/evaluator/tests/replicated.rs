@@ -5,7 +5,7 @@ use crate::evaluator::replicated::Outcome;
 use crate::record::{ConflictRecord, StrandedOutcome, StrandedRecord};
 use crate::split::tests::{prepared, sealed};
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
-use meridian_base::{Cause, Change, Origin, PartitionId, Received};
+use meridian_base::{Announcement, Cause, Change, Origin, PartitionId};
 use meridian_model::encode_item;
 use meridian_storage::Control;
 use proptest::prelude::*;
@@ -37,10 +37,11 @@ fn change(n: i64, value: Option<&str>, version: Version, base: &[Version]) -> Ch
 }
 
 fn receive(leader: &mut Leader, change: &Change, late: bool) -> Replicated {
-    let evaluated = leader.evaluator.replicated(change.clone(), late, leader.now_ms).unwrap();
+    let evaluated =
+        leader.evaluator.evaluate_replicated(change.clone(), late, leader.now_ms).unwrap();
     leader.flush();
     match evaluated {
-        Evaluated::Write { outcome, .. } | Evaluated::Answer { outcome, .. } => outcome,
+        Evaluated::Write { outcome, .. } | Evaluated::ReadOnly { outcome, .. } => outcome,
         other => panic!("{other:?}"),
     }
 }
@@ -71,7 +72,7 @@ fn the_newer_write_stays_and_local_writes_come_after_it() {
     assert_eq!(leader.get(1), Some(item(1, "theirs")));
     // The local clock stands at 1,000; the write wins all the same.
     leader.done(&put(1, "ours"));
-    let (state, _) = leader.evaluator.current(&theirs.key).unwrap();
+    let (state, _) = leader.evaluator.latest_state(&theirs.key).unwrap();
     let state = state.unwrap();
     assert!(state.version > theirs.version && state.base.covers(theirs.version));
     let again = receive(&mut leader, &theirs, false);
@@ -85,7 +86,7 @@ fn concurrent_writes_are_recorded_once_whoever_wins() {
     {
         let mut leader = Leader::new(1);
         leader.done(&put(1, "ours"));
-        let ours = leader.evaluator.current(&key(1).encode().0).unwrap().0.unwrap().version;
+        let ours = leader.evaluator.latest_state(&key(1).encode().0).unwrap().0.unwrap().version;
         let theirs = change(1, Some("theirs"), version(ms, 2), &[]);
         let first = receive(&mut leader, &theirs, false);
         assert_eq!((first.outcome, first.conflict), (outcome, true));
@@ -104,7 +105,7 @@ fn concurrent_writes_are_recorded_once_whoever_wins() {
 fn a_write_that_saw_ours_is_no_conflict() {
     let mut leader = Leader::new(1);
     leader.done(&put(1, "ours"));
-    let ours = leader.evaluator.current(&key(1).encode().0).unwrap().0.unwrap().version;
+    let ours = leader.evaluator.latest_state(&key(1).encode().0).unwrap().0.unwrap().version;
     let theirs = change(1, None, version(1_200, 2), &[ours]);
     let replicated = receive(&mut leader, &theirs, false);
     assert_eq!((replicated.outcome, replicated.conflict), (Outcome::Applied, false));
@@ -127,8 +128,8 @@ fn a_delete_of_what_is_not_here_is_remembered() {
 
 #[test]
 fn equal_versions_with_different_bytes_are_an_alarm_and_settle_alike() {
-    let (a, b) =
-        (change(1, Some("a"), version(900, 2), &[]), change(1, Some("b"), version(900, 2), &[]));
+    let a = change(1, Some("a"), version(900, 2), &[]);
+    let b = change(1, Some("b"), version(900, 2), &[]);
     let mut ends = Vec::new();
     for order in [[&a, &b], [&b, &a]] {
         let mut leader = Leader::new(1);
@@ -168,7 +169,7 @@ fn a_parked_change_in_flight_waits_for_its_engine_record() {
     let mut leader = Leader::new(1);
     let ahead = leader.now_ms + CLOCK_AHEAD_MS_MAX + 10;
     let future = change(1, Some("future"), version(ahead, 2), &[]);
-    leader.evaluator.replicated(future, false, leader.now_ms).unwrap();
+    leader.evaluator.evaluate_replicated(future, false, leader.now_ms).unwrap();
     leader.now_ms += 10;
     assert_eq!(leader.evaluator.unpark(leader.now_ms).unwrap(), None);
     leader.flush();
@@ -208,18 +209,18 @@ fn a_change_that_is_not_what_it_says_is_refused() {
     let mut damaged = change(1, Some("x"), version(900, 2), &[]);
     let image = damaged.image.as_mut().unwrap();
     image.truncate(image.len() - 1);
-    let error = leader.evaluator.replicated(damaged, false, 1_000).unwrap_err();
+    let error = leader.evaluator.evaluate_replicated(damaged, false, 1_000).unwrap_err();
     assert!(matches!(error, PartitionError::Change(_)), "{error}");
     let mut moved = change(1, Some("x"), version(900, 2), &[]);
     moved.key = key(2).encode().into_bytes();
-    assert!(leader.evaluator.replicated(moved, false, 1_000).is_err());
+    assert!(leader.evaluator.evaluate_replicated(moved, false, 1_000).is_err());
     assert_eq!(leader.seal(), None);
 }
 
 #[test]
 fn announcements_move_forward_only() {
     let mut leader = Leader::new(1);
-    let heard = |closed: u64| Received {
+    let heard = |closed: u64| Announcement {
         region: RegionId::new(2),
         partition: PartitionId(40),
         start: Vec::new(),
@@ -227,10 +228,10 @@ fn announcements_move_forward_only() {
         closed: Hlc(closed),
         stable: Hlc(0),
     };
-    leader.evaluator.received(heard(5)).unwrap();
-    assert_eq!(leader.evaluator.received(heard(5)), None);
-    assert_eq!(leader.evaluator.received(heard(4)), None);
-    leader.evaluator.received(heard(6)).unwrap();
+    leader.evaluator.record_announcement(heard(5)).unwrap();
+    assert_eq!(leader.evaluator.record_announcement(heard(5)), None);
+    assert_eq!(leader.evaluator.record_announcement(heard(4)), None);
+    leader.evaluator.record_announcement(heard(6)).unwrap();
     leader.flush();
     let held = &leader.replica.marks().received;
     assert_eq!(held[&(RegionId::new(2), PartitionId(40))].closed, Hlc(6));
@@ -242,7 +243,9 @@ fn announcements_move_forward_only() {
 
 /// The stored state of every item, tombstones included.
 fn states(leader: &Leader) -> Vec<Option<ItemState>> {
-    (0..2).map(|n| leader.evaluator.current_or_tombstone(&key(n).encode().0).unwrap().0).collect()
+    (0..2)
+        .map(|n| leader.evaluator.latest_state_or_tombstone(&key(n).encode().0).unwrap().0)
+        .collect()
 }
 
 proptest! {
@@ -266,7 +269,8 @@ proptest! {
             crate::outgoing(page.unwrap().records, false)
         };
         for (at, (region, n, what, jitter)) in writes.into_iter().enumerate() {
-            let (mine, other) = (usize::from(region), usize::from(1 - region));
+            let mine = usize::from(region);
+            let other = usize::from(1 - region);
             regions[mine].now_ms = 1_000 + jitter;
             match what {
                 0 => { regions[mine].done(&delete(n)); }
@@ -289,9 +293,11 @@ proptest! {
 }
 
 /// An announcement of region 2 for the keys from `start` to before `end`.
-fn announcement(partition: u64, start: &[u8], end: Option<&[u8]>, ms: u64) -> Received {
-    let (region, partition, stable) = (RegionId::new(2), PartitionId(partition), Hlc::from_ms(ms));
-    Received {
+fn announcement(partition: u64, start: &[u8], end: Option<&[u8]>, ms: u64) -> Announcement {
+    let region = RegionId::new(2);
+    let partition = PartitionId(partition);
+    let stable = Hlc::from_ms(ms);
+    Announcement {
         region,
         partition,
         start: start.to_vec(),
@@ -306,7 +312,7 @@ fn with_a_dropped_tombstone(stores_limits: bool) -> Leader {
     let mut leader = Leader::new(1);
     let delete = change(1, None, version(900, 2), &[]);
     receive(&mut leader, &delete, false);
-    leader.evaluator.received(announcement(40, b"", None, 5000));
+    leader.evaluator.record_announcement(announcement(40, b"", None, 5000));
     let stones = [(delete.key, delete.version)];
     leader.evaluator.drop_tombstones(&stones, stores_limits).unwrap().unwrap();
     leader.flush();
@@ -321,8 +327,8 @@ fn a_resent_change_does_not_resurrect_an_item_without_a_tombstone() {
     assert_eq!(leader.get(1), None);
 
     // The origin splits.
-    leader.evaluator.received(announcement(41, b"", Some(&resent.key), 6000));
-    leader.evaluator.received(announcement(42, &resent.key, None, 6000));
+    leader.evaluator.record_announcement(announcement(41, b"", Some(&resent.key), 6000));
+    leader.evaluator.record_announcement(announcement(42, &resent.key, None, 6000));
     assert_eq!(receive(&mut leader, &resent, false).outcome, Outcome::Same);
 
     let of_another_region = change(3, Some("other"), version(899, 3), &[]);
@@ -390,7 +396,8 @@ fn a_copy_includes_parked_changes() {
     assert_eq!(receive(&mut leader, &future, false).outcome, Outcome::Parked);
     let view = leader.replica.engine().view().unwrap();
     let limits = crate::ReadLimits { records: 1, bytes: 1 << 20 };
-    let (mut from, mut all) = (Some(crate::CopyFrom::default()), Vec::new());
+    let mut from = Some(crate::CopyFrom::default());
+    let mut all = Vec::new();
     while let Some(at) = from {
         let page = crate::copy_page(view.as_ref(), leader.replica.spec(), &at, limits).unwrap();
         all.extend(page.changes);
@@ -407,8 +414,8 @@ fn generations(revision: u64, of_second: u64) -> crate::Generations {
 fn resend(leader: &mut Leader, generation: u64, origin: u16) -> Option<Outcome> {
     let link = Some(crate::Link { sender: (2, generation), receiver: (1, 0) });
     let resent = change(1, Some("old"), version(899, origin), &[]);
-    match leader.evaluator.replicated_over(link, resent, false, leader.now_ms).unwrap() {
-        Evaluated::Answer { outcome, .. } | Evaluated::Write { outcome, .. } => {
+    match leader.evaluator.evaluate_replicated_from(link, resent, false, leader.now_ms).unwrap() {
+        Evaluated::ReadOnly { outcome, .. } | Evaluated::Write { outcome, .. } => {
             Some(outcome.outcome)
         }
         _ => None,
@@ -417,7 +424,8 @@ fn resend(leader: &mut Leader, generation: u64, origin: u16) -> Option<Outcome> 
 
 #[test]
 fn a_replaced_replica_loses_its_cursor_and_cannot_resurrect_an_item() {
-    let (mut leader, cursor) = (with_a_dropped_tombstone(true), crate::Consumer::Region(2));
+    let mut leader = with_a_dropped_tombstone(true);
+    let cursor = crate::Consumer::Region(2);
     leader.evaluator.start_consumer(cursor);
     leader.evaluator.advance_generations(generations(5, 0)).unwrap();
     assert_eq!(leader.evaluator.start_consumer(cursor), None, "finalizing restarts no backfill");

@@ -2,7 +2,7 @@
 
 use crate::evaluator::due_items;
 use crate::testing::{Leader, delete, item, number, put, update};
-use crate::transact::{Place, Token, Transact, TransactAnswer, TransactId, TransactRef};
+use crate::transact::{Participant, Token, Transact, TransactId, TransactRef, TransactResponse};
 use crate::{Action, Evaluated, Write};
 use meridian_base::{Hlc, PartitionId, RegionId, TableId};
 
@@ -15,16 +15,16 @@ fn limited() -> Leader {
 }
 
 fn head(id: u128) -> TransactRef {
-    let home = Place { table: TableId(7), partition: PartitionId(16) };
+    let home = Participant { table: TableId(7), partition: PartitionId(16) };
     TransactRef { id: TransactId(id), home, began_ms: 1_000 }
 }
 
 /// None if the limit refuses the step.
-fn step(leader: &mut Leader, step: Transact) -> Option<TransactAnswer> {
+fn step(leader: &mut Leader, step: Transact) -> Option<TransactResponse> {
     let evaluated = leader.evaluator.transact(step, leader.now_ms).unwrap();
     leader.flush();
     match evaluated {
-        Evaluated::Write { outcome, .. } | Evaluated::Answer { outcome, .. } => Some(outcome),
+        Evaluated::Write { outcome, .. } | Evaluated::ReadOnly { outcome, .. } => Some(outcome),
         Evaluated::OverLimit => None,
         other => panic!("not evaluated: {other:?}"),
     }
@@ -32,7 +32,8 @@ fn step(leader: &mut Leader, step: Transact) -> Option<TransactAnswer> {
 
 #[test]
 fn a_probe_commits_without_a_change_and_is_refused_like_a_write() {
-    let (mut leader, probe) = (limited(), Write { action: Action::Probe, ..delete(1) });
+    let mut leader = limited();
+    let probe = Write { action: Action::Probe, ..delete(1) };
     leader.now_ms = LIMIT_MS - 1;
     leader.done(&put(1, "kept"));
     leader.flush();
@@ -58,7 +59,7 @@ fn a_write_is_refused_by_its_version_until_the_limit_moves() {
     assert_eq!(leader.seal(), None);
 
     // A closed timestamp raises the next version, even if the clock then steps back.
-    leader.evaluator.close(LIMIT_MS);
+    leader.evaluator.close_timestamp(LIMIT_MS);
     leader.now_ms = 2_000;
     assert_eq!(leader.write(&put(1, "late")), Evaluated::OverLimit);
     leader.evaluator.set_version_limit(Some(Hlc::from_ms(LIMIT_MS + 1)));
@@ -69,10 +70,10 @@ fn a_write_is_refused_by_its_version_until_the_limit_moves() {
 #[test]
 fn a_frozen_partition_still_forwards_its_writes() {
     let mut leader = limited();
-    leader.evaluator.freeze_for(2, RegionId::new(2));
+    leader.evaluator.freeze_writes(2, RegionId::new(2));
     leader.flush();
     leader.now_ms = LIMIT_MS;
-    assert!(matches!(leader.write(&put(1, "v")), Evaluated::Held(_)));
+    assert!(matches!(leader.write(&put(1, "v")), Evaluated::Frozen(_)));
 }
 
 #[test]
@@ -106,12 +107,12 @@ fn a_transaction_is_refused_unless_it_was_committed() {
     assert_eq!(step(&mut leader, Transact::Single(head(4), None, writes(4))), None);
     assert_eq!(step(&mut leader, Transact::Prepare(head(5), writes(5))), None);
     assert_eq!(step(&mut leader, commit(3)), None);
-    assert_eq!(step(&mut leader, Transact::Abort(head(3))), Some(TransactAnswer::Aborted));
+    assert_eq!(step(&mut leader, Transact::Abort(head(3))), Some(TransactResponse::Aborted));
 
     // A refusal would tell the client that nothing was applied.
     let retry = step(&mut leader, Transact::Single(head(6), token, writes(1)));
-    assert_eq!(retry, Some(TransactAnswer::DoneBefore(true)));
-    assert_eq!(step(&mut leader, commit(2)), Some(TransactAnswer::Committed(1_000)));
+    assert_eq!(retry, Some(TransactResponse::AlreadyCommitted { is_resolved: true }));
+    assert_eq!(step(&mut leader, commit(2)), Some(TransactResponse::Committed(1_000)));
     step(&mut leader, Transact::Resolve(TransactId(2), Some(1_000))).unwrap();
     assert_eq!(leader.get(2), Some(item(2, "v")));
 }

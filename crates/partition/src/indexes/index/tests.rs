@@ -29,7 +29,8 @@ fn leader() -> Leader {
 
 /// The entries of an index as the engine has them.
 fn entries(leader: &Leader, index: u8) -> BTreeSet<Vec<u8>> {
-    let (mut found, spec) = (BTreeSet::new(), leader.replica.spec());
+    let mut found = BTreeSet::new();
+    let spec = leader.replica.spec();
     let range = layout::local_entries(spec.table, index, &spec.range);
     let view = leader.replica.engine().view().unwrap();
     view.scan(range, &mut |key, _| {
@@ -41,7 +42,7 @@ fn entries(leader: &Leader, index: u8) -> BTreeSet<Vec<u8>> {
 }
 
 fn page(leader: &Leader, index: u8, shown: Option<Vec<String>>, whole: bool) -> Page {
-    let index = Some(IndexRead { number: index, shown, whole });
+    let index = Some(IndexRead { number: index, projection: shown, whole });
     let request = PageRequest { index, ..crate::testing::whole() };
     let view = leader.replica.engine().view().unwrap();
     read::page(view.as_ref(), leader.replica.spec(), &request).unwrap()
@@ -104,7 +105,7 @@ fn a_page_shows_what_the_index_shows() {
     leader.done(&put(2, "a"));
     leader.done(&put(1, "b"));
     leader.done(&update(3, "SET n = :n", &[(":n", number(1))]));
-    let shown = spec().local[0].shown(&spec().schema);
+    let shown = spec().local[0].projected_attributes(&spec().schema);
     let found = page(&leader, 0, shown.clone(), false);
     let names = |item: &LazyItem| item.clone().into_item().unwrap().into_keys().collect::<Vec<_>>();
     assert_eq!(found.items.iter().map(names).collect::<Vec<_>>(), [["p", "s", "v"]; 2]);
@@ -112,7 +113,8 @@ fn a_page_shows_what_the_index_shows() {
     assert_eq!(found.items, expected, "in the order of the index");
     assert_eq!(found.fetched, 0);
     leader.done(&update(2, "SET w = :w", &[(":w", text(&"x".repeat(5000)))]));
-    let (narrow, whole) = (page(&leader, 0, shown.clone(), false), page(&leader, 0, shown, true));
+    let narrow = page(&leader, 0, shown.clone(), false);
+    let whole = page(&leader, 0, shown, true);
     assert_eq!(narrow.items, expected);
     assert_eq!((narrow.bytes, narrow.fetched), (whole.bytes, 0));
     assert_eq!((whole.items.len(), whole.fetched), (2, 3));

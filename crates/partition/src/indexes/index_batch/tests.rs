@@ -1,10 +1,12 @@
 //! Tests of `feed`: an index partition against the items of its table.
 
 use super::*;
+use crate::command::Note;
 use crate::header::Consumer;
 use crate::layout;
 use crate::logs::changes::{ReadLimits, read_changes};
 use crate::replica::PartitionReplica;
+use crate::split::tests::{prepared, sealed};
 use crate::testing::{Leader, delete, put, spec_in, text, update};
 use meridian_base::TableId;
 use meridian_model::{IndexProjection, KeyAttribute, KeyAttributes, KeyKind};
@@ -14,6 +16,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const SOURCE: PartitionId = PartitionId(16);
+const BACKFILLING: BackfillProgress<'static> =
+    BackfillProgress { partitions: &[SOURCE], unfilled: &[SOURCE] };
 const INDEX: Consumer = Consumer::Index(8);
 
 fn index() -> GlobalIndex {
@@ -47,7 +51,7 @@ impl Pair {
 
     fn take(&mut self, feed: IndexBatch) {
         let feed = IndexBatch::decode(&feed.encode()).unwrap();
-        self.index.evaluator.feed(feed).unwrap();
+        self.index.evaluator.evaluate_index_batch(feed, BACKFILLING).unwrap();
         self.index.flush();
     }
 
@@ -58,12 +62,12 @@ impl Pair {
         let engine = self.table.replica.engine();
         engine
             .scan(layout::items(spec.table, &spec.range), &mut |key, value| {
-                let stored = (layout::encoded_of(key), value);
-                entries.extend(entry_of_stored(&spec.schema, &index(), stored).unwrap());
+                let key = layout::encoded_key_of(key);
+                entries.extend(entry_of_stored(&spec.schema, &index(), key, value).unwrap());
                 Control::Continue(())
             })
             .unwrap();
-        IndexBatch { source: SOURCE, upto: Position(0), copy: true, entries }
+        IndexBatch { source: SOURCE, upto: Position(0), is_backfill: true, entries }
     }
 
     /// What the log holds after a position; without changes of later positions than `upto`.
@@ -74,7 +78,7 @@ impl Pair {
         let schema = &self.table.replica.spec().schema;
         let records = page.records.iter().filter(|record| record.position <= upto);
         let entries = records.flat_map(|r| entries_of_change(schema, &index(), r).unwrap());
-        IndexBatch { source: SOURCE, upto, copy: false, entries: entries.collect() }
+        IndexBatch { source: SOURCE, upto, is_backfill: false, entries: entries.collect() }
     }
 
     fn end(&self) -> Position {
@@ -96,7 +100,7 @@ fn entries(replica: &PartitionReplica) -> BTreeMap<Vec<u8>, Image> {
     let mut found = BTreeMap::new();
     let mut add = |key: &[u8], value: &[u8]| {
         let state = crate::record::decode_item_record(value).unwrap();
-        found.insert(layout::encoded_of(key).to_vec(), state.image.unwrap());
+        found.insert(layout::encoded_key_of(key).to_vec(), state.image.unwrap());
         Control::Continue(())
     };
     replica.engine().scan(layout::items(spec.table, &spec.range), &mut add).unwrap();
@@ -113,7 +117,7 @@ fn an_entry_moves_with_its_attribute_and_shows_the_projection() {
     pair.table.done(&whole);
     pair.take(pair.feed(Position(0), pair.end()));
     let [(_, image)] = pair.held().into_iter().collect::<Vec<_>>().try_into().unwrap();
-    let names: Vec<String> = item_of(&image).unwrap().into_keys().collect();
+    let names: Vec<String> = decode_image(&image).unwrap().into_keys().collect();
     assert_eq!(names, ["p", "s", "v", "w"]);
     // What the index does not show changes nothing in it.
     pair.table.done(&update(1, "SET x = :x", &[(":x", text("other"))]));
@@ -137,11 +141,15 @@ fn only_the_batches_of_a_removed_source_are_ignored() {
     pair.table.done(&delete(1));
     let delayed = pair.feed(Position(0), Position(1));
     pair.take(pair.feed(Position(0), pair.end()));
-    let (older, newer) = (PartitionId(15), PartitionId(18));
-    pair.index.evaluator.remove_sources(vec![SOURCE], vec![older]).unwrap();
+    let older = PartitionId(15);
+    let newer = PartitionId(18);
+    pair.index
+        .evaluator
+        .push_note(Note::RemoveSources { removed: vec![SOURCE], remaining: vec![older] });
     pair.index.flush();
     pair.index.begin();
-    assert!(pair.index.replica.marks().fed.keys().eq([&older]));
+    assert!(pair.index.replica.marks().source_positions.keys().eq([&older]));
+    pair.index.evaluator.set_keys_source_positions(true);
     pair.take(delayed.clone());
     assert_eq!(pair.held().len(), 0);
     for source in [older, newer] {
@@ -150,9 +158,6 @@ fn only_the_batches_of_a_removed_source_are_ignored() {
         pair.take(IndexBatch { source, ..pair.feed(Position(1), pair.end()) });
         assert_eq!(pair.held().len(), 0);
     }
-    // A catalog that still lists the first source does not bring it back.
-    pair.index.evaluator.remove_sources(vec![older], vec![SOURCE, newer]).unwrap();
-    pair.index.flush();
     pair.take(delayed);
     assert_eq!(pair.held().len(), 0);
 }
@@ -172,6 +177,73 @@ fn a_copy_that_comes_late_is_passed_over() {
 }
 
 #[test]
+fn a_late_copy_does_not_revive_what_a_child_of_its_source_deleted() {
+    for keys_positions in [false, true] {
+        let mut pair = Pair::new();
+        pair.index.evaluator.set_keys_source_positions(keys_positions);
+        pair.table.done(&put(1, "a"));
+        pair.start();
+        let late = pair.copied();
+        pair.take(late.clone());
+        let begun = pair.end();
+        pair.table.done(&delete(1));
+        let children = [PartitionId(18), PartitionId(19)];
+        pair.take(IndexBatch { source: children[0], ..pair.feed(begun, pair.end()) });
+        for _ in 0..2 {
+            let evaluator = &mut pair.index.evaluator;
+            let stale = evaluator.evaluate_index_batch(late.clone(), BACKFILLING).unwrap();
+            assert_eq!(stale, Evaluated::Busy);
+            let filled = BackfillProgress { partitions: &children, unfilled: &[] };
+            let current = evaluator.evaluate_index_batch(late.clone(), filled).unwrap();
+            assert_eq!(current, Evaluated::ReadOnly { outcome: (), after: None });
+            pair.index.begin();
+        }
+    }
+}
+
+#[test]
+fn the_changes_of_one_source_do_not_stop_the_backfill_of_another() {
+    let mut pair = Pair::new();
+    pair.table.done(&put(1, "a"));
+    let other = PartitionId(15);
+    let entries = Vec::new();
+    pair.take(IndexBatch { source: other, upto: Position(3), is_backfill: false, entries });
+    let progress = BackfillProgress { partitions: &[other, SOURCE], unfilled: &[SOURCE] };
+    pair.index.evaluator.evaluate_index_batch(pair.copied(), progress).unwrap();
+    pair.index.flush();
+    assert_eq!(pair.held().len(), 1);
+}
+
+#[test]
+fn positions_leave_the_marks_and_survive_a_snapshot_and_a_split() {
+    let mut pair = Pair::new();
+    pair.start();
+    pair.table.done(&put(1, "a"));
+    pair.take(pair.feed(Position(0), pair.end()));
+    pair.index.evaluator.set_keys_source_positions(true);
+    pair.table.done(&put(2, "b"));
+    let other = PartitionId(15);
+    pair.take(IndexBatch { source: other, ..pair.feed(Position(1), pair.end()) });
+    let marks = Arc::clone(pair.index.replica.marks());
+    assert!(marks.source_positions.is_empty());
+    pair.table.done(&put(3, "c"));
+    pair.take(pair.feed(Position(2), pair.end()));
+    assert!(Arc::ptr_eq(&marks, pair.index.replica.marks()), "the batch rewrote the marks");
+
+    let spec = pair.index.replica.spec().clone();
+    let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
+    let mut reader = pair.index.replica.snapshot().unwrap();
+    let chunks = std::iter::from_fn(|| reader.next_chunk().unwrap());
+    PartitionReplica::for_install(Arc::clone(&engine), spec.clone()).install(chunks).unwrap();
+    let mut parent = Leader::on(engine, spec);
+    let boundary = prepared(&mut parent).unwrap();
+    for child in sealed(&mut parent, boundary) {
+        assert_eq!(child.evaluator.source_position(SOURCE), Some(Position(3)));
+        assert_eq!(child.evaluator.source_position(other), Some(Position(2)));
+    }
+}
+
+#[test]
 fn an_entry_of_another_partition_is_refused() {
     let mut pair = Pair::new();
     pair.start();
@@ -179,8 +251,12 @@ fn an_entry_of_another_partition_is_refused() {
     let mut spec = spec_in(1);
     spec.range.start = vec![0xff; 9];
     pair.index = Leader::on(Arc::new(MemoryEngine::new()), spec);
-    let refused = pair.index.evaluator.feed(pair.feed(Position(0), pair.end())).unwrap();
-    assert_eq!(refused, Evaluated::Elsewhere);
+    let refused = pair
+        .index
+        .evaluator
+        .evaluate_index_batch(pair.feed(Position(0), pair.end()), BACKFILLING)
+        .unwrap();
+    assert_eq!(refused, Evaluated::WrongPartition);
 }
 
 #[derive(Debug, Clone)]
@@ -192,6 +268,12 @@ enum Step {
     Send(prop::sample::Index, prop::sample::Index),
     /// A new leader of the table's partition, or of the index's.
     Begin(bool),
+    /// Whether the leader of the index partition knows of feature level 5.
+    KeyPositions(bool),
+    /// Another leader begins a backfill.
+    Copy,
+    /// One of the backfills arrives.
+    LateCopy(prop::sample::Index),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -202,6 +284,9 @@ fn step() -> impl Strategy<Value = Step> {
         (n, 0..3u8).prop_map(|(n, v)| Step::Update(n, v)),
         any::<(prop::sample::Index, prop::sample::Index)>().prop_map(|(a, b)| Step::Send(a, b)),
         any::<bool>().prop_map(Step::Begin),
+        any::<bool>().prop_map(Step::KeyPositions),
+        Just(Step::Copy),
+        any::<prop::sample::Index>().prop_map(Step::LateCopy),
     ]
 }
 
@@ -218,7 +303,7 @@ proptest! {
         pair.start();
         let begun = pair.end();
         pair.take(pair.copied());
-        pair.take(IndexBatch { source: SOURCE, upto: begun, copy: false, entries: Vec::new() });
+        let mut copies = vec![pair.copied()];
         let mut acknowledged = begun;
         for step in steps {
             match step {
@@ -237,12 +322,16 @@ proptest! {
                 }
                 Step::Begin(true) => pair.table.begin(),
                 Step::Begin(false) => pair.index.begin(),
+                Step::KeyPositions(keys) => pair.index.evaluator.set_keys_source_positions(keys),
+                Step::LateCopy(which) => pair.take(which.get(&copies).clone()),
+                Step::Copy => copies.push(pair.copied()),
             }
         }
         pair.take(pair.feed(acknowledged, pair.end()));
         prop_assert_eq!(pair.held(), pair.wanted());
         prop_assert_eq!(pair.index.replica.header().items, pair.wanted().len() as u64);
-        let kept = pair.index.replica.marks().fed.get(&SOURCE).copied();
+        pair.index.begin();
+        let kept = pair.index.evaluator.source_position(SOURCE);
         prop_assert_eq!(kept, Some(pair.end()));
     }
 }

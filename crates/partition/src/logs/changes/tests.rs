@@ -49,10 +49,10 @@ fn readers_hold_back_the_trim() {
     for n in 0..5 {
         leader.done(&put(n, "x"));
     }
-    leader.evaluator.cursor(Consumer::Stream, Position(5)).unwrap();
-    leader.evaluator.cursor(Consumer::Region(2), Position(2)).unwrap();
-    assert_eq!(leader.evaluator.cursor(Consumer::Region(2), Position(1)), None);
-    assert_eq!(leader.evaluator.cursor(Consumer::Archive, Position(1)), None);
+    leader.evaluator.advance_cursor(Consumer::Stream, Position(5)).unwrap();
+    leader.evaluator.advance_cursor(Consumer::Region(2), Position(2)).unwrap();
+    assert_eq!(leader.evaluator.advance_cursor(Consumer::Region(2), Position(1)), None);
+    assert_eq!(leader.evaluator.advance_cursor(Consumer::Archive, Position(1)), None);
     leader.flush();
     leader.evaluator.trim(Position(4)).unwrap().unwrap();
     leader.flush();
@@ -91,7 +91,7 @@ fn record(position: u64, item: u8, base: &[Version], cause: Cause) -> ChangeReco
         cause,
         commit_ms: 0,
         transacted_ms: None,
-        overtakes: None,
+        older_reserved_version: None,
     }
 }
 
@@ -155,7 +155,8 @@ fn a_copy_holds_items_and_tombstones() {
     }
     leader.done(&delete(3));
     let view = leader.replica.engine().view().unwrap();
-    let (mut from, mut all) = (Some(CopyFrom::default()), Vec::new());
+    let mut from = Some(CopyFrom::default());
+    let mut all = Vec::new();
     while let Some(at) = from {
         let limits = ReadLimits { records: 2, ..ALL };
         let page = copy_page(view.as_ref(), leader.replica.spec(), &at, limits).unwrap();
@@ -174,7 +175,8 @@ proptest! {
     /// exactly when it would have found one in the changes one by one.
     #[test]
     fn coalescing_hides_nothing(script in prop::collection::vec(0u8..6, 1..16)) {
-        let (mut here, mut there) = (Leader::new(1), Leader::new(2));
+        let mut here = Leader::new(1);
+        let mut there = Leader::new(2);
         for leader in [&mut here, &mut there] {
             leader.evaluator.start_consumer(Consumer::Region(9)).unwrap();
             leader.flush();
@@ -205,7 +207,7 @@ proptest! {
 
 fn deliver(leader: &mut Leader, changes: Vec<Change>) {
     for change in changes {
-        leader.evaluator.replicated(change, false, leader.now_ms).unwrap();
+        leader.evaluator.evaluate_replicated(change, false, leader.now_ms).unwrap();
         leader.flush();
     }
 }
@@ -218,9 +220,10 @@ fn a_gap_is_reported_also_when_no_record_follows_it() {
     let all = read(&leader, 0, ALL).records;
     let check = |kept: &[usize], after, trimmed| {
         let mut records = kept.iter().map(|at| all[*at].clone()).collect();
-        Gap::check(&mut records, Position(after), Position(trimmed)).map(|()| records.len())
+        ChangeLogGap::check(&mut records, Position(after), Position(trimmed))
+            .map(|()| records.len())
     };
-    let gap = |after, first| Err(Gap { after: Position(after), first: Position(first) });
+    let gap = |after, first| Err(ChangeLogGap { after: Position(after), first: Position(first) });
     assert_eq!(check(&[0, 1, 2], 0, 0), Ok(3));
     assert_eq!(check(&[0, 2], 0, 0), Ok(1));
     assert_eq!(check(&[], 3, 2), Ok(0));

@@ -12,7 +12,8 @@ fn reserving(region: u16) -> Leader {
 }
 
 fn log(leader: &Leader) -> Vec<ChangeRecord> {
-    let (engine, partition) = (leader.replica.engine().as_ref(), leader.replica.spec().partition);
+    let engine = leader.replica.engine().as_ref();
+    let partition = leader.replica.spec().partition;
     read_changes(engine, partition, Position(0), ALL).unwrap().records
 }
 
@@ -41,8 +42,8 @@ fn regional_tables_and_condition_checks_reserve_nothing() {
     regional.evaluator.set_reserves_versions(true);
     let absent = check(1, condition("attribute_not_exists(v)", &[]));
     for (mut leader, write) in [(regional, put(1, "a")), (reserving(1), absent)] {
-        assert!(matches!(prepare(&mut leader, 1, vec![write]), TransactAnswer::Held(..)));
-        assert_eq!(leader.evaluator.close(9_000).version, Hlc::from_ms(9_000));
+        assert!(matches!(prepare(&mut leader, 1, vec![write]), TransactResponse::Prepared(..)));
+        assert_eq!(leader.evaluator.close_timestamp(9_000).version, Hlc::from_ms(9_000));
     }
 }
 
@@ -52,9 +53,12 @@ proptest! {
         steps in prop::collection::vec((0..9u8, 0..4u8), 1..120),
     ) {
         let mut leader = reserving(1);
-        let (mut closed, mut in_flight) = (Vec::new(), std::collections::VecDeque::new());
+        let mut closed = Vec::new();
+        let mut in_flight = std::collections::VecDeque::new();
         for (kind, n) in steps {
-            let (id, write, now_ms) = (u128::from(n), put(n.into(), "v"), leader.now_ms);
+            let id = u128::from(n);
+            let write = put(n.into(), "v");
+            let now_ms = leader.now_ms;
             let mut transact = |step| drop(leader.evaluator.transact(step, now_ms).unwrap());
             match kind {
                 0 => transact(Transact::Prepare(head(id), vec![put(i64::from(n) + 1, "v"), write])),
@@ -68,14 +72,14 @@ proptest! {
                     leader.begin();
                 }
                 6 => leader.now_ms += u64::from(n - 1),
-                _ => closed.push(leader.evaluator.close(now_ms)),
+                _ => closed.push(leader.evaluator.close_timestamp(now_ms)),
             }
         }
         in_flight.iter().for_each(|sealed| leader.commit(sealed));
         (0..4).for_each(|id| resolve(&mut leader, id, Some(1_000)));
 
         let log = log(&leader);
-        let by_records = log.iter().map(|record| (record.closes().unwrap(), record.position));
+        let by_records = log.iter().map(|record| (record.closed_timestamp().unwrap(), record.position));
         for (version, position) in closed.iter().map(|it| (it.version, it.position)).chain(by_records) {
             for later in log.iter().filter(|record| record.position > position) {
                 prop_assert!(later.version.hlc > version, "{version} at {position}: {later:?}");
@@ -85,6 +89,6 @@ proptest! {
         for record in &log {
             prop_assert!(newest.insert(&record.key, record.version) < Some(record.version));
         }
-        prop_assert_eq!(leader.evaluator.close(9_000).version, Hlc::from_ms(9_000));
+        prop_assert_eq!(leader.evaluator.close_timestamp(9_000).version, Hlc::from_ms(9_000));
     }
 }

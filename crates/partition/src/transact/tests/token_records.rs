@@ -3,8 +3,8 @@
 use super::*;
 use crate::testing::item;
 use crate::{SnapshotReader, layout, outgoing, read_token_log};
-use TransactAnswer::{Noted, OtherParameters, Recorded};
-use meridian_base::{Change, Hlc, Received};
+use TransactResponse::{Acknowledged, EarlierAttempt, ParameterMismatch};
+use meridian_base::{Announcement, Change, Hlc};
 
 pub(super) const ALL: ReadLimits = ReadLimits { records: 10_000, bytes: 1 << 24 };
 
@@ -30,41 +30,49 @@ fn token_log(leader: &Leader) -> Vec<(Position, TokenRecord)> {
 }
 
 pub(super) fn changes(leader: &Leader) -> Vec<Change> {
-    let (engine, partition) = (leader.replica.engine().as_ref(), leader.replica.spec().partition);
+    let engine = leader.replica.engine().as_ref();
+    let partition = leader.replica.spec().partition;
     outgoing(read_changes(engine, partition, Position(0), ALL).unwrap().records, false)
 }
 
 fn send_records(from: &Leader, to: &mut Leader) {
     let records = token_log(from).into_iter().map(|(_, record)| record).collect();
-    assert_eq!(step(to, Transact::StoreTokenRecords(records)), Noted);
+    assert_eq!(step(to, Transact::StoreTokenRecords(records)), Acknowledged);
 }
 
 pub(super) fn send_change(change: Change, to: &mut Leader) {
-    to.evaluator.replicated(change, false, to.now_ms).unwrap();
+    to.evaluator.evaluate_replicated(change, false, to.now_ms).unwrap();
     to.flush();
 }
 
 #[test]
 fn a_retry_is_complete_when_every_write_has_arrived() {
-    let (mut first, mut second) = (global(1), global(2));
+    let mut first = global(1);
+    let mut second = global(2);
     // The delete finds nothing, and is recorded all the same.
     let absent = condition("attribute_not_exists(v)", &[]);
     let writes = || vec![when(put(1, "a"), absent.clone()), delete(2), check(3, absent.clone())];
-    assert!(matches!(step(&mut first, once(1, 1, writes())), TransactAnswer::Done(_)));
+    assert!(matches!(step(&mut first, once(1, 1, writes())), TransactResponse::Done(_)));
     send_records(&first, &mut second);
     assert_eq!(changes(&first).len(), 2);
     for change in changes(&first) {
-        assert_eq!(step(&mut second, once(2, 1, writes())), Recorded(false));
+        assert_eq!(
+            step(&mut second, once(2, 1, writes())),
+            EarlierAttempt { has_all_writes: false }
+        );
         send_change(change, &mut second);
     }
     for n in 1..=3 {
         second.done(&put(n, "later"));
     }
-    assert_eq!(step(&mut second, once(3, 1, writes())), Recorded(true));
-    assert_eq!(step(&mut second, prepare_once(4, writes())), Recorded(true));
-    assert_eq!(step(&mut second, once(5, 2, vec![put(1, "b")])), OtherParameters);
+    assert_eq!(step(&mut second, once(3, 1, writes())), EarlierAttempt { has_all_writes: true });
+    assert_eq!(
+        step(&mut second, prepare_once(4, writes())),
+        EarlierAttempt { has_all_writes: true }
+    );
+    assert_eq!(step(&mut second, once(5, 2, vec![put(1, "b")])), ParameterMismatch);
     assert_eq!(second.get(2), Some(item(2, "later")));
-    assert_eq!(second.evaluator.abandoned(u64::MAX).held, []);
+    assert_eq!(second.evaluator.abandoned_transactions(u64::MAX).held, []);
 }
 
 #[test]
@@ -73,7 +81,7 @@ fn a_prepared_write_is_recorded_by_the_leader_that_commits_it() {
     for (id, committed_ms) in [(1, None), (2, Some(1_000))] {
         assert_eq!(token_log(&leader), []);
         let held = step(&mut leader, prepare_once(id, vec![put(1, "a"), delete(2)]));
-        assert!(matches!(held, TransactAnswer::Held(..)), "{held:?}");
+        assert!(matches!(held, TransactResponse::Prepared(..)), "{held:?}");
         leader.begin();
         resolve(&mut leader, id, committed_ms);
     }
@@ -85,19 +93,21 @@ fn a_prepared_write_is_recorded_by_the_leader_that_commits_it() {
 
 #[test]
 fn a_regional_table_and_the_steps_of_the_baseline_level_store_no_records() {
-    let (mut regional, mut baseline) = (Leader::new(1), global(1));
+    let mut regional = Leader::new(1);
+    let mut baseline = global(1);
     step(&mut regional, once(1, 1, vec![put(1, "a")]));
     step(&mut baseline, Transact::Single(head(1), token("t", 1), vec![put(1, "a")]));
     for leader in [&mut regional, &mut baseline] {
         assert_eq!(token_log(leader), []);
         let retry = step(leader, prepare_once(2, vec![put(1, "a")]));
-        assert_eq!(retry, TransactAnswer::DoneBefore(true));
+        assert_eq!(retry, TransactResponse::AlreadyCommitted { is_resolved: true });
     }
 }
 
 #[test]
 fn a_received_record_is_logged_once_with_the_next_change_and_is_in_snapshots() {
-    let (mut first, mut second) = (global(1), global(2));
+    let mut first = global(1);
+    let mut second = global(2);
     step(&mut first, once(1, 1, vec![put(1, "a")]));
     second.done(&put(7, "before"));
     for _ in 0..2 {
@@ -112,51 +122,64 @@ fn a_received_record_is_logged_once_with_the_next_change_and_is_in_snapshots() {
     rebuilt.replica.install(std::iter::from_fn(|| reader.next_chunk().unwrap())).unwrap();
     rebuilt.index = second.index;
     rebuilt.begin();
-    assert_eq!(step(&mut rebuilt, once(2, 1, vec![put(1, "a")])), Recorded(true));
+    assert_eq!(
+        step(&mut rebuilt, once(2, 1, vec![put(1, "a")])),
+        EarlierAttempt { has_all_writes: true }
+    );
     assert_eq!(token_log(&rebuilt), token_log(&second));
 }
 
 #[test]
 fn a_record_counts_before_it_is_applied() {
-    let (mut first, mut second) = (global(1), global(2));
+    let mut first = global(1);
+    let mut second = global(2);
     step(&mut first, once(1, 1, vec![put(1, "a")]));
     let store = Transact::StoreTokenRecords(vec![token_log(&first).remove(0).1]);
     second.evaluator.transact(store, second.now_ms).unwrap();
-    assert_eq!(step(&mut second, once(2, 1, vec![put(1, "a")])), Recorded(false));
+    assert_eq!(
+        step(&mut second, once(2, 1, vec![put(1, "a")])),
+        EarlierAttempt { has_all_writes: false }
+    );
 }
 
 #[test]
 fn a_closed_timestamp_stands_in_for_a_dropped_tombstone() {
-    let (mut first, mut second) = (global(1), global(2));
+    let mut first = global(1);
+    let mut second = global(2);
     step(&mut first, once(1, 1, vec![delete(1)]));
     send_records(&first, &mut second);
     let Version { hlc, region } = changes(&first)[0].version;
     for (closed, is_complete) in [(Hlc(hlc.0 - 1), false), (hlc, true)] {
-        let (partition, start) = (PartitionId(40), Vec::new());
-        let received = Received { region, partition, start, end: None, closed, stable: closed };
-        second.evaluator.received(received).unwrap();
-        assert_eq!(step(&mut second, once(2, 1, vec![delete(1)])), Recorded(is_complete));
+        let partition = PartitionId(40);
+        let start = Vec::new();
+        let received = Announcement { region, partition, start, end: None, closed, stable: closed };
+        second.evaluator.record_announcement(received).unwrap();
+        assert_eq!(
+            step(&mut second, once(2, 1, vec![delete(1)])),
+            EarlierAttempt { has_all_writes: is_complete }
+        );
     }
 }
 
 #[test]
 fn records_expire_and_their_removal_spares_a_reused_token() {
-    let (mut first, mut second) = (global(1), global(2));
+    let mut first = global(1);
+    let mut second = global(2);
     // A clock that is ahead does not prolong them in the receiving region.
-    first.now_ms += KEPT_MS;
+    first.now_ms += DECISION_RETENTION_MS;
     step(&mut first, once(1, 1, vec![put(1, "a"), put(2, "a")]));
     send_records(&first, &mut second);
     let drop_all = |leader: &mut Leader| {
         let entries = token_log(leader);
         step(leader, Transact::DropTokenRecords(entries))
     };
-    second.now_ms += KEPT_MS;
+    second.now_ms += DECISION_RETENTION_MS;
     drop_all(&mut second);
-    assert_eq!(step(&mut second, once(2, 2, vec![put(1, "b")])), OtherParameters);
+    assert_eq!(step(&mut second, once(2, 2, vec![put(1, "b")])), ParameterMismatch);
 
     second.now_ms += 1;
     second.done(&put(7, "between"));
-    assert!(matches!(step(&mut second, once(3, 2, vec![put(1, "b")])), TransactAnswer::Done(_)));
+    assert!(matches!(step(&mut second, once(3, 2, vec![put(1, "b")])), TransactResponse::Done(_)));
     drop_all(&mut second);
     let is_stored = |leader: &Leader, n| {
         let partition = leader.replica.spec().partition;
@@ -165,7 +188,7 @@ fn records_expire_and_their_removal_spares_a_reused_token() {
     };
     assert_eq!([is_stored(&second, 1), is_stored(&second, 2)], [true, false]);
 
-    second.now_ms += KEPT_MS + 1;
+    second.now_ms += DECISION_RETENTION_MS + 1;
     drop_all(&mut second);
     assert!(!is_stored(&second, 1) && token_log(&second).is_empty());
 }

@@ -24,7 +24,7 @@ use std::ops::Bound;
 /// The vectors of a key range up to this size are looked up. A larger range acts as a filter.
 const LOOKED_UP_VECTORS_MAX: usize = 16_384;
 /// An approximate search keeps this many copies of a vector more than it has results, in case some have been deleted.
-const SPARE_COPIES: usize = 64;
+const SPARE_DUPLICATES: usize = 64;
 
 /// Tests the attributes with which a vector was inserted.
 pub type AttributeTest<'a> = &'a dyn Fn(&[u8]) -> bool;
@@ -71,30 +71,39 @@ impl InvertedLists {
         let is_exact = probe.is_exact || vectors <= EXACT_VECTORS_MAX;
         let mut point = probe.query.vector().to_vec();
         let is_zero = normalize(self.distance, &mut point);
-        let (route, mut progress) = (Route::new(self, &point), Progress::new(probe.top_k));
+        let route = Route::new(self, &point);
+        let mut progress = Progress::new(probe.top_k);
         let mut found = Vec::with_capacity(if is_exact { vectors } else { 2 * EXACT_VECTORS_MAX });
-        for &stop @ (_, at) in &route.stops {
-            let (list, selected) = (&self.lists[at], selected.as_ref().map(|it| &it[at]));
+        for &(rank, list_index) in &route.ranked_lists {
+            let list = &self.lists[list_index];
+            let selected = selected.as_ref().map(|it| &it[list_index]);
             let count = selected.map_or(list.rows.len(), Vec::len);
-            if count == 0 || progress.converged_cost().is_some_and(|it| route.is_beyond(stop, it)) {
+            if count == 0
+                || progress
+                    .converged_cost()
+                    .is_some_and(|threshold| route.is_beyond(list_index, rank, threshold))
+            {
                 continue;
             }
-            let (mut estimator, mut copies) = (None, Copies::default());
+            let mut estimator = None;
+            let mut duplicates = DuplicateLimiter::default();
             for row in (0..count).map(|n| selected.map_or(n, |rows| rows[n])) {
                 progress.visited += 1;
                 if !is_wanted(&list.labels[row])
-                    || !is_exact && !copies.admit(list.rows[row].fingerprint, probe.top_k)
+                    || !is_exact && !duplicates.admit(list.rows[row].fingerprint, probe.top_k)
                 {
                     continue;
                 }
                 let code = &list.codes[row * self.dimensions..][..self.dimensions];
                 let (lower, upper) = estimator
-                    .get_or_insert_with(|| Estimator::new(self, at, (&point, is_zero), is_exact))
+                    .get_or_insert_with(|| {
+                        Estimator::new(self, list_index, &point, is_zero, is_exact)
+                    })
                     .bounds(list.rows[row], code);
                 if !is_exact {
                     progress.observe(upper);
                 }
-                found.push(Reverse((lower, Slot { list: at as u32, row: row as u32 })));
+                found.push(Reverse((lower, Slot { list: list_index as u32, row: row as u32 })));
             }
         }
         Candidates { lists: self, heap: found.into(), is_exact }
@@ -118,24 +127,25 @@ impl InvertedLists {
     }
 }
 
-/// Finds a vector that dominates a list, by majority vote. Its copies are tied, so the caller would have to rerank all.
+/// Limits the duplicates of a list's most frequent vector, which it finds by majority vote. Duplicates have equal
+/// costs, so the caller would otherwise have to rerank all of them.
 #[derive(Default)]
-struct Copies {
+struct DuplicateLimiter {
     fingerprint: u32,
     /// At most the number of its copies that have been admitted.
-    lead: usize,
+    vote_margin: usize,
 }
 
-impl Copies {
+impl DuplicateLimiter {
     #[inline]
     fn admit(&mut self, fingerprint: u32, top_k: usize) -> bool {
-        if self.lead == 0 {
+        if self.vote_margin == 0 {
             self.fingerprint = fingerprint;
         }
         if fingerprint != self.fingerprint {
-            self.lead -= 1;
-        } else if self.lead < top_k + SPARE_COPIES {
-            self.lead += 1;
+            self.vote_margin -= 1;
+        } else if self.vote_margin < top_k + SPARE_DUPLICATES {
+            self.vote_margin += 1;
         } else {
             return false;
         }

@@ -24,13 +24,13 @@ const STEP_VECTORS: usize = 512;
 /// The position of the centroid that is nearest to a vector.
 pub(super) fn nearest(centroids: &[f32], vector: &[f32]) -> usize {
     let distances = centroids.chunks_exact(vector.len()).map(|it| squared_distance_f32(it, vector));
-    distances.enumerate().min_by(|a, b| a.1.total_cmp(&b.1)).map_or(0, |(at, _)| at)
+    distances.enumerate().min_by(|a, b| a.1.total_cmp(&b.1)).map_or(0, |(index, _)| index)
 }
 
 pub struct Training {
     pub(super) distance: DistanceFunction,
     pub(super) dimensions: usize,
-    /// One after the other; at least one.
+    /// The concatenated centroids; at least one.
     pub(super) centroids: Vec<f32>,
     sample: Vec<Vec<f32>>,
     held_out: Vec<Vec<f32>>,
@@ -40,7 +40,7 @@ pub struct Training {
 }
 
 impl Training {
-    /// The size of a sample for a partition of so many vectors, which determines the number of lists.
+    /// The sample size for a partition with this many vectors. It determines the number of lists.
     pub fn sample_size(vectors: usize, dimensions: usize, bytes_max: usize) -> usize {
         let vector_bytes = 4 * dimensions + size_of::<Vec<f32>>() + size_of::<usize>();
         let lists = (4 * vectors.isqrt()).min(LISTS_MAX);
@@ -75,18 +75,22 @@ impl Training {
         has_ended && is_last_pass
     }
 
-    /// For each list, a number of rows that it is unlikely to exceed in a partition of so many vectors like the sample.
+    /// Predicts for each list a number of rows that it is unlikely to exceed, if the partition has `vectors` vectors
+    /// that resemble the sample.
     pub(super) fn predicted_rows(&self, vectors: usize) -> Vec<usize> {
         let mut counts = vec![SAMPLES_PER_LIST / HELD_OUT_INTERVAL; self.lists()];
-        self.assigned.iter().for_each(|at| counts[*at] += 1);
+        self.assigned.iter().for_each(|index| counts[*index] += 1);
         let weight = vectors.div_ceil(self.held_out.len().max(1));
         counts.into_iter().map(|count| count.saturating_mul(weight)).collect()
     }
 
     /// The distance from its centroid beyond which a vector is an outlier.
     pub(super) fn usual_residual_max(&self) -> f32 {
-        let residual = |(at, vector): (&usize, &Vec<f32>)| {
-            squared_distance_f32(&self.centroids[at * self.dimensions..][..self.dimensions], vector)
+        let residual = |(index, vector): (&usize, &Vec<f32>)| {
+            squared_distance_f32(
+                &self.centroids[index * self.dimensions..][..self.dimensions],
+                vector,
+            )
         };
         let mut squares: Vec<_> = self.assigned.iter().zip(&self.held_out).map(residual).collect();
         squares.sort_unstable_by(f32::total_cmp);
@@ -100,10 +104,10 @@ impl Training {
 
     fn move_to_means(&mut self) {
         let mut counts = vec![0.0; self.lists()];
-        for (at, vector) in self.assigned.drain(..).zip(&self.sample) {
-            counts[at] += 1.0;
-            let weight: f64 = 1.0 / counts[at];
-            for (mean, value) in self.centroids[at * self.dimensions..].iter_mut().zip(vector) {
+        for (index, vector) in self.assigned.drain(..).zip(&self.sample) {
+            counts[index] += 1.0;
+            let weight: f64 = 1.0 / counts[index];
+            for (mean, value) in self.centroids[index * self.dimensions..].iter_mut().zip(vector) {
                 *mean = (f64::from(*mean) * (1.0 - weight) + f64::from(*value) * weight) as f32;
             }
         }

@@ -12,7 +12,7 @@ const DEVIATIONS: f64 = 3.0;
 /// and the squared distance is `|q-c|² + |r|² - 2(q-c)·r`. The Cauchy-Schwarz inequality bounds the error of the code.
 pub(super) struct Estimator {
     distance: DistanceFunction,
-    /// What the residual is multiplied with: `q` or `q-c`.
+    /// The vector with which the residual is multiplied: `q` or `q-c`.
     factor: Vec<f32>,
     factor_norm: f64,
     /// The part of the cost that does not depend on the residual.
@@ -24,11 +24,13 @@ pub(super) struct Estimator {
 impl Estimator {
     pub fn new(
         lists: &InvertedLists,
-        at: usize,
-        (point, is_zero): (&[f32], bool),
+        list_index: usize,
+        point: &[f32],
+        is_zero: bool,
         is_exact: bool,
     ) -> Self {
-        let (distance, centroid) = (lists.distance, lists.centroid(at));
+        let distance = lists.distance;
+        let centroid = lists.centroid(list_index);
         let (base, factor) = if distance == DistanceFunction::DotProduct {
             (-dot(point, centroid), point.to_vec())
         } else {
@@ -58,7 +60,7 @@ impl Estimator {
         if lower.is_finite() {
             (Cost(lower), Cost(lower + width))
         } else {
-            // After an overflow, only reranking can tell.
+            // After an overflow the cost is unknown until the vector is reranked.
             (Cost(f64::NEG_INFINITY), Cost(f64::INFINITY))
         }
     }

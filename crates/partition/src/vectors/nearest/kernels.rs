@@ -36,7 +36,7 @@ fn total<T: Copy + Default + std::ops::Add<Output = T>, const LANES: usize>(
 
 kernel!(dot, f32, [f64; 16], |a, b| a * b);
 kernel!(squared_distance, f32, [f64; 16], |a, b| (a - b) * (a - b));
-// These two can overflow.
+// The next two kernels sum in `f32`, and can overflow.
 kernel!(squared_distance_f32, f32, [f32; 32], |a, b| (a - b) * (a - b));
 kernel!(dot_with_code, i8, [f32; 32], |a, b| a * b);
 

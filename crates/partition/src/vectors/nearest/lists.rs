@@ -4,7 +4,7 @@
 //!
 //! # Invariants
 //!
-//! - A key has at most one row, and `slots` says where it is.
+//! - A key has at most one row, whose location is in `slots`.
 //! - [`Row::error`] is the distance between the residual and its code, from which a search derives a bound.
 //!
 //! Tested by `tests.rs`.
@@ -99,14 +99,15 @@ pub struct InvertedLists {
 }
 
 impl InvertedLists {
-    /// Empty lists for a partition of so many vectors.
+    /// Creates empty lists for a partition with this many vectors.
     pub fn new(training: Training, vectors: usize) -> Self {
         let list = |predicted: usize| List {
             rows_max: predicted.saturating_mul(OVERFULL_RATIO).max(OVERFULL_ROWS_MIN),
             ..List::default()
         };
         let predicted = training.predicted_rows(vectors);
-        let lists: Vec<List> = (0..2 * predicted.len()).map(|at| list(predicted[at / 2])).collect();
+        let lists: Vec<List> =
+            (0..2 * predicted.len()).map(|list_index| list(predicted[list_index / 2])).collect();
         let usual_residual_max = training.usual_residual_max();
         let Training { distance, dimensions, centroids, .. } = training;
         InvertedLists {
@@ -147,7 +148,7 @@ impl InvertedLists {
         self.lists[list].radius > self.usual_residual_max
     }
 
-    /// So many standard deviations of the cosine of two independent vectors.
+    /// The cosine of two independent vectors that lies `deviations` standard deviations above zero.
     pub(super) fn likely_cosine(&self, deviations: f64) -> f64 {
         (deviations / (self.dimensions as f64).sqrt()).min(1.0)
     }
@@ -161,10 +162,10 @@ impl InvertedLists {
         let fingerprint = xxh64(&pack(&vector), 0) as u32;
         let (code, row) =
             quantize(&difference(&vector, self.centroid(first)), fingerprint, is_zero);
-        let at = first + usize::from(row.norm > self.usual_residual_max);
+        let list_index = first + usize::from(row.norm > self.usual_residual_max);
         let label = Label { key: key.into(), attributes: attributes.into() };
-        let list = &mut self.lists[at];
-        let slot = Slot { list: at as u32, row: list.rows.len() as u32 };
+        let list = &mut self.lists[list_index];
+        let slot = Slot { list: list_index as u32, row: list.rows.len() as u32 };
         self.slots.insert(Arc::clone(&label.key), slot);
         self.bytes -= list.bytes();
         list.fit(self.dimensions);
@@ -178,7 +179,8 @@ impl InvertedLists {
 
     pub fn remove(&mut self, key: &[u8]) {
         let Some(slot) = self.slots.remove(key) else { return };
-        let (list, row) = (&mut self.lists[slot.list as usize], slot.row as usize);
+        let list = &mut self.lists[slot.list as usize];
+        let row = slot.row as usize;
         self.bytes -= list.bytes() + list.labels.swap_remove(row).bytes();
         list.rows.swap_remove(row);
         let last = list.rows.len() * self.dimensions;

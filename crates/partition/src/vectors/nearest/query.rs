@@ -70,7 +70,7 @@ impl Query {
     }
 
     /// Whether all vectors have the same cost.
-    pub fn is_indifferent(&self) -> bool {
+    pub fn has_constant_cost(&self) -> bool {
         self.squared_norm == 0.0 && self.distance != DistanceFunction::Euclidean
     }
 

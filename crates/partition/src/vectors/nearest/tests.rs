@@ -51,7 +51,8 @@ fn scores_are_those_of_dynamodb() {
 
 #[test]
 fn exact_bounds_hold_at_every_magnitude_and_after_changes() {
-    let (mut random, range) = (Random(1), KeyRange::full());
+    let mut random = Random(1);
+    let range = KeyRange::full();
     let magnitudes: [&[f32]; 5] =
         [&[1.0], &[1e-30], &[3e38], &[0.0, 1.0], &[1e-20, 1.0, 1e20, 3e38]];
     for distance in DistanceFunction::ALL {
@@ -87,8 +88,10 @@ fn exact_bounds_hold_at_every_magnitude_and_after_changes() {
 fn recall(distance: DistanceFunction, clusters: usize, is_wanted: fn(usize) -> bool) -> (f64, f64) {
     let mut vectors = Random(2).clustered(20_040, 40, clusters);
     let queries = vectors.split_off(20_000);
-    let (lists, range) = (lists(distance, &vectors), KeyRange::full());
-    let (mut hits, mut visited) = (0, 0);
+    let lists = lists(distance, &vectors);
+    let range = KeyRange::full();
+    let mut hits = 0;
+    let mut visited = 0;
     for query in queries {
         let query = Query::new(distance, query).unwrap();
         let mut all: Vec<_> = (0..20_000).filter(|at| is_wanted(*at)).collect();
@@ -117,7 +120,8 @@ fn an_approximate_search_adapts_to_the_data_and_the_filter() {
 
 #[test]
 fn a_few_outliers_do_not_prolong_an_ordinary_search() {
-    let (mut random, range) = (Random(5), KeyRange::full());
+    let mut random = Random(5);
+    let range = KeyRange::full();
     let mut vectors = random.clustered(20_020, 40, 101);
     let queries = vectors.split_off(20_000);
     vectors.iter_mut().skip(1).step_by(200).for_each(|vector| *vector = random.vector(40, 1.5));

@@ -7,7 +7,8 @@ const WRITE: Bytes = Bytes::from_static(b"write");
 
 /// The leader and a follower of the first group, which defers its notices.
 fn deferring(cluster: &Cluster, deferral: Deferral) -> (Group, Group) {
-    let (leader, follower) = (cluster.groups(1).remove(0), cluster.groups(2).remove(0));
+    let leader = cluster.groups(1).remove(0);
+    let follower = cluster.groups(2).remove(0);
     leader.defer_commit_notices(deferral);
     (leader, follower)
 }
@@ -57,7 +58,8 @@ fn a_follower_does_not_commit_an_entry_of_another_term_at_the_named_index() {
         cluster.cut(&ISOLATED);
         deposed.propose_in_term(1, WRITE).await.unwrap();
         pass(50).await;
-        let (vote, prev_log_id) = (crate::types::Vote::new_committed(2, 2), None);
+        let vote = crate::types::Vote::new_committed(2, 2);
+        let prev_log_id = None;
         let heartbeat = openraft::raft::AppendEntriesRequest {
             vote,
             prev_log_id,
@@ -68,8 +70,8 @@ fn a_follower_does_not_commit_an_entry_of_another_term_at_the_named_index() {
         let last = deposed.log_bounds().1.unwrap();
         pass(50).await;
 
-        let beat = Beat { group: deposed.id(), term: 2, applied: last.index };
-        let follows = || deposed.participant().follow(NodeId(2), &beat, rt::now());
+        let beat = GroupHeartbeat { group: deposed.id(), term: 2, applied: last.index };
+        let follows = || deposed.participant().handle_heartbeat(NodeId(2), &beat, rt::now());
         assert!(follows(), "the entry may be on its way");
         for _ in 0..4 {
             pass(300).await;

@@ -22,7 +22,7 @@ impl Cluster {
     async fn writers(&self) -> Vec<u64> {
         let mut leaders = Vec::new();
         for at in 0..self.groups(1).len() {
-            let leads = |node: &u64| self.groups(*node)[at].leading().is_some();
+            let leads = |node: &u64| self.groups(*node)[at].leader_term().is_some();
             let leader = (1..=3).rfind(leads).expect("a leader");
             self.groups(leader)[at].propose(WRITE).await.unwrap();
             leaders.push(leader);
@@ -43,13 +43,13 @@ fn a_stalled_leader_that_resigns_refuses_requests_and_is_replaced() {
             let mut watch = group.watch();
             group.resign(NodeId(2));
             rt::timeout(ONE_WAY, watch.changed()).await.unwrap().unwrap();
-            assert_eq!((group.leading(), group.leader()), (None, None));
+            assert_eq!((group.leader_term(), group.leader()), (None, None));
             assert_eq!(group.propose(WRITE).await, Err(ProposeError::NotLeader { hint: None }));
             assert_eq!(group.read_barrier().await, Err(ProposeError::NotLeader { hint: None }));
         }
         pass(2_500).await;
         assert!(!cluster.writers().await.contains(&1));
-        assert!(cluster.groups(1).iter().all(|group| group.leading().is_none()));
+        assert!(cluster.groups(1).iter().all(|group| group.leader_term().is_none()));
         pass(20_000).await;
         let outcome = proposed.await.unwrap();
         assert!(matches!(outcome, Ok(_) | Err(ProposeError::Unknown)), "{outcome:?}");
@@ -74,7 +74,7 @@ fn a_leader_on_a_slow_network_is_succeeded_without_an_election_timeout() {
         }
         group.resign(NodeId(2));
         pass(700).await;
-        assert_eq!(cluster.groups(2)[0].leading(), Some(2));
+        assert_eq!(cluster.groups(2)[0].leader_term(), Some(2));
         for proposal in proposals {
             proposal.wait().await.unwrap();
         }

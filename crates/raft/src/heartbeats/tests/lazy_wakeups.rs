@@ -17,7 +17,8 @@ fn leader_with_a_slow_follower(cluster: &Cluster) -> Group {
 #[test]
 fn a_response_that_changes_nothing_waits_for_the_next_round_at_most() {
     simulate(3, |cluster| async move {
-        let (leader, mut waited) = (leader_with_a_slow_follower(&cluster), 0);
+        let leader = leader_with_a_slow_follower(&cluster);
+        let mut waited = 0;
         for _ in 0..10 {
             let index = leader.propose(WRITE).await.unwrap().index;
             let is_known = || leader.status().matched[&NODES[2]] == index;

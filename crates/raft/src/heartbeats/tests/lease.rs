@@ -13,7 +13,7 @@ impl Cluster {
     async fn reopen(&self, purges: bool) {
         let groups = NODES.map(|node| self.groups(node.0).remove(0));
         for group in groups.iter().filter(|_| purges) {
-            group.settle(group.applied().unwrap()).await.unwrap();
+            group.persist_and_purge(group.applied().unwrap()).await.unwrap();
         }
         for group in &groups {
             group.close_for_sleep().await.unwrap();
@@ -33,7 +33,7 @@ fn any_voter_of_a_woken_partition_is_elected_at_once() {
         cluster.reopen(true).await;
         cluster.groups(2)[0].elect().await.unwrap();
         pass(ELECTION_MS).await;
-        assert_eq!(cluster.groups(2)[0].leading(), Some(2));
+        assert_eq!(cluster.groups(2)[0].leader_term(), Some(2));
     });
 }
 
@@ -61,7 +61,7 @@ fn a_restarted_leader_does_not_wait_for_its_own_lease() {
         pass(1).await;
         cluster.groups(1)[0].elect().await.unwrap();
         pass(ELECTION_MS).await;
-        assert_eq!(cluster.groups(1)[0].leading(), Some(2));
+        assert_eq!(cluster.groups(1)[0].leader_term(), Some(2));
     });
 }
 

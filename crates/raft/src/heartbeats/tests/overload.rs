@@ -71,7 +71,7 @@ async fn overload(cluster: &Cluster) {
 }
 
 fn successor(cluster: &Cluster) -> Option<Group> {
-    (2..=3).map(|node| cluster.groups(node).remove(0)).find(|group| group.leading().is_some())
+    (2..=3).map(|node| cluster.groups(node).remove(0)).find(|group| group.leader_term().is_some())
 }
 
 #[test]

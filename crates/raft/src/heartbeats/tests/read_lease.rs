@@ -15,7 +15,7 @@ impl Cluster {
     /// Reopens the first group on node 2 with a purged log, so that openraft's own lease does not protect the leader.
     async fn reopen_voter(&self, restarts: bool) -> Group {
         let group = self.first(2);
-        group.settle(group.applied().unwrap()).await.unwrap();
+        group.persist_and_purge(group.applied().unwrap()).await.unwrap();
         pass(200).await;
         group.close_for_sleep().await.unwrap();
         self.cut(&ISOLATED);
@@ -30,7 +30,8 @@ impl Cluster {
 }
 
 async fn grants_vote(voter: &Group, candidate: u64) -> bool {
-    let (vote, last_log_id) = (Vote::new(2, candidate), voter.log_bounds().1);
+    let vote = Vote::new(2, candidate);
+    let last_log_id = voter.log_bounds().1;
     let request = Request::Vote(VoteRequest { vote, last_log_id, leadership_transfer_from: None });
     let response = voter.handle(&encode_request(&request)).await.unwrap();
     let Ok(Response::Vote(response)) = decode_response(&response) else { panic!() };
@@ -105,7 +106,8 @@ fn a_transfer_a_resignation_and_sleep_end_the_lease_first() {
 #[test]
 fn a_lease_covers_no_read_while_a_follower_may_have_applied_more_than_the_leader() {
     simulate(3, |cluster| async move {
-        let (leader, follower) = (cluster.first(1), cluster.first(2));
+        let leader = cluster.first(1);
+        let follower = cluster.first(2);
         // The leader is the first to apply an entry.
         let mut delay = Some(150);
         rt::set_interceptor(Box::new(move |point| {

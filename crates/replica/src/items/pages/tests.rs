@@ -31,7 +31,7 @@ impl Partitions for Table {
         partition
     }
 
-    fn over(&self, range: &KeyRange) -> Result<Vec<KeyRange>, ItemError> {
+    fn overlapping(&self, range: &KeyRange) -> Result<Vec<KeyRange>, ItemError> {
         let all = (0..PARTITIONS).map(|n| KeyRange { start: key(n), end: Some(key(n + 1)) });
         Ok(all.filter(|partition| partition.overlaps(range)).collect())
     }
@@ -52,7 +52,8 @@ impl Partitions for Table {
 }
 
 fn request(start: Bound<Vec<u8>>, limit: Option<u32>) -> PageRequest {
-    let (end, bytes_max) = (Bound::Unbounded, PAGE_BYTES_MAX);
+    let end = Bound::Unbounded;
+    let bytes_max = PAGE_BYTES_MAX;
     PageRequest {
         start,
         end,
@@ -68,7 +69,8 @@ fn request(start: Bound<Vec<u8>>, limit: Option<u32>) -> PageRequest {
 
 /// The counts of all pages, each of which must arrive within the request timeout.
 async fn scan(table: &Table) -> Vec<u32> {
-    let (mut counts, mut next) = (Vec::new(), Some(Bound::Unbounded));
+    let mut counts = Vec::new();
+    let mut next = Some(Bound::Unbounded);
     while let Some(start) = next {
         let page = rt::timeout(REQUEST_TIMEOUT, assemble(table, request(start, None), true)).await;
         let page = page.expect("the page is late").unwrap();
@@ -111,7 +113,8 @@ async fn a_slow_scan_of_few_partitions_is_one_page() {
 
 #[tokio::test(start_paused = true)]
 async fn an_unavailable_partition_fails_only_the_page_that_reaches_it() {
-    let (keys, unavailable) = (vec![key(1)], Some(key(2)));
+    let keys = vec![key(1)];
+    let unavailable = Some(key(2));
     let table = || Table {
         keys: keys.clone(),
         unavailable: unavailable.clone(),

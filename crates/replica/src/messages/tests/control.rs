@@ -4,9 +4,9 @@
 use super::read_samples;
 use crate::messages::comparison::{ComparisonRequest, ComparisonResponse};
 use crate::messages::control::{
-    Admission, ControlAnswer, ControlRequest, GroupChange, Message, decode, encode,
+    Admission, ControlRequest, ControlResponse, GroupChange, Message, decode, encode,
 };
-use crate::messages::regions::{Findings, RegionsAnswer, RegionsRequest};
+use crate::messages::regions::{Findings, RegionsRequest, RegionsResponse};
 
 /// Decodes every sample of a file, and asserts that encoding it yields the same bytes.
 fn round_trip<T: Message>(file: &str) -> Vec<T> {
@@ -62,6 +62,7 @@ fn control_requests_match_their_samples() {
         ControlRequest::StoreFeatureLevel(_),
         ControlRequest::Join { .. },
         ControlRequest::Split { .. },
+        ControlRequest::SplitOutcome { .. },
         ControlRequest::Steward { .. },
     );
     let changes = requests.iter().filter_map(|request| match request {
@@ -104,68 +105,72 @@ fn control_requests_match_their_samples() {
         RegionsRequest::FenceTables { .. },
         RegionsRequest::FenceEpochs { .. },
         RegionsRequest::Merged,
+        RegionsRequest::PartitionMap { .. },
+        RegionsRequest::BeginSplit(_),
         RegionsRequest::Currency { .. },
     );
 }
 
 #[test]
 fn control_responses_match_their_samples() {
-    let responses: Vec<ControlAnswer> = round_trip("control-responses.v1.jsonl");
+    let responses: Vec<ControlResponse> = round_trip("control-responses.v1.jsonl");
     assert_every_variant!(
         &responses,
-        ControlAnswer::Hello { .. },
-        ControlAnswer::Done,
-        ControlAnswer::Split { .. },
-        ControlAnswer::Proposed { .. },
-        ControlAnswer::Observed { .. },
-        ControlAnswer::NotLeader { .. },
-        ControlAnswer::Unknown,
-        ControlAnswer::Regions(_),
-        ControlAnswer::Comparison(ComparisonResponse::Done),
-        ControlAnswer::Comparison(ComparisonResponse::Opened(_)),
-        ControlAnswer::Comparison(ComparisonResponse::Hashed { .. }),
-        ControlAnswer::Comparison(ComparisonResponse::Page { .. }),
-        ControlAnswer::Comparison(ComparisonResponse::Digests(_)),
-        ControlAnswer::Comparison(ComparisonResponse::Repair(_)),
-        ControlAnswer::Comparison(ComparisonResponse::Summary(_)),
-        ControlAnswer::Comparison(ComparisonResponse::Refused(_)),
-        ControlAnswer::Started(_),
-        ControlAnswer::LastApplied(_),
-        ControlAnswer::Process(_),
-        ControlAnswer::Asleep { .. },
-        ControlAnswer::GlobalGroup { .. },
-        ControlAnswer::Version(_),
-        ControlAnswer::HasIdentityKey(_),
-        ControlAnswer::RegionHealth(_),
-        ControlAnswer::Return { .. },
-        ControlAnswer::Steward(_),
-        ControlAnswer::Deliveries(_),
-        ControlAnswer::DeliveryMarks(_),
-        ControlAnswer::Join(Admission::Added),
-        ControlAnswer::Join(Admission::Vacant { .. }),
-        ControlAnswer::Join(Admission::Granted { .. }),
+        ControlResponse::Hello { .. },
+        ControlResponse::Done,
+        ControlResponse::Split { .. },
+        ControlResponse::SplitOutcome(_),
+        ControlResponse::Proposed { .. },
+        ControlResponse::Observed { .. },
+        ControlResponse::NotLeader { .. },
+        ControlResponse::Unknown,
+        ControlResponse::Regions(_),
+        ControlResponse::Comparison(ComparisonResponse::Done),
+        ControlResponse::Comparison(ComparisonResponse::Opened(_)),
+        ControlResponse::Comparison(ComparisonResponse::Hashed { .. }),
+        ControlResponse::Comparison(ComparisonResponse::Page { .. }),
+        ControlResponse::Comparison(ComparisonResponse::Digests(_)),
+        ControlResponse::Comparison(ComparisonResponse::Repair(_)),
+        ControlResponse::Comparison(ComparisonResponse::Summary(_)),
+        ControlResponse::Comparison(ComparisonResponse::Refused(_)),
+        ControlResponse::Started(_),
+        ControlResponse::LastApplied(_),
+        ControlResponse::Process(_),
+        ControlResponse::Asleep { .. },
+        ControlResponse::GlobalGroup { .. },
+        ControlResponse::Version(_),
+        ControlResponse::HasIdentityKey(_),
+        ControlResponse::RegionHealth(_),
+        ControlResponse::Return { .. },
+        ControlResponse::Steward(_),
+        ControlResponse::Deliveries(_),
+        ControlResponse::DeliveryMarks(_),
+        ControlResponse::Join(Admission::Added),
+        ControlResponse::Join(Admission::Vacant { .. }),
+        ControlResponse::Join(Admission::Granted { .. }),
     );
     let about_regions = responses.iter().filter_map(|response| match response {
-        ControlAnswer::Regions(response) => Some(response),
+        ControlResponse::Regions(response) => Some(response),
         _ => None,
     });
     assert_every_variant!(
         about_regions,
-        RegionsAnswer::TableNames(_),
-        RegionsAnswer::Index(_),
-        RegionsAnswer::Clock(_),
-        RegionsAnswer::ReplicationStatus(_),
-        RegionsAnswer::RosterAcknowledged { .. },
-        RegionsAnswer::Done,
-        RegionsAnswer::Findings { .. },
-        RegionsAnswer::Table(_),
-        RegionsAnswer::Contents(_),
-        RegionsAnswer::Sleepers { .. },
-        RegionsAnswer::Currency(_),
-        RegionsAnswer::Removed(_),
-        RegionsAnswer::Progress(_),
-        RegionsAnswer::Fill(_),
-        RegionsAnswer::Marks(_),
-        RegionsAnswer::NotHere,
+        RegionsResponse::TableNames(_),
+        RegionsResponse::Index(_),
+        RegionsResponse::Clock(_),
+        RegionsResponse::ReplicationStatus(_),
+        RegionsResponse::RosterAcknowledged { .. },
+        RegionsResponse::Done,
+        RegionsResponse::Findings { .. },
+        RegionsResponse::Table(_),
+        RegionsResponse::Contents(_),
+        RegionsResponse::Sleepers { .. },
+        RegionsResponse::Currency(_),
+        RegionsResponse::Removed(_),
+        RegionsResponse::Progress(_),
+        RegionsResponse::Fill(_),
+        RegionsResponse::Marks(_),
+        RegionsResponse::PartitionMap(_),
+        RegionsResponse::NotHere,
     );
 }

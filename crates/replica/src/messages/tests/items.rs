@@ -1,29 +1,33 @@
 //! Item messages are binary. Each sample is one message, with unprintable bytes escaped.
 
 use super::read_samples;
-use crate::idempotency_tokens::{TokenAnswer, TokenPhase, TokenUse};
+use crate::idempotency_tokens::{TokenPhase, TokenResponse, TokenUse};
 use crate::messages::items::{
-    ChangesAnswer, Destination, ItemAnswer, ItemRequest, decode_answer, decode_request,
-    encode_answer_after, encode_request, split_tokens, with_tokens,
+    ChangesResponse, Destination, ItemRequest, ItemResponse, append_response, decode_request,
+    decode_response, encode_request, split_tokens, with_tokens,
 };
 use crate::refused::Refused;
 use crate::throughput_buckets::{Access, Lease, Limit};
 use bytes::Bytes;
-use meridian_api::fencing::{Hold, Tokens};
+use meridian_api::backend::Consistency;
 use meridian_base::{
     Cause, Change, Hlc, Incarnation, NodeId, Origin, PartitionId, Position, RegionId, TableId,
     Version,
 };
 use meridian_expression::{Condition, ExpressionKind, Placeholders, Update};
 use meridian_model::{AttributeValue, Item, Key, LazyItem, Number, encode_item};
-use meridian_partition::read::{Stamp, Stamped};
-use meridian_partition::transact::{Blame, Place, Token, TokenRecord, TransactId, TransactRef};
+use meridian_partition::read::{Stamp, StampedItem};
+use meridian_partition::transact::{
+    CancellationCause, Decision, DecisionRecord, Participant, Placement, Token, TokenRecord,
+    TransactId, TransactRef,
+};
 use meridian_partition::vectors::{Cost, Hit, Query, SearchPage, SearchRequest};
 use meridian_partition::{
     Action, ChangeRecord, Done, Freeze, Get, GetOutcome, IndexBatch, IndexEntry, IndexRead, Page,
     PageRequest, Refusal, Replacement, Replicated, ReplicatedOutcome, Returns, StrandedOutcome,
-    Transact, TransactAnswer, Write, WriteOutcome,
+    Transact, TransactResponse, Write, WriteOutcome,
 };
+use meridian_routing::fencing::{Hold, Tokens};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -95,14 +99,15 @@ fn writes() -> Vec<Write> {
         write(Action::Replace(Box::new(Replacement {
             item: Some(item("a")),
             version: version(),
-            is_of_delete: true,
+            replaces_delete: true,
         }))),
         write(Action::Probe),
     ]
 }
 
 fn change(cause: Cause) -> Change {
-    let (region, partition) = (RegionId::new(2), PartitionId(16));
+    let region = RegionId::new(2);
+    let partition = PartitionId(16);
     Change {
         key: b"key".to_vec(),
         image: (cause != Cause::Ttl).then(|| Bytes::from(image("a"))),
@@ -114,13 +119,20 @@ fn change(cause: Cause) -> Change {
     }
 }
 
+fn decisions() -> Vec<DecisionRecord> {
+    let id = TransactId(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
+    let decision = Decision { committed: true, at_ms: 61, token: None, participants: Vec::new() };
+    vec![DecisionRecord { id, decision }]
+}
+
 fn transaction_steps() -> Vec<Transact> {
     let id = TransactId(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
-    let home = Place { table: TableId(7), partition: PartitionId(16) };
+    let home = Participant { table: TableId(7), partition: PartitionId(16) };
     let head = TransactRef { id, home, began_ms: 60 };
     let record =
         || TokenRecord { token: token(), key: vec![5], version: version(), expires_ms: 99 };
     let writes = || vec![write(Action::Delete)];
+    let placement = Placement { since_ms: 60, round: 2, is_shared: true };
     vec![
         Transact::Single(head, Some(token()), writes()),
         Transact::Prepare(head, writes()),
@@ -140,6 +152,10 @@ fn transaction_steps() -> Vec<Transact> {
         Transact::ListTokenRecords(Some(record())),
         Transact::Claim(id, token()),
         Transact::Release(id),
+        Transact::PrepareShared(head, placement, Some(token()), writes()),
+        Transact::Place(placement),
+        Transact::ListDecisions(Some(id)),
+        Transact::StoreDecisions(decisions()),
     ]
 }
 
@@ -161,20 +177,22 @@ fn requests() -> Vec<ItemRequest> {
         limit: Some(10),
         filter: Some(condition()),
         count_only: false,
-        index: Some(IndexRead { number: 3, shown: Some(vec!["v".to_owned()]), whole: true }),
+        index: Some(IndexRead { number: 3, projection: Some(vec!["v".to_owned()]), whole: true }),
         ..scan.clone()
     };
-    let (position, image) = (Position(8), Some(Bytes::from(image("a"))));
+    let position = Position(8);
+    let image = Some(Bytes::from(image("a")));
     let entries = vec![IndexEntry { position, key: vec![5], image, bytes: 12, version: version() }];
-    let (source, upto) = (PartitionId(17), Position(9));
+    let source = PartitionId(17);
+    let upto = Position(9);
     let changes = [Cause::Write, Cause::Ttl, Cause::Replicated].map(change).to_vec();
     let lease = |access, on_demand| Lease { access, limit: Limit { rate: 5, on_demand }, units: 7 };
     let mut requests = vec![
-        ItemRequest::Get(Get { key: key() }, true),
-        ItemRequest::Page(Box::new(scan), false),
-        ItemRequest::Page(Box::new(query), true),
+        ItemRequest::Get(Get { key: key() }, Consistency::Strong),
+        ItemRequest::Page(Box::new(scan), Consistency::Eventual),
+        ItemRequest::Page(Box::new(query), Consistency::Strong),
         ItemRequest::Replicate(changes, true, None),
-        ItemRequest::IndexBatch(IndexBatch { source, upto, copy: true, entries }),
+        ItemRequest::IndexBatch(IndexBatch { source, upto, is_backfill: true, entries }),
         ItemRequest::Stamped(vec![key(), Key { partition: text("k"), sort: None }]),
         ItemRequest::Changes(Position(9), 100),
         ItemRequest::CloseShard(9),
@@ -204,15 +222,19 @@ fn requests() -> Vec<ItemRequest> {
 #[test]
 fn item_requests_match_their_samples() {
     let to_partition = |request| (Destination::Partition(PartitionId(16)), request);
-    let mut sent =
-        vec![(Destination::Table(TableId(7)), ItemRequest::Get(Get { key: key() }, false))];
+    let mut sent = vec![(
+        Destination::Table(TableId(7)),
+        ItemRequest::Get(Get { key: key() }, Consistency::Eventual),
+    )];
     sent.extend(requests().into_iter().map(to_partition));
     sent.push((Destination::Leader(PartitionId(16), 2), ItemRequest::Changes(Position(1), 3)));
+    sent.push((Destination::Relayed(TableId(7), PartitionId(16)), ItemRequest::CloseShard(9)));
     assert_every_variant!(
         &sent,
         (Destination::Partition(_), _),
         (Destination::Table(_), _),
-        (Destination::Leader(..), _)
+        (Destination::Leader(..), _),
+        (Destination::Relayed(..), _)
     );
     let messages: Vec<_> = sent.iter().map(|(to, request)| encode_request(*to, request)).collect();
     assert_recorded("item-requests.v2.txt", &messages);
@@ -230,7 +252,7 @@ fn a_probe_is_fenced_and_needs_disk_space_like_a_put() {
 #[test]
 fn fencing_tokens_match_their_sample() {
     let tokens: Tokens = "eu-west-1=3,us-east-1=7".parse().unwrap();
-    let get = ItemRequest::Get(Get { key: key() }, false);
+    let get = ItemRequest::Get(Get { key: key() }, Consistency::Eventual);
     let request = encode_request(Destination::Table(TableId(7)), &get);
     let message = with_tokens(&tokens, &request);
     assert_recorded("item-requests.v3.txt", std::slice::from_ref(&message));
@@ -244,7 +266,8 @@ fn timing_envelopes_match_their_samples() {
     let trace = "00-0123456789abcdef0123456789abcdef-00000000000000ff-01".parse().ok();
     let [queued, forwarded, raft, disk] = [1, 2, 3, 4].map(std::time::Duration::from_micros);
     let phases = meridian_api::timing::Phases { queued, forwarded, raft, disk };
-    let (envelopes, inner) = ([None, trace].map(|trace| Envelope { trace }), &b"\x02inner"[..]);
+    let envelopes = [None, trace].map(|trace| Envelope { trace });
+    let inner = &b"\x02inner"[..];
     let [plain, traced] = envelopes.map(|envelope| envelope.wrap(inner));
     let response = [&encode_phases(phases), inner].concat();
     assert_eq!(Envelope::split(&plain), Ok((Some(envelopes[0]), inner)));
@@ -307,6 +330,10 @@ fn every_item_request_has_a_sample() {
         Transact::ListTokenRecords(_),
         Transact::Claim(..),
         Transact::Release(_),
+        Transact::PrepareShared(..),
+        Transact::Place(_),
+        Transact::ListDecisions(_),
+        Transact::StoreDecisions(_),
     );
 }
 
@@ -337,34 +364,35 @@ fn write_outcomes() -> Vec<WriteOutcome> {
     ]
 }
 
-fn blames() -> [Blame; 3] {
+fn blames() -> [CancellationCause; 3] {
     [
-        Blame::ConditionFailed(Some(item("a"))),
-        Blame::Refused(Refusal::ItemTooLarge),
-        Blame::Conflict,
+        CancellationCause::ConditionFailed(Some(item("a"))),
+        CancellationCause::Refused(Refusal::ItemTooLarge),
+        CancellationCause::Conflict,
     ]
 }
 
-fn transaction_responses() -> Vec<TransactAnswer> {
+fn transaction_responses() -> Vec<TransactResponse> {
     vec![
-        TransactAnswer::Done(vec![done()]),
-        TransactAnswer::Held(vec![done()], 60),
-        TransactAnswer::Blamed(blames().map(Some).into_iter().chain([None]).collect()),
-        TransactAnswer::Committed(61),
-        TransactAnswer::Aborted,
-        TransactAnswer::DoneBefore(true),
-        TransactAnswer::DoneBefore(false),
-        TransactAnswer::OtherParameters,
-        TransactAnswer::Recorded(true),
-        TransactAnswer::Recorded(false),
-        TransactAnswer::Noted,
-        TransactAnswer::Closed { is_finished: true, is_sealed: false },
-        TransactAnswer::Records(vec![TokenRecord {
+        TransactResponse::Done(vec![done()]),
+        TransactResponse::Prepared(vec![done()], 60),
+        TransactResponse::Cancelled(blames().map(Some).into_iter().chain([None]).collect()),
+        TransactResponse::Committed(61),
+        TransactResponse::Aborted,
+        TransactResponse::AlreadyCommitted { is_resolved: true },
+        TransactResponse::AlreadyCommitted { is_resolved: false },
+        TransactResponse::ParameterMismatch,
+        TransactResponse::EarlierAttempt { has_all_writes: true },
+        TransactResponse::EarlierAttempt { has_all_writes: false },
+        TransactResponse::Acknowledged,
+        TransactResponse::Closed { is_finished: true, is_sealed: false },
+        TransactResponse::Records(vec![TokenRecord {
             token: token(),
             key: vec![5],
             version: version(),
             expires_ms: 99,
         }]),
+        TransactResponse::Decisions(decisions()),
     ]
 }
 
@@ -380,7 +408,7 @@ fn merge_results() -> Vec<Replicated> {
     ]
 }
 
-fn responses() -> Vec<ItemAnswer> {
+fn responses() -> Vec<ItemResponse> {
     let found = GetOutcome { item: Some(LazyItem::Encoded(image("a"))), bytes: 2 };
     let items = vec![LazyItem::Encoded(image("a"))];
     let page = Page {
@@ -393,7 +421,9 @@ fn responses() -> Vec<ItemAnswer> {
         vector_adjustment: 0,
     };
     let Change { key, image: new, version, base, origin, cause, commit_ms } = change(Cause::Write);
-    let (position, old, transacted_ms) = (Position(9), Some(Bytes::from(image("b"))), Some(71));
+    let position = Position(9);
+    let old = Some(Bytes::from(image("b")));
+    let transacted_ms = Some(71);
     let record = ChangeRecord {
         position,
         key,
@@ -405,50 +435,51 @@ fn responses() -> Vec<ItemAnswer> {
         cause,
         commit_ms,
         transacted_ms,
-        overtakes: None,
+        older_reserved_version: None,
     };
-    let changes = ChangesAnswer { kept_after: Position(4), end: position, records: vec![record] };
+    let changes = ChangesResponse { kept_after: Position(4), end: position, records: vec![record] };
     let mut responses = vec![
-        ItemAnswer::Get(found.clone()),
-        ItemAnswer::Page(page),
-        ItemAnswer::Replicate(merge_results()),
-        ItemAnswer::Indexed,
-        ItemAnswer::Stamped(vec![
-            Stamped { found, stamp: Stamp::Version(version), held: true },
-            Stamped {
+        ItemResponse::Get(found.clone()),
+        ItemResponse::Page(page),
+        ItemResponse::Replicate(merge_results()),
+        ItemResponse::Indexed,
+        ItemResponse::Stamped(vec![
+            StampedItem { found, stamp: Stamp::Version(version), held: true },
+            StampedItem {
                 found: GetOutcome::default(),
                 stamp: Stamp::Absent(2, position),
                 held: false,
             },
         ]),
-        ItemAnswer::Token(TokenAnswer::Free),
-        ItemAnswer::Token(TokenAnswer::UnderWay),
-        ItemAnswer::Token(TokenAnswer::OtherParameters),
-        ItemAnswer::Leased(7),
-        ItemAnswer::Changes(changes),
-        ItemAnswer::ShardClosed(Some(Position(0))),
-        ItemAnswer::ShardClosed(None),
-        ItemAnswer::Search(SearchPage {
+        ItemResponse::Token(TokenResponse::Free),
+        ItemResponse::Token(TokenResponse::InProgress),
+        ItemResponse::Token(TokenResponse::ParameterMismatch),
+        ItemResponse::Leased(7),
+        ItemResponse::Changes(changes),
+        ItemResponse::ShardClosed(Some(Position(0))),
+        ItemResponse::ShardClosed(None),
+        ItemResponse::Search(SearchPage {
             hits: [Some(vec![0]), None]
                 .map(|item| Hit { cost: Cost(2.0), key: vec![1], item })
                 .into(),
             resume: Some(vec![2]),
         }),
     ];
-    responses.extend(write_outcomes().into_iter().map(ItemAnswer::Write));
-    responses.extend(transaction_responses().into_iter().map(ItemAnswer::Transact));
-    responses.extend([Some(b"k".to_vec()), None].map(ItemAnswer::JobsFenced));
+    responses.extend(write_outcomes().into_iter().map(ItemResponse::Write));
+    responses.extend(transaction_responses().into_iter().map(ItemResponse::Transact));
+    responses.extend([Some(b"k".to_vec()), None].map(ItemResponse::JobsFenced));
     responses
 }
 
 fn refusals() -> Vec<Refused> {
-    let (target, position) = (RegionId::new(2), Position(9));
+    let target = RegionId::new(2);
+    let position = Position(9);
     vec![
         Refused::NotLeader { hint: Some(NodeId(3)) },
         Refused::NotLeader { hint: None },
         Refused::Retry,
-        Refused::Held(Freeze { epoch: 1, target, position, closed: Hlc(90) }),
-        Refused::Elsewhere,
+        Refused::Frozen(Freeze { epoch: 1, target, position, closed: Hlc(90) }),
+        Refused::WrongPartition,
         Refused::ShortOfDisk,
         Refused::Unknown,
         Refused::Broken("damaged".to_owned()),
@@ -466,16 +497,16 @@ fn item_responses_match_their_samples() {
     let sent: Vec<_> =
         refusals().into_iter().map(Err).chain(responses().into_iter().map(Ok)).collect();
     let messages: Vec<_> =
-        sent.iter().map(|result| encode_answer_after(Vec::new(), result, Position(30))).collect();
+        sent.iter().map(|result| append_response(Vec::new(), result, Position(30))).collect();
     assert_recorded("item-responses.v2.txt", &messages);
     for (bytes, result) in messages.iter().zip(sent) {
         // A freeze never leaves its node: the caller is told to retry.
         let expected = match result {
-            Err(Refused::Held(_)) => Err(Refused::Retry),
+            Err(Refused::Frozen(_)) => Err(Refused::Retry),
             other => other,
         };
-        let decoded = decode_answer(bytes).unwrap();
-        assert_eq!((decoded.position, decoded.answer), (Position(30), expected));
+        let decoded = decode_response(bytes).unwrap();
+        assert_eq!((decoded.position, decoded.response), (Position(30), expected));
     }
 }
 
@@ -484,26 +515,26 @@ fn every_item_response_has_a_sample() {
     let responses = responses();
     assert_every_variant!(
         &responses,
-        ItemAnswer::Write(WriteOutcome::Done(_)),
-        ItemAnswer::Write(WriteOutcome::ConditionFailed { .. }),
-        ItemAnswer::Write(WriteOutcome::Conflict),
-        ItemAnswer::Write(WriteOutcome::Refused(_)),
-        ItemAnswer::Get(_),
-        ItemAnswer::Page(_),
-        ItemAnswer::Replicate(_),
-        ItemAnswer::Indexed,
-        ItemAnswer::Transact(_),
-        ItemAnswer::Stamped(_),
-        ItemAnswer::Token(TokenAnswer::Free),
-        ItemAnswer::Token(TokenAnswer::UnderWay),
-        ItemAnswer::Token(TokenAnswer::OtherParameters),
-        ItemAnswer::Leased(_),
-        ItemAnswer::Changes(_),
-        ItemAnswer::ShardClosed(_),
-        ItemAnswer::JobsFenced(_),
-        ItemAnswer::Search(_),
+        ItemResponse::Write(WriteOutcome::Done(_)),
+        ItemResponse::Write(WriteOutcome::ConditionFailed { .. }),
+        ItemResponse::Write(WriteOutcome::Conflict),
+        ItemResponse::Write(WriteOutcome::Refused(_)),
+        ItemResponse::Get(_),
+        ItemResponse::Page(_),
+        ItemResponse::Replicate(_),
+        ItemResponse::Indexed,
+        ItemResponse::Transact(_),
+        ItemResponse::Stamped(_),
+        ItemResponse::Token(TokenResponse::Free),
+        ItemResponse::Token(TokenResponse::InProgress),
+        ItemResponse::Token(TokenResponse::ParameterMismatch),
+        ItemResponse::Leased(_),
+        ItemResponse::Changes(_),
+        ItemResponse::ShardClosed(_),
+        ItemResponse::JobsFenced(_),
+        ItemResponse::Search(_),
     );
-    let stamps = select!(responses, ItemAnswer::Stamped(list) => list).flatten();
+    let stamps = select!(responses, ItemResponse::Stamped(list) => list).flatten();
     assert_every_variant!(
         stamps.map(|stamped| &stamped.stamp),
         Stamp::Version(_),
@@ -526,17 +557,18 @@ fn every_item_response_has_a_sample() {
     );
     assert_every_variant!(
         transaction_responses(),
-        TransactAnswer::Done(_),
-        TransactAnswer::Held(..),
-        TransactAnswer::Blamed(_),
-        TransactAnswer::Committed(_),
-        TransactAnswer::Aborted,
-        TransactAnswer::DoneBefore(_),
-        TransactAnswer::OtherParameters,
-        TransactAnswer::Recorded(_),
-        TransactAnswer::Noted,
-        TransactAnswer::Records(_),
-        TransactAnswer::Closed { .. },
+        TransactResponse::Done(_),
+        TransactResponse::Prepared(..),
+        TransactResponse::Cancelled(_),
+        TransactResponse::Committed(_),
+        TransactResponse::Aborted,
+        TransactResponse::AlreadyCommitted { .. },
+        TransactResponse::ParameterMismatch,
+        TransactResponse::EarlierAttempt { .. },
+        TransactResponse::Acknowledged,
+        TransactResponse::Records(_),
+        TransactResponse::Decisions(_),
+        TransactResponse::Closed { .. },
     );
 }
 
@@ -546,8 +578,8 @@ fn every_refusal_has_a_sample() {
         refusals(),
         Refused::NotLeader { .. },
         Refused::Retry,
-        Refused::Held(_),
-        Refused::Elsewhere,
+        Refused::Frozen(_),
+        Refused::WrongPartition,
         Refused::ShortOfDisk,
         Refused::Unknown,
         Refused::Broken(_),
@@ -570,5 +602,10 @@ fn every_refusal_has_a_sample() {
         // These share a tag.
         Refusal::Expression(_) | Refusal::OperandType,
     );
-    assert_every_variant!(blames(), Blame::ConditionFailed(_), Blame::Refused(_), Blame::Conflict);
+    assert_every_variant!(
+        blames(),
+        CancellationCause::ConditionFailed(_),
+        CancellationCause::Refused(_),
+        CancellationCause::Conflict
+    );
 }

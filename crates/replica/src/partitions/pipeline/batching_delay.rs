@@ -4,7 +4,7 @@
 //!
 //! # Invariants
 //!
-//! - A request is never delayed if no command is in flight and no other request is waiting.
+//! - A client's request is never delayed if no command is in flight and no other request is waiting.
 //! - There is no delay behind a full command.
 //!
 //! Tested below, and within the pipeline by every simulation seed.
@@ -21,32 +21,37 @@ const IN_FLIGHT_DELAY_MAX: Duration = Duration::from_millis(5);
 /// after a commit, so that the clients it has just answered can send their next requests. For
 /// faster commands the timer's millisecond resolution is too coarse.
 const SLOW_COMMAND: Duration = Duration::from_millis(2);
-/// How often the tasks that are ready run before a command is made.
+/// How often the pipeline yields to ready tasks before it builds a command.
 const YIELDS_MAX: usize = 4;
-/// After so long they do not run again: they may be long reads.
+/// The pipeline stops yielding after this time, because the ready tasks may be long reads.
 const YIELD_TIME_MAX: Duration = Duration::from_micros(500);
 
 #[derive(Default)]
 pub(super) struct BatchingDelay {
     until: Option<Instant>,
-    /// When the last command was proposed, while any is under way.
+    /// When the last command was proposed, while any command is in flight.
     proposed_at: Option<Instant>,
-    /// Whether it had several requests, and room for more.
+    /// Whether the last command had several requests, and room for more.
     was_shared: bool,
-    /// How long commands have taken lately, up to [`IN_FLIGHT_DELAY_MAX`].
-    takes: Duration,
+    /// The moving average of the duration of commands, up to [`IN_FLIGHT_DELAY_MAX`].
+    command_duration: Duration,
     batch_history: BatchHistory,
 }
 
 impl BatchingDelay {
-    /// Until when requests stay in the queue.
+    /// The time until which requests stay in the queue.
     pub(super) fn delay_until(&self, now: Instant) -> Option<Instant> {
         self.until.filter(|until| now < *until)
     }
 
-    /// Lets requests that have arrived, and whose tasks have not run yet, get into the queue.
+    /// Keeps requests in the queue at least until a time, because more are expected.
+    pub(super) fn extend_to(&mut self, until: Instant) {
+        self.until = self.until.max(Some(until));
+    }
+
+    /// Yields, so that requests that have arrived but whose tasks have not run yet can enter the queue.
     pub(super) async fn yield_for_batching(&self) {
-        if !self.batch_history.is_likely() {
+        if !self.batch_history.expects_batch() {
             return;
         }
         let began = rt::now();
@@ -58,19 +63,20 @@ impl BatchingDelay {
         }
     }
 
-    pub(super) fn proposed(&mut self, now: Instant, requests: usize, is_full: bool) {
+    pub(super) fn record_proposal(&mut self, now: Instant, requests: usize, is_full: bool) {
         self.batch_history.note_batch(requests);
         self.proposed_at = Some(now);
         self.was_shared = !is_full && requests > 1;
         self.until = (!is_full).then(|| now + IN_FLIGHT_DELAY_MAX);
     }
 
-    /// No command is under way any more.
-    pub(super) fn landed(&mut self, now: Instant, is_any_waiting: bool) {
+    /// Records that the last command in flight has completed.
+    pub(super) fn record_completion(&mut self, now: Instant, is_any_waiting: bool) {
         let Some(proposed_at) = self.proposed_at.take() else { return };
-        self.takes = (self.takes * 3 + (now - proposed_at).min(IN_FLIGHT_DELAY_MAX)) / 4;
-        let pauses = is_any_waiting && self.was_shared && self.takes >= SLOW_COMMAND;
-        self.until = pauses.then(|| now + self.takes / 3);
+        self.command_duration =
+            (self.command_duration * 3 + (now - proposed_at).min(IN_FLIGHT_DELAY_MAX)) / 4;
+        let pauses = is_any_waiting && self.was_shared && self.command_duration >= SLOW_COMMAND;
+        self.until = pauses.then(|| now + self.command_duration / 3);
     }
 }
 
@@ -83,23 +89,25 @@ mod tests {
 
     /// The batching delay after commands with these latencies, in µs.
     fn delay_us(took: &[Duration], requests: usize, is_full: bool, is_any_waiting: bool) -> u128 {
-        let (mut batching, mut now) = (BatchingDelay::default(), rt::now());
+        let mut batching = BatchingDelay::default();
+        let mut now = rt::now();
         for took in took {
-            batching.proposed(now, requests, is_full);
+            batching.record_proposal(now, requests, is_full);
             now += *took;
-            batching.landed(now, is_any_waiting);
+            batching.record_completion(now, is_any_waiting);
         }
         batching.delay_until(now).map_or(0, |until| (until - now).as_micros())
     }
 
     #[test]
     fn requests_are_delayed_behind_a_command_for_a_limited_time_unless_it_is_full() {
-        let (mut batching, now) = (BatchingDelay::default(), rt::now());
+        let mut batching = BatchingDelay::default();
+        let now = rt::now();
         assert_eq!(batching.delay_until(now), None);
-        batching.proposed(now, 1, false);
+        batching.record_proposal(now, 1, false);
         assert_eq!(batching.delay_until(now + MS), Some(now + 5 * MS));
         assert_eq!(batching.delay_until(now + 5 * MS), None);
-        batching.proposed(now, 512, true);
+        batching.record_proposal(now, 512, true);
         assert_eq!(batching.delay_until(now), None);
     }
 
@@ -118,7 +126,7 @@ mod tests {
     fn a_request_gives_way_only_where_others_came_with_the_last_ones() {
         for (requests, goes_at_once) in [(1, true), (2, false)] {
             let mut batching = BatchingDelay::default();
-            batching.proposed(rt::now(), requests, false);
+            batching.record_proposal(rt::now(), requests, false);
             assert_eq!(batching.yield_for_batching().now_or_never().is_some(), goes_at_once);
         }
     }

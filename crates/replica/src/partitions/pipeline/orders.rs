@@ -1,66 +1,71 @@
-//! Evaluates the decisions that no client asks for.
+//! Evaluates the internal requests of background tasks.
 
-use super::{Order, Pipeline};
+use super::{InternalRequest, Pipeline};
 use meridian_partition::{Evaluated, PartitionError};
 
-/// How long a partition that is to be frozen or sealed turns new transactions away before it is asked again.
+/// How long a partition that is to be frozen or sealed refuses new transactions, unless the request is repeated.
 const FREEZE_TIMEOUT_MS: u64 = 1_000;
 
 impl Pipeline {
-    pub(super) fn order(
+    pub(super) fn evaluate_internal_request(
         &mut self,
-        order: Order,
+        order: InternalRequest,
         now_ms: u64,
     ) -> Result<Evaluated<bool>, PartitionError> {
+        if matches!(order, InternalRequest::Generations(_) | InternalRequest::ForgetRegion(_)) {
+            self.options.pacing.forget_announcements();
+        }
         let evaluator = &mut self.options.evaluator;
         let sequence = match order {
-            Order::StartConsumer(reader) => evaluator.start_consumer(reader),
-            Order::Cursor(reader, position) => evaluator.cursor(reader, position),
-            Order::DropConsumer(reader) => evaluator.drop_consumer(reader),
-            Order::Checkpoint(entry) => evaluator.checkpoint(entry),
+            InternalRequest::StartConsumer(consumer) => evaluator.start_consumer(consumer),
+            InternalRequest::Cursor(consumer, position) => {
+                evaluator.advance_cursor(consumer, position)
+            }
+            InternalRequest::DropConsumer(consumer) => evaluator.drop_consumer(consumer),
+            InternalRequest::Checkpoint(entry) => evaluator.record_checkpoint(entry),
             // The children of a sealed partition have inherited its fences already.
-            Order::FenceJobs(_) if evaluator.marks().seal.is_some() => {
-                return Ok(Evaluated::Elsewhere);
+            InternalRequest::FenceJobs(_) if evaluator.marks().seal.is_some() => {
+                return Ok(Evaluated::WrongPartition);
             }
-            Order::FenceJobs(fence) => evaluator.fence_jobs(fence),
-            Order::KeepTombstones(keeps) => evaluator.keep_tombstones(keeps),
-            Order::Acknowledge(region, closed) => evaluator.acknowledge(region, closed),
-            Order::RemoveSources { removed, remaining } => {
-                evaluator.remove_sources(removed, remaining)
+            InternalRequest::FenceJobs(fence) => evaluator.fence_jobs(fence),
+            InternalRequest::KeepTombstones(keeps) => evaluator.keep_tombstones(keeps),
+            InternalRequest::Acknowledge(region, closed) => evaluator.acknowledge(region, closed),
+            InternalRequest::LogCommitTime => Some(evaluator.log_commit_time()),
+            InternalRequest::Received(received) => evaluator.record_announcement(received),
+            InternalRequest::Generations(next) => evaluator.advance_generations(next),
+            InternalRequest::OverLink(it) if evaluator.admits(it.0) => {
+                return self.evaluate_internal_request(it.1, now_ms);
             }
-            Order::LogCommitTime => Some(evaluator.log_commit_time()),
-            Order::Received(received) => evaluator.received(received),
-            Order::Generations(next) => evaluator.advance_generations(next),
-            Order::OverLink(it) if evaluator.admits(it.0) => return self.order(it.1, now_ms),
-            Order::OverLink(_) => return Ok(Evaluated::Busy),
-            Order::ForgetRegion(region) => evaluator.forget_region(region),
-            Order::Freeze { epoch, target } => {
+            InternalRequest::OverLink(_) => return Ok(Evaluated::Busy),
+            InternalRequest::ForgetRegion(region) => evaluator.forget_region(region),
+            InternalRequest::Freeze { epoch, target } => {
                 evaluator.refuse_transactions(now_ms + FREEZE_TIMEOUT_MS);
-                evaluator.freeze_for(epoch, target)
+                evaluator.freeze_writes(epoch, target)
             }
-            Order::PrepareSplit { memory_bytes_max } => {
+            InternalRequest::PrepareSplit { memory_bytes_max } => {
                 evaluator.prepare_split(memory_bytes_max);
                 None
             }
-            Order::Seal(boundary, children) => {
+            InternalRequest::Seal(boundary, children) => {
                 evaluator.refuse_transactions(now_ms + FREEZE_TIMEOUT_MS);
                 evaluator.seal_for_split(*boundary, children)
             }
-            Order::CancelSplit => {
+            InternalRequest::CancelSplit => {
                 evaluator.cancel_split();
                 None
             }
-            Order::Thaw { epoch } => evaluator.thaw(epoch),
-            Order::Trim(upto) => evaluator.trim(upto)?,
-            Order::Expire(due) => evaluator.expire(due, now_ms)?,
-            Order::Schedule(items) => evaluator.schedule(items)?,
-            Order::DropTombstones { stones, stores_limits } => {
+            InternalRequest::Thaw { epoch } => evaluator.thaw(epoch),
+            InternalRequest::Trim(upto) => evaluator.trim(upto)?,
+            InternalRequest::TimeToLive(setting) => evaluator.record_time_to_live(setting),
+            InternalRequest::Expire(due) => evaluator.expire(due, now_ms)?,
+            InternalRequest::Schedule(items) => evaluator.index_expiries(items)?,
+            InternalRequest::DropTombstones { stones, stores_limits } => {
                 evaluator.drop_tombstones(&stones, stores_limits)?
             }
         };
         Ok(match sequence {
             Some(sequence) => Evaluated::Write { outcome: true, sequence },
-            None => Evaluated::Answer { outcome: false, after: evaluator.pending() },
+            None => Evaluated::ReadOnly { outcome: false, after: evaluator.last_unapplied_batch() },
         })
     }
 }

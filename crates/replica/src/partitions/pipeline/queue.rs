@@ -19,7 +19,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Queue {
     channel: mpsc::Receiver<Work>,
-    /// Precedes the channel, in which work cannot be examined.
+    /// Work that was moved out of the channel to be checked for expiry. It precedes the work in the channel.
     examined: VecDeque<Work>,
     expire_at: rt::Instant,
 }
@@ -80,7 +80,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_old_client_writes_expire_and_the_rest_keeps_its_order() {
         let (sender, channel) = mpsc::channel(8);
-        let (mut queue, mut replies) = (Queue::new(channel), Vec::new());
+        let mut queue = Queue::new(channel);
+        let mut replies = Vec::new();
         for (number, is_client) in (0..).zip([true, false, true, true]) {
             let ticket = Arc::new(Ticket { entered: rt::now(), evaluated: OnceLock::new() });
             let guard = is_client.then(|| Guard { ticket: Some(ticket), ..Guard::default() });

@@ -4,37 +4,39 @@ use crate::partitions::barrier::{Barrier, Urgency};
 use crate::partitions::pipeline::work::Reply;
 use crate::refused::Refused;
 use meridian_base::{Incarnation, Sequence};
+use meridian_partition::ApplyOutcome;
+use meridian_raft::{ProposeError, Proposed};
 use tokio::sync::watch;
 
-/// The last decision that was applied and accepted; incarnation 0 while none counts.
+/// The last batch that was applied and accepted. The incarnation is 0 while the pipeline is not leading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Settled {
     pub incarnation: Incarnation,
     pub sequence: Sequence,
 }
 
-type Answer = Box<dyn FnOnce(Option<Refused>) + Send>;
+type Responder = Box<dyn FnOnce(Option<Refused>) + Send>;
 
-/// The answers that a command carries.
+/// The responses that wait for one command.
 #[derive(Default)]
-pub struct Answers(Vec<Answer>);
+pub struct Responses(Vec<Responder>);
 
-impl Answers {
+impl Responses {
     pub fn add<T: Send + 'static>(&mut self, reply: Reply<T>, outcome: T) {
         self.0.push(Box::new(move |refused| {
             let _ = reply.send(refused.map_or(Ok(outcome), Err));
         }));
     }
 
-    /// Answers all: with their outcomes, or with the reason why the command was not accepted.
+    /// Sends every response: its outcome, or the reason why the command was not accepted.
     pub fn send(self, refused: Option<Refused>) {
-        for answer in self.0 {
-            answer(refused.clone());
+        for respond in self.0 {
+            respond(refused.clone());
         }
     }
 }
 
-/// Responds once the leadership in `term` is confirmed and the decision depended on, if any, is applied.
+/// Responds once the leadership in `term` is confirmed, and the batch `after`, if any, has been applied.
 pub async fn settle_later<T>(
     barrier: Barrier,
     term: u64,
@@ -44,7 +46,7 @@ pub async fn settle_later<T>(
     outcome: T,
     reply: Reply<T>,
 ) {
-    if let Err(refused) = barrier.pass_in(term, urgency).await {
+    if let Err(refused) = barrier.pass_in_term(term, urgency).await {
         let _ = reply.send(Err(refused));
         return;
     }
@@ -56,4 +58,17 @@ pub async fn settle_later<T>(
         .wait_for(|now| now.incarnation != after.incarnation || now.sequence >= after.sequence);
     let applied = reached.await.is_ok_and(|now| now.incarnation == after.incarnation);
     let _ = reply.send(if applied { Ok(outcome) } else { Err(Refused::Retry) });
+}
+
+/// Why a proposal was not accepted; `None` if it was.
+pub fn refusal_of(result: &Result<Proposed, ProposeError>) -> Option<Refused> {
+    match result {
+        Ok(proposed) => match proposed.response.first().copied().and_then(ApplyOutcome::from_u8) {
+            Some(ApplyOutcome::Accepted) => None,
+            Some(ApplyOutcome::Fenced | ApplyOutcome::Blank) => Some(Refused::Retry),
+            None => Some(Refused::Unknown),
+        },
+        Err(ProposeError::NotLeader { hint }) => Some(Refused::NotLeader { hint: *hint }),
+        Err(ProposeError::Unknown | ProposeError::Members(_)) => Some(Refused::Unknown),
+    }
 }

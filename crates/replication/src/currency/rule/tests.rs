@@ -125,7 +125,7 @@ impl Cluster {
             tracker.receive(&reports);
         }
         for proof in tracker.wanted_proofs().iter().filter(|_| !self.has_backlog) {
-            tracker.proven(proof, self.now);
+            tracker.record_proof(proof, self.now);
         }
     }
 
@@ -275,7 +275,7 @@ fn a_proof_that_began_before_an_interruption_closes_no_gap() {
     let cluster = Cluster::new(2);
     let mut tracker = Tracker::new(Some(STALE_WAIT), cluster.view(0));
     let proof = tracker.wanted_proofs().remove(0);
-    tracker.proven(&proof, cluster.now - STEP);
+    tracker.record_proof(&proof, cluster.now - STEP);
     assert_eq!(tracker.wanted_proofs(), [proof]);
 }
 

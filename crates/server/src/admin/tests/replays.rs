@@ -7,7 +7,8 @@ use std::sync::atomic::AtomicUsize;
 
 #[tokio::test]
 async fn a_signed_call_cannot_be_replayed() {
-    let (running, other) = (start(None).await, start(None).await);
+    let running = start(None).await;
+    let other = start(None).await;
     let key = AccessKey { id: "look".to_owned(), secret: "hush".to_owned(), token: None };
     let signed = |nonce: Option<&str>| {
         let mut sent = vec![("host", "node")];
@@ -27,7 +28,8 @@ async fn a_signed_call_cannot_be_replayed() {
     let issued = send(&running, &signed(Some(NONCE_REQUEST))).await;
     assert_eq!(issued.status(), 428);
     let nonce = issued.headers()[NONCE_HEADER].to_str().unwrap();
-    let (call, mut old) = (signed(Some(nonce)), signed(None));
+    let call = signed(Some(nonce));
+    let mut old = signed(None);
     for _ in 0..2 {
         assert_eq!(send(&running, &old).await.status(), 200, "earlier commands send no nonce");
     }
@@ -44,7 +46,7 @@ async fn a_signed_call_cannot_be_replayed() {
     running.requires_nonces.store(false, Ordering::Relaxed);
     let replayed = send(&running, &call).await;
     assert!(replayed.status() == 403 && !replayed.headers().contains_key(NONCE_HEADER));
-    running.client(None).signing(key.clone()).get("/admin/status").await.unwrap();
+    running.client(None).with_access_key(key.clone()).get("/admin/status").await.unwrap();
 }
 
 /// A proxy that sends each request to the next node.
@@ -53,14 +55,19 @@ struct Balancer {
     requests: AtomicUsize,
 }
 
-impl Answer for Balancer {
-    async fn answer(&self, request: Request<Incoming>, _: Caller, _: &Standing) -> HttpResponse {
+impl HttpHandler for Balancer {
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        _: Caller,
+        _: &ConnectionAuth,
+    ) -> HttpResponse {
         let node = &self.nodes[self.requests.fetch_add(1, Ordering::Relaxed) % 2];
         let request = request.map(|_| Full::new(Bytes::new()));
         node.call(request, TIME).await.unwrap().map(Full::new)
     }
 
-    fn panicked(&self) -> HttpResponse {
+    fn panic_response(&self) -> HttpResponse {
         error(StatusCode::BAD_GATEWAY, "the node did not respond")
     }
 }
@@ -74,7 +81,7 @@ async fn a_signed_call_passes_a_load_balancer_unless_nonces_are_required() {
     let proxy =
         HttpServer::start(listener, Switch::new(), ListenLimits::default(), balancer).unwrap();
     let key = AccessKey { id: "look".to_owned(), secret: "hush".to_owned(), token: None };
-    let client = AdminClient::new(&proxy.local().to_string(), None, TIME).signing(key);
+    let client = AdminClient::new(&proxy.local().to_string(), None, TIME).with_access_key(key);
     client.get("/admin/status").await.unwrap();
 
     for node in &running {

@@ -8,7 +8,7 @@ use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::tables::{self, REGISTERS, STRONG, value_of};
 use crate::cluster::world::World;
-use crate::random::Dice;
+use crate::random::Random;
 use meridian_base::NodeId;
 use meridian_runtime as rt;
 use meridian_wire::Operation;
@@ -22,25 +22,26 @@ const FIRST_PROBE_DELAY: Duration = Duration::from_millis(500);
 const PROBE_INTERVAL: Duration = Duration::from_millis(60);
 const PROBES: usize = 10;
 
-pub async fn inject(world: &Arc<World>, dice: &mut Dice) {
-    let name = if world.plan.strong.is_some() { STRONG } else { REGISTERS };
+pub async fn inject(world: &Arc<World>, random: &mut Random) {
+    let name = if world.plan.has_table(STRONG) { STRONG } else { REGISTERS };
     let Some(table) = world.table(world.plan.home, name) else { return };
     let leads = |host: &Host| {
-        let mut replicas = host.node().into_iter().flat_map(|node| node.hosting.partitions());
-        replicas.any(|it| it.spec.table == table.id && it.group.leading().is_some())
+        let mut replicas =
+            host.node().into_iter().flat_map(|node| node.context.hosting.partitions());
+        replicas.any(|it| it.spec.table == table.id && it.group.leader_term().is_some())
     };
-    let Some(leader) = dice.pick(&world.hosts_where(leads)).map(|host| host.id) else { return };
+    let Some(leader) = random.pick(&world.hosts_where(leads)).map(|host| host.id) else { return };
     world.journal.event(Event::LeaderIsolated, format_args!("node {leader}, which leads {name}"));
     let _partition = Partition::new(world, |from, to| from.id == leader || to.id == leader);
     let writers = world.hosts_where(|it| it.id != leader && it.site.region == world.plan.home);
     rt::sleep(FIRST_PROBE_DELAY).await;
     for _ in 0..PROBES {
-        if let Some(writer) = dice.pick(&writers).filter(|_| world.is_turbulent.load(Relaxed)) {
+        if let Some(writer) = random.pick(&writers).filter(|_| world.is_fault_phase.load(Relaxed)) {
             rt::spawn(probe(Arc::clone(world), name, writer.id, leader));
         }
         rt::sleep(PROBE_INTERVAL).await;
     }
-    rt::sleep(dice.millis(0, 3_000)).await;
+    rt::sleep(random.millis(0, 3_000)).await;
 }
 
 /// Puts a new item through one node, and then reads it through another.

@@ -8,7 +8,7 @@ use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::global::wake;
 use crate::cluster::workload::tables::COLD;
 use crate::cluster::world::World;
-use crate::random::Dice;
+use crate::random::Random;
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -41,39 +41,41 @@ impl Drop for Partition {
 
 /// Cuts the links between two regions. The caller keeps the partition for `duration`.
 pub fn separate_regions(world: &World, [one, other]: [usize; 2], duration: Duration) -> Partition {
-    let what = format_args!("{} and {} for {duration:?}", REGIONS[one], REGIONS[other]);
-    world.journal.event(Event::RegionsSeparated, what);
+    let description = format_args!("{} and {} for {duration:?}", REGIONS[one], REGIONS[other]);
+    world.journal.event(Event::RegionsSeparated, description);
     Partition::new(world, |from, to| {
         [(one, other), (other, one)].contains(&(from.site.region, to.site.region))
     })
 }
 
 /// Injects a fault around a host, and returns when it has ended.
-pub async fn inject(world: &Arc<World>, fault: Event, host: &Host, dice: &mut Dice) {
-    let (id, region, duration) = (host.id, host.site.region, dice.millis(200, 8_000));
+pub async fn inject(world: &Arc<World>, fault: Event, host: &Host, random: &mut Random) {
+    let id = host.id;
+    let region = host.site.region;
+    let duration = random.millis(200, 8_000);
     let report = |what: String| world.journal.event(fault, format_args!("{what} for {duration:?}"));
     let touches = |from: &Host, to: &Host| from.id == id || to.id == id;
     let _partition = match fault {
         Event::NodeIsolated => {
             report(format!("node {id}"));
-            // The other members wake a partition while this one still believes that it sleeps.
+            // The other members then wake a partition while the replica on this host still considers it asleep.
             let mut client = Client::new(world, Route::Region(region));
             rt::spawn(async move {
                 rt::sleep(duration / 2).await;
-                if client.world.is_turbulent.load(Relaxed) && client.world.plan.has_table(COLD) {
+                if client.world.is_fault_phase.load(Relaxed) && client.world.plan.has_table(COLD) {
                     wake(&mut client).await;
                 }
             });
             Partition::new(world, touches)
         }
         Event::OneWayPartition => {
-            let is_outbound = dice.chance(500);
+            let is_outbound = random.chance(500);
             report(format!("{} node {id}", if is_outbound { "from" } else { "to" }));
             Partition::new(world, |from, to| id == if is_outbound { from.id } else { to.id })
         }
         Event::PartialPartition => {
             let mut others = world.hosts_where(|other| other.id != id);
-            others.retain(|_| dice.chance(500));
+            others.retain(|_| random.chance(500));
             let others: Vec<_> = others.iter().map(|other| other.id.0).collect();
             report(format!("between node {id} and {others:?}"));
             Partition::new(world, |from, to| {
@@ -85,7 +87,7 @@ pub async fn inject(world: &Arc<World>, fault: Event, host: &Host, dice: &mut Di
             separate_regions(world, [region, other], duration)
         }
         Event::Delay => {
-            let ms = dice.between(20, 700);
+            let ms = random.between(20, 700);
             report(format!("up to {ms} ms on the links of node {id}"));
             let slow = links(world, touches);
             slow.iter().for_each(|link| _ = link.jitter_ms.fetch_add(ms, Relaxed));

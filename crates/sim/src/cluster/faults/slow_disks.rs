@@ -6,25 +6,26 @@
 use crate::cluster::hosts::host::Host;
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
-use crate::random::Dice;
+use crate::random::Random;
 use meridian_runtime as rt;
 use std::sync::Arc;
 
 /// Injects a fault, and returns when it has ended.
-pub async fn inject(world: &World, fault: Event, host: &Arc<Host>, dice: &mut Dice) {
+pub async fn inject(world: &World, fault: Event, host: &Arc<Host>, random: &mut Random) {
     let hosts = match fault {
         Event::RegionSlowDisks => world.hosts_of(host.site.region),
         _ => vec![Arc::clone(host)],
     };
-    let duration = dice.millis(1_000, 8_000);
-    let delay = if dice.chance(500) { duration } else { dice.millis(150, 1_500) };
-    let what = format!("node {} of {}, {delay:?} per sync for {duration:?}", host.id, host.site);
-    world.journal.event(fault, what);
+    let duration = random.millis(1_000, 8_000);
+    let delay = if random.chance(500) { duration } else { random.millis(150, 1_500) };
+    let description =
+        format!("node {} of {}, {delay:?} per sync for {duration:?}", host.id, host.site);
+    world.journal.event(fault, description);
     // The disks of a region slow down one after the other, so that its nodes disagree for a while.
     let end = rt::now() + duration;
     for host in hosts {
         host.disk_faults.slow_down(delay, end);
-        rt::sleep(dice.millis(0, 300)).await;
+        rt::sleep(random.millis(0, 300)).await;
     }
     rt::sleep_until(end).await;
 }

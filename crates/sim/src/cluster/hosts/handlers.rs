@@ -5,7 +5,7 @@ use crate::cluster::plan::Site;
 use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
 use crate::cluster::workload::tables::{key_of, value_of};
-use crate::random::Dice;
+use crate::random::Random;
 use async_trait::async_trait;
 use bytes::Bytes;
 use meridian_node::{CallError, Destination, Endpoint};
@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 
 /// Each trigger has a destination of its name, and a [`failure_destination`].
 pub const TRIGGERS: [&str; 3] = ["origin", "regional", "strong"];
-const DICE_STREAM: u64 = 8_000_009;
+const RANDOM_STREAM: u64 = 8_000_009;
 /// A sequence number begins with its period, which changes if a rebuilt region enables the rollover late.
 const PERIOD_DIGITS: usize = 7;
 
@@ -39,7 +39,7 @@ pub struct Handlers {
     pub is_faulty: AtomicBool,
     pub kinesis: Arc<Kinesis>,
     journal: Arc<Journal>,
-    dice: Mutex<Dice>,
+    random: Mutex<Random>,
     received: Mutex<BTreeMap<(&'static str, Site), Received>>,
 }
 
@@ -49,7 +49,7 @@ impl Handlers {
             is_faulty: true.into(),
             kinesis: Arc::new(Kinesis::new(seed)),
             journal,
-            dice: Dice::new(seed, DICE_STREAM).into(),
+            random: Random::new(seed, RANDOM_STREAM).into(),
             received: Mutex::default(),
         }
     }
@@ -65,7 +65,7 @@ impl Handlers {
     }
 
     pub fn values(&self, trigger: &'static str, site: Site) -> Values {
-        let received = self.received.lock().expect("no holder panics");
+        let received = self.received.lock().expect("the lock is not poisoned");
         received.get(&(trigger, site)).map(|it| it.values.clone()).unwrap_or_default()
     }
 }
@@ -78,14 +78,12 @@ struct Handler {
 
 impl Handler {
     fn accept(&self, records: &[Value]) {
-        let mut received = self.all.received.lock().expect("no holder panics");
+        let mut received = self.all.received.lock().expect("the lock is not poisoned");
         let received = received.entry((self.trigger, self.site)).or_default();
         for record in records.iter().map(|it| &it["dynamodb"]) {
             let number = record["SequenceNumber"].as_str().expect("a record has a number");
-            let (is_new, value) = (
-                received.ids.insert(number[PERIOD_DIGITS..].to_owned()),
-                value_of(&record["NewImage"]),
-            );
+            let is_new = received.ids.insert(number[PERIOD_DIGITS..].to_owned());
+            let value = value_of(&record["NewImage"]);
             self.all.journal.count(if is_new {
                 Event::RecordDelivered
             } else {
@@ -101,24 +99,25 @@ impl Handler {
 #[async_trait]
 impl Endpoint for Handler {
     async fn call(&self, _: Option<&str>, body: Bytes) -> Result<Bytes, CallError> {
-        let mut dice = Dice::new(self.all.dice.lock().expect("no holder panics").any(), 0);
-        let fault = self.all.is_faulty.load(Relaxed).then(|| dice.below(12));
-        rt::sleep(dice.millis(1, if fault == Some(0) { 3_000 } else { 20 })).await;
+        let mut random =
+            Random::new(self.all.random.lock().expect("the lock is not poisoned").any(), 0);
+        let fault = self.all.is_faulty.load(Relaxed).then(|| random.below(12));
+        rt::sleep(random.millis(1, if fault == Some(0) { 3_000 } else { 20 })).await;
         let body: Value = serde_json::from_slice(&body).expect("a node sends JSON");
         let payload: Option<Value> =
             body["payload"].as_str().and_then(|it| serde_json::from_str(it).ok());
         payload.iter().for_each(|_| self.all.journal.count(Event::FailureRecordSent));
         let records =
             payload.as_ref().unwrap_or(&body)["Records"].as_array().expect("an event has records");
-        let some = dice.place(records.len());
+        let accepted_prefix = random.index(records.len());
         let (accepted, response) = match fault {
             Some(1) => (0, Err(CallError::Unavailable("throttled".to_owned()))),
-            Some(2) => (some, Err(CallError::Failed("crashed".to_owned()))),
+            Some(2) => (accepted_prefix, Err(CallError::Failed("crashed".to_owned()))),
             Some(3) => (records.len(), Err(CallError::Failed("timed out".to_owned()))),
             Some(4) if payload.is_none() => (
-                some,
+                accepted_prefix,
                 Ok(
-                    json!({"batchItemFailures": [{"itemIdentifier": records[some]["dynamodb"]["SequenceNumber"]}]}),
+                    json!({"batchItemFailures": [{"itemIdentifier": records[accepted_prefix]["dynamodb"]["SequenceNumber"]}]}),
                 ),
             ),
             _ => (records.len(), Ok(Value::Null)),

@@ -5,23 +5,23 @@
 //! - A process that fails to start or exits without an injected reason violates `restart`.
 
 use crate::cluster::hosts::network::address_of;
-use crate::cluster::hosts::surroundings::Surroundings;
+use crate::cluster::hosts::shared_environment::SharedEnvironment;
 use crate::cluster::hosts::volume::{DiskFaults, Disks, SimVolume};
 use crate::cluster::plan::{CLOCK_OFFSET_MS_MAX, Site};
 use crate::cluster::router::addresses_of;
 use crate::environment::clock::SimClock;
 use crate::environment::lifeline::{Lifeline, process_of};
-use crate::random::Dice;
+use crate::random::Random;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
-use meridian_backup::buckets::{Buckets, Place};
+use meridian_backup::buckets::{BucketStorage, Buckets};
 use meridian_base::NodeId;
+use meridian_config::STALE_WAIT_DEFAULT;
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
 use meridian_node::{Node, NodeOptions};
 use meridian_replica::options::{DataDir, Options, PREDECESSOR_SILENCE, ROLLBACK_CHECK_TIMEOUT};
 use meridian_runtime as rt;
-use meridian_server::config::STALE_WAIT_DEFAULT;
 use meridian_storage::EngineKind;
 use meridian_transport::Listener;
 use std::sync::atomic::Ordering::Relaxed;
@@ -42,23 +42,23 @@ const RESERVE_BYTES: u64 = 1 << 20;
 type ControlStates = (Arc<GlobalState>, Arc<RegionState>);
 
 fn control_states(node: &Node) -> ControlStates {
-    (node.control.global_state(), node.control.region_state())
+    (node.context.control.global_state(), node.context.control.region_state())
 }
 
 struct State {
     disks: Disks,
-    /// The latest process, until its end has been applied to the disks.
-    life: Option<Arc<Lifeline>>,
+    /// The latest process. It is cleared once the effects of its crash or exit have been applied to the disks.
+    lifeline: Option<Arc<Lifeline>>,
     node: Option<Arc<Node>>,
     /// The last states of the processes that have ended since the previous sample.
     unsampled: Vec<ControlStates>,
     starts: u64,
-    /// The number of faults that keep it from restarting.
+    /// The number of faults that keep the host from restarting its process.
     holds: u32,
     /// The next process crashes after this many disk operations.
-    fuse: Option<u32>,
+    crash_countdown: Option<u32>,
     is_paused: bool,
-    dice: Dice,
+    random: Random,
 }
 
 pub struct Host {
@@ -67,7 +67,7 @@ pub struct Host {
     pub clock: Arc<SimClock>,
     pub disk_faults: Arc<DiskFaults>,
     seeds: Mutex<Vec<NodeId>>,
-    surroundings: Arc<Surroundings>,
+    shared_environment: Arc<SharedEnvironment>,
     state: Mutex<State>,
 }
 
@@ -77,43 +77,43 @@ impl Host {
         id: NodeId,
         site: Site,
         seeds: Vec<NodeId>,
-        surroundings: Arc<Surroundings>,
+        shared_environment: Arc<SharedEnvironment>,
     ) -> Host {
-        let mut dice = Dice::new(surroundings.plan.seed, 100 + id.0);
-        let started = surroundings.started - surroundings.plan.clock_lead(site.region);
-        let clock = Arc::new(SimClock::since(started, dice.around_zero(CLOCK_OFFSET_MS_MAX)));
+        let mut random = Random::new(shared_environment.plan.seed, 100 + id.0);
+        let started = shared_environment.started - shared_environment.plan.clock_lead(site.region);
+        let clock = Arc::new(SimClock::since(started, random.around_zero(CLOCK_OFFSET_MS_MAX)));
         let state = Mutex::new(State {
             disks: Disks::empty(),
-            life: None,
+            lifeline: None,
             node: None,
             unsampled: Vec::new(),
             starts: 0,
             holds: 0,
-            fuse: None,
+            crash_countdown: None,
             is_paused: false,
-            dice,
+            random,
         });
         let seeds = Mutex::new(seeds);
-        Host { id, site, clock, disk_faults: Arc::default(), seeds, surroundings, state }
+        Host { id, site, clock, disk_faults: Arc::default(), seeds, shared_environment, state }
     }
 
     /// The seeds of the processes that start from now on.
     pub fn seeds(&self) -> MutexGuard<'_, Vec<NodeId>> {
-        self.seeds.lock().expect("no holder panics")
+        self.seeds.lock().expect("the lock is not poisoned")
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
-    /// Its process, while that lives.
-    pub fn life(&self) -> Option<Arc<Lifeline>> {
-        self.state().life.clone().filter(|life| !life.is_dead())
+    /// The host's process, if one is running.
+    pub fn lifeline(&self) -> Option<Arc<Lifeline>> {
+        self.state().lifeline.clone().filter(|lifeline| !lifeline.is_dead())
     }
 
-    /// Its node, from the end of its startup until its process ends.
+    /// The host's node, from the end of its startup until its process ends.
     pub fn node(&self) -> Option<Arc<Node>> {
-        self.life().and(self.state().node.clone())
+        self.lifeline().and(self.state().node.clone())
     }
 
     /// The latest control states of each process that has run since the previous call.
@@ -123,7 +123,7 @@ impl Host {
         state.unsampled.drain(..).chain(current).collect()
     }
 
-    /// What a health probe would find.
+    /// Whether a health probe would succeed.
     pub fn is_ready(&self) -> bool {
         let is_paused = self.state().is_paused;
         !is_paused && self.node().is_some_and(|node| node.ready().is_ok())
@@ -146,11 +146,12 @@ impl Host {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let (life, work) = (self.life()?, work(self.node()?));
+        let lifeline = self.lifeline()?;
+        let work = work(self.node()?);
         let (respond, response) = oneshot::channel();
-        rt::spawn_in(life.process(), async move {
+        rt::spawn_in(lifeline.process(), async move {
             let result = work.await;
-            if !life.is_dead() {
+            if !lifeline.is_dead() {
                 // The caller may have timed out.
                 let _ = respond.send(result);
             }
@@ -159,106 +160,116 @@ impl Host {
     }
 
     pub fn set_paused(&self, is_paused: bool) {
-        let Some(life) = self.life() else { return };
+        let Some(lifeline) = self.lifeline() else { return };
         self.state().is_paused = is_paused;
-        if is_paused { rt::pause(life.process()) } else { rt::resume(life.process()) }
+        if is_paused { rt::pause(lifeline.process()) } else { rt::resume(lifeline.process()) }
     }
 
     /// Allows the current process to fail, because a fault is injected into it.
-    pub fn excuse(&self) {
-        if let Some(life) = self.life() {
-            self.surroundings.journal.excuse(life.process());
+    pub fn allow_failure(&self) {
+        if let Some(lifeline) = self.lifeline() {
+            self.shared_environment.journal.allow_failure(lifeline.process());
         }
     }
 
-    /// Ends the process at once, if there is one.
+    /// Ends the process immediately, if there is one.
     pub fn crash(&self, is_power_loss: bool) {
         if is_power_loss {
-            self.surroundings.network.power_off(self.id);
+            self.shared_environment.network.power_off(self.id);
         }
         let mut state = self.state();
-        if let Some(life) = state.life.take() {
-            life.die();
+        if let Some(lifeline) = state.lifeline.take() {
+            lifeline.die();
         }
         let last = state.node.as_deref().map(control_states);
         state.unsampled.extend(last);
         (state.node, state.is_paused) = (None, false);
-        let State { disks, dice, .. } = &mut *state;
-        disks.outlive_process(is_power_loss, dice);
+        let State { disks, random, .. } = &mut *state;
+        disks.apply_crash(is_power_loss, random);
     }
 
     /// Shuts the node down as SIGTERM does.
     pub fn terminate(&self) {
-        let Some(life) = self.life() else { return };
-        self.call(|node| async move { shut_down(&node, &life).await });
+        let Some(lifeline) = self.lifeline() else { return };
+        self.call(|node| async move { shut_down(&node, &lifeline).await });
     }
 
-    /// Keeps the host from restarting its process until a matching [`Host::release`].
-    pub fn hold(&self) {
+    /// Keeps the host from restarting its process until a matching [`Host::allow_restart`].
+    pub fn prevent_restart(&self) {
         self.state().holds += 1;
     }
 
-    pub fn release(&self) {
+    pub fn allow_restart(&self) {
         self.state().holds -= 1;
     }
 
     /// Makes the next process crash after this many disk operations.
     pub fn crash_next_start(&self, operations: u32) {
-        self.state().fuse = Some(operations);
+        self.state().crash_countdown = Some(operations);
     }
 
     /// Starts a process unless one runs or the host is held down.
     pub fn supervise(self: &Arc<Self>) {
-        if self.life().is_some() || self.state().holds > 0 {
+        if self.lifeline().is_some() || self.state().holds > 0 {
             return;
         }
-        let is_power_loss = self.state().dice.chance(300);
+        let is_power_loss = self.state().random.chance(300);
         self.crash(is_power_loss);
         let mut state = self.state();
         state.starts += 1;
-        let life = Arc::new(Lifeline::new(process_of(self.id.0, state.starts)));
-        state.life = Some(Arc::clone(&life));
-        let fuse = state.fuse.take().inspect(|operations| life.light_fuse(*operations));
+        let lifeline = Arc::new(Lifeline::new(process_of(self.id.0, state.starts)));
+        state.lifeline = Some(Arc::clone(&lifeline));
+        let crash_countdown =
+            state.crash_countdown.take().inspect(|operations| lifeline.crash_after(*operations));
         let is_damaged = state.disks.engine.is_damaged.load(Relaxed);
-        if fuse.is_some() || is_damaged {
-            self.surroundings.journal.excuse(life.process());
+        if crash_countdown.is_some() || is_damaged {
+            self.shared_environment.journal.allow_failure(lifeline.process());
         }
         let options = self.options(SimVolume {
-            surroundings: Arc::clone(&self.surroundings),
+            shared_environment: Arc::clone(&self.shared_environment),
             site: self.site,
-            life: Arc::clone(&life),
+            lifeline: Arc::clone(&lifeline),
             disks: state.disks.clone(),
             faults: Arc::clone(&self.disk_faults),
         });
-        let endpoint =
-            self.surroundings.network.listen(self.id, self.site.region, Arc::clone(&life));
+        let endpoint = self.shared_environment.network.listen(
+            self.id,
+            self.site.region,
+            Arc::clone(&lifeline),
+        );
         let listener = Listener::Simulated(Arc::new(endpoint));
-        rt::spawn_in(life.process(), Arc::clone(self).run(options, listener, life));
+        rt::spawn_in(lifeline.process(), Arc::clone(self).run(options, listener, lifeline));
     }
 
-    async fn run(self: Arc<Self>, options: NodeOptions, listener: Listener, life: Arc<Lifeline>) {
-        let journal = &self.surroundings.journal;
-        let exits = |why: String| {
-            journal.note(format_args!("node {} exits: {why}", self.id));
-            if !journal.is_excused(life.process()) {
-                journal.violation("restart", format!("node {} exits: {why}", self.id));
+    async fn run(
+        self: Arc<Self>,
+        options: NodeOptions,
+        listener: Listener,
+        lifeline: Arc<Lifeline>,
+    ) {
+        let journal = &self.shared_environment.journal;
+        let exits = |reason: String| {
+            journal.note(format_args!("node {} exits: {reason}", self.id));
+            if !journal.is_failure_allowed(lifeline.process()) {
+                journal.violation("restart", format!("node {} exits: {reason}", self.id));
             }
         };
         match Node::start_on(options, listener).await {
             Ok(node) => {
                 self.state().node = Some(Arc::clone(&node));
-                exits(node.broken().await);
-                shut_down(&node, &life).await;
+                exits(node.await_fatal_error().await);
+                shut_down(&node, &lifeline).await;
             }
             Err(error) => {
                 exits(format!("{error:?}"));
-                life.die();
+                lifeline.die();
             }
         }
     }
 
     fn options(&self, volume: SimVolume) -> NodeOptions {
-        let (plan, faults) = (&self.surroundings.plan, Arc::clone(&self.disk_faults));
+        let plan = &self.shared_environment.plan;
+        let faults = Arc::clone(&self.disk_faults);
         let options = Options {
             node: self.id,
             region: self.site.to_string(),
@@ -272,7 +283,8 @@ impl Host {
             data: DataDir::Simulated(Arc::new(volume)),
             engine: EngineKind::Lsm,
             cipher: None,
-            engine_memory_bytes: 0,
+            // The simulated engine ignores it, but it also bounds the preparation of a split.
+            engine_memory_bytes: 1 << 20,
             engine_cache_bytes: 0,
             vector_cache_bytes: 8 << 10,
             partitions: plan.partitions,
@@ -300,22 +312,24 @@ impl Host {
             alone: false,
         };
         let defaults =
-            ArchiveOptions::new(self.surroundings.store.clone(), MasterKey::new([7; 32]));
+            ArchiveOptions::new(self.shared_environment.store.clone(), MasterKey::new([7; 32]));
         let archive = ArchiveOptions { tail_age: TAIL_AGE, ..defaults };
         let vault = Vault {
-            store: self.surroundings.vault.clone(),
+            store: self.shared_environment.vault.clone(),
             key: Arc::new(MasterKey::new([8; 32]).into()),
             storage_class: None,
         };
         NodeOptions {
             file_keys: Arc::new(|_| None),
+            clients: meridian_node::ClientService::default(),
             options,
             archive: Some(archive),
             buckets: Buckets::new(
-                [(BUCKET.to_owned(), Place::Store(self.surroundings.bucket.clone()))].into(),
+                [(BUCKET.to_owned(), BucketStorage::Store(self.shared_environment.bucket.clone()))]
+                    .into(),
                 None,
             ),
-            destinations: self.surroundings.handlers.destinations(self.site),
+            destinations: self.shared_environment.handlers.destinations(self.site),
             vaults: [(VAULT.to_owned(), vault)].into(),
             master_key: None,
             named_keys: Default::default(),
@@ -325,9 +339,9 @@ impl Host {
     }
 }
 
-async fn shut_down(node: &Node, life: &Lifeline) {
+async fn shut_down(node: &Node, lifeline: &Lifeline) {
     // The process ends whether or not a step finishes in time.
     let _ = rt::timeout(STOP_TIMEOUT, node.hand_over()).await;
     let _ = rt::timeout(STOP_TIMEOUT, node.stop()).await;
-    life.die();
+    lifeline.die();
 }

@@ -1,9 +1,9 @@
 //! Drops a handler after one of its control proposals, as a server does when its client disconnects.
 
-use crate::cluster::hosts::surroundings::Surroundings;
+use crate::cluster::hosts::shared_environment::SharedEnvironment;
 use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
-use crate::random::Dice;
+use crate::random::Random;
 use std::cell::Cell;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -14,30 +14,35 @@ tokio::task_local! {
     static PROPOSALS_LEFT: Cell<u32>;
 }
 
-/// The default drops nothing.
+/// A plan to drop one handler. The default drops nothing.
 #[derive(Default)]
-pub struct Interruption(Option<Planned>);
+pub struct Interruption(Option<PlannedInterruption>);
 
-struct Planned {
+struct PlannedInterruption {
     proposals: u32,
     request: String,
     journal: Arc<Journal>,
 }
 
 impl Interruption {
-    pub fn draw(surroundings: &Surroundings, dice: &mut Dice, request: impl Display) -> Self {
-        let is_planned = surroundings.plan.enables(Event::HandlerDropped) && dice.chance(600);
-        Interruption(is_planned.then(|| Planned {
+    pub fn draw(
+        shared_environment: &SharedEnvironment,
+        random: &mut Random,
+        request: impl Display,
+    ) -> Self {
+        let is_planned =
+            shared_environment.plan.enables(Event::HandlerDropped) && random.chance(600);
+        Interruption(is_planned.then(|| PlannedInterruption {
             // Most handlers make few proposals, but any number must be possible.
-            proposals: (1..u32::MAX).find(|_| dice.chance(400)).unwrap_or(1),
+            proposals: (1..u32::MAX).find(|_| random.chance(400)).unwrap_or(1),
             request: request.to_string(),
-            journal: Arc::clone(&surroundings.journal),
+            journal: Arc::clone(&shared_environment.journal),
         }))
     }
 
     /// Returns none if the handler was dropped.
     pub async fn run<F: Future + Unpin>(self, mut handler: F) -> Option<F::Output> {
-        let Some(Planned { proposals, request, journal }) = self.0 else {
+        let Some(PlannedInterruption { proposals, request, journal }) = self.0 else {
             return Some(handler.await);
         };
         let watched = std::future::poll_fn(|cx| match std::pin::Pin::new(&mut handler).poll(cx) {

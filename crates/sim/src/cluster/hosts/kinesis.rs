@@ -1,7 +1,7 @@
 //! A Kinesis stream. It records what it accepts, and can be slow, unavailable or reject single records.
 
 use crate::cluster::workload::tables::{key_of, value_of};
-use crate::random::Dice;
+use crate::random::Random;
 use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,18 +15,18 @@ use std::sync::Mutex;
 pub const STREAM_ARN: &str = "arn:aws:kinesis:us-sim-1:000000000000:stream/changes";
 
 pub struct Kinesis {
-    dice: Mutex<Dice>,
+    random: Mutex<Random>,
     received: Mutex<BTreeSet<(String, u64)>>,
 }
 
 impl Kinesis {
     pub fn new(seed: u64) -> Kinesis {
-        Kinesis { dice: Dice::of(seed, "Kinesis stream").into(), received: Mutex::default() }
+        Kinesis { random: Random::of(seed, "Kinesis stream").into(), received: Mutex::default() }
     }
 
     /// The keys and new values of the records.
     pub fn received(&self) -> BTreeSet<(String, u64)> {
-        self.received.lock().expect("no holder panics").clone()
+        self.received.lock().expect("the lock is not poisoned").clone()
     }
 
     fn accept(&self, entry: &Value) -> Value {
@@ -35,7 +35,7 @@ impl Kinesis {
             serde_json::from_slice(&data.unwrap_or_default()).expect("a record is JSON in Base64");
         let change = &record["dynamodb"];
         let value = value_of(&change["NewImage"]).map(|value| (key_of(&change["Keys"]), value));
-        self.received.lock().expect("no holder panics").extend(value);
+        self.received.lock().expect("the lock is not poisoned").extend(value);
         json!({"SequenceNumber": "1", "ShardId": "shardId-000000000000"})
     }
 }
@@ -43,9 +43,10 @@ impl Kinesis {
 #[async_trait]
 impl Endpoint for Kinesis {
     async fn call(&self, operation: Option<&str>, body: Bytes) -> Result<Bytes, CallError> {
-        let mut dice = Dice::new(self.dice.lock().expect("no holder panics").any(), 0);
-        let fault = dice.below(15);
-        rt::sleep(dice.millis(1, if fault == 0 { 3_000 } else { 20 })).await;
+        let mut random =
+            Random::new(self.random.lock().expect("the lock is not poisoned").any(), 0);
+        let fault = random.below(15);
+        rt::sleep(random.millis(1, if fault == 0 { 3_000 } else { 20 })).await;
         if fault == 1 {
             return Err(CallError::Unavailable("throttled".to_owned()));
         }
@@ -54,7 +55,7 @@ impl Endpoint for Kinesis {
         } else {
             let body: Value = serde_json::from_slice(&body).expect("a node sends JSON");
             let results = body["Records"].as_array().into_iter().flatten().map(|entry| {
-                match fault == 2 && dice.chance(500) {
+                match fault == 2 && random.chance(500) {
                     true => json!({"ErrorCode": "ProvisionedThroughputExceededException"}),
                     false => self.accept(entry),
                 }

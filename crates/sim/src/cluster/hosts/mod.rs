@@ -7,5 +7,5 @@ pub mod kinesis;
 pub mod network;
 pub mod object_store;
 pub mod pipe;
-pub mod surroundings;
+pub mod shared_environment;
 pub mod volume;

@@ -25,9 +25,9 @@ pub fn address_of(node: NodeId) -> SocketAddr {
 }
 
 /// A process as the network knows it.
-struct Listening {
+struct ListeningProcess {
     region: usize,
-    life: Arc<Lifeline>,
+    lifeline: Arc<Lifeline>,
     /// A host without power neither closes nor refuses connections.
     has_power: AtomicBool,
     backlog: mpsc::Sender<Duplex>,
@@ -36,38 +36,43 @@ struct Listening {
 #[derive(Default)]
 struct Topology {
     /// The latest process of each host.
-    hosts: BTreeMap<NodeId, Arc<Listening>>,
+    hosts: BTreeMap<NodeId, Arc<ListeningProcess>>,
     links: BTreeMap<(NodeId, NodeId), Arc<Link>>,
 }
 
 pub struct Network {
-    far_ms: u64,
+    inter_region_latency_ms: u64,
     topology: Mutex<Topology>,
 }
 
 impl Network {
     /// A network with this one-way latency between regions.
-    pub fn new(far_ms: u64) -> Network {
-        Network { far_ms, topology: Mutex::default() }
+    pub fn new(inter_region_latency_ms: u64) -> Network {
+        Network { inter_region_latency_ms, topology: Mutex::default() }
     }
 
     fn topology(&self) -> MutexGuard<'_, Topology> {
-        self.topology.lock().expect("no holder panics")
+        self.topology.lock().expect("the lock is not poisoned")
     }
 
     /// The link between two hosts that have been started at least once.
     pub fn link(&self, from: NodeId, to: NodeId) -> Arc<Link> {
         let mut topology = self.topology();
         let region = |node| topology.hosts.get(&node).map(|host| host.region);
-        let latency_ms = if region(from) == region(to) { 0 } else { self.far_ms };
+        let latency_ms = if region(from) == region(to) { 0 } else { self.inter_region_latency_ms };
         let link = topology.links.entry((from, to));
         Arc::clone(link.or_insert_with(|| Arc::new(Link::new(latency_ms))))
     }
 
     /// Binds a new process to its host's address.
-    pub fn listen(self: &Arc<Self>, node: NodeId, region: usize, life: Arc<Lifeline>) -> Endpoint {
+    pub fn listen(
+        self: &Arc<Self>,
+        node: NodeId,
+        region: usize,
+        lifeline: Arc<Lifeline>,
+    ) -> Endpoint {
         let (backlog, accepted) = mpsc::channel(BACKLOG_MAX);
-        let own = Arc::new(Listening { region, life, has_power: true.into(), backlog });
+        let own = Arc::new(ListeningProcess { region, lifeline, has_power: true.into(), backlog });
         self.topology().hosts.insert(node, Arc::clone(&own));
         Endpoint { network: Arc::clone(self), node, own, accepted: accepted.into() }
     }
@@ -76,7 +81,7 @@ impl Network {
         self.topology().hosts.get(&node).is_some_and(|host| host.has_power.load(Relaxed))
     }
 
-    /// Makes a host silent until its next process listens.
+    /// Makes a host drop all packets until its next process listens.
     pub fn power_off(&self, node: NodeId) {
         if let Some(host) = self.topology().hosts.get(&node) {
             host.has_power.store(false, Relaxed);
@@ -87,14 +92,14 @@ impl Network {
 /// The sending half of a socket, which the kernel closes when its process ends.
 struct Socket {
     pipe: Arc<Pipe>,
-    owner: Arc<Listening>,
+    owner: Arc<ListeningProcess>,
 }
 
 impl Socket {
     fn into_sink(self) -> MessageSink {
         Box::new(move |message| {
             let socket = &self;
-            if !socket.owner.life.is_dead() {
+            if !socket.owner.lifeline.is_dead() {
                 socket.pipe.send(Some(message));
             }
         })
@@ -113,7 +118,7 @@ impl Drop for Socket {
 pub struct Endpoint {
     network: Arc<Network>,
     node: NodeId,
-    own: Arc<Listening>,
+    own: Arc<ListeningProcess>,
     accepted: tokio::sync::Mutex<mpsc::Receiver<Duplex>>,
 }
 
@@ -128,7 +133,8 @@ impl SimulatedNetwork for Endpoint {
         let to = NodeId(address.port().into());
         let listening = || self.network.topology().hosts.get(&to).cloned();
         listening().ok_or(ErrorKind::HostUnreachable)?;
-        let (out, back) = (self.network.link(self.node, to), self.network.link(to, self.node));
+        let out = self.network.link(self.node, to);
+        let back = self.network.link(to, self.node);
         rt::sleep(out.delay() + back.delay()).await;
         let peer = loop {
             match listening().filter(|peer| peer.has_power.load(Relaxed)) {
@@ -136,10 +142,11 @@ impl SimulatedNetwork for Endpoint {
                 _ => rt::sleep(RETRANSMIT_INTERVAL).await,
             }
         };
-        if peer.life.is_dead() {
+        if peer.lifeline.is_dead() {
             return Err(ErrorKind::ConnectionRefused.into());
         }
-        let ((ours, their_reader), (theirs, our_reader)) = (out.open(), back.open());
+        let (ours, their_reader) = out.open();
+        let (theirs, our_reader) = back.open();
         let sink = Socket { pipe: theirs, owner: Arc::clone(&peer) }.into_sink();
         let accepted = peer.backlog.try_send(Duplex { sink, stream: Box::pin(their_reader) });
         accepted.map_err(|_| ErrorKind::ConnectionRefused)?;

@@ -17,27 +17,30 @@ use std::time::Duration;
 const LATENCY_MS_MAX: u64 = 30;
 const SLOW_MS_MAX: u64 = 4_000;
 
-/// Positions are taken modulo the length of the object.
+/// A kind of damage to an object. Positions are taken modulo the length of the object.
 #[derive(Debug)]
 pub enum Damage {
     Lost,
     Truncated(u64),
     BitFlipped(u64),
-    /// It has the content of another object.
+    /// The object has the contents of another object.
     ReplacedBy(Path),
 }
 
 /// The result of an operation in memory, which never waits.
-fn at_once<T>(operation: impl Future<Output = Result<T>>) -> Option<T> {
-    tokio::task::unconstrained(operation).now_or_never().expect("memory does not wait").ok()
+fn complete_now<T>(operation: impl Future<Output = Result<T>>) -> Option<T> {
+    tokio::task::unconstrained(operation)
+        .now_or_never()
+        .expect("an in-memory operation completes immediately")
+        .ok()
 }
 
 #[derive(Debug, Default)]
 pub struct SimStore {
     objects: InMemory,
-    /// The right contents of the damaged objects that have not been written or deleted since.
+    /// The original contents of the damaged objects that have not been written or deleted since.
     originals: Arc<Mutex<BTreeMap<Path, Bytes>>>,
-    /// The number of faults that slow it down.
+    /// The number of faults that slow the store down.
     pub slowdowns: AtomicU64,
     /// The number of faults that make half of all requests and responses fail.
     pub outages: AtomicU64,
@@ -46,12 +49,12 @@ pub struct SimStore {
 impl SimStore {
     /// The names of all objects. Like [`SimStore::peek`], it is exempt from latency and faults.
     pub fn paths(&self) -> Vec<Path> {
-        at_once(self.objects.list(None).map_ok(|meta| meta.location).try_collect())
+        complete_now(self.objects.list(None).map_ok(|meta| meta.location).try_collect())
             .unwrap_or_default()
     }
 
     pub fn peek(&self, path: &Path) -> Option<Bytes> {
-        at_once(async { self.objects.get(path).await?.bytes().await })
+        complete_now(async { self.objects.get(path).await?.bytes().await })
     }
 
     pub fn damage(&self, path: &Path, damage: &Damage) {
@@ -71,23 +74,23 @@ impl SimStore {
         };
         self.originals().entry(path.clone()).or_insert(bytes);
         match damaged {
-            Some(bytes) => drop(at_once(self.objects.put(path, bytes.into()))),
-            None => at_once(self.objects.delete(path)).unwrap_or_default(),
+            Some(bytes) => drop(complete_now(self.objects.put(path, bytes.into()))),
+            None => complete_now(self.objects.delete(path)).unwrap_or_default(),
         }
     }
 
     /// Replaces an object from a copy of the store, if it is still damaged.
     pub fn repair(&self, path: &Path) {
         if let Some(bytes) = self.originals().remove(path) {
-            at_once(self.objects.put(path, bytes.into()));
+            complete_now(self.objects.put(path, bytes.into()));
         }
     }
 
     fn originals(&self) -> MutexGuard<'_, BTreeMap<Path, Bytes>> {
-        self.originals.lock().expect("no holder panics")
+        self.originals.lock().expect("the lock is not poisoned")
     }
 
-    /// The way of a request to the store, or of its response back.
+    /// Simulates the latency and the failures of one request or response.
     fn transit(&self) -> impl Future<Output = Result<()>> + Send + use<> {
         let ms_max = if self.slowdowns.load(Relaxed) > 0 { SLOW_MS_MAX } else { LATENCY_MS_MAX };
         let delay = Duration::from_millis(rt::random_below(ms_max));
@@ -158,7 +161,7 @@ impl ObjectStore for SimStore {
         let originals = Arc::clone(&self.originals);
         let forget = move |path: &Path| {
             tracing::trace!(%path, "deleted an object");
-            originals.lock().expect("no holder panics").remove(path);
+            originals.lock().expect("the lock is not poisoned").remove(path);
         };
         self.stream(self.objects.delete_stream(paths).inspect_ok(forget).boxed())
     }

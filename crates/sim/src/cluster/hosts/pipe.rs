@@ -23,9 +23,9 @@ pub struct Link {
     latency_ms: u64,
     /// The greatest extra delay of a message, which faults raise.
     pub jitter_ms: AtomicU64,
-    /// The messages that were sent over it.
+    /// The number of messages that were sent over the link.
     pub messages: AtomicU64,
-    /// The number of faults that cut it.
+    /// The number of faults that cut the link.
     cuts: AtomicU64,
     pipes: Mutex<Vec<Weak<Pipe>>>,
 }
@@ -65,14 +65,19 @@ impl Link {
     }
 
     fn open_pipes(&self) -> Vec<Arc<Pipe>> {
-        self.pipes.lock().expect("no holder panics").iter().filter_map(Weak::upgrade).collect()
+        self.pipes
+            .lock()
+            .expect("the lock is not poisoned")
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect()
     }
 
     pub fn open(self: &Arc<Self>) -> (Arc<Pipe>, PipeReader) {
         let timer = Box::pin(rt::sleep(Duration::ZERO));
         let buffer = Buffer { messages: VecDeque::new(), is_closed: false, reader: None, timer };
         let pipe = Arc::new(Pipe { link: Arc::clone(self), buffer: Mutex::new(buffer) });
-        let mut pipes = self.pipes.lock().expect("no holder panics");
+        let mut pipes = self.pipes.lock().expect("the lock is not poisoned");
         pipes.retain(|pipe| pipe.strong_count() > 0);
         pipes.push(Arc::downgrade(&pipe));
         (Arc::clone(&pipe), PipeReader(pipe))
@@ -85,8 +90,8 @@ pub struct Pipe {
 }
 
 struct Buffer {
-    /// Each with its earliest time of arrival. `None` is the end of the connection. The transport's
-    /// timeouts bound the length, since it abandons a silent connection.
+    /// The messages in transit, each with its earliest time of arrival. `None` is the end of the connection. The
+    /// transport's timeouts bound the length, since it abandons a silent connection.
     messages: VecDeque<(rt::Instant, Option<Bytes>)>,
     is_closed: bool,
     reader: Option<Waker>,
@@ -96,7 +101,8 @@ struct Buffer {
 impl Buffer {
     /// Sets the timer on the reader's behalf, which saves a task switch for each message.
     fn wake_when_due(&mut self) {
-        let (Some(reader), Some((due, _))) = (&self.reader, self.messages.front()) else { return };
+        let Some(reader) = &self.reader else { return };
+        let Some((due, _)) = self.messages.front() else { return };
         if *due > rt::now() {
             self.timer.as_mut().reset(*due);
             if self.timer.as_mut().poll(&mut Context::from_waker(reader)).is_pending() {
@@ -109,7 +115,7 @@ impl Buffer {
 
 impl Pipe {
     fn buffer(&self) -> MutexGuard<'_, Buffer> {
-        self.buffer.lock().expect("no holder panics")
+        self.buffer.lock().expect("the lock is not poisoned")
     }
 
     /// Sends a message, or the end of the connection.
@@ -120,7 +126,7 @@ impl Pipe {
         }
         buffer.is_closed = message.is_none();
         self.link.messages.fetch_add(1, Relaxed);
-        // Destructors run in an order that the seed does not decide, so closing draws no number.
+        // The seed does not determine the order of destructors, so closing must not draw a random number.
         let delay = match &message {
             Some(bytes) => {
                 rt::trace(xxh64(bytes, 0));
@@ -141,7 +147,8 @@ impl Stream for PipeReader {
     type Item = Bytes;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        let (mut buffer, is_cut) = (self.0.buffer(), self.0.link.is_cut());
+        let mut buffer = self.0.buffer();
+        let is_cut = self.0.link.is_cut();
         match buffer.messages.front() {
             Some((due, None)) if !is_cut && *due <= rt::now() => Poll::Ready(None),
             Some((due, Some(_))) if !is_cut && *due <= rt::now() => {

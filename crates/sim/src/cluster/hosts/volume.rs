@@ -4,18 +4,18 @@
 //!
 //! - A quarantine without injected damage violates `no-false-alarm`.
 
-use crate::cluster::hosts::surroundings::Surroundings;
+use crate::cluster::hosts::shared_environment::SharedEnvironment;
 use crate::cluster::plan::Site;
 use crate::cluster::record::event::Event;
+use crate::environment::crashable_disk::CrashableDisk;
 use crate::environment::disk::{erase, lose_power, sync_duration};
 use crate::environment::engine::{EngineDisk, EngineObserver, EngineSettings, SimEngine};
 use crate::environment::lifeline::Lifeline;
-use crate::environment::living_disk::LivingDisk;
-use crate::random::Dice;
+use crate::random::Random;
 use meridian_raft::log::LogOptions as WriterOptions;
 use meridian_replica::volume::{OpenedLog, Volume};
 use meridian_runtime as rt;
-use meridian_storage::lsm_tree::Sizes;
+use meridian_storage::lsm::Sizes;
 use meridian_storage::sim_disk::SimDisk;
 use meridian_storage::{
     Batch, Disk, Engine, EngineKind, EngineOptions, LogOptions, SegmentedLog, StorageError, Store,
@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// What outlives a host's processes. Clones share the files.
+/// The disks of a host, which outlive its processes. Clones share the files.
 #[derive(Clone)]
 pub struct Disks {
     /// The small files, which are replaced atomically.
@@ -62,11 +62,11 @@ impl Disks {
     }
 
     /// Invalidates the handles of a process that has ended. A power loss also drops unsynced data.
-    pub fn outlive_process(&mut self, is_power_loss: bool, dice: &mut Dice) {
-        let by_sector = dice.chance(500);
+    pub fn apply_crash(&mut self, is_power_loss: bool, random: &mut Random) {
+        let by_sector = random.chance(500);
         for disk in [&mut self.log, &mut self.engine.disk] {
             disk.set_fail_syncs(false);
-            *disk = if is_power_loss { lose_power(disk, by_sector, dice) } else { disk.kill() };
+            *disk = if is_power_loss { lose_power(disk, by_sector, random) } else { disk.kill() };
         }
     }
 }
@@ -86,11 +86,12 @@ pub struct DiskFaults {
 
 impl DiskFaults {
     pub fn slow_down(&self, delay: Duration, end: rt::Instant) {
-        self.slow.lock().expect("no holder panics").push((delay, end));
+        self.slow.lock().expect("the lock is not poisoned").push((delay, end));
     }
 
     fn sync_delay(&self) -> Duration {
-        let (mut slow, now) = (self.slow.lock().expect("no holder panics"), rt::now());
+        let mut slow = self.slow.lock().expect("the lock is not poisoned");
+        let now = rt::now();
         slow.retain(|(_, end)| *end > now);
         slow.iter().map(|(delay, end)| (*end - now).min(*delay)).max().unwrap_or_default()
     }
@@ -99,9 +100,9 @@ impl DiskFaults {
 /// The data directory as one process sees it.
 #[derive(Clone)]
 pub struct SimVolume {
-    pub surroundings: Arc<Surroundings>,
+    pub shared_environment: Arc<SharedEnvironment>,
     pub site: Site,
-    pub life: Arc<Lifeline>,
+    pub lifeline: Arc<Lifeline>,
     pub disks: Disks,
     pub faults: Arc<DiskFaults>,
 }
@@ -109,7 +110,11 @@ pub struct SimVolume {
 impl SimVolume {
     /// Counts an operation, at which the process may crash.
     fn operate(&self) -> io::Result<()> {
-        if self.life.operation() { Ok(()) } else { Err(io::Error::other("the process ended")) }
+        if self.lifeline.count_operation() {
+            Ok(())
+        } else {
+            Err(io::Error::other("the process ended"))
+        }
     }
 }
 
@@ -132,21 +137,23 @@ impl Volume for SimVolume {
     }
 
     fn open_log(&self, options: LogOptions) -> Result<OpenedLog, StorageError> {
-        let (disk, life) = (self.disks.log.clone(), Arc::clone(&self.life));
-        let segment_bytes = self.surroundings.plan.segment_bytes;
+        let disk = self.disks.log.clone();
+        let lifeline = Arc::clone(&self.lifeline);
+        let segment_bytes = self.shared_environment.plan.segment_bytes;
         SegmentedLog::open(
-            Arc::new(LivingDisk { disk, life, skips_manifest_sync: false }),
+            Arc::new(CrashableDisk { disk, lifeline, skips_manifest_sync: false }),
             LogOptions { segment_bytes, preallocate_bytes: 4 * 1024, ..options },
         )
     }
 
     fn log_writer(&self) -> WriterOptions {
-        let (life, journal) = (Arc::clone(&self.life), Arc::clone(&self.surroundings.journal));
-        let fatal = move |why| {
-            if !journal.is_excused(life.process()) {
-                journal.violation("no-false-alarm", why);
+        let lifeline = Arc::clone(&self.lifeline);
+        let journal = Arc::clone(&self.shared_environment.journal);
+        let fatal = move |reason| {
+            if !journal.is_failure_allowed(lifeline.process()) {
+                journal.violation("no-false-alarm", reason);
             }
-            life.die();
+            lifeline.die();
         };
         let faults = Arc::clone(&self.faults);
         let sync = move || sync_duration() + faults.sync_delay();
@@ -158,10 +165,10 @@ impl Volume for SimVolume {
         _: EngineKind,
         _: &EngineOptions,
     ) -> Result<Arc<dyn Engine>, StorageError> {
-        let plan = &self.surroundings.plan;
+        let plan = &self.shared_environment.plan;
         let settings = EngineSettings {
             sizes: Sizes {
-                memory_table: plan.memtable_bytes,
+                memtable: plan.memtable_bytes,
                 table: 1 << 18,
                 block: 1024,
                 cache: 1 << 20,
@@ -172,14 +179,16 @@ impl Volume for SimVolume {
             planted: None,
             skips_manifest_sync: false,
         };
-        let (files, life) = (self.disks.engine.clone(), Arc::clone(&self.life));
-        let dice = Dice::new(plan.seed, life.process().0);
-        Ok(Arc::new(SimEngine::open(files, settings, life, dice, Arc::new(self.clone()))?))
+        let files = self.disks.engine.clone();
+        let lifeline = Arc::clone(&self.lifeline);
+        let random = Random::new(plan.seed, lifeline.process().0);
+        Ok(Arc::new(SimEngine::open(files, settings, lifeline, random, Arc::new(self.clone()))?))
     }
 
     fn quarantine(&self, store: Store, _now_ms: u64) -> Result<Option<PathBuf>, StorageError> {
         self.operate().map_err(|e| StorageError::io("quarantine", self.path(), e))?;
-        let (journal, engine) = (&self.surroundings.journal, &self.disks.engine);
+        let journal = &self.shared_environment.journal;
+        let engine = &self.disks.engine;
         let is_damaged = store == Store::Engine && engine.is_damaged.load(Relaxed);
         if !is_damaged && !self.faults.has_lost_log.load(Relaxed) {
             let detail = format!("a node of {} quarantined its intact {store:?}", self.site);
@@ -194,11 +203,11 @@ impl Volume for SimVolume {
 }
 
 impl EngineObserver for SimVolume {
-    fn violated(&self, detail: String) {
-        self.surroundings.journal.violation("engine", detail);
+    fn report_violation(&self, detail: String) {
+        self.shared_environment.journal.violation("engine", detail);
     }
 
-    fn writes(&self, batch: &Batch) {
-        self.surroundings.changes.observe(self.site, batch);
+    fn before_write(&self, batch: &Batch) {
+        self.shared_environment.changes.observe(self.site, batch);
     }
 }

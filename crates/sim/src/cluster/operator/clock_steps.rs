@@ -4,13 +4,13 @@
 //! Other properties are stated in true time, so this is a stage of its own after their checks.
 
 use crate::cluster::faults::inject_at_host;
-use crate::cluster::operator::failback::return_all;
-use crate::cluster::operator::requests::{create_table, enable_recovery, ensure};
+use crate::cluster::operator::failback::fail_back_all;
+use crate::cluster::operator::requests::{create_table, enable_recovery, send_until_effective};
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::{CLOCK_OFFSET_MS_MAX, REGIONS};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
-use crate::cluster::workload::counters::{count_of, increment, unplanned};
+use crate::cluster::workload::counters::{count_of, increment, unplanned_failovers};
 use crate::cluster::workload::tables;
 use crate::cluster::world::World;
 use meridian_admin::backend::{AdminCall, ArchivedSource, RestoreKind};
@@ -27,7 +27,7 @@ const HOME_KEY: &str = "home";
 const AWAY_KEY: &str = "away";
 const STEP_MS_MIN: u64 = 6_000;
 const STEP_MS_MAX: u64 = 30_000;
-/// One of these hits a host while the versions are ahead.
+/// One of these faults is injected into a host while the stored versions are ahead of the clocks.
 const FAULTS: [Event; 5] = [
     Event::Kill,
     Event::PowerLoss,
@@ -46,8 +46,8 @@ pub async fn run(world: &Arc<World>) {
     prepare_table(&operator, away).await;
 
     // The clocks either run fast and are corrected, or fall behind and are corrected afterwards.
-    let step_ms = operator.dice.between(STEP_MS_MIN, STEP_MS_MAX).cast_signed();
-    let ahead_ms = if operator.dice.chance(500) { step_ms } else { 0 };
+    let step_ms = operator.random.between(STEP_MS_MIN, STEP_MS_MAX).cast_signed();
+    let ahead_ms = if operator.random.chance(500) { step_ms } else { 0 };
     set_clocks(&mut operator, ahead_ms).await;
     add_one(&operator, home, HOME_KEY).await;
     if let Some(away) = away {
@@ -63,7 +63,7 @@ pub async fn run(world: &Arc<World>) {
     };
     tokio::join!(biased; Box::pin(evacuation), Box::pin(check_restore(world)), Box::pin(inject_fault(world)));
     set_clocks(&mut operator, 0).await;
-    return_all(&mut operator).await;
+    fail_back_all(&mut operator).await;
 }
 
 async fn prepare_table(operator: &Session, away: Option<usize>) {
@@ -73,8 +73,11 @@ async fn prepare_table(operator: &Session, away: Option<usize>) {
     enable_recovery(operator, home, STEPPED).await;
     let Some(away) = away else { return };
     let mut client = Client::new(world, Route::Region(home));
-    let add = (Operation::UpdateTable, tables::change_replica(STEPPED, REGIONS[away], true));
-    ensure(operator, &mut client, add, || world.table(away, STEPPED).is_some()).await;
+    let body = tables::change_replica(STEPPED, REGIONS[away], true);
+    send_until_effective(operator, &mut client, Operation::UpdateTable, body, || {
+        world.table(away, STEPPED).is_some()
+    })
+    .await;
     let is_active = |region: usize| {
         let table = world.table(region, STEPPED);
         table.is_some_and(|it| it.replica_status(REGIONS[away]) == Some(ReplicaStatus::Active))
@@ -88,7 +91,7 @@ async fn prepare_table(operator: &Session, away: Option<usize>) {
 async fn set_clocks(operator: &mut Session, offset_ms: i64) {
     operator.world.journal.note(format_args!("all clocks are off by {offset_ms} ms"));
     for host in operator.world.hosts() {
-        host.clock.jump(offset_ms + operator.dice.around_zero(CLOCK_OFFSET_MS_MAX));
+        host.clock.set_offset_ms(offset_ms + operator.random.around_zero(CLOCK_OFFSET_MS_MAX));
     }
     operator.pause(1_500, 3_000).await;
 }
@@ -96,14 +99,19 @@ async fn set_clocks(operator: &mut Session, offset_ms: i64) {
 async fn inject_fault(world: &Arc<World>) {
     let mut operator = Session::new(world, "clock steps: fault");
     operator.pause(0, 10_000).await;
-    let host = operator.dice.pick(&world.hosts());
-    let fault = operator.dice.pick(&FAULTS);
+    let host = operator.random.pick(&world.hosts());
+    let fault = operator.random.pick(&FAULTS);
     if let Some((host, fault)) = host.zip(fault) {
-        inject_at_host(world, fault, &host, &mut operator.dice).await;
+        inject_at_host(world, fault, &host, &mut operator.random).await;
     }
 }
 
-async fn insist(operator: &Session, region: usize, operation: Operation, body: &Value) -> Value {
+async fn retry_until_ok(
+    operator: &Session,
+    region: usize,
+    operation: Operation,
+    body: &Value,
+) -> Value {
     let mut client = Client::new(&operator.world, Route::Region(region));
     loop {
         match client.attempt(operation, body).await {
@@ -117,13 +125,13 @@ async fn insist(operator: &Session, region: usize, operation: Operation, body: &
 async fn add_one(operator: &Session, region: usize, key: &str) -> u64 {
     let mut body = increment(&operator.world, STEPPED, key);
     body["ReturnValues"] = json!("ALL_NEW");
-    count_of(&insist(operator, region, Operation::UpdateItem, &body).await["Attributes"])
+    count_of(&retry_until_ok(operator, region, Operation::UpdateItem, &body).await["Attributes"])
 }
 
 async fn check_evacuation(world: &Arc<World>, away: usize) {
     let mut operator = Session::new(world, "clock steps: evacuation");
     let home = world.plan.home;
-    let failovers = unplanned(world);
+    let failovers = unplanned_failovers(world);
     let before = add_one(&operator, away, AWAY_KEY).await;
     let evacuate = AdminCall::RegionEvacuate {
         region: REGIONS[away].to_owned(),
@@ -131,14 +139,14 @@ async fn check_evacuation(world: &Arc<World>, away: usize) {
         abort: false,
         keep_regional: true,
     };
-    while let Err(why) = operator.call(|host| host.site.region != away, evacuate.clone()).await {
-        if unplanned(world) != failovers {
+    while let Err(reason) = operator.call(|host| host.site.region != away, evacuate.clone()).await {
+        if unplanned_failovers(world) != failovers {
             return;
         }
-        operator.wait(why).await;
+        operator.wait(reason).await;
     }
     let after = add_one(&operator, home, AWAY_KEY).await;
-    if after <= before && unplanned(world) == failovers {
+    if after <= before && unplanned_failovers(world) == failovers {
         let detail =
             format!("an increment returned {before} before the evacuation, and {after} after it");
         world.journal.violation(PROPERTY, detail);
@@ -159,21 +167,23 @@ async fn check_restore(world: &Arc<World>) {
         vault: None,
     };
     let to = RESTORED.to_owned();
-    let restore = AdminCall::Restore { from, to, at_ms: Some(at_ms), kind: RestoreKind::Usual };
+    let restore =
+        AdminCall::Restore { from, to, at_ms: Some(at_ms), kind: RestoreKind::DefaultSettings };
     while world.table(home, RESTORED).is_none() {
         match operator.call(|host| host.site.region == home, restore.clone()).await {
             Ok(_) => break,
-            Err(why) if why.to_string().contains("the clocks were set back") => {
+            Err(reason) if reason.to_string().contains("the clocks were set back") => {
                 return world.journal.count(Event::AmbiguousTimeRefused);
             }
-            Err(why) => operator.wait(why).await,
+            Err(reason) => operator.wait(reason).await,
         }
     }
     while world.table(home, RESTORED).is_none_or(|table| !table.serves()) {
         operator.wait("the table is not restored").await;
     }
     let get = json!({"TableName": RESTORED, "Key": tables::key(HOME_KEY), "ConsistentRead": true});
-    let restored = count_of(&insist(&operator, home, Operation::GetItem, &get).await["Item"]);
+    let restored =
+        count_of(&retry_until_ok(&operator, home, Operation::GetItem, &get).await["Item"]);
     if restored < written {
         let detail =
             format!("a counter was {written} before {at_ms}, and is restored as {restored}");

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// Brings back every region that is not Active, or that the router has abandoned. They take turns, because a failback
 /// needs another region that takes traffic.
-pub async fn return_all(operator: &mut Session) {
+pub async fn fail_back_all(operator: &mut Session) {
     let world = Arc::clone(&operator.world);
     let mut is_done = false;
     while !std::mem::replace(&mut is_done, true) {
@@ -20,8 +20,8 @@ pub async fn return_all(operator: &mut Session) {
                 _ => operator.fail_back(region).await.map(drop),
             };
             is_done = false;
-            if let Err(why) = result {
-                operator.wait(why).await;
+            if let Err(reason) = result {
+                operator.wait(reason).await;
             }
         }
     }
@@ -40,7 +40,7 @@ pub async fn abort(operator: &mut Session, region: usize) -> Result<(), Failure>
 }
 
 /// Fails back the other regions that the policy `auto` has marked Lost, because they block the rebuild.
-pub async fn return_others(operator: &mut Session, region: usize) {
+pub async fn fail_back_others(operator: &mut Session, region: usize) {
     for other in operator.world.plan.all_regions().filter(|other| *other != region) {
         let status = operator.world.status(other);
         if matches!(status, Some(RegionStatus::Lost | RegionStatus::Recovering)) {

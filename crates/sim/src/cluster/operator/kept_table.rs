@@ -3,13 +3,13 @@
 //! It checks the property `kept-table`: once a repeated evacuation no longer names the table, a counter in it is
 //! linearizable for the clients of both regions.
 
-use crate::cluster::operator::failback::return_all;
-use crate::cluster::operator::requests::ensure;
+use crate::cluster::operator::failback::fail_back_all;
+use crate::cluster::operator::requests::send_until_effective;
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
-use crate::cluster::workload::counters::{Counter, unplanned};
+use crate::cluster::workload::counters::{Counter, unplanned_failovers};
 use crate::cluster::workload::tables::{self, KEPT};
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminCall;
@@ -22,13 +22,17 @@ use std::time::Duration;
 
 const COUNTING_TIME: Duration = Duration::from_secs(3);
 
-/// It leaves the table global, so that it blocks no later evacuation.
+/// The table is global afterwards, so that it blocks no later evacuation.
 pub async fn run(operator: &mut Session, region: usize) {
-    let (world, home) = (Arc::clone(&operator.world), operator.world.plan.home);
+    let world = Arc::clone(&operator.world);
+    let home = operator.world.plan.home;
     world.journal.event(Event::TableKept, REGIONS[region]);
     let mut client = Client::new(&world, Route::Region(region));
-    let create = (Operation::CreateTable, tables::create(KEPT));
-    ensure(operator, &mut client, create, || world.table(region, KEPT).is_some()).await;
+    let body = tables::create(KEPT);
+    send_until_effective(operator, &mut client, Operation::CreateTable, body, || {
+        world.table(region, KEPT).is_some()
+    })
+    .await;
     let evacuate = AdminCall::RegionEvacuate {
         region: REGIONS[region].to_owned(),
         target: Some(REGIONS[home].to_owned()),
@@ -37,29 +41,29 @@ pub async fn run(operator: &mut Session, region: usize) {
     };
     let is_evacuated =
         operator.call(|host| host.site.region != region, evacuate.clone()).await.is_ok();
-    let circumstances = || {
+    let cluster_state = || {
         let is_as_planned = |it| {
             world.status(it)
                 == Some(if it == region { RegionStatus::Evacuated } else { RegionStatus::Active })
         };
         let epochs = Vec::from_iter(world.global()?.regions().values().map(|it| it.epoch));
         (is_evacuated && world.plan.regions().all(is_as_planned))
-            .then(|| (epochs, unplanned(&world)))
+            .then(|| (epochs, unplanned_failovers(&world)))
     };
-    let before = circumstances();
-    let is_undisturbed = || before.is_some() && circumstances() == before;
+    let before = cluster_state();
+    let is_undisturbed = || before.is_some() && cluster_state() == before;
 
     let add = tables::change_replica(KEPT, REGIONS[home], true);
     while world.table(home, KEPT).is_none() {
         if !is_undisturbed() {
-            return_all(operator).await;
+            fail_back_all(operator).await;
         }
         let response = client.attempt(Operation::UpdateTable, &add).await;
         operator.wait(format!("{add}: {:?}", response.err())).await;
     }
     while is_undisturbed() {
         if world.was_cancellation_requested(&format!("add-replica/{}/{KEPT}", REGIONS[home])) {
-            // It is refused if the replica still exists.
+            // The request is refused if the replica still exists.
             let _ = client.attempt(Operation::UpdateTable, &add).await;
         }
         match operator.call(|host| host.site.region != region, evacuate.clone()).await {
@@ -67,10 +71,11 @@ pub async fn run(operator: &mut Session, region: usize) {
                 break;
             }
             Ok(_) => operator.wait("the table is still kept").await,
-            Err(why) => operator.wait(why).await,
+            Err(reason) => operator.wait(reason).await,
         }
     }
-    let (counter, end) = (Counter::new(&world, KEPT, "kept-table"), rt::now() + COUNTING_TIME);
+    let counter = Counter::new(&world, KEPT, "kept-table");
+    let end = rt::now() + COUNTING_TIME;
     let clients = [region, home].map(|it| Client::new(&world, Route::Region(it)));
     join_all(
         clients.map(|client| counter.exercise(client, || is_undisturbed() && rt::now() < end)),

@@ -2,7 +2,7 @@
 //! disable it, by the time it is DISABLED, and nothing that was not committed.
 
 use crate::cluster::hosts::kinesis::STREAM_ARN;
-use crate::cluster::operator::jobs::insist;
+use crate::cluster::operator::jobs::retry_until_ok;
 use crate::cluster::operator::session::Session;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
@@ -16,23 +16,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 pub async fn run(world: Arc<World>) {
-    if !world.plan.enables(Event::Kinesis) {
+    if !world.plan.enables(Event::Kinesis) || world.plan.may_leave_home(ACCOUNTS) {
         return;
     }
-    let (mut operator, table) =
-        (Session::new(&world, "kinesis"), world.await_table(ACCOUNTS).await);
+    let mut operator = Session::new(&world, "kinesis");
+    let table = world.await_table(ACCOUNTS).await;
     let mut client = Client::new(&world, Route::Ready(world.plan.home));
     let committed = || {
         let changes = world.changes.of(table).into_iter();
         BTreeSet::from_iter(changes.filter_map(|change| Some((change.key, change.value?))))
     };
-    while world.is_turbulent.load(Relaxed) {
-        reach(&operator, &mut client, true).await;
+    while world.is_fault_phase.load(Relaxed) {
+        set_destination(&operator, &mut client, true).await;
         let first_value = world.next_number();
         operator.pause(3_000, 20_000).await;
         let mut expected = committed();
         expected.retain(|(_, value)| *value > first_value);
-        reach(&operator, &mut client, false).await;
+        set_destination(&operator, &mut client, false).await;
         let received = world.handlers.kinesis.received();
         if let Some((key, value)) = expected.difference(&received).next() {
             let history = world.changes.history(table, key);
@@ -45,15 +45,21 @@ pub async fn run(world: Arc<World>) {
 }
 
 /// Enables or disables the destination, and waits until its description says so.
-async fn reach(operator: &Session, client: &mut Client, enables: bool) {
+async fn set_destination(operator: &Session, client: &mut Client, enables: bool) {
     let (operation, goal, transition) = match enables {
         true => (Operation::EnableKinesisStreamingDestination, "ACTIVE", "ENABLING"),
         false => (Operation::DisableKinesisStreamingDestination, "DISABLED", "DISABLING"),
     };
-    let (world, table) = (&operator.world, json!({"TableName": ACCOUNTS}));
+    let world = &operator.world;
+    let table = json!({"TableName": ACCOUNTS});
     loop {
-        let described =
-            insist(operator, client, Operation::DescribeKinesisStreamingDestination, &table).await;
+        let described = retry_until_ok(
+            operator,
+            client,
+            Operation::DescribeKinesisStreamingDestination,
+            &table,
+        )
+        .await;
         let status = &described["KinesisDataStreamDestinations"][0]["DestinationStatus"];
         // A node without a quorum may describe the status of an earlier round.
         let record = world.table(world.plan.home, ACCOUNTS);

@@ -17,8 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The documented running time that a rollback must discard to be detected, and time for the report to arrive.
+/// How long a node must run after the snapshot for a rollback to be detected, as documented, plus time for the report
+/// to arrive.
 pub const ROLLBACK_MIN: Duration = Duration::from_millis(5_500);
+const BALANCING_TIME: Duration = Duration::from_secs(5);
 
 const ACTIONS: [Event; 6] = [
     Event::LogLost,
@@ -32,10 +34,10 @@ const ACTIONS: [Event; 6] = [
 pub async fn run(world: Arc<World>) {
     let mut operator = Session::new(&world, "nodes");
     while let Some(action) = operator.next_action(&ACTIONS).await {
-        let _only_loss = world.redundancy.lock().await;
+        let _redundancy_guard = world.redundancy.lock().await;
         operator.await_redundancy().await;
         let hosts = world.hosts_where(|host| world.plan.nodes[host.site.region] > 1);
-        let Some(host) = operator.dice.pick(&hosts) else { continue };
+        let Some(host) = operator.random.pick(&hosts) else { continue };
         match action {
             Event::LogLost => lose_log(&mut operator, &host),
             Event::EngineDamaged => damage_engine(&mut operator, &host).await,
@@ -53,52 +55,54 @@ pub async fn run(world: Arc<World>) {
     }
 }
 
-/// An empty node finds its cluster only through its seeds, so `docs/operations/lost-node.md` requires one that runs.
+/// An empty node finds its cluster only through its seeds, so `docs/operations/lost-node.md` requires a running seed.
 fn ensure_running_seed(world: &World, host: &Host) {
-    let (others, mut seeds) = (world.hosts_where(|other| other.id != host.id), host.seeds());
+    let others = world.hosts_where(|other| other.id != host.id);
+    let mut seeds = host.seeds();
     if !others.iter().any(|other| seeds.contains(&other.id)) {
         seeds.extend(others.iter().filter(|other| other.site == host.site).map(|other| other.id));
     }
 }
 
-/// Deletes a node's Raft log. Sometimes the next process also crashes while it deals with that.
+/// Deletes a node's Raft log. Sometimes the next process also crashes during the recovery.
 pub fn lose_log(operator: &mut Session, host: &Host) {
     operator.world.journal.event(Event::LogLost, format_args!("node {}", host.id));
     host.crash(true);
     erase(&host.disks().log).expect("no process uses the disk");
     host.disk_faults.has_lost_log.store(true, Relaxed);
-    if operator.dice.chance(300) {
-        host.crash_next_start(u32::try_from(operator.dice.below(12)).unwrap_or(0));
+    if operator.random.chance(300) {
+        host.crash_next_start(u32::try_from(operator.random.below(12)).unwrap_or(0));
     }
 }
 
 async fn damage_engine(operator: &mut Session, host: &Host) {
     operator.world.journal.event(Event::EngineDamaged, format_args!("node {}", host.id));
     host.crash(true);
-    host.disks().engine.damage(&mut operator.dice);
+    host.disks().engine.damage(&mut operator.random);
     operator.await_redundancy().await;
-    // Reads everything, as the scrub would in time, so that no damage stays for the next loss.
+    // Read all data, as the scrub eventually would, so that no undetected damage remains at the next data loss.
     if let Some(node) = host.node() {
-        let _ = node.engine.scan(Range::all(), &mut |_, _| Control::Continue(()));
+        let _ = node.context.engine.scan(Range::all(), &mut |_, _| Control::Continue(()));
     }
 }
 
 /// Restores a node's disks from a snapshot, under the conditions in which the runbook promises
 /// that this is detected: its region is up, and the node has since been restarted or has run for a while.
 async fn roll_back(operator: &mut Session, host: &Host) {
-    let (world, snapshot) = (Arc::clone(&operator.world), host.disks().snapshot());
+    let world = Arc::clone(&operator.world);
+    let snapshot = host.disks().snapshot();
     world.journal.note(format_args!("a snapshot is taken of the disks of node {}", host.id));
     operator.pause(0, 3_000).await;
-    let _calm = world.calm.write().await;
+    let _no_faults = world.fault_lock.write().await;
     operator.await_redundancy().await;
-    if operator.dice.chance(300) {
+    if operator.random.chance(300) {
         host.crash(false);
         operator.await_redundancy().await;
     } else {
         rt::sleep(ROLLBACK_MIN).await;
     }
     world.journal.event(Event::DiskRolledBack, format_args!("node {}", host.id));
-    host.hold();
+    host.prevent_restart();
     host.swap_disks(snapshot);
     host.disk_faults.has_lost_log.store(true, Relaxed);
     // New leaders do not know what the node has acknowledged.
@@ -106,11 +110,11 @@ async fn roll_back(operator: &mut Session, host: &Host) {
         peer.call(|node| async move { node.hand_over().await });
     }
     operator.pause(0, 3_000).await;
-    if operator.dice.chance(400) {
-        host.crash_next_start(u32::try_from(operator.dice.below(8)).unwrap_or(0));
+    if operator.random.chance(400) {
+        host.crash_next_start(u32::try_from(operator.random.below(8)).unwrap_or(0));
     }
     let quarantines = world.journal.counts().remove(&Event::LogQuarantined);
-    host.release();
+    host.allow_restart();
     let node = loop {
         match host.node() {
             Some(node) => break node,
@@ -118,7 +122,7 @@ async fn roll_back(operator: &mut Session, host: &Host) {
         }
     };
     let is_quarantined = world.journal.counts().remove(&Event::LogQuarantined) > quarantines;
-    if !is_quarantined && node.identity_file.loss().is_none() {
+    if !is_quarantined && node.context.identity_file.log_loss_id().is_none() {
         let detail = format!("node {} runs on a disk that was rolled back", host.id);
         world.journal.violation("loss-reported", detail);
     }
@@ -132,14 +136,34 @@ async fn replace(operator: &mut Session, old: &Host) -> Arc<Host> {
             break new;
         }
     };
+    await_balancing(operator, &new).await;
     let is_peer = |host: &Host| host.site == old.site && ![old.id, new.id].contains(&host.id);
     if world.plan.enables(Event::NodeDrained) {
         world.journal.event(Event::NodeDrained, format_args!("node {}", old.id));
-        operator.insist(is_peer, AdminCall::NodeDrain { node: old.id.0 }).await;
+        operator.retry_until_ok(is_peer, AdminCall::NodeDrain { node: old.id.0 }).await;
     }
-    operator.insist(is_peer, AdminCall::NodeRemove { node: old.id.0, force: false }).await;
+    operator.retry_until_ok(is_peer, AdminCall::NodeRemove { node: old.id.0, force: false }).await;
     world.retire(old);
     new
+}
+
+/// Gives the planner time to move a replica of a strong table to a new node, before any node has to leave.
+async fn await_balancing(operator: &Session, new: &Host) {
+    let world = &operator.world;
+    let deadline = rt::now() + BALANCING_TIME;
+    while world.placement.is_strong.load(Relaxed)
+        && world.is_fault_phase.load(Relaxed)
+        && rt::now() < deadline
+    {
+        let has_voter = world.region_state(new.site.region).is_some_and(|state| {
+            let mut records = state.partitions().values();
+            records.any(|it| state.is_strong(it.id) && it.replicas.voters.contains(&new.id))
+        });
+        if has_voter {
+            return world.journal.count(Event::StrongReplicaBalanced);
+        }
+        operator.wait(format!("node {} has no strong replica", new.id)).await;
+    }
 }
 
 /// Adds a node beside another. Returns none if its addition was cancelled, which removes it.
@@ -159,7 +183,7 @@ async fn add(operator: &mut Session, old: &Host) -> Option<Arc<Host>> {
         if !is_added {
             match operator.call(is_peer, AdminCall::NodeAdd { node: new.id.0 }).await {
                 Ok(_) => is_added = true,
-                Err(why) => operator.wait(why).await,
+                Err(reason) => operator.wait(reason).await,
             }
         } else if new.is_ready() && state() == Some(NodeState::Active) {
             // A node that is still joining can be ready, but its addition can be cancelled.

@@ -6,15 +6,17 @@
 //! table after all its disks were rolled back.
 
 use crate::cluster::hosts::host::Host;
-use crate::cluster::operator::failback::{return_all, return_others};
+use crate::cluster::operator::failback::{fail_back_all, fail_back_others};
 use crate::cluster::operator::nodes::{ROLLBACK_MIN, lose_log};
 use crate::cluster::operator::rpo_limit;
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::properties::{health, routers};
 use crate::cluster::record::event::Event;
+use crate::cluster::record::strong_steps;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::tables::ITEMS;
+use crate::cluster::world::World;
 use meridian_admin::backend::{AdminCall, AdminError};
 use meridian_admin::types::{Fill, RegionAdded, ReplicaState, WaiveRequest};
 use meridian_base::NodeId;
@@ -30,30 +32,53 @@ const FAILBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     let world = Arc::clone(&operator.world);
-    let _only_loss = world.redundancy.lock().await;
+    let _redundancy_guard = world.redundancy.lock().await;
     await_all_active(operator).await;
-    let (name, old) = (REGIONS[region].to_owned(), world.hosts_of(region));
-    let without_majority = world.plan.enables(Event::TwoRegions);
-    if !without_majority && !has_global_majority_without(&old) {
+    if !may_destroy(&world, region) {
         return;
     }
-    world.changes.destroy(old[0].site);
-    world.ever_lost.lock().expect("no holder panics").insert(region);
+    let old = world.hosts_of(region);
+    give_up(&world, old[0].site);
     let stays_strong = world.plan.strong.is_some_and(|plan| !plan.changes_mode);
     if stays_strong && world.plan.enables(Event::RegionRolledBack) {
         roll_back(operator, &old).await;
     } else if old.len() > 1 && world.plan.enables(Event::MajorityOfLogsLost) {
         lose_majority(operator, &old[1..]).await;
     }
+    replace_region(operator, region).await;
+}
+
+/// Whether a region of a fully redundant cluster is within the fault tolerance.
+pub fn may_destroy(world: &World, region: usize) -> bool {
+    region != world.placement.keeper.load(Relaxed)
+        && (world.plan.enables(Event::TwoRegions)
+            || has_global_majority_without(&world.hosts_of(region)))
+}
+
+/// Tells the properties that the data of a site is lost.
+fn give_up(world: &World, site: Site) {
+    world.changes.destroy(site);
+    world.ever_lost.lock().expect("the lock is not poisoned").insert(site.region);
+}
+
+/// Destroys a region at once, and rebuilds it. The caller holds `World::redundancy`.
+pub async fn replace_region(operator: &mut Session, region: usize) {
+    let world = Arc::clone(&operator.world);
+    let name = REGIONS[region].to_owned();
+    let old = world.hosts_of(region);
+    let without_majority = world.plan.enables(Event::TwoRegions);
+    give_up(&world, old[0].site);
+    strong_steps::current(&world).into_iter().for_each(|step| world.journal.event(step, &name));
     world.journal.event(Event::RegionDestroyed, &name);
     old.iter().for_each(|host| world.retire(host));
 
     let survives = |host: &Host| host.site.region != region;
     operator.pause(1_000, 4_000).await;
-    while let Err(why) = operator.mark_lost(region, without_majority).await {
-        // If the policy `auto` has left no other region Active, a failback must begin first. It cannot finish.
-        let _ = rt::timeout(FAILBACK_TIMEOUT, return_others(operator, region)).await;
-        operator.wait(why).await;
+    while let Err(reason) = operator.mark_lost(region, without_majority).await {
+        // If the policy `auto` has left no other region Active, a failback must begin first. That failback cannot
+        // finish.
+        let _ = rt::timeout(FAILBACK_TIMEOUT, fail_back_others(operator, region)).await;
+        operator.wait(reason).await;
     }
     let is_last_other_replica = world.plan.regions().len() == 2;
     world.lacks_rpo_limit.store(is_last_other_replica, Relaxed);
@@ -62,11 +87,12 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     let mut new: Vec<_> = old.iter().map(|_| world.add_host(site, seeds.clone()).id).collect();
     let wanted: Vec<_> = world.plan.global_tables().map(str::to_owned).collect();
     // Only a cluster that records operations fills the tables by itself.
-    let fills = world.global().is_some_and(|it| it.is_fenced()) && operator.dice.chance(600);
+    let fills = world.global().is_some_and(|it| it.has_conditional_commands())
+        && operator.random.chance(600);
     loop {
         operator.pause(500, 2_500).await;
-        return_others(operator, region).await;
-        return_if_lost(operator, region, &new).await;
+        fail_back_others(operator, region).await;
+        fail_back_if_lost(operator, region, &new).await;
         let add = if fills {
             let tables = Selection::Named(wanted.clone());
             AdminCall::RegionAddAndFill { region: name.clone(), rebuild: true, tables }
@@ -93,9 +119,9 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
         operator.wait(output).await;
     }
     loop {
-        return_if_lost(operator, region, &new).await;
+        fail_back_if_lost(operator, region, &new).await;
         let fill = AdminCall::RegionFill { region: name.clone(), tables: Some(wanted.clone()) };
-        let filled = operator.insist(survives, fill).await;
+        let filled = operator.retry_until_ok(survives, fill).await;
         let tables = decode::<Fill>(&filled).tables.into_iter();
         if tables.filter(|table| table.replica == Some(ReplicaState::Active)).count()
             == wanted.len()
@@ -109,7 +135,7 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
         if world.plan.feature_level.allows(Feature::RetainedRoutes) {
             await_rpo_limit(operator).await;
         } else {
-            rpo_limit::impose(operator, limit).await;
+            rpo_limit::apply_limit(operator, limit).await;
         }
         world.lacks_rpo_limit.store(false, Relaxed);
     }
@@ -127,20 +153,22 @@ async fn waive_missing_policies(operator: &mut Session, region: usize) {
     let state = operator.world.region_state(region).expect("a redundant region has running nodes");
     for table in state.tables().values().filter(|table| table.own.lacks_policy()) {
         let waive = AdminCall::TableWaive(WaiveRequest { table: table.name.clone() });
-        while let Err(why) = operator.call(|host| host.site.region == region, waive.clone()).await
-            && !matches!(why.error, Some(AdminError::TableNotFound(_)))
+        while let Err(reason) =
+            operator.call(|host| host.site.region == region, waive.clone()).await
+            && !matches!(reason.error, Some(AdminError::TableNotFound(_)))
         {
-            operator.wait(why).await;
+            operator.wait(reason).await;
         }
     }
 }
 
-/// A table that was left with one replica has kept its limit for the next one.
+/// A table that was left with one replica keeps its RPO limit, which applies again when a replica is added.
 async fn await_rpo_limit(operator: &Session) {
     let world = &operator.world;
     for name in world.plan.bounded_tables() {
         let is_limited = |host: &Arc<Host>| {
-            let limit = host.node().and_then(|node| node.catalog().table(name)?.rpo_limit());
+            let limit =
+                host.node().and_then(|node| node.context.catalog().table(name)?.rpo_limit());
             limit == world.plan.rpo_limit || !world.plan.regions().contains(&host.site.region)
         };
         while !world.hosts().iter().all(is_limited) {
@@ -152,25 +180,28 @@ async fn await_rpo_limit(operator: &Session) {
 /// Waits until all regions are Active and fully redundant.
 pub async fn await_all_active(operator: &mut Session) {
     loop {
-        return_all(operator).await;
-        let Err(why) = health::redundancy(&operator.world) else { return };
-        operator.wait(why).await;
+        fail_back_all(operator).await;
+        let Err(reason) = health::check_redundancy(&operator.world) else { return };
+        operator.wait(reason).await;
     }
 }
 
-/// A region that is Lost gains no vote in the global group when its voter is replaced. The group then needs both others.
+/// A region that is Lost gains no vote in the global group when its voter is replaced. The group then needs both other
+/// regions.
 fn has_global_majority_without(hosts: &[Arc<Host>]) -> bool {
-    let group = hosts.iter().find_map(|host| host.node()?.hosting.global());
+    let group = hosts.iter().find_map(|host| host.node()?.context.hosting.global());
     let voters = group.map(|group| group.status().voters).unwrap_or_default();
     hosts.iter().filter(|host| voters.contains(&host.id)).count() * 2 < voters.len()
 }
 
 /// Fails the region back if the policy `auto` has marked it Lost since its new nodes joined.
-pub async fn return_if_lost(operator: &mut Session, region: usize, new: &[NodeId]) {
+pub async fn fail_back_if_lost(operator: &mut Session, region: usize, new: &[NodeId]) {
     let world = Arc::clone(&operator.world);
     let has_joined = |host: &Arc<Host>| {
         new.contains(&host.id)
-            && host.node().is_some_and(|node| node.identity_file.founding().is_some())
+            && host
+                .node()
+                .is_some_and(|node| node.context.identity_file.bootstrap_record().is_some())
     };
     let is_lost =
         matches!(world.status(region), Some(RegionStatus::Lost | RegionStatus::Recovering));
@@ -184,17 +215,17 @@ pub async fn return_if_lost(operator: &mut Session, region: usize, new: &[NodeId
 async fn roll_back(operator: &mut Session, hosts: &[Arc<Host>]) {
     let world = Arc::clone(&operator.world);
     let snapshots: Vec<_> = hosts.iter().map(|host| host.disks().snapshot()).collect();
-    let _calm = world.calm.write().await;
+    let _no_faults = world.fault_lock.write().await;
     await_all_active(operator).await;
     rt::sleep(ROLLBACK_MIN).await;
     world.journal.event(Event::RegionRolledBack, hosts[0].site);
     for (host, snapshot) in hosts.iter().zip(snapshots) {
         host.swap_disks(snapshot);
-        world.journal.excuse_for(host.id.0, 2 * ROLLBACK_MIN);
+        world.journal.allow_failure_for(host.id.0, 2 * ROLLBACK_MIN);
     }
     rt::sleep(ROLLBACK_MIN).await;
     for host in hosts {
-        if host.node().is_some_and(|node| node.identity_file.loss().is_none()) {
+        if host.node().is_some_and(|node| node.context.identity_file.log_loss_id().is_none()) {
             let detail = format!("node {} runs although its region was rolled back", host.id);
             world.journal.violation("loss-reported", detail);
         }
@@ -214,7 +245,8 @@ async fn lose_majority(operator: &mut Session, hosts: &[Arc<Host>]) {
     for node in hosts.iter().filter_map(|host| host.node()) {
         let readiness = node.ready();
         if readiness.is_ok() || !node.readiness.is_waiting_to_rejoin() {
-            let detail = format!("node {} lost its log, but reports {readiness:?}", node.id());
+            let detail =
+                format!("node {} lost its log, but reports {readiness:?}", node.context.id());
             world.journal.violation("loss-reported", detail);
         }
     }

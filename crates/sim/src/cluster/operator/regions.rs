@@ -5,10 +5,11 @@
 
 use crate::cluster::faults::{Partition, separate_regions};
 use crate::cluster::hosts::host::Host;
-use crate::cluster::operator::failback::{abort, return_all};
+use crate::cluster::operator::failback::{abort, fail_back_all};
 use crate::cluster::operator::procedures::guest;
 use crate::cluster::operator::rebuild::{await_all_active, destroy_and_rebuild};
 use crate::cluster::operator::session::Session;
+use crate::cluster::operator::strong::{Modes, losses};
 use crate::cluster::operator::{kept_table, returns, rpo_limit, two_regions};
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::changes::Change;
@@ -40,18 +41,24 @@ const ACTIONS: [Event; 12] = [
     Event::LastRegionFailed,
 ];
 
-pub async fn run(world: Arc<World>) {
+pub async fn run(world: Arc<World>, modes: Arc<Modes>) {
     let mut operator = Session::new(&world, "regions");
-    let (mut actions, mut guests) = (ACTIONS.to_vec(), 0);
+    let mut actions = ACTIONS.to_vec();
+    let mut guests = 0;
     let items = world.plan.has_table(ITEMS).then(|| world.await_table(ITEMS));
     let items = OptionFuture::from(items).await;
+    // This comes first, because the other actions often last until the fault phase has ended.
+    if world.plan.enables(Event::RegionDestroyedAtStep) {
+        losses::destroy_at_step(&mut operator, &modes).await;
+        fail_back_all(&mut operator).await;
+    }
     while let Some(action) = operator.next_action(&actions).await {
         if action == Event::GuestRegion {
-            guest::visit(&mut operator, guests).await;
+            guest::add_and_remove_region(&mut operator, guests).await;
             guests += 1;
             continue;
         }
-        let away = world.plan.away(&mut operator.dice);
+        let away = world.plan.random_other_region(&mut operator.random);
         match action {
             Event::Evacuation => evacuate(&mut operator, away, items).await,
             Event::RegionReturns => returns::fail_and_return(&mut operator).await,
@@ -61,43 +68,44 @@ pub async fn run(world: Arc<World>) {
                 kept_table::run(&mut operator, away).await;
             }
             Event::RegionOutage => {
-                let region = operator.dice.place(world.plan.all_regions().len());
+                let region = operator.random.index(world.plan.all_regions().len());
                 outage(&mut operator, region, items, false).await;
             }
             Event::FailedWithoutMajority | Event::BothRegionsFailed => {
-                let _only_loss = world.redundancy.lock().await;
+                let _redundancy_guard = world.redundancy.lock().await;
                 await_all_active(&mut operator).await;
                 if action == Event::BothRegionsFailed {
                     two_regions::fail_both(&mut operator).await;
                 } else {
-                    let region = operator.dice.place(2);
+                    let region = operator.random.index(2);
                     outage(&mut operator, region, items, true).await;
                 }
-                return_all(&mut operator).await;
+                fail_back_all(&mut operator).await;
             }
             Event::LastRegionFailed => {
-                let _only_loss = world.redundancy.lock().await;
+                let _redundancy_guard = world.redundancy.lock().await;
                 await_all_active(&mut operator).await;
                 fail_last_region(&mut operator, away, items).await;
-                return_all(&mut operator).await;
+                fail_back_all(&mut operator).await;
             }
             Event::IsolationBeyondRpoLimit => {
-                rpo_limit::isolate(&world, operator.dice.place(world.plan.regions().len())).await;
+                rpo_limit::isolate(&world, operator.random.index(world.plan.regions().len())).await;
             }
             Event::ReachableRegionFailed => rpo_limit::fail_reachable(&mut operator, away).await,
             _ => destroy_and_rebuild(&mut operator, away).await,
         }
-        return_all(&mut operator).await;
+        fail_back_all(&mut operator).await;
     }
 }
 
 async fn evacuate(operator: &mut Session, region: usize, items: Option<TableId>) {
-    let (world, name) = (Arc::clone(&operator.world), REGIONS[region]);
-    if operator.dice.chance(500) {
+    let world = Arc::clone(&operator.world);
+    let name = REGIONS[region];
+    if operator.random.chance(500) {
         build_backlog(operator, region).await;
     }
     world.journal.event(Event::Evacuation, name);
-    let aborts = world.plan.enables(Event::EvacuationAborted) && operator.dice.chance(700);
+    let aborts = world.plan.enables(Event::EvacuationAborted) && operator.random.chance(700);
     let mut other = Session::new(&world, "abort");
     let aborting = rt::spawn(async move {
         if aborts {
@@ -105,7 +113,7 @@ async fn evacuate(operator: &mut Session, region: usize, items: Option<TableId>)
             while other.world.status(region) == Some(RegionStatus::Active) && rt::now() < deadline {
                 other.pause(10, 50).await;
             }
-            // It may come too early or too late.
+            // The abort may come too early or too late.
             let _ = abort(&mut other, region).await;
         }
     });
@@ -147,10 +155,11 @@ async fn fail_last_region(operator: &mut Session, away: usize, items: Option<Tab
 /// Separates the region from another for a time, if possible not from the target, so that the evacuation can begin.
 /// Otherwise its writes arrive before an evacuation has to wait for them.
 async fn build_backlog(operator: &mut Session, region: usize) {
-    let (world, duration) = (Arc::clone(&operator.world), operator.dice.millis(1_000, 5_000));
+    let world = Arc::clone(&operator.world);
+    let duration = operator.random.millis(1_000, 5_000);
     let third = world.plan.regions().find(|other| ![region, world.plan.home].contains(other));
     rt::spawn(async move {
-        let Ok(_not_calm) = world.calm.try_read() else { return };
+        let Ok(_fault_guard) = world.fault_lock.try_read() else { return };
         let _partition =
             separate_regions(&world, [region, third.unwrap_or(world.plan.home)], duration);
         rt::sleep(duration).await;
@@ -160,12 +169,12 @@ async fn build_backlog(operator: &mut Session, region: usize) {
 
 /// Checks the writes of the region to a table that no later write has superseded.
 fn check_evacuated(world: &World, region: usize, table: TableId) {
-    let (changes, lost) =
-        (world.changes.of(table), world.ever_lost.lock().expect("no holder panics").clone());
+    let changes = world.changes.of(table);
+    let lost = world.ever_lost.lock().expect("the lock is not poisoned").clone();
     let winners = world.changes.winners(table).into_values();
-    // The policy `auto` may have taken a region out of the proof by marking it Lost for a while.
+    // The evacuation's guarantee does not apply to a region that the policy `auto` has temporarily marked Lost.
     let was_active = |other: &usize| world.plan.auto_fail_ms.is_none() || !lost.contains(other);
-    // So may an earlier `region fail` whose proposal was held.
+    // An earlier `region fail` whose proposal was delayed can have the same effect.
     let is_failed_late = |other: &usize| {
         world.journal.has_occurred(Event::ProposalHeld)
             && world.status(*other) == Some(RegionStatus::Lost)
@@ -179,13 +188,15 @@ fn check_evacuated(world: &World, region: usize, table: TableId) {
         |other: &usize| was_active(other) && !is_failed_late(other) && !is_leaving(other);
     for write in winners.filter(|write| write.is_local && write.site.region == region) {
         for other in world.plan.regions().filter(is_active) {
-            let mut there = changes.iter().filter(|change| change.site.region == other);
+            let mut other_region_changes =
+                changes.iter().filter(|change| change.site.region == other);
             let has_arrived = if write.value.is_some() {
-                there.any(|change| is_same(change, &write))
+                other_region_changes.any(|change| is_same(change, &write))
             } else {
                 // The delete of an item that a region does not have leaves no change record there.
                 let site = world.hosts_of(other)[0].site;
-                let last = there.rfind(|change| change.site == site && change.key == write.key);
+                let last = other_region_changes
+                    .rfind(|change| change.site == site && change.key == write.key);
                 last.is_none_or(|last| last.value.is_none())
             };
             if !has_arrived {
@@ -211,7 +222,7 @@ async fn outage(
 ) {
     let world = Arc::clone(&operator.world);
     let newest_host = || world.hosts().last().map(|host| host.id);
-    let not_calm = world.calm.read().await;
+    let fault_guard = world.fault_lock.read().await;
     let newest = newest_host();
     world.journal.event(Event::RegionOutage, REGIONS[region]);
     let is_inside = |host: &Host| host.site.region == region;
@@ -219,24 +230,24 @@ async fn outage(
     let changes = || items.map(|items| world.changes.of(items)).unwrap_or_default();
     let before = changes().len();
     operator.pause(1_000, 7_000).await;
-    let down = if operator.dice.chance(500) { world.hosts_of(region) } else { Vec::new() };
+    let down = if operator.random.chance(500) { world.hosts_of(region) } else { Vec::new() };
     for host in &down {
-        host.hold();
+        host.prevent_restart();
         host.crash(true);
     }
     let is_failed = if without_majority {
         two_regions::fail_without_majority(operator, region).await
     } else {
         // One attempt only: the global group may lack a majority until the outage ends.
-        operator.dice.chance(800) && operator.fail_region(region).await.is_ok()
+        operator.random.chance(800) && operator.fail_region(region).await.is_ok()
     };
     operator.pause(2_000, 5_000).await;
     let during = changes().split_off(before);
     world.journal.note(format_args!("the outage of {} ends", REGIONS[region]));
-    down.iter().for_each(|host| host.release());
+    down.iter().for_each(|host| host.allow_restart());
     // The links of a node that was added meanwhile are not cut, so no write need be stranded.
     let is_listed = is_failed && newest == newest_host() && world.plan.auto_fail_ms.is_none();
-    drop((partition, not_calm));
+    drop((partition, fault_guard));
     operator.pause(0, 3_000).await;
     // Without operation records, the list of a failback is lost with its handler.
     if is_listed

@@ -5,7 +5,7 @@ use crate::cluster::operator::session::Session;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
-use crate::cluster::workload::counters::{Counter, unplanned};
+use crate::cluster::workload::counters::{Counter, unplanned_failovers};
 use crate::cluster::workload::tables::{self, ROAMING};
 use crate::cluster::world::World;
 use futures_util::future::join_all;
@@ -20,13 +20,13 @@ use std::time::Duration;
 const COUNTING_TIME: Duration = Duration::from_secs(6);
 const CLIENTS: usize = 3;
 
-/// A request is sent once; whatever comes of it, the table must settle in the end.
+/// Each request is sent once. Whatever its outcome, the table must eventually become stable.
 pub async fn run(world: Arc<World>) {
     let mut operator = Session::new(&world, "replicas");
     let mut client = Client::new(&world, Route::Region(world.plan.home));
     while operator.next_action(&[Event::ReplicaCycled]).await.is_some() {
-        let region = world.plan.away(&mut operator.dice);
-        let adds = statuses(&world).is_some_and(|all| all[region].is_none());
+        let region = world.plan.random_other_region(&mut operator.random);
+        let adds = replica_statuses(&world).is_some_and(|all| all[region].is_none());
         let body = tables::change_replica(ROAMING, REGIONS[region], adds);
         match client.attempt(Operation::UpdateTable, &body).await {
             Ok(_) => world.journal.event(Event::ReplicaCycled, &body),
@@ -36,43 +36,44 @@ pub async fn run(world: Arc<World>) {
             }
         }
         if adds && world.plan.feature_level.allows(Feature::Takeovers) {
-            count(&world, region).await;
+            run_counter(&world, region).await;
         }
     }
 }
 
-/// By region.
-fn statuses(world: &World) -> Option<[Option<ReplicaStatus>; REGIONS.len()]> {
+/// The status of the table's replica in each region.
+fn replica_statuses(world: &World) -> Option<[Option<ReplicaStatus>; REGIONS.len()]> {
     let global = world.global()?;
     Some(REGIONS.map(|region| global.tables().get(ROAMING)?.status_in(region)))
 }
 
-async fn count(world: &Arc<World>, region: usize) {
+async fn run_counter(world: &Arc<World>, region: usize) {
     // The region forwards to the same source for as long as none of this changes.
-    let circumstances = || {
+    let cluster_state = || {
         let global =
             world.global().filter(|it| it.regions().values().all(|it| it.status.is_active()))?;
-        let mut others = statuses(world)?;
+        let mut others = replica_statuses(world)?;
         others[region].take().filter(|it| *it != ReplicaStatus::Deleting)?;
         let epochs = Vec::from_iter(global.regions().values().map(|it| it.epoch));
         Some((
             others,
             epochs,
-            unplanned(world),
+            unplanned_failovers(world),
             [Event::TakeoverUnproven, Event::BackfillSourceFailed]
                 .map(|it| world.journal.counts().get(&it).copied()),
         ))
     };
-    let (before, end) = (circumstances(), rt::now() + COUNTING_TIME);
-    // Another replica that is being added or removed may become the source, or cease to be.
+    let before = cluster_state();
+    let end = rt::now() + COUNTING_TIME;
+    // Another replica that is being added or removed may become the source, or stop being the source.
     let are_settled = |status: [Option<ReplicaStatus>; REGIONS.len()]| {
         let mut others = world.plan.regions().filter(|it| *it != region);
         others.all(|it| status[it].is_none_or(|it| it == ReplicaStatus::Active))
     };
-    if !statuses(world).is_some_and(are_settled) {
+    if !replica_statuses(world).is_some_and(are_settled) {
         return;
     }
-    let is_valid = || before.is_some() && circumstances() == before && rt::now() < end;
+    let is_valid = || before.is_some() && cluster_state() == before && rt::now() < end;
     let counter = Counter::new(world, ROAMING, "takeover");
     let clients = (0..CLIENTS).map(|_| Client::new(world, Route::Region(region)));
     join_all(clients.map(|client| counter.exercise(client, is_valid))).await;

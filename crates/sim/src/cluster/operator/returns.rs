@@ -5,11 +5,11 @@
 //! - `rewinds`: a rewind that was running when its region failed undoes no later write.
 //! - `liveness`: after a cold start, some region serves within a bounded time, also if one is missing.
 //!
-//! Other faults cause lag of their own, so the properties are checked only in the runs that exclude them.
+//! Other faults cause lag of their own, so the properties are checked only in runs without other faults.
 
 use crate::cluster::faults::Partition;
 use crate::cluster::hosts::host::Host;
-use crate::cluster::operator::failback::return_all;
+use crate::cluster::operator::failback::fail_back_all;
 use crate::cluster::operator::rebuild::await_all_active;
 use crate::cluster::operator::requests::{create_table, enable_recovery};
 use crate::cluster::operator::session::{Session, decode};
@@ -26,10 +26,10 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use meridian_admin::backend::{AdminCall, RewindCall};
 use meridian_admin::types::{Rewind, RewindRequest};
+use meridian_config::STALE_WAIT_DEFAULT;
 use meridian_control::feature_level::Feature;
 use meridian_control::health::Currency;
 use meridian_runtime as rt;
-use meridian_server::config::STALE_WAIT_DEFAULT;
 use meridian_wire::Operation;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -37,11 +37,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-/// A silence of two seconds is ordinary lag, and its detection and a router's move take the rest.
+/// The period whose increments may be lost: two seconds of ordinary lag, plus the time to detect the outage and to fail
+/// over.
 const LAG_MAX: Duration = Duration::from_millis(3_500);
 /// How long the cluster may take to settle before the outage. Otherwise the action is skipped.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// What a cold start may take beyond the longest wait for a current region.
+/// The time allowed for a cold start, in addition to the longest wait for a region that is current.
 const START_TIMEOUT: Duration = Duration::from_secs(25);
 /// At one item a second, the rewind outlasts the failover.
 const REWOUND_ITEMS: u64 = 12;
@@ -52,7 +53,7 @@ pub const RETURNING_TABLE: Workload = Workload {
     table: RETURNING,
     weight: 2,
     set_up: |world| set_up(world).boxed(),
-    // Its clients run only during an action.
+    // The clients of this table run only during an operator action.
     run: |_| std::future::ready(no_checks(())).boxed(),
 };
 
@@ -77,11 +78,11 @@ enum Outage {
     Partition,
 }
 
-/// The region that all routers use, once every region is current.
-async fn settle(world: &World) -> Option<usize> {
+/// Waits until every region is current, and returns the region that all routers use.
+async fn await_common_region(world: &World) -> Option<usize> {
     let is_current = |host: &Arc<Host>| {
         host.node().is_some_and(|node| {
-            let reported = &node.items.currency.assessment().reported;
+            let reported = &node.context.items.currency.assessment().reported;
             reported.currency == Currency::Current && reported.gaps.is_empty()
         })
     };
@@ -100,20 +101,20 @@ async fn settle(world: &World) -> Option<usize> {
 
 pub async fn fail_and_return(operator: &mut Session) {
     let world = Arc::clone(&operator.world);
-    let _only_loss = world.redundancy.lock().await;
+    let _redundancy_guard = world.redundancy.lock().await;
     await_all_active(operator).await;
-    let is_checked = operator.dice.chance(750);
-    let calm = if is_checked { Some(world.calm.write().await) } else { None };
-    let not_calm = if is_checked { None } else { Some(world.calm.read().await) };
-    let Some(region) = settle(&world).await else { return };
+    let is_checked = operator.random.chance(750);
+    let fault_lock = if is_checked { Some(world.fault_lock.write().await) } else { None };
+    let fault_guard = if is_checked { None } else { Some(world.fault_lock.read().await) };
+    let Some(region) = await_common_region(&world).await else { return };
     let outages = [Outage::PowerLoss, Outage::Pause, Outage::Isolation, Outage::Partition];
-    let outage = outages[operator.dice.place(outages.len())];
+    let outage = outages[operator.random.index(outages.len())];
     let rewind = start_rewind(operator, region).await;
     world.journal.event(Event::RegionReturns, format_args!("{}, {outage:?}", REGIONS[region]));
 
     let is_over = AtomicBool::new(false);
     let is_router_down = AtomicBool::new(false);
-    let counting = count(&world, outage, &is_router_down, &is_over);
+    let counting = run_counter(&world, outage, &is_router_down, &is_over);
     let disturbing = async {
         operator.pause(1_000, 2_000).await;
         let overwriting = overwrite(&world, rewind.as_ref(), &is_router_down);
@@ -127,8 +128,8 @@ pub async fn fail_and_return(operator: &mut Session) {
     if let Some(detail) = fall.filter(|_| is_checked) {
         world.journal.violation("stale-regions", detail);
     }
-    drop((calm, not_calm));
-    return_all(operator).await;
+    drop((fault_lock, fault_guard));
+    fail_back_all(operator).await;
     if let Some(rewind) = rewind {
         await_end(operator, region, &rewind).await;
         if is_checked {
@@ -145,7 +146,7 @@ async fn inject(
     is_router_down: &AtomicBool,
 ) {
     let world = Arc::clone(&operator.world);
-    let duration = operator.dice.millis(7_000, 11_000);
+    let duration = operator.random.millis(7_000, 11_000);
     let hosts = world.hosts_of(region);
     let mut links: Vec<BoxFuture<'_, ()>> = Vec::new();
     for other in world.plan.all_regions().filter(|other| *other != region) {
@@ -156,7 +157,9 @@ async fn inject(
                 && pair.contains(&to.site.region)
         });
         links.push(
-            rt::sleep(duration + operator.dice.millis(0, 6_000)).map(|()| drop(partition)).boxed(),
+            rt::sleep(duration + operator.random.millis(0, 6_000))
+                .map(|()| drop(partition))
+                .boxed(),
         );
     }
     let cut = |router: usize, region: usize, duration: Duration| {
@@ -166,10 +169,10 @@ async fn inject(
     match outage {
         Outage::PowerLoss => {
             for other in world.plan.regions().filter(|other| *other != region) {
-                links.push(cut(0, other, duration + operator.dice.millis(0, 6_000)));
+                links.push(cut(0, other, duration + operator.random.millis(0, 6_000)));
             }
             for host in &hosts {
-                host.hold();
+                host.prevent_restart();
                 host.crash(true);
             }
             is_router_down.store(true, Relaxed);
@@ -178,17 +181,17 @@ async fn inject(
         Outage::Pause => hosts.iter().for_each(|host| host.set_paused(true)),
         Outage::Isolation => {
             for router in 0..ROUTERS {
-                links.push(cut(router, region, duration + operator.dice.millis(0, 6_000)));
+                links.push(cut(router, region, duration + operator.random.millis(0, 6_000)));
             }
         }
         Outage::Partition => {}
     }
-    let keeps_state = operator.dice.chance(700);
+    let keeps_state = operator.random.chance(700);
     let returning = async {
         rt::sleep(duration).await;
         match outage {
             Outage::PowerLoss => {
-                hosts.iter().for_each(|host| host.release());
+                hosts.iter().for_each(|host| host.allow_restart());
                 world.routers.restart(&world, 0, keeps_state);
                 is_router_down.store(false, Relaxed);
             }
@@ -204,8 +207,9 @@ fn router_in_use(world: &World, is_router_down: &AtomicBool) -> usize {
     usize::from(is_router_down.load(Relaxed) || !world.routers.is_ready(0))
 }
 
-/// Increments a counter, and describes its first fall by more than the increments within the lag.
-async fn count(
+/// Increments a counter repeatedly. Describes the first time that it decreases by more than the increments within the
+/// lag.
+async fn run_counter(
     world: &Arc<World>,
     outage: Outage,
     is_router_down: &AtomicBool,
@@ -217,7 +221,7 @@ async fn count(
     let mut client = Client::new(world, Route::Router);
     let mut history: Vec<(rt::Instant, u64)> = Vec::new();
     while !is_over.load(Relaxed) {
-        rt::sleep(client.dice.millis(50, 250)).await;
+        rt::sleep(client.random.millis(50, 250)).await;
         // Two routers on different sides of a partition may serve different regions.
         let router =
             if outage == Outage::PowerLoss { router_in_use(world, is_router_down) } else { 0 };
@@ -255,14 +259,15 @@ async fn put(client: &mut Client, router: usize, key: &str) -> Option<u64> {
     client.attempt_through(router, Operation::PutItem, &body).await.0.ok().map(|_| value)
 }
 
-/// Writes items, and starts to undo that slowly. Faults can make the rewind impossible.
+/// Writes items, and starts a slow rewind of those writes. Faults can make the rewind impossible.
 async fn start_rewind(operator: &mut Session, region: usize) -> Option<RunningRewind> {
     let world = Arc::clone(&operator.world);
     if !world.plan.enables(Event::Rewinds) || !world.feature_level().allows(Feature::Rewind) {
         return None;
     }
-    let now_ms =
-        || Some(world.hosts_of(region).iter().find_map(|it| it.node())?.options.clock.now_ms());
+    let now_ms = || {
+        Some(world.hosts_of(region).iter().find_map(|it| it.node())?.context.options.clock.now_ms())
+    };
     let to_ms = now_ms()?;
     operator.pause(600, 600).await;
     let mut client = Client::new(&world, Route::Router);
@@ -293,7 +298,7 @@ async fn overwrite(
 ) -> BTreeMap<String, u64> {
     let mut client = Client::new(world, Route::Router);
     let mut written = BTreeMap::new();
-    rt::sleep(client.dice.millis(1_200, 2_500)).await;
+    rt::sleep(client.random.millis(1_200, 2_500)).await;
     for key in rewind.iter().flat_map(|rewind| &rewind.keys) {
         let router = router_in_use(world, is_router_down);
         if let Some(value) = put(&mut client, router, key).await {
@@ -311,7 +316,7 @@ async fn await_end(operator: &mut Session, region: usize, rewind: &RunningRewind
             return;
         }
         // A later fault can have taken a region out of service, which pauses the rewind.
-        return_all(operator).await;
+        fail_back_all(operator).await;
         operator.wait(format!("the rewind {} has not ended", rewind.id)).await;
     }
 }
@@ -332,26 +337,26 @@ async fn check_overwritten(world: &World, written: &BTreeMap<String, u64>) {
 /// Cuts the power of all nodes, and starts the regions at different times. One of them may stay down.
 pub async fn cold_start(operator: &mut Session) {
     let world = Arc::clone(&operator.world);
-    let _only_loss = world.redundancy.lock().await;
+    let _redundancy_guard = world.redundancy.lock().await;
     await_all_active(operator).await;
-    let _calm = world.calm.write().await;
-    if settle(&world).await.is_none() {
+    let _no_faults = world.fault_lock.write().await;
+    if await_common_region(&world).await.is_none() {
         return;
     }
     let regions = world.plan.regions().len();
-    let missing = operator.dice.chance(600).then(|| operator.dice.place(regions));
+    let missing = operator.random.chance(600).then(|| operator.random.index(regions));
     world
         .journal
         .event(Event::ColdStart, format_args!("without {:?}", missing.map(|at| REGIONS[at])));
     let (late, early): (Vec<_>, Vec<_>) =
         world.hosts().into_iter().partition(|host| Some(host.site.region) == missing);
     for host in late.iter().chain(&early) {
-        host.hold();
+        host.prevent_restart();
         host.crash(true);
     }
     for host in &early {
         operator.pause(0, 800).await;
-        host.release();
+        host.allow_restart();
     }
     let deadline = rt::now() + 2 * STALE_WAIT_DEFAULT + START_TIMEOUT;
     let mut client = Client::new(&world, Route::Router);
@@ -363,7 +368,7 @@ pub async fn cold_start(operator: &mut Session) {
         }
         rt::sleep(POLL_INTERVAL).await;
     }
-    late.iter().for_each(|host| host.release());
+    late.iter().for_each(|host| host.allow_restart());
 }
 
 /// Whether a load balancer would find a region. A router that shares the links of a missing region may not.

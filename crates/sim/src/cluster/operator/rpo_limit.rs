@@ -10,7 +10,7 @@ use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::rpo_limit::sample_waivers;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
-use crate::cluster::workload::global::{Told, put_new, wake};
+use crate::cluster::workload::global::{WriteResult, put_new, wake};
 use crate::cluster::workload::tables::COLD;
 use crate::cluster::world::World;
 use futures_util::future::join_all;
@@ -30,25 +30,29 @@ const LEARNING_TIMEOUT: Duration = Duration::from_secs(3);
 pub async fn set(world: &Arc<World>) {
     let Some(limit) = world.plan.rpo_limit else { return };
     let mut operator = Session::new(world, "RPO limit");
-    impose(&mut operator, limit).await;
+    apply_limit(&mut operator, limit).await;
     if !world.plan.has_early_faults() && world.plan.has_table(COLD) {
         check_availability(&mut operator, limit).await;
     }
 }
 
-pub async fn impose(operator: &mut Session, limit: RpoLimit) {
+pub async fn apply_limit(operator: &mut Session, limit: RpoLimit) {
     let world = Arc::clone(&operator.world);
     for name in world.plan.bounded_tables() {
         let call = AdminCall::TableSetRpo { table: name.to_owned(), limit: Some(limit) };
-        operator.insist(|_| true, call).await;
+        operator.retry_until_ok(|_| true, call).await;
         let limited = |host: &Arc<Host>| {
-            let table = host.node()?.catalog().table(name)?.clone();
+            let table = host.node()?.context.catalog().table(name)?.clone();
             (table.rpo_limit() == Some(limit)).then_some(table.id)
         };
         while !world.serving_hosts().iter().all(|host| limited(host).is_some()) {
             operator.wait(format!("a node lacks the RPO limit of {name}")).await;
         }
-        world.hosts().iter().filter_map(limited).for_each(|table| world.changes.bound(table));
+        world
+            .hosts()
+            .iter()
+            .filter_map(limited)
+            .for_each(|table| world.changes.track_unreplicated(table));
     }
 }
 
@@ -64,14 +68,14 @@ async fn check_availability(operator: &mut Session, limit: RpoLimit) {
     });
     let replacing_leaders = async {
         operator.pause(200, 600).await;
-        let Some(host) = operator.dice.pick(&world.hosts_of(world.plan.home)) else { return };
+        let Some(host) = operator.random.pick(&world.hosts_of(world.plan.home)) else { return };
         let cold = world.table(world.plan.home, COLD);
         let split = cold
             .map(|table| table.partitions[0])
             .filter(|_| world.plan.enables(Event::PartitionSplit));
         host.call(|node| async move {
             if let Some(partition) = split {
-                // It may be refused while a replica moves.
+                // The split may be refused while a replica moves.
                 let _ = node.splits.split_partition(partition).await;
             }
             node.hand_over().await;
@@ -86,14 +90,14 @@ async fn check_availability(operator: &mut Session, limit: RpoLimit) {
 
 /// Cuts a region off without telling it, for longer than the limit.
 pub async fn isolate(world: &Arc<World>, region: usize) {
-    let _not_calm = world.calm.read().await;
+    let _fault_guard = world.fault_lock.read().await;
     world.journal.event(Event::IsolationBeyondRpoLimit, REGIONS[region]);
     let is_inside = |host: &Host| host.site.region == region;
     let _partition = Partition::new(world, |from, to| is_inside(from) != is_inside(to));
-    check_stop(world, region, "isolated", || true).await;
+    check_writes_rejected(world, region, "isolated", || true).await;
 }
 
-/// Marks a region Lost that goes on replicating to the others.
+/// Marks a region Lost although it still replicates to the other regions.
 pub async fn fail_reachable(operator: &mut Session, region: usize) {
     let world = Arc::clone(&operator.world);
     if operator.fail_region(region).await.is_err() {
@@ -101,7 +105,7 @@ pub async fn fail_reachable(operator: &mut Session, region: usize) {
     }
     world.journal.event(Event::ReachableRegionFailed, REGIONS[region]);
     let knows = |host: &Arc<Host>| {
-        let Some(global) = host.node().map(|node| node.control.global_state()) else {
+        let Some(global) = host.node().map(|node| node.context.control.global_state()) else {
             return false;
         };
         global.regions().get(REGIONS[region]).is_some_and(|it| it.status == RegionStatus::Lost)
@@ -115,30 +119,40 @@ pub async fn fail_reachable(operator: &mut Session, region: usize) {
         operator.pause(50, 100).await;
     }
     // A node that restarts does not know the status until it has caught up.
-    let lives: Vec<_> = others().iter().filter_map(|host| host.life()).collect();
-    check_stop(&world, region, "Lost", || lives.iter().all(|life| !life.is_dead())).await;
+    let lives: Vec<_> = others().iter().filter_map(|host| host.lifeline()).collect();
+    check_writes_rejected(&world, region, "Lost", || {
+        lives.iter().all(|lifeline| !lifeline.is_dead())
+    })
+    .await;
 }
 
 /// Waits for the limit to pass, and then writes to the region. `has_lasted` tells whether the cause held throughout.
-async fn check_stop(world: &Arc<World>, region: usize, cause: &str, has_lasted: impl Fn() -> bool) {
+async fn check_writes_rejected(
+    world: &Arc<World>,
+    region: usize,
+    cause: &str,
+    has_lasted: impl Fn() -> bool,
+) {
     let Some(limit) = world.plan.rpo_limit else { return };
     let newest_host = || world.hosts().last().map(|host| host.id);
-    let (began, newest) = (rt::now(), newest_host());
+    let began = rt::now();
+    let newest = newest_host();
     rt::sleep(Duration::from_millis(limit.ms()) + CLOCK_TOLERANCE).await;
     let writes = world
         .plan
         .bounded_tables()
         .map(async |table| put_new(&mut Client::new(world, Route::Region(region)), table).await);
-    let told = join_all(writes).await;
+    let outcomes = join_all(writes).await;
     // A waiver may have begun since the monitor's last sample.
     sample_waivers(world);
-    // A node that was added meanwhile is neither cut off nor informed, and a wrong clock may have closed the future.
+    // A node that was added meanwhile is neither cut off nor informed, and a wrong clock may have produced a closed
+    // timestamp in the future.
     let is_conclusive = has_lasted()
         && newest == newest_host()
         && !world.journal.has_occurred(Event::WrongClock)
-        && !world.waivers.apply(region, began);
-    for (table, told) in world.plan.bounded_tables().zip(told) {
-        if is_conclusive && matches!(told, Some(Told::Put(_))) {
+        && !world.waivers.is_waived(region, began);
+    for (table, outcome) in world.plan.bounded_tables().zip(outcomes) {
+        if is_conclusive && matches!(outcome, Some(WriteResult::Put(_))) {
             let detail =
                 format!("{} wrote to {table} while {cause} for over {limit}", REGIONS[region]);
             world.journal.violation("rpo-stop", detail);

@@ -6,7 +6,7 @@ use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::health;
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
-use crate::random::Dice;
+use crate::random::Random;
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::types::Failback;
@@ -40,7 +40,7 @@ pub fn decode<R: Body>(response: &Value) -> R {
 
 pub struct Session {
     pub world: Arc<World>,
-    pub dice: Dice,
+    pub random: Random,
     /// Whether the last call was repeated because its handler was dropped.
     pub was_interrupted: bool,
     name: &'static str,
@@ -52,40 +52,40 @@ impl Session {
     pub fn new(world: &Arc<World>, name: &'static str) -> Session {
         Session {
             world: Arc::clone(world),
-            dice: world.dice(name),
+            random: world.random(name),
             was_interrupted: false,
             name,
             failures: BTreeSet::new(),
         }
     }
 
-    /// Waits for the script's next step among `actions`, and takes over its dice. Returns none if there is no such step,
-    /// or once the turbulence is over.
+    /// Waits for the script's next step among `actions`, and adopts its random stream. Returns `None` if there is no
+    /// such step, or once the fault phase has ended.
     pub async fn next_action(&mut self, actions: &[Event]) -> Option<Event> {
         self.world.journal.set_waiting(self.name, None);
         let step = self.world.agenda.next(|event| actions.contains(&event)).await?;
-        self.dice = step.dice();
+        self.random = step.random();
         // The step may be overdue.
         self.pause(0, 500).await;
-        self.world.is_turbulent.load(Relaxed).then(|| {
+        self.world.is_fault_phase.load(Relaxed).then(|| {
             self.world.journal.begin_step(&step);
             step.event
         })
     }
 
     pub async fn pause(&mut self, ms_min: u64, ms_max: u64) {
-        rt::sleep(self.dice.millis(ms_min, ms_max)).await;
+        rt::sleep(self.random.millis(ms_min, ms_max)).await;
     }
 
-    /// Records why the operator cannot go on, and waits a moment.
-    pub fn wait(&self, why: impl Display) -> impl Future<Output = ()> {
-        self.world.journal.set_waiting(self.name, Some(why.to_string()));
+    /// Records why the operator cannot continue, and waits for the retry interval.
+    pub fn wait(&self, reason: impl Display) -> impl Future<Output = ()> {
+        self.world.journal.set_waiting(self.name, Some(reason.to_string()));
         rt::sleep(RETRY_INTERVAL)
     }
 
     pub async fn await_redundancy(&self) {
-        while let Err(why) = health::redundancy(&self.world) {
-            self.wait(why).await;
+        while let Err(reason) = health::check_redundancy(&self.world) {
+            self.wait(reason).await;
         }
     }
 
@@ -115,27 +115,28 @@ impl Session {
         let hosts = self.world.hosts_where(|host| is_eligible(host) && host.node().is_some());
         let unanswered = |description| Failure { description, error: None };
         let host = self
-            .dice
+            .random
             .pick(&hosts)
             .ok_or_else(|| unanswered(format!("no node can take {call:?}")))?;
-        let (journal, what) = (&self.world.journal, format!("{call:?} on node {}", host.id));
-        journal.set_waiting(self.name, Some(what.clone()));
-        let interruption = Interruption::draw(&self.world, &mut self.dice, &what);
+        let journal = &self.world.journal;
+        let call_description = format!("{call:?} on node {}", host.id);
+        journal.set_waiting(self.name, Some(call_description.clone()));
+        let interruption = Interruption::draw(&self.world, &mut self.random, &call_description);
         let response = host.call(|node| async move { interruption.run(node.call(call)).await });
         let result = match response.expect("the node runs").await {
             Ok(None) => return Ok(None),
             Ok(Some(result)) => result.map(Some).map_err(|error| Failure {
-                description: format!("{what}: {error}"),
+                description: format!("{call_description}: {error}"),
                 error: Some(error),
             }),
-            Err(_) => Err(unanswered(format!("{what}: the process ended"))),
+            Err(_) => Err(unanswered(format!("{call_description}: the process ended"))),
         };
         match &result {
             Ok(_) => {
                 self.failures.clear();
-                journal.note(format_args!("{what}: done"));
+                journal.note(format_args!("{call_description}: done"));
             }
-            Err(why) if self.failures.insert(why.to_string()) => journal.note(why),
+            Err(reason) if self.failures.insert(reason.to_string()) => journal.note(reason),
             Err(_) => {}
         }
         result
@@ -174,7 +175,7 @@ impl Session {
     }
 
     /// Repeats a call until it succeeds.
-    pub async fn insist(
+    pub async fn retry_until_ok(
         &mut self,
         is_eligible: impl Fn(&Host) -> bool + Copy,
         call: AdminCall,
@@ -182,7 +183,7 @@ impl Session {
         loop {
             match self.call(is_eligible, call.clone()).await {
                 Ok(response) => return response,
-                Err(why) => self.wait(why).await,
+                Err(reason) => self.wait(reason).await,
             }
         }
     }

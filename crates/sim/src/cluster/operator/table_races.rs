@@ -19,7 +19,8 @@ type Request = (Operation, Value);
 /// Gives up when the load ends.
 pub async fn run(operator: &mut Session, race: Event) {
     let world = Arc::clone(&operator.world);
-    let (mut has_ended, region) = (world.end_load.subscribe(), world.plan.away(&mut operator.dice));
+    let mut has_ended = world.end_load.subscribe();
+    let region = world.plan.random_other_region(&mut operator.random);
     let racing = async {
         let is_active = || {
             world
@@ -47,7 +48,8 @@ fn replica(world: &World, region: usize) -> Option<ReplicaStatus> {
     Some(world.global()?.tables().get(SCRATCH)?.replicas.get(REGIONS[region])?.status)
 }
 
-async fn send(world: &Arc<World>, (operation, body): &Request) -> bool {
+async fn send(world: &Arc<World>, request: &Request) -> bool {
+    let (operation, body) = request;
     let result = Client::new(world, Route::Region(world.plan.home)).attempt(*operation, body).await;
     result.inspect(|_| world.journal.note(format_args!("{operation:?} {body}: done"))).is_ok()
 }
@@ -72,14 +74,16 @@ async fn readd(operator: &mut Session, region: usize) {
         repeat(operator, change(added, true), is_active).await;
     }
     operator.pause(500, 2_000).await;
-    let is_cut_early = operator.dice.chance(300);
+    let is_cut_early = operator.random.chance(300);
     let is_removed = || {
         replica(&world, region).is_none_or(|status| is_cut_early && status != ReplicaStatus::Active)
     };
     repeat(operator, change(region, false), is_removed).await;
 
-    let (not_calm, duration) = (world.calm.read().await, operator.dice.millis(2_000, 8_000));
-    let (name, isolated) = (REGIONS[region], REGIONS[third]);
+    let fault_guard = world.fault_lock.read().await;
+    let duration = operator.random.millis(2_000, 8_000);
+    let name = REGIONS[region];
+    let isolated = REGIONS[third];
     world.journal.event(
         Event::ReplicaReadded,
         format_args!("{name}, while {isolated} is isolated for {duration:?}"),
@@ -88,7 +92,7 @@ async fn readd(operator: &mut Session, region: usize) {
         Partition::new(&world, |from, to| (from.site.region == third) != (to.site.region == third));
     let isolation = async move {
         rt::sleep(duration).await;
-        drop((partition, not_calm));
+        drop((partition, fault_guard));
     };
     let is_added =
         || matches!(replica(&world, region), Some(ReplicaStatus::Creating | ReplicaStatus::Active));
@@ -103,7 +107,7 @@ async fn delete_while_adding(operator: &mut Session, region: usize) {
     }
     operator.pause(500, 2_000).await;
     // Adding a replica takes several round trips between regions.
-    let delay = operator.dice.millis(0, 20 + 12 * world.plan.far_ms);
+    let delay = operator.random.millis(0, 20 + 12 * world.plan.inter_region_latency_ms);
     world
         .journal
         .event(Event::DeletionRaced, format_args!("{delay:?} after adding {}", REGIONS[region]));

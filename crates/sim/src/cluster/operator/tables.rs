@@ -1,7 +1,7 @@
 //! Changes of tables, and restores with the property `restore`: a restored table holds exactly the
 //! changes that were committed up to its time.
 
-use crate::cluster::operator::requests::ensure;
+use crate::cluster::operator::requests::send_until_effective;
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::operator::table_races;
 use crate::cluster::plan::REGIONS;
@@ -14,15 +14,17 @@ use meridian_admin::backend::{AdminCall, ArchivedSource, RestoreKind};
 use meridian_admin::types::RestoreStarted;
 use meridian_base::{Clock, TableId};
 use meridian_control::feature_level::FeatureLevel;
+use meridian_control::region::ArchiveOwner;
 use meridian_wire::Operation;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Changes [`SCRATCH`] at random. A request is repeated at most once; whatever comes of it, the table must
-/// settle in the end.
+/// Changes [`SCRATCH`] at random. A request is repeated at most once. Whatever its outcome, the table must eventually
+/// become stable.
 pub async fn change(world: Arc<World>) {
-    let (mut operator, home) = (Session::new(&world, "tables"), world.plan.home);
+    let mut operator = Session::new(&world, "tables");
+    let home = world.plan.home;
     let mut client = Client::new(&world, Route::Region(home));
     let actions = [
         Event::TableDeleted,
@@ -44,7 +46,7 @@ pub async fn change(world: Arc<World>) {
             _ => action,
         };
         let table = world.table(home, SCRATCH);
-        let other = REGIONS[world.plan.away(&mut operator.dice)];
+        let other = REGIONS[world.plan.random_other_region(&mut operator.random)];
         let replicas =
             table.iter().flat_map(|table| &table.global).flat_map(|all| all.replicas.keys());
         let replica = replicas.into_iter().find(|region| *region != REGIONS[home]);
@@ -76,19 +78,22 @@ pub async fn change(world: Arc<World>) {
         };
         let is_readded = event == Event::ReplicaAdded
             && !ever_added.insert((table.as_ref().map(|table| table.id), other));
-        // At the first level, the documentation forbids that unless the third replica's region is reachable.
+        // At the first feature level, the documentation forbids this change unless the third replica's region is
+        // reachable.
         if is_readded && count > 1 && world.feature_level().is_baseline() {
             continue;
         }
-        let what = body.get("ReplicaUpdates").map_or(String::new(), ToString::to_string);
+        let replica_updates = body.get("ReplicaUpdates").map_or(String::new(), ToString::to_string);
         let mut result = client.attempt(operation, &body).await;
-        if result == Err(Failure::Unknown) && operator.dice.chance(600) {
+        if result == Err(Failure::Unknown) && operator.random.chance(600) {
             operator.pause(0, 2_000).await;
             result = client.attempt(operation, &body).await;
         }
         match result {
-            Ok(_) => world.journal.event(event, format_args!("{SCRATCH} {what}")),
-            Err(failure) => world.journal.note(format_args!("not {event:?} {what}: {failure:?}")),
+            Ok(_) => world.journal.event(event, format_args!("{SCRATCH} {replica_updates}")),
+            Err(failure) => {
+                world.journal.note(format_args!("not {event:?} {replica_updates}: {failure:?}"))
+            }
         }
     }
 }
@@ -96,13 +101,14 @@ pub async fn change(world: Arc<World>) {
 /// Restores a table to recent times, compares each result with the history, and deletes it. Outside the home region
 /// it must be a strong table.
 pub async fn restore(world: Arc<World>, source: &'static str, region: usize) {
-    let (mut operator, table) = (Session::new(&world, source), world.await_table(source).await);
+    let mut operator = Session::new(&world, source);
+    let table = world.await_table(source).await;
     let mut client = Client::new(&world, Route::Region(region));
     while operator.next_action(&[Event::Restore]).await.is_some() {
         let name = format!("restored{}", world.next_number());
         let now_ms = world.hosts_of(region)[0].clock.now_ms();
         let at_ms =
-            operator.dice.chance(500).then(|| now_ms - operator.dice.between(2_000, 10_000));
+            operator.random.chance(500).then(|| now_ms - operator.random.between(2_000, 10_000));
         let from = ArchivedSource {
             source: source.to_owned(),
             is_backup: false,
@@ -110,13 +116,18 @@ pub async fn restore(world: Arc<World>, source: &'static str, region: usize) {
             region: None,
             vault: None,
         };
-        let call = AdminCall::Restore { from, to: name.clone(), at_ms, kind: RestoreKind::Usual };
+        let call = AdminCall::Restore {
+            from,
+            to: name.clone(),
+            at_ms,
+            kind: RestoreKind::DefaultSettings,
+        };
         // If a failed call takes effect after all, the table only has to become active.
         let Ok(begun) = operator.call(|host| host.site.region == region, call).await else {
             continue;
         };
         let at_ms = decode::<RestoreStarted>(&begun).at_ms;
-        check_restored(&operator, &mut client, (table, region), &name, at_ms).await;
+        check_restored(&operator, &mut client, table, region, &name, at_ms).await;
         operator.pause(0, 8_000).await;
     }
 }
@@ -135,7 +146,8 @@ pub(super) fn is_gone(world: &World, region: usize, name: &str) -> bool {
 pub(super) async fn check_restored(
     operator: &Session,
     client: &mut Client,
-    (source, region): (TableId, usize),
+    source: TableId,
+    region: usize,
     name: &str,
     at_ms: u64,
 ) {
@@ -151,8 +163,9 @@ pub(super) async fn check_restored(
         }
     };
     world.journal.event(Event::Restore, format_args!("{name} has {} items", restored.len()));
-    if let Err(why) = compare(world, source, &restored, &history_at(world, source, at_ms)) {
-        world.journal.violation("restore", format!("{name} as of {at_ms}: {why}"));
+    let expected = history_in(world, archiving_region(world, region, name), source, at_ms);
+    if let Err(reason) = compare(world, source, &restored, &expected) {
+        world.journal.violation("restore", format!("{name} as of {at_ms}: {reason}"));
     }
     delete_restored(operator, client, region, name).await;
 }
@@ -164,16 +177,33 @@ pub(super) async fn delete_restored(
     name: &str,
 ) {
     let world = &operator.world;
-    let delete = (Operation::DeleteTable, json!({"TableName": name}));
-    ensure(operator, client, delete, || is_gone(world, region, name)).await;
+    let body = json!({"TableName": name});
+    send_until_effective(operator, client, Operation::DeleteTable, body, || {
+        is_gone(world, region, name)
+    })
+    .await;
 }
 
 /// The contents of a table in the home region at a time.
 pub(super) fn history_at(world: &World, table: TableId, at_ms: u64) -> Contents {
-    let (home, mut contents) = (world.plan.home, Contents::new());
+    history_in(world, world.plan.home, table, at_ms)
+}
+
+/// The region whose history a table was restored from. It is another one if the home region lacked writes at the time.
+fn archiving_region(world: &World, region: usize, name: &str) -> usize {
+    let table = world.table(region, name);
+    let owner = table.and_then(|it| it.restore.as_ref()?.source.owner.clone());
+    let owner = owner.and_then(|owner| {
+        REGIONS.iter().position(|it| *it == ArchiveOwner::region_name(&owner.region))
+    });
+    owner.unwrap_or(world.plan.home)
+}
+
+fn history_in(world: &World, region: usize, table: TableId, at_ms: u64) -> Contents {
+    let mut contents = Contents::new();
     let changes = world.changes.of(table).into_iter();
     for change in
-        changes.filter(|change| change.site.region == home && change.counts_from_ms <= at_ms)
+        changes.filter(|change| change.site.region == region && change.effective_ms <= at_ms)
     {
         match change.value {
             Some(value) => contents.insert(change.key, value),

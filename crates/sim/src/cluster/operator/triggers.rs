@@ -1,7 +1,7 @@
-//! Triggers that are created and paused among the faults, and the property `triggers`: every change reaches the handler or
-//! the failure destination, and the changes of an item first arrive in order. In origin mode, a region sends only its own.
-//! A rebuilt region omits only what its predecessor has delivered. If its replica is cancelled, the next one may repeat
-//! what that one has delivered.
+//! Triggers that are created and paused among the faults, and the property `triggers`: every change reaches the handler
+//! or the failure destination, and the changes of an item first arrive in order. In origin mode, a region sends only
+//! its own writes. A rebuilt region omits only what its predecessor has delivered. If a replica is cancelled, its
+//! replacement may deliver the same changes again.
 
 use crate::cluster::hosts::handlers::{TRIGGERS, Values, failure_destination};
 use crate::cluster::operator::session::Session;
@@ -31,7 +31,8 @@ fn triggers(plan: &Plan) -> Vec<Trigger> {
         return Vec::new();
     }
     let [origin, regional, strong] = TRIGGERS;
-    let strong = plan.strong.map(|it| {
+    let is_kept = plan.has_table(STRONG) && !plan.may_leave_home(STRONG);
+    let strong = plan.strong.filter(|_| is_kept).map(|it| {
         // The other regions lose their streams with their replicas.
         let region = it.replicas().next().filter(|_| !it.changes_mode).unwrap_or(plan.home);
         Trigger { name: strong, table: STRONG, region: Some(region) }
@@ -46,22 +47,24 @@ fn triggers(plan: &Plan) -> Vec<Trigger> {
 
 /// Creates a trigger, or else pauses or resumes it. Returns whether that succeeded.
 async fn configure(operator: &mut Session, trigger: Trigger, paused: bool) -> bool {
-    let (name, dice) = (trigger.name.to_owned(), &mut operator.dice);
+    let name = trigger.name.to_owned();
+    let random = &mut operator.random;
     let options = TriggerOptions {
         destination: Some(name.clone()),
         paused: Some(paused),
-        batch_size: dice.pick(&[3, 100]),
-        batch_window_s: dice.pick(&[0, 0, 2]),
+        batch_size: random.pick(&[3, 100]),
+        batch_window_s: random.pick(&[0, 0, 2]),
         report_batch_item_failures: Some(true),
-        bisect: Some(dice.chance(500)),
-        max_retries: dice.pick(&[-1, 0, 1]),
+        bisect: Some(random.chance(500)),
+        max_retries: random.pick(&[-1, 0, 1]),
         on_failure: Some(failure_destination(&name)),
         ..TriggerOptions::default()
     };
     let call = if operator.world.global().is_some_and(|it| it.triggers().contains_key(&name)) {
         TriggerCall::Update(UpdateTriggerRequest { name, options })
     } else {
-        let (table, origin) = (trigger.table.to_owned(), trigger.region.is_none());
+        let table = trigger.table.to_owned();
+        let origin = trigger.region.is_none();
         TriggerCall::Create(CreateTriggerRequest {
             name,
             table,
@@ -78,9 +81,9 @@ async fn configure(operator: &mut Session, trigger: Trigger, paused: bool) -> bo
 pub async fn run(world: Arc<World>) {
     let mut operator = Session::new(&world, "triggers");
     for trigger in
-        triggers(&world.plan).into_iter().cycle().take_while(|_| world.is_turbulent.load(Relaxed))
+        triggers(&world.plan).into_iter().cycle().take_while(|_| world.is_fault_phase.load(Relaxed))
     {
-        let paused = operator.dice.chance(200);
+        let paused = operator.random.chance(200);
         configure(&mut operator, trigger, paused).await;
         operator.pause(0, 5_000).await;
     }
@@ -104,16 +107,14 @@ pub fn check(world: &World) -> Result<(), Violation> {
         let sites = regions.filter_map(|region| Some(world.hosts_of(region).first()?.site));
         // The stream of a strong table begins again in a rebuilt region.
         for site in sites.filter(|site| trigger.table != STRONG || site.generation == 0) {
-            let (expected, mut received) =
-                (expected(world, trigger, site), world.handlers.values(trigger.name, site));
+            let expected = expected_deliveries(world, trigger, site);
+            let mut received = world.handlers.values(trigger.name, site);
             for key in BTreeSet::from_iter(expected.keys().chain(received.keys()).cloned()) {
-                let (expected, received) = (
-                    expected.get(&key).map_or(&[][..], Vec::as_slice),
-                    received.remove(&key).unwrap_or_default(),
-                );
+                let expected = expected.get(&key).map_or(&[][..], Vec::as_slice);
+                let received = received.remove(&key).unwrap_or_default();
                 let mut rest = received.iter().peekable();
                 let is_met =
-                    |it: &Expected| rest.next_if_eq(&&it.value).is_some() || it.is_optional;
+                    |it: &ExpectedDelivery| rest.next_if_eq(&&it.value).is_some() || it.is_optional;
                 if !expected.iter().all(is_met) || rest.next().is_some() {
                     let name = trigger.name;
                     let detail = format!(
@@ -128,18 +129,23 @@ pub fn check(world: &World) -> Result<(), Violation> {
 }
 
 #[derive(Debug)]
-struct Expected {
+struct ExpectedDelivery {
     value: Option<u64>,
     is_optional: bool,
 }
 
-fn expected(world: &World, trigger: Trigger, site: Site) -> BTreeMap<String, Vec<Expected>> {
+fn expected_deliveries(
+    world: &World,
+    trigger: Trigger,
+    site: Site,
+) -> BTreeMap<String, Vec<ExpectedDelivery>> {
     let table = world.table(world.plan.home, trigger.table);
     let changes = table.map(|it| world.changes.of(it.id)).unwrap_or_default();
     let earlier = (0..site.generation).map(|generation| Site { generation, ..site });
     let earlier = Vec::from_iter(earlier.map(|it| (it, world.handlers.values(trigger.name, it))));
     let received = world.handlers.values(trigger.name, site);
-    // A predecessor has delivered the change or a later one, or a later one has superseded it elsewhere.
+    // The change is optional if a predecessor region has delivered it or a later change, or if it was superseded in
+    // another region.
     let is_obsolete = |change: &Change| {
         let mut others =
             changes.iter().filter(|it| it.key == change.key && it.version >= change.version);
@@ -169,7 +175,8 @@ fn expected(world: &World, trigger: Trigger, site: Site) -> BTreeMap<String, Vec
                 .is_some_and(|it| !is_own(it))
         })
     };
-    let (mut values, mut latest) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
+    let mut values = BTreeMap::<_, Vec<_>>::new();
+    let mut latest = BTreeMap::new();
     for change in changes.iter().filter(|it| it.site == site || trigger.table == STRONG) {
         let before = latest.insert(&change.key, change.value).flatten();
         let is_inherited = site.generation > 0
@@ -196,7 +203,7 @@ fn expected(world: &World, trigger: Trigger, site: Site) -> BTreeMap<String, Vec
             values
                 .entry(change.key.clone())
                 .or_default()
-                .push(Expected { value: change.value, is_optional });
+                .push(ExpectedDelivery { value: change.value, is_optional });
         }
     }
     values

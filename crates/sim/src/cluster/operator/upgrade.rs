@@ -9,7 +9,7 @@ use meridian_control::feature_level::FeatureLevel;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Repeats the command for as long as the turbulence lasts.
+/// Repeats the command until it succeeds or the fault phase ends.
 pub async fn run(world: Arc<World>) {
     if !world.plan.enables(Event::UpgradeFinalized) {
         return;
@@ -17,10 +17,10 @@ pub async fn run(world: Arc<World>) {
     let mut operator = Session::new(&world, "upgrade");
     operator.pause(0, 15_000).await;
     check_not_finalized(&world);
-    while world.is_turbulent.load(Relaxed) {
+    while world.is_fault_phase.load(Relaxed) {
         match operator.call(|_| true, AdminCall::FinalizeUpgrade).await {
             Ok(_) => return world.journal.count(Event::UpgradeFinalized),
-            Err(why) => operator.wait(why).await,
+            Err(reason) => operator.wait(reason).await,
         }
     }
 }
@@ -32,17 +32,21 @@ pub async fn finish(world: &Arc<World>) {
     }
     let mut operator = Session::new(world, "upgrade");
     while world.feature_level() < FeatureLevel::LATEST {
-        operator.insist(|_| true, AdminCall::FinalizeUpgrade).await;
+        operator.retry_until_ok(|_| true, AdminCall::FinalizeUpgrade).await;
         operator.wait("a node lacks the new feature level").await;
     }
 }
 
 fn check_not_finalized(world: &World) {
     for node in world.hosts().iter().filter_map(|host| host.node()) {
-        let level =
-            node.identity_file.feature_level().max(node.control.global_state().feature_level());
+        let level = node
+            .context
+            .identity_file
+            .feature_level()
+            .max(node.context.control.global_state().feature_level());
         if level > world.plan.feature_level {
-            let detail = format!("node {} has level {level} without a finalization", node.id());
+            let detail =
+                format!("node {} has level {level} without a finalization", node.context.id());
             world.journal.violation("feature-level", detail);
         }
     }

@@ -1,20 +1,26 @@
 //! Which tables, features, faults and actions a plan can have, and how likely they are.
 
 use super::Plan;
-use super::shape::{REGIONS, STRONG_REGIONS};
+use super::placement::STRONG_REGIONS;
+use super::shape::REGIONS;
 use crate::cluster::record::event::Event;
+use crate::cluster::workload::tables::ACCOUNTS;
 use meridian_control::feature_level::FeatureLevel;
 
-/// The chance of what needs a rare table or shape, whose seeds would otherwise seldom exercise it.
+/// The probability, per mille, of an event that needs a rare table or cluster shape and would otherwise seldom occur.
 const LIKELY: u64 = 600;
 
 impl Plan {
     /// The chance in a thousand with which an event is enabled. It is zero if the plan lacks what the event needs.
     pub(super) fn chance(&self, event: Event, usual: u64) -> u64 {
         use Event::*;
-        let (has, regions, level) =
-            (|event| self.enables(event), self.regions().len(), self.feature_level.0);
+        let has = |event| self.enables(event);
+        let regions = self.regions().len();
+        let level = self.feature_level.0;
         let is_global = regions > 1;
+        let can_place = self.nodes.len() == STRONG_REGIONS && level >= 5;
+        let changes_mode = self.strong.is_some_and(|it| it.changes_mode);
+        let has_backups = || has(AccountsTable) && !self.may_leave_home(ACCOUNTS);
         let (is_possible, chance) = match event {
             // Tables.
             ColdTable | MovedTable => (is_global, usual),
@@ -37,14 +43,22 @@ impl Plan {
             AllClocksStep => (level >= 3 && !has(DaysPass), usual / 2),
             Rewinds => (has(ReturningTable) && level >= 4, LIKELY),
             Settings => (true, LIKELY),
+            // Placements.
+            StrongAccounts => (can_place && has(AccountsTable), LIKELY),
+            StrongSessions => (can_place && has(TimeToLive), LIKELY),
+            StrongOrders => (can_place && has(OrdersTable), usual / 2),
+            SeparateConversions => (changes_mode && self.placed_tables().len() > 1, usual),
+            // The clients of `orders` use only the home region.
+            KeeperDrawn => (changes_mode && can_place && !has(StrongOrders), usual),
             // Faults.
-            ObjectsDamaged => (has(AccountsTable), usual),
+            ObjectsDamaged => (has_backups(), usual),
             RegionsSeparated => (self.nodes.len() > 1, usual),
             LeaderIsolated => (has(RegistersTable) || has(StrongTable), LIKELY),
             SlowProgress => (self.batch_size_max.is_some(), LIKELY),
             // Actions on regions.
             Evacuation | RegionOutage => (is_global, usual.midpoint(LIKELY)),
             RegionDestroyed | EvacuationAborted => (is_global, usual),
+            RegionDestroyedAtStep => (can_place && self.strong.is_some(), usual.midpoint(LIKELY)),
             RegionReturns => (has(ReturningTable), 1000),
             ColdStart => (has(ReturningTable), usual),
             MajorityOfLogsLost => (is_global, LIKELY),
@@ -63,11 +77,12 @@ impl Plan {
             DeletionRaced => (has(ScratchTable) && is_global, usual),
             ReplicaReadded => (has(ScratchTable) && regions > 2, usual),
             Restore => (has(ItemsTable) || has(StrongTable), usual),
-            ModeChanged => (self.strong.is_some_and(|it| it.changes_mode), 1000),
+            ModeChanged => (changes_mode, 1000),
+            ExpiryDisabled => (has(StrongSessions), usual),
             TableMoved => (has(MovedTable), 1000),
             ReplicaCycled => (has(RoamingTable), 1000),
-            OnDemandBackup => (has(AccountsTable), LIKELY),
-            PointInTimeRestore | Export => (has(AccountsTable), usual.midpoint(LIKELY)),
+            OnDemandBackup => (has_backups(), LIKELY),
+            PointInTimeRestore | Export => (has_backups(), usual.midpoint(LIKELY)),
             TablesSwapped => (has(SwappedTables), 1000),
             TableSplit | Comparison => (level >= 3, usual),
             // A restore test would report the damage as well.

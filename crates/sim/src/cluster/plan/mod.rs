@@ -4,18 +4,20 @@
 //! ways that an even mix would rarely produce (swarm testing).
 
 mod chances;
+mod placement;
 mod script;
 mod shape;
 #[cfg(test)]
 mod tests;
 
+pub use placement::StrongPlan;
 pub use script::{Step, When};
-pub use shape::{REGIONS, Site, StrongPlan, is_large};
+pub use shape::{REGIONS, Site, is_large};
 
 use crate::cluster::record::event::{Event, Kind};
 use crate::cluster::workload::tables::{COLD, ITEMS, MOVED, RETURNING};
 use crate::cluster::workload::{WORKLOADS, Workload};
-use crate::random::Dice;
+use crate::random::Random;
 use meridian_base::NodeId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::rpo_limit::RpoLimit;
@@ -41,7 +43,7 @@ pub struct Plan {
     pub home: usize,
     pub partitions: u32,
     /// The one-way latency between regions.
-    pub far_ms: u64,
+    pub inter_region_latency_ms: u64,
     pub sync_ms_max: u64,
     pub has_sync_stalls: bool,
     pub memtable_bytes: usize,
@@ -68,49 +70,50 @@ pub struct Plan {
     pub feature_level: FeatureLevel,
     /// The longest time for which a proposal or a planner's step is held.
     pub hold_ms_max: u64,
-    /// Its shapes, tables and features.
-    setting: BTreeSet<Event>,
+    /// The enabled cluster shapes, tables, features and placements.
+    enabled_events: BTreeSet<Event>,
     /// In the order of their times.
     pub steps: Vec<Step>,
 }
 
 impl Plan {
     pub fn of(seed: u64) -> Plan {
-        let mut dice = Dice::of(seed, "limits");
+        let mut random = Random::of(seed, "limits");
         let mut plan = Plan {
             seed,
             nodes: Vec::new(),
             home: 0,
-            partitions: if dice.chance(600) { 1 } else { 2 },
-            far_ms: dice.between(5, 80),
-            sync_ms_max: dice.between(0, 8),
-            has_sync_stalls: dice.chance(300),
-            memtable_bytes: 16 << dice.between(10, 13),
-            segment_bytes: 16 << dice.between(10, 14),
-            auto_join: dice.chance(600),
-            auto_fail_ms: dice.chance(250).then_some(3_000),
-            repair_delay_ms: if dice.chance(300) { 4_000 } else { 300_000 },
-            idle_before_sleep: dice.chance(700).then_some(Duration::from_secs(2)),
-            awaits_cleanup: dice.chance(500),
-            splits: split_limits(&mut dice),
+            partitions: if random.chance(600) { 1 } else { 2 },
+            inter_region_latency_ms: random.between(5, 80),
+            sync_ms_max: random.between(0, 8),
+            has_sync_stalls: random.chance(300),
+            memtable_bytes: 16 << random.between(10, 13),
+            segment_bytes: 16 << random.between(10, 14),
+            auto_join: random.chance(600),
+            auto_fail_ms: random.chance(250).then_some(3_000),
+            repair_delay_ms: if random.chance(300) { 4_000 } else { 300_000 },
+            idle_before_sleep: random.chance(700).then_some(Duration::from_secs(2)),
+            awaits_cleanup: random.chance(500),
+            splits: split_limits(&mut random),
             split_table: ITEMS,
-            rpo_limit: dice.chance(300).then_some(RpoLimit::MIN),
+            rpo_limit: random.chance(300).then_some(RpoLimit::MIN),
             strong: None,
-            index_batch_interval: dice.chance(250).then_some(Duration::from_secs(2)),
-            point_cost_max: dice.chance(200).then_some(2),
-            batch_size_max: dice.chance(400).then(|| 3 + dice.place(6)),
+            index_batch_interval: random.chance(250).then_some(Duration::from_secs(2)),
+            point_cost_max: random.chance(200).then_some(2),
+            batch_size_max: random.chance(400).then(|| 3 + random.index(6)),
             feature_level: FeatureLevel::LATEST,
-            hold_ms_max: if dice.chance(150) { 60_000 } else { 15_000 },
-            setting: BTreeSet::new(),
+            hold_ms_max: if random.chance(150) { 60_000 } else { 15_000 },
+            enabled_events: BTreeSet::new(),
             steps: Vec::new(),
         };
-        plan.draw_regions(Dice::of(seed, "regions"));
-        plan.draw_feature_level(Dice::of(seed, "feature level"));
-        plan.draw_tables(Dice::of(seed, "tables"));
+        plan.draw_regions(Random::of(seed, "regions"));
+        plan.draw_feature_level(Random::of(seed, "feature level"));
+        plan.draw_tables(Random::of(seed, "tables"));
         for feature in Event::of_kind(Kind::Feature) {
-            let is_drawn = Dice::of(seed, feature.name()).chance(plan.chance(feature, 300));
-            plan.setting.extend(is_drawn.then_some(feature));
+            let is_drawn = Random::of(seed, feature.name()).chance(plan.chance(feature, 300));
+            plan.enabled_events.extend(is_drawn.then_some(feature));
         }
+        plan.draw_placement();
         plan.steps = script::draw(&plan);
         plan
     }
@@ -123,7 +126,7 @@ impl Plan {
             nodes: vec![3; 3],
             home: 0,
             partitions,
-            far_ms: 1,
+            inter_region_latency_ms: 1,
             memtable_bytes: 16 << 20,
             segment_bytes: 16 << 20,
             auto_join: false,
@@ -132,24 +135,25 @@ impl Plan {
             rpo_limit: None,
             strong: None,
             feature_level: FeatureLevel::LATEST,
-            setting: BTreeSet::new(),
+            enabled_events: BTreeSet::new(),
             steps: Vec::new(),
             ..(0..).map(Plan::of).find(has_leases).expect("most nodes have read leases")
         }
     }
 
-    fn draw_tables(&mut self, mut dice: Dice) {
+    fn draw_tables(&mut self, mut random: Random) {
         let tickets = |it: &'static Workload| std::iter::repeat_n(it, it.weight);
         let possible = WORKLOADS.iter().filter(|it| self.chance(it.event, 1) > 0);
         let mut tickets: Vec<_> = possible.flat_map(tickets).collect();
-        for _ in 0..dice.between(1, TABLES_MAX) {
-            let Some(drawn) = dice.pick(&tickets) else { break };
+        for _ in 0..random.between(1, TABLES_MAX) {
+            let Some(drawn) = random.pick(&tickets) else { break };
             tickets.retain(|it| it.event != drawn.event);
-            self.setting.insert(drawn.event);
+            self.enabled_events.insert(drawn.event);
         }
         let tables: Vec<_> = self.workloads().map(|it| it.table).collect();
-        self.split_table = dice.pick(&tables).unwrap_or(ITEMS);
-        self.strong = self.enables(Event::StrongTable).then(|| StrongPlan::draw(self, &mut dice));
+        self.split_table = random.pick(&tables).unwrap_or(ITEMS);
+        self.strong =
+            self.enables(Event::StrongTable).then(|| StrongPlan::draw(self, 400, &mut random));
         if self.regions().len() == 1 || self.bounded_tables().next().is_none() {
             self.rpo_limit = None;
         }
@@ -178,36 +182,37 @@ impl Plan {
         [ITEMS, COLD].into_iter().filter(|name| self.has_table(name))
     }
 
-    /// Its shapes, tables and features.
-    pub fn setting(&self) -> impl Iterator<Item = Event> {
-        self.setting.iter().copied()
+    /// The enabled cluster shapes, tables, features and placements.
+    pub fn enabled_events(&self) -> impl Iterator<Item = Event> {
+        self.enabled_events.iter().copied()
     }
 
-    /// Whether an event is part of its setting or of its script.
+    /// Whether the event is an enabled shape, table or feature, or occurs in the script.
     pub fn enables(&self, event: Event) -> bool {
-        self.setting.contains(&event) || self.steps.iter().any(|step| step.event == event)
+        self.enabled_events.contains(&event) || self.steps.iter().any(|step| step.event == event)
     }
 
-    /// How far the clocks of a region are ahead. An RPO limit is checked in true time, which excludes that.
+    /// How far the clocks of a region are ahead. An RPO limit is checked in true time, so a plan with a limit has no
+    /// such offset.
     pub fn clock_lead(&self, region: usize) -> Duration {
         let differ =
             self.rpo_limit.is_none() && self.strong.is_some_and(|it| it.has_regional_clocks);
         Duration::from_millis(if differ { REGION_CLOCK_STEP_MS * region as u64 } else { 0 })
     }
 
-    /// One node in five has the setting off, and must honour the leases of the others.
+    /// One node in five has read leases disabled, and must honour the leases of the others.
     pub fn has_read_leases(&self, node: NodeId) -> bool {
-        Dice::of(self.seed, "read leases").fork(node.0).chance(800)
+        Random::of(self.seed, "read leases").fork(node.0).chance(800)
     }
 }
 
 /// An item has about 15 bytes, and a busy table gets about 20 requests per second.
-fn split_limits(dice: &mut Dice) -> SplitLimits {
+fn split_limits(random: &mut Random) -> SplitLimits {
     let mut limits = SplitLimits::default();
-    if dice.chance(200) {
-        limits.bytes = dice.between(300, 700);
+    if random.chance(200) {
+        limits.bytes = random.between(300, 700);
     }
-    if dice.chance(150) {
+    if random.chance(150) {
         (limits.requests_per_second, limits.sustained) = (4, Duration::from_secs(6));
     }
     limits

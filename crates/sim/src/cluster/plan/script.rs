@@ -5,7 +5,7 @@
 
 use super::Plan;
 use crate::cluster::record::event::{Event, Kind};
-use crate::random::Dice;
+use crate::random::Random;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -22,7 +22,7 @@ const GRACE: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum When {
-    /// It changes how other steps or the nodes behave.
+    /// The step has no start time, and changes how other steps or the nodes behave.
     Throughout,
     /// This long after the nodes were started.
     Setup(Duration),
@@ -32,7 +32,7 @@ pub enum When {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
-    /// Its position in the complete script.
+    /// The step's index in the complete script.
     pub number: usize,
     pub when: When,
     pub event: Event,
@@ -40,9 +40,9 @@ pub struct Step {
 }
 
 impl Step {
-    /// The source of its details, such as the node and the duration.
-    pub(crate) fn dice(&self) -> Dice {
-        Dice::new(self.stream, 0)
+    /// The random stream that selects the step's details, such as the node and the duration.
+    pub(crate) fn random(&self) -> Random {
+        Random::new(self.stream, 0)
     }
 }
 
@@ -78,20 +78,20 @@ struct Writer<'a> {
 }
 
 pub(super) fn draw(plan: &Plan) -> Vec<Step> {
-    let mut dice = Dice::of(plan.seed, "script");
-    let mut writer = Writer { plan, permille: dice.within(PERMILLE), steps: Vec::new() };
-    for event in writer.select(Event::ALL.iter().copied().filter(|it| it.is_standing()), 0) {
-        writer.add(When::Throughout, event, &mut dice);
+    let mut random = Random::of(plan.seed, "script");
+    let mut writer = Writer { plan, permille: random.within(PERMILLE), steps: Vec::new() };
+    for event in writer.select(Event::ALL.iter().copied().filter(|it| it.is_untimed()), 0) {
+        writer.add(When::Throughout, event, &mut random);
     }
-    if dice.chance(150) {
+    if random.chance(150) {
         let faults = writer.select(Event::of_kind(Kind::Fault), 0);
-        writer.add_faults(&faults, 0..=dice.within(EPISODE_MS), When::Setup, &mut dice.fork(0));
+        writer.add_faults(&faults, 0..=random.within(EPISODE_MS), When::Setup, &mut random.fork(0));
     }
     let mut begin_ms = 0;
-    for episode in 1..=dice.within(EPISODES) {
-        let end_ms = begin_ms + dice.within(EPISODE_MS);
+    for episode in 1..=random.within(EPISODES) {
+        let end_ms = begin_ms + random.within(EPISODE_MS);
         writer.add_episode(episode, begin_ms..=end_ms);
-        begin_ms = end_ms + dice.within(PAUSE_MS);
+        begin_ms = end_ms + random.within(PAUSE_MS);
     }
     let mut steps = writer.steps;
     steps.sort_by_key(|step| step.when);
@@ -99,32 +99,32 @@ pub(super) fn draw(plan: &Plan) -> Vec<Step> {
 }
 
 impl Writer<'_> {
-    /// It draws by name, so that a new event does not change what else a seed enables.
-    fn dice(&self, event: Event, episode: u64) -> Dice {
-        Dice::of(self.plan.seed, event.name()).fork(episode)
+    /// The stream depends on the event's name, so that a new event does not change what else a seed enables.
+    fn random(&self, event: Event, episode: u64) -> Random {
+        Random::of(self.plan.seed, event.name()).fork(episode)
     }
 
     fn select(&self, events: impl Iterator<Item = Event>, episode: u64) -> Vec<Event> {
         let chance = |event| self.plan.chance(event, self.permille);
-        events.filter(|event| self.dice(*event, episode).chance(chance(*event))).collect()
+        events.filter(|event| self.random(*event, episode).chance(chance(*event))).collect()
     }
 
-    fn add(&mut self, when: When, event: Event, dice: &mut Dice) {
-        self.steps.push(Step { number: 0, when, event, stream: dice.any() });
+    fn add(&mut self, when: When, event: Event, random: &mut Random) {
+        self.steps.push(Step { number: 0, when, event, stream: random.any() });
     }
 
     fn add_episode(&mut self, episode: u64, span_ms: RangeInclusive<u64>) {
         let timed = |kinds: [Kind; 2]| {
-            kinds.into_iter().flat_map(Event::of_kind).filter(|event| !event.is_standing())
+            kinds.into_iter().flat_map(Event::of_kind).filter(|event| !event.is_untimed())
         };
         let faults = self.select(timed([Kind::Fault, Kind::Targeted]), episode);
-        let mut dice = Dice::of(self.plan.seed, "faults").fork(episode);
-        self.add_faults(&faults, span_ms.clone(), When::Load, &mut dice);
+        let mut random = Random::of(self.plan.seed, "faults").fork(episode);
+        self.add_faults(&faults, span_ms.clone(), When::Load, &mut random);
         for action in self.select(timed([Kind::Loss, Kind::Action]), episode) {
-            let mut dice = self.dice(action, episode).fork(1);
-            for _ in 0..dice.between(1, action.repeats_max()) {
-                let at = Duration::from_millis(dice.within(span_ms.clone()));
-                self.add(When::Load(at), action, &mut dice);
+            let mut random = self.random(action, episode).fork(1);
+            for _ in 0..random.between(1, action.repeats_max()) {
+                let at = Duration::from_millis(random.within(span_ms.clone()));
+                self.add(When::Load(at), action, &mut random);
             }
         }
     }
@@ -134,13 +134,13 @@ impl Writer<'_> {
         faults: &[Event],
         span_ms: RangeInclusive<u64>,
         when: fn(Duration) -> When,
-        dice: &mut Dice,
+        random: &mut Random,
     ) {
-        let interval_ms = dice.within(FAULT_INTERVAL_MS);
-        let mut at_ms = span_ms.start() + dice.below(interval_ms);
-        while let Some(fault) = dice.pick(faults).filter(|_| span_ms.contains(&at_ms)) {
-            self.add(when(Duration::from_millis(at_ms)), fault, dice);
-            at_ms += dice.below(interval_ms);
+        let interval_ms = random.within(FAULT_INTERVAL_MS);
+        let mut at_ms = span_ms.start() + random.below(interval_ms);
+        while let Some(fault) = random.pick(faults).filter(|_| span_ms.contains(&at_ms)) {
+            self.add(when(Duration::from_millis(at_ms)), fault, random);
+            at_ms += random.below(interval_ms);
         }
     }
 }

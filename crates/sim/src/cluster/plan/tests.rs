@@ -13,17 +13,20 @@ fn seeds_have_one_to_three_tables_and_a_tenth_has_nine_nodes() {
 
 #[test]
 fn some_plan_enables_each_event() {
-    let events =
-        |plan: Plan| Vec::from_iter(plan.setting().chain(plan.steps.iter().map(|it| it.event)));
+    let events = |plan: Plan| {
+        Vec::from_iter(plan.enabled_events().chain(plan.steps.iter().map(|it| it.event)))
+    };
     let enabled = BTreeSet::from_iter(plans().flat_map(events));
-    let never = Event::ALL.iter().filter(|it| it.kind() != Kind::State && !enabled.contains(it));
+    let planned = Event::ALL.iter().filter(|it| !matches!(it.kind(), Kind::State | Kind::LostAt));
+    let never = planned.filter(|it| !enabled.contains(it));
     assert_eq!(Vec::from_iter(never), Vec::<&Event>::new());
 }
 
 #[test]
 fn removing_steps_leaves_the_others_unchanged() {
     let mut plan = Plan::of(7);
-    let (all, last) = (plan.steps.clone(), plan.steps.len() - 1);
+    let all = plan.steps.clone();
+    let last = plan.steps.len() - 1;
     plan.keep_steps(&[1, last].into());
     assert_eq!(plan.steps, [all[1], all[last]]);
 }

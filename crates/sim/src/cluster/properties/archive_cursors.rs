@@ -1,6 +1,7 @@
 //! The property `archive-cursors`: a shared partition keeps the home region's archive cursor until it is sealed, whatever
 //! the recovery settings of the other regions. Without the cursor, changes are trimmed before they are archived.
 
+use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use meridian_base::PartitionId;
 use meridian_partition::Consumer;
@@ -12,9 +13,14 @@ pub struct ArchiveCursors(BTreeMap<PartitionId, u64>);
 
 impl ArchiveCursors {
     pub fn check(&mut self, world: &World) {
+        // The home region may then lose its replicas, and its cursors with them.
+        if world.plan.enables(Event::KeeperDrawn) {
+            return;
+        }
         let nodes = world.hosts_of(world.plan.home).into_iter().filter_map(|host| host.node());
-        for hosted in nodes.flat_map(|node| node.hosting.partitions()) {
-            let (id, (header, marks)) = (hosted.spec.partition, hosted.replica.state());
+        for hosted in nodes.flat_map(|node| node.context.hosting.partitions()) {
+            let id = hosted.spec.partition;
+            let (header, marks) = hosted.replica.state();
             let Some(index) = header.applied.map(|applied| applied.index.0) else { continue };
             if !id.is_cluster_wide() || marks.seal.is_some() {
                 continue;

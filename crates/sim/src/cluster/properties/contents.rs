@@ -7,6 +7,7 @@
 
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::{REGIONS, Site};
+use crate::cluster::properties::partition_map;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route, values};
 use crate::cluster::workload::tables::{
@@ -38,18 +39,19 @@ pub fn compare(
 
 /// Returns the first property that does not hold yet.
 pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
+    partition_map::check(world)?;
     let sessions = world.plan.enables(Event::TimeToLive).then_some(SESSIONS);
     let others = [SCRATCH, ROAMING, STRONG].into_iter().filter(|name| world.plan.has_table(name));
     let names = Vec::from_iter(world.plan.global_tables().chain(others).chain(sessions));
     for name in names {
         let mut first: BTreeMap<TableId, Contents> = BTreeMap::new();
         for (region, region_name) in world.plan.regions().zip(REGIONS) {
-            let violated = |property, why| Violation {
+            let violated = |property, reason| Violation {
                 property,
-                detail: format!("{name} in {region_name}: {why}"),
+                detail: format!("{name} in {region_name}: {reason}"),
             };
             let Some(table) = world.table(region, name) else {
-                // `health` has checked which regions have the strong table.
+                // `health` has checked which regions have the placed tables.
                 if name == SCRATCH
                     || [STRONG, SESSIONS, ROAMING].contains(&name) && region != world.plan.home
                 {
@@ -67,22 +69,22 @@ pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
             } else if name == ROAMING {
                 cold_items::check(world, table.id, &found)
             } else {
-                compare(world, table.id, &found, &expected(world, table.id))
+                compare(world, table.id, &found, &expected_contents(world, table.id))
             };
             let first = first.entry(table.id).or_insert_with(|| found.clone());
             is_correct
                 .and_then(|()| compare(world, table.id, &found, first))
-                .map_err(|why| violated("convergence", why))?;
+                .map_err(|reason| violated("convergence", reason))?;
             if table.index(VECTOR_INDEX).is_some() {
                 vectors::check(&mut client, &items)
                     .await
-                    .map_err(|why| violated("indexes", why))?;
+                    .map_err(|reason| violated("indexes", reason))?;
             }
             if table.index(INDEX).is_some() {
                 let entries = client.scan(name, Some(INDEX)).await.map_err(unreadable)?;
                 let indexed = values(items.iter().filter(|item| item.get("g").is_some()));
                 compare(world, table.id, &values(&entries), &indexed)
-                    .map_err(|why| violated("indexes", why))?;
+                    .map_err(|reason| violated("indexes", reason))?;
                 if entries.len() != indexed.len() {
                     return Err(violated("indexes", "an item has several entries".to_owned()));
                 }
@@ -92,7 +94,7 @@ pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
     Ok(())
 }
 
-fn expected(world: &World, table: TableId) -> Contents {
+fn expected_contents(world: &World, table: TableId) -> Contents {
     let winners = world.changes.winners(table).into_iter();
     winners.filter_map(|(key, change)| Some((key, change.value?))).collect()
 }
@@ -100,7 +102,7 @@ fn expected(world: &World, table: TableId) -> Contents {
 /// Each of its keys is written once. Removing the replica of a Lost region gives up that region's
 /// stranded writes, so only the writes of the other regions must be present.
 fn check_scratch(world: &World, table: TableId, found: &Contents) -> Result<(), String> {
-    let lost = world.ever_lost.lock().expect("no holder panics").clone();
+    let lost = world.ever_lost.lock().expect("the lock is not poisoned").clone();
     let is_kept = |region| region == world.plan.home || !lost.contains(&region);
     let mut kept = world.changes.of(table).into_iter().filter(|change| is_kept(change.site.region));
     if let Some(change) = kept.find(|change| found.get(&change.key) != change.value.as_ref()) {
@@ -115,7 +117,8 @@ fn check_scratch(world: &World, table: TableId, found: &Contents) -> Result<(), 
 /// Compares digests, as `meridian verify` does, until every replica was at the same log index as another one.
 pub async fn check_replicas(world: &Arc<World>) {
     let operator = Session::new(world, "verify");
-    let (mut first, mut compared) = (BTreeMap::new(), BTreeSet::new());
+    let mut first = BTreeMap::new();
+    let mut compared = BTreeSet::new();
     loop {
         for (site, digest) in digests(world).await {
             let Digest { partition, applied, node, .. } = digest;
@@ -132,7 +135,7 @@ pub async fn check_replicas(world: &Arc<World>) {
             }
         }
         let missing = world.hosts().into_iter().find_map(|host| {
-            let state = host.node()?.control.region_state();
+            let state = host.node()?.context.control.region_state();
             let missing = state.partitions().values().find(|record| {
                 let voters = &record.replicas.voters;
                 record.stage.is_active()
@@ -154,7 +157,7 @@ async fn digests(world: &World) -> Vec<(Site, Digest)> {
         let journal = Arc::clone(&world.journal);
         let response = host.call(|node| async move {
             let tables: Vec<String> =
-                node.control.region_state().tables().keys().cloned().collect();
+                node.context.control.region_state().tables().keys().cloned().collect();
             let mut digests = Vec::new();
             for table in tables {
                 let call = AdminCall::Digest { table, partition: None };

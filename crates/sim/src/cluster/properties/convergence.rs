@@ -1,4 +1,4 @@
-//! Properties that a healthy cluster must satisfy soon, but not at once.
+//! Retries the checks of properties that a healthy cluster must satisfy eventually.
 
 use crate::cluster::world::World;
 use meridian_runtime as rt;
@@ -23,10 +23,10 @@ pub fn within(world: &World, timeout: Duration) -> Attempts<'_> {
 
 impl Attempts<'_> {
     /// Takes the result of a check, and returns whether to repeat it. A failure after the deadline is a violation.
-    pub async fn again(&self, property: &'static str, checked: Result<(), String>) -> bool {
-        let Err(why) = checked else { return false };
+    pub async fn should_retry(&self, property: &'static str, checked: Result<(), String>) -> bool {
+        let Err(reason) = checked else { return false };
         if rt::now() >= self.deadline {
-            self.world.journal.violation(property, why);
+            self.world.journal.violation(property, reason);
             return false;
         }
         rt::sleep(INTERVAL).await;

@@ -23,10 +23,12 @@ enum Destination {
 
 impl Cursors {
     pub fn check(&mut self, world: &World, site: Site, node: &Node) {
-        let state = node.control.region_state();
+        let state = node.context.control.region_state();
         let Some(table) = state.tables().get(ITEMS) else { return };
         let index = table.index(INDEX).map(|index| index.id);
-        for hosted in node.hosting.partitions().iter().filter(|it| it.spec.table == table.id) {
+        for hosted in
+            node.context.hosting.partitions().iter().filter(|it| it.spec.table == table.id)
+        {
             let partition = hosted.spec.partition;
             for (consumer, cursor) in &hosted.replica.marks().cursors {
                 // The backfill of an index supplies the items as of its first cursor, but not every change before it.
@@ -40,7 +42,8 @@ impl Cursors {
                 let Some(destination) = destination(world, node, site, *consumer, index) else {
                     continue;
                 };
-                let passed = world.changes.logged(table.id, (site, partition), positions);
+                let passed =
+                    world.changes.changes_at_positions(table.id, site, partition, positions);
                 if let Some(lost) = passed.iter().find(|it| !destination.has(world, table.id, it)) {
                     let detail = format!(
                         "partition {partition} of {site} has saved position {cursor} for {consumer:?}, \
@@ -63,7 +66,7 @@ fn destination(
 ) -> Option<Destination> {
     match consumer {
         Consumer::Region(number) => {
-            let global = node.control.global_state();
+            let global = node.context.control.global_state();
             let (name, _) = global.region_numbered(number)?;
             let region = world.plan.regions().find(|region| REGIONS[*region] == name)?;
             let first = Site { region, generation: 0 };
@@ -77,7 +80,7 @@ fn destination(
 }
 
 impl Destination {
-    /// Whether it has stored the change, or does not need it.
+    /// Whether the destination has stored the change, or does not need it.
     fn has(self, world: &World, table: TableId, change: &Change) -> bool {
         match self {
             Destination::Region(site) => {

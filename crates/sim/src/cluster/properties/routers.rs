@@ -1,6 +1,6 @@
 //! Connected routers converge, and return to a rebuilt region by themselves.
 
-use crate::cluster::operator::failback::return_others;
+use crate::cluster::operator::failback::fail_back_others;
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
@@ -12,7 +12,7 @@ use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// It allows for a return to a preferred region, which waits for its nodes to start and for a handover.
+/// The timeout allows for a return to a preferred region, which waits for its nodes to start and for a handover.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// failbacks, which would reunite the routers anyway.
 pub async fn await_convergence(world: &World) {
     let deadline = rt::now() + CONVERGENCE_TIMEOUT;
-    while let Some(regions) = split(world) {
+    while let Some(regions) = diverging_regions(world) {
         if rt::now() >= deadline {
             return world.journal.violation(PROPERTY, format!("the routers stay in {regions:?}"));
         }
@@ -28,20 +28,22 @@ pub async fn await_convergence(world: &World) {
     }
 }
 
-/// The routers' regions, if they differ although they must not. They may during an evacuation, whose target a router
-/// can have missed, and after a rebuild, which the operator may have to end at each router.
-fn split(world: &World) -> Option<Vec<&'static str>> {
-    let are_active = world.plan.regions().all(|at| world.status(at) == Some(RegionStatus::Active));
+/// Returns the routers' regions if they differ without a valid reason. Routers may differ during an evacuation, because
+/// one can have missed its target, and after a rebuild, which the operator may have to report to each router.
+fn diverging_regions(world: &World) -> Option<Vec<&'static str>> {
+    let are_active =
+        world.plan.regions().all(|region| world.status(region) == Some(RegionStatus::Active));
     let regions: Vec<_> =
         (0..ROUTERS).map(|router| REGIONS[world.routers.current(router)]).collect();
     let differ = regions.iter().any(|name| *name != regions[0]);
-    (are_active && differ && !world.routers.await_rebuild()).then_some(regions)
+    (are_active && differ && !world.routers.is_awaiting_rebuild()).then_some(regions)
 }
 
-/// Waits until no router keeps away from a region because of its rebuild. The routers must notice its end by themselves
-/// if one operation adds and fills the region. Otherwise, or if that operation fails, the operator tells them.
+/// Waits until no router avoids a region because of its rebuild. The routers must notice its end by themselves if one
+/// operation adds and fills the region. Otherwise, or if that operation fails, the operator tells them.
 pub async fn await_return(operator: &mut Session, region: usize) {
-    let (world, name) = (Arc::clone(&operator.world), REGIONS[region]);
+    let world = Arc::clone(&operator.world);
+    let name = REGIONS[region];
     let is_automatic = |global: Arc<GlobalState>| {
         let operation = global.operation(name, Kind::Add);
         operation.is_some_and(|it| it.is_running() || it.is_completed())
@@ -49,11 +51,11 @@ pub async fn await_return(operator: &mut Session, region: usize) {
             && world.status(region) == Some(RegionStatus::Active)
     };
     while world.global().is_some_and(is_automatic) {
-        if !world.routers.await_rebuild() {
+        if !world.routers.is_awaiting_rebuild() {
             return world.journal.count(Event::RebuildNoticed);
         }
-        // The backfill of another table may need them.
-        return_others(operator, region).await;
+        // The backfill of another table may need the other regions.
+        fail_back_others(operator, region).await;
         operator.wait("a router does not return to the rebuilt region").await;
     }
     world.routers.readmit(region);

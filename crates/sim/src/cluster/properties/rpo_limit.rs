@@ -39,7 +39,8 @@ pub fn check(world: &World) {
     let Some(limit) = world.plan.rpo_limit else { return };
     sample_waivers(world);
     for exposure in world.changes.take_exposures() {
-        if exposure.span_ms() > limit.ms() && !world.waivers.apply(exposure.site.region, rt::now())
+        if exposure.span_ms() > limit.ms()
+            && !world.waivers.is_waived(exposure.site.region, rt::now())
         {
             let history = world.changes.history(exposure.table, &exposure.oldest.0);
             let span_ms = exposure.span_ms();

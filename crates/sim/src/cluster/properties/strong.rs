@@ -1,10 +1,9 @@
-//! The Raft groups of [`STRONG`], which span the regions while it is a strong table.
+//! The Raft groups of the placed tables, which span the regions while the tables are strong.
 //!
-//! - `region-majority`: while the table is strong, no region holds a majority of a partition's voters.
-//! - For `liveness`: its groups have voters in exactly the regions that must have them.
+//! - `region-majority`: while the tables are strong, no region holds a majority of a partition's voters.
+//! - For `liveness`: their groups have voters in exactly the regions that must have them.
 
 use crate::cluster::plan::REGIONS;
-use crate::cluster::workload::tables::STRONG;
 use crate::cluster::world::World;
 use meridian_base::{NodeId, PartitionId};
 use meridian_control::region::TableRecord;
@@ -15,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 /// Whether a table is strong; none during a conversion or reversal.
 pub fn is_strong(table: &TableRecord) -> Option<bool> {
     match &table.global {
-        Some(global) if global.is_changing_mode() => None,
+        Some(global) if global.is_changing_consistency() => None,
         global => Some(global.as_ref().is_some_and(|global| global.strong.is_some())),
     }
 }
@@ -24,7 +23,7 @@ pub fn is_strong(table: &TableRecord) -> Option<bool> {
 fn groups(world: &World) -> BTreeMap<PartitionId, GroupStatus> {
     let mut newest = BTreeMap::<PartitionId, GroupStatus>::new();
     let nodes = world.hosts().into_iter().filter_map(|host| host.node());
-    for hosted in nodes.flat_map(|node| node.hosting.partitions()) {
+    for hosted in nodes.flat_map(|node| node.context.hosting.partitions()) {
         let id = hosted.spec.partition;
         if id.is_cluster_wide() {
             let status = hosted.group.status();
@@ -36,12 +35,9 @@ fn groups(world: &World) -> BTreeMap<PartitionId, GroupStatus> {
     newest
 }
 
-/// Whether a partition was split while its table was regional. It then stays in the home region.
-fn was_split(world: &World, id: PartitionId) -> bool {
-    world.region_state(world.plan.home).is_some_and(|state| match state.partitions().get(&id) {
-        Some(record) => state.split_of(record).is_some(),
-        None => !state.is_to_come(id),
-    })
+/// Whether a partition spans the regions. One that was split while its table was regional does not.
+fn is_spanning(world: &World, id: PartitionId) -> bool {
+    world.region_state(world.plan.home).is_some_and(|state| state.is_strong(id))
 }
 
 /// The most advanced status that each group has had. The running replicas can be behind it.
@@ -56,12 +52,13 @@ impl Majorities {
             }
             let decides = |region: &usize| {
                 status.configs.iter().all(|voters| {
-                    let own = voters.iter().filter(|voter| world.region_of(**voter) == *region);
-                    2 * own.count() > voters.len()
+                    let region_voters =
+                        voters.iter().filter(|voter| world.region_of(**voter) == *region);
+                    2 * region_voters.count() > voters.len()
                 })
             };
-            if world.is_strong.load(Relaxed)
-                && !was_split(world, id)
+            if world.placement.is_strong.load(Relaxed)
+                && is_spanning(world, id)
                 && let Some(region) = world.plan.all_regions().find(decides)
                 && !status.configs.is_empty()
             {
@@ -73,23 +70,33 @@ impl Majorities {
     }
 }
 
-/// Returns what is still missing from the table's mode, its copies in the regions, or its groups.
-pub fn redundancy(world: &World) -> Result<(), String> {
-    let home = world.plan.home;
-    let (Some(plan), Some(table)) = (world.plan.strong, world.table(home, STRONG)) else {
+/// Returns what is still missing from the tables' modes, their copies in the regions, or their groups.
+pub fn check_redundancy(world: &World) -> Result<(), String> {
+    world.plan.placed_tables().into_iter().try_for_each(|name| check_table(world, name))
+}
+
+fn check_table(world: &World, table_name: &str) -> Result<(), String> {
+    let keeper = world.placement.keeper.load(Relaxed);
+    let witness = world.plan.strong.and_then(|plan| plan.witness);
+    // The setup may not have created the table yet.
+    let Some(table) = world.table(keeper, table_name) else {
         return Ok(());
     };
-    let is_shared = is_strong(&table).ok_or_else(|| format!("{STRONG} has {:?}", table.global))?;
+    let is_shared =
+        is_strong(&table).ok_or_else(|| format!("{table_name} has {:?}", table.global))?;
     let mut recorded = BTreeMap::<PartitionId, BTreeSet<NodeId>>::new();
     for (region, name) in world.plan.all_regions().zip(REGIONS) {
         let state = world.region_state(region).ok_or_else(|| format!("{name} is down"))?;
         let copy = state.table_by_id(table.id);
         let found = copy.map(|copy| (is_strong(copy), copy.is_witness()));
-        let expected = (Some(is_shared), plan.witness == Some(region));
-        if found != (is_shared || region == home).then_some(expected) {
-            return Err(format!("{STRONG} in {name} is {:?}", copy.map(|copy| &copy.global)));
+        let expected = (Some(is_shared), witness == Some(region));
+        if found != (is_shared || region == keeper).then_some(expected) {
+            return Err(format!("{table_name} in {name} is {:?}", copy.map(|copy| &copy.global)));
         }
-        let shared = state.partitions().values().filter(|one| state.is_strong(one.id));
+        let shared = state
+            .partitions()
+            .values()
+            .filter(|one| one.table == table.id && state.is_strong(one.id));
         for record in shared {
             if record.replicas.voters.is_empty() {
                 return Err(format!("partition {} has no voter in {name}", record.id));
@@ -98,11 +105,14 @@ pub fn redundancy(world: &World) -> Result<(), String> {
         }
     }
     for (id, group) in groups(world) {
-        let own = world.region_state(home).filter(|_| !is_shared).and_then(|state| {
-            Some(state.partitions().get(&id)?.replicas.voters.iter().copied().collect())
+        let keeper_voters = world.region_state(keeper).filter(|_| !is_shared).and_then(|state| {
+            let record = state.partitions().get(&id).filter(|record| record.table == table.id)?;
+            Some(record.replicas.voters.iter().copied().collect())
         });
-        let Some(voters) = recorded.remove(&id).or(own) else { continue };
-        if !group.members_settled || group.configs != [voters.clone()] || !group.learners.is_empty()
+        let Some(voters) = recorded.remove(&id).or(keeper_voters) else { continue };
+        if !group.is_membership_applied
+            || group.configs != [voters.clone()]
+            || !group.learners.is_empty()
         {
             return Err(format!("partition {id} has the voters {voters:?}, but is {group:?}"));
         }

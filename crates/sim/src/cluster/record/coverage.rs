@@ -108,10 +108,10 @@ fn write_unused(
     f: &mut fmt::Formatter<'_>,
     title: &str,
     all: &[&str],
-    made: &BTreeSet<String>,
+    used: &BTreeSet<String>,
 ) -> fmt::Result {
-    let never = Vec::from_iter(all.iter().copied().filter(|name| !made.contains(*name)));
-    writeln!(f, "{title}: {} of {}; never {}", made.len(), all.len(), never.join(", "))
+    let never = Vec::from_iter(all.iter().copied().filter(|name| !used.contains(*name)));
+    writeln!(f, "{title}: {} of {}; never {}", used.len(), all.len(), never.join(", "))
 }
 
 impl fmt::Display for Coverage {
@@ -120,11 +120,13 @@ impl fmt::Display for Coverage {
             ("clusters", Kind::Shape),
             ("tables", Kind::Table),
             ("features", Kind::Feature),
+            ("placements", Kind::Placement),
             ("faults", Kind::Fault),
             ("targeted faults", Kind::Targeted),
             ("losses", Kind::Loss),
             ("actions", Kind::Action),
             ("states", Kind::State),
+            ("regions lost at", Kind::LostAt),
         ];
         for (title, kind) in sections {
             let counts = Event::of_kind(kind).map(|it| format!("{it:?} {}", self.count(it)));

@@ -12,6 +12,8 @@ pub enum Kind {
     Table,
     /// Something that a seed does with its tables throughout.
     Feature,
+    /// Which of a seed's tables are strong besides `strong` itself, and how the operator converts them.
+    Placement,
     /// A fault that ends by itself and destroys no data.
     Fault,
     /// A fault of a single task or control replica.
@@ -19,8 +21,10 @@ pub enum Kind {
     /// A fault that destroys the data of a node or a region.
     Loss,
     Action,
-    /// A consequence of the others, which no plan lists.
+    /// A state that results from other events. No plan lists it.
     State,
+    /// The step of a conversion, a split or a reversal at which a region was destroyed. No plan lists it.
+    LostAt,
 }
 
 macro_rules! events {
@@ -90,6 +94,13 @@ events! {
         Observer
         Rewinds
     }
+    Placement {
+        StrongAccounts
+        StrongSessions
+        StrongOrders
+        SeparateConversions
+        KeeperDrawn
+    }
     Fault {
         Kill
         PowerLoss
@@ -137,6 +148,7 @@ events! {
         DiskRolledBack
         DiskEmptied
         RegionDestroyed
+        RegionDestroyedAtStep
         MajorityOfLogsLost
         RegionRolledBack
         ObjectsDamaged
@@ -160,6 +172,7 @@ events! {
         IsolationBeyondRpoLimit
         ReachableRegionFailed
         ModeChanged
+        ExpiryDisabled
         FailedWithoutMajority
         BothRegionsFailed
         UpgradeFinalized
@@ -190,6 +203,13 @@ events! {
         IndexRemoved
         MadeStrong
         MadeRegional
+        ConvertedTogether
+        KeptAway
+        ConversionCancelled
+        StrongSplitFinished
+        StrongReplicaBalanced
+        StrongItemExpired
+        MixedTransactionRefused
         WriteAcknowledged
         OutcomeUnknown
         ConditionFailed
@@ -268,6 +288,20 @@ events! {
         WitnessDeclared
         StandbyReactivated
     }
+    LostAt {
+        ConversionRecorded
+        HomeSplitting
+        PartitionsPublished
+        LearnersAdded
+        VotersPromoted
+        SplitBegun
+        SplitConfirmed
+        SplitSealed
+        SplitFinishing
+        ReversalRecorded
+        GroupsShrinking
+        ReversalEnded
+    }
 }
 
 impl Event {
@@ -279,8 +313,8 @@ impl Event {
         matches!(self.kind(), Kind::Fault | Kind::Targeted | Kind::Loss)
     }
 
-    /// Whether its step has no time of its own, but is in effect throughout the run.
-    pub fn is_standing(self) -> bool {
+    /// Whether the event's step has no start time, but is in effect throughout the run.
+    pub fn is_untimed(self) -> bool {
         use Event::*;
         matches!(
             self,
@@ -288,6 +322,7 @@ impl Event {
                 | SlowProgress
                 | MajorityOfLogsLost
                 | RegionRolledBack
+                | RegionDestroyedAtStep
                 | ObjectsDamaged
                 | EvacuationAborted
                 | NodeDrained

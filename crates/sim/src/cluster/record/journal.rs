@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// How many of the latest faults and operator actions a failing seed shows.
 const ACTIONS_SHOWN: usize = 60;
-/// How many of the nodes' latest warnings it shows.
+/// How many of the nodes' latest warnings a failing seed shows.
 const WARNINGS_SHOWN: usize = 25;
 
 #[derive(Default)]
@@ -34,14 +34,14 @@ struct Entries {
     /// What each part of the simulation last waited for.
     waiting: BTreeMap<&'static str, String>,
     /// Processes that may fail, because of a fault that was injected into them.
-    excused: BTreeSet<Process>,
+    allowed_to_fail: BTreeSet<Process>,
     /// Nodes whose processes may fail until a time.
-    excused_until: BTreeMap<u64, rt::Instant>,
+    allowed_to_fail_until: BTreeMap<u64, rt::Instant>,
 }
 
 pub struct Journal {
     started: rt::Instant,
-    /// Prints every line at once.
+    /// Whether each line is printed as soon as it is recorded.
     is_verbose: bool,
     entries: Mutex<Entries>,
     /// The cluster whose phases are paired with the faults.
@@ -59,7 +59,7 @@ impl Journal {
     }
 
     fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.entries.lock().expect("no holder panics")
+        self.entries.lock().expect("the lock is not poisoned")
     }
 
     pub fn elapsed_ms(&self) -> u64 {
@@ -165,21 +165,22 @@ impl Journal {
     }
 
     /// Allows a process to log errors and to exit.
-    pub fn excuse(&self, process: Process) {
-        self.entries().excused.insert(process);
+    pub fn allow_failure(&self, process: Process) {
+        self.entries().allowed_to_fail.insert(process);
     }
 
     /// Allows the processes of a node to log errors and to exit for a while.
-    pub fn excuse_for(&self, node: u64, duration: Duration) {
-        let (mut entries, end) = (self.entries(), rt::now() + duration);
-        let until = entries.excused_until.entry(node).or_insert(end);
+    pub fn allow_failure_for(&self, node: u64, duration: Duration) {
+        let mut entries = self.entries();
+        let end = rt::now() + duration;
+        let until = entries.allowed_to_fail_until.entry(node).or_insert(end);
         *until = end.max(*until);
     }
 
-    pub fn is_excused(&self, process: Process) -> bool {
+    pub fn is_failure_allowed(&self, process: Process) -> bool {
         let entries = self.entries();
-        let until = entries.excused_until.get(&node_of(process));
-        entries.excused.contains(&process) || until.is_some_and(|until| rt::now() <= *until)
+        let until = entries.allowed_to_fail_until.get(&node_of(process));
+        entries.allowed_to_fail.contains(&process) || until.is_some_and(|until| rt::now() <= *until)
     }
 
     pub fn has_occurred(&self, event: Event) -> bool {
@@ -196,7 +197,8 @@ impl Journal {
 
     /// The last events before the first violation.
     pub fn timeline(&self) -> Vec<String> {
-        let (mut actions, mut warnings) = (0..ACTIONS_SHOWN, 0..WARNINGS_SHOWN);
+        let mut actions = 0..ACTIONS_SHOWN;
+        let mut warnings = 0..WARNINGS_SHOWN;
         let entries = self.entries();
         let newest_first = entries.timeline.iter().rev().filter(|(_, is_log)| {
             if *is_log { warnings.next().is_some() } else { actions.next().is_some() }

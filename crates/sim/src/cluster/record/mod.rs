@@ -6,5 +6,6 @@ pub mod event;
 pub mod journal;
 pub mod log_capture;
 pub mod phases;
+pub mod strong_steps;
 pub mod unreplicated;
 pub mod waivers;

@@ -1,4 +1,4 @@
-//! The phases that the cluster's operations are in, for the coverage of pairs.
+//! The current phases of the cluster's operations. The coverage report pairs them with the faults that begin in them.
 
 use crate::cluster::world::World;
 use meridian_control::NodeState;
@@ -42,12 +42,16 @@ fn of_region(state: &RegionState, phases: &mut BTreeSet<String>) {
         let changing = table.indexes.iter().filter(|index| index.status != IndexStatus::Active);
         phases.extend(changing.map(|index| format!("index {:?}", index.status)));
     }
-    let (tables, partitions) = (|| state.tables().values(), || state.partitions().values());
+    let tables = || state.tables().values();
+    let partitions = || state.partitions().values();
     let splitting = partitions().filter(|record| !record.stage.is_active());
     phases.extend(splitting.map(|record| format!("partition {:?}", record.stage)));
     let others = [
         ("partition moving", partitions().any(|record| !record.replicas.learners.is_empty())),
-        ("mode changing", tables().flat_map(|it| &it.global).any(|it| it.is_changing_mode())),
+        (
+            "mode changing",
+            tables().flat_map(|it| &it.global).any(|it| it.is_changing_consistency()),
+        ),
         ("restore", tables().any(|table| table.is_being_restored())),
         ("restore job", state.restore_jobs().any(|job| job.is_running())),
         ("backup", state.backups().any(|backup| !backup.is_available())),
@@ -55,5 +59,7 @@ fn of_region(state: &RegionState, phases: &mut BTreeSet<String>) {
         ("import", state.jobs().imports.values().any(|import| import.ended.is_none())),
         ("bulk put", state.unfinished_bulk_puts().next().is_some()),
     ];
-    phases.extend(others.into_iter().filter(|(_, is_so)| *is_so).map(|(name, _)| name.to_owned()));
+    phases.extend(
+        others.into_iter().filter(|(_, is_in_phase)| *is_in_phase).map(|(name, _)| name.to_owned()),
+    );
 }

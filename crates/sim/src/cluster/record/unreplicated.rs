@@ -37,29 +37,38 @@ pub struct Unreplicated {
 }
 
 impl Unreplicated {
-    /// A site has stored a version of an item as a change, a tombstone or a parked change.
-    pub fn holds(&mut self, site: Site, table: Option<TableId>, key: String, version: Version) {
-        let known = self.held.entry((table, key)).or_default().entry(site).or_default();
-        *known = version.max(*known);
+    /// Records that a site has stored a version of an item as a change, a tombstone or a parked change.
+    pub fn record_stored(
+        &mut self,
+        site: Site,
+        table: Option<TableId>,
+        key: String,
+        version: Version,
+    ) {
+        let newest_version = self.held.entry((table, key)).or_default().entry(site).or_default();
+        *newest_version = version.max(*newest_version);
         if site.generation != FUTURE_GENERATION {
             let newest = self.generations.entry(site.region).or_default();
             *newest = site.generation.max(*newest);
         }
     }
 
-    /// A site has dropped the tombstone of the newest version that it holds of an item.
-    pub fn drops(&mut self, site: Site, table: TableId, key: String) {
+    /// Records that a site has dropped the tombstone of the newest version that it holds of an item.
+    pub fn record_tombstone_dropped(&mut self, site: Site, table: TableId, key: String) {
         let held = self.held.get(&(Some(table), key.clone())).and_then(|sites| sites.get(&site));
         self.dropped.extend(held.map(|version| ((site, table, key), *version)));
     }
 
-    /// A region that is rebuilt after a tombstone was dropped has that delete, which supersedes the earlier writes, without
-    /// its version: it never gets the item.
+    /// Whether a rebuilt region implicitly holds a delete whose tombstone was dropped. Such a region never receives the
+    /// item, so it reflects the delete and the writes that the delete superseded, but stores no version.
     fn is_implied(&self, site: Site, table: TableId, key: &str, version: Version) -> bool {
-        let is_replaced = |at: Site| self.generations.get(&at.region) > Some(&at.generation);
+        let is_replaced =
+            |holder: Site| self.generations.get(&holder.region) > Some(&holder.generation);
         self.dropped.get(&(site, table, key.to_owned())) >= Some(&version)
             && self.generations.iter().any(|(region, newest)| *region != site.region && *newest > 0)
-            && self.holders(table, key, Version::default()).all(|at| at == site || is_replaced(at))
+            && self
+                .holders(table, key, Version::default())
+                .all(|holder| holder == site || is_replaced(holder))
     }
 
     /// The sites that have held this version of an item, or a newer one.
@@ -77,23 +86,26 @@ impl Unreplicated {
             .map(|(site, _)| *site)
     }
 
-    /// A partition has committed a write of its own. `lineage` is that partition, followed by its ancestors.
-    pub fn wrote(
+    /// Records that a partition has committed a local write. `lineage` is that partition, followed by its ancestors.
+    pub fn record_write(
         &mut self,
         site: Site,
         table: TableId,
         lineage: &[PartitionId],
-        write: (String, Version),
+        key: String,
+        version: Version,
     ) {
+        let write = (key, version);
         // A write is safe as well if a newer version of its item has superseded it elsewhere.
-        let (mut oldest, mut newest) = (write.clone(), write.clone());
+        let mut oldest = write.clone();
+        let mut newest = write.clone();
         for partition in lineage {
             let mut writes = self.writes.remove(&(site, *partition)).unwrap_or_default();
             writes.retain(|(key, version)| {
-                self.holders(table, key, *version).all(|at| at == site)
+                self.holders(table, key, *version).all(|holder| holder == site)
                     && !self.is_implied(site, table, key, *version)
             });
-            // The reserved version of a transaction can follow greater ones.
+            // A transaction reserves its version in advance, so it can commit after writes with greater versions.
             for other in &writes {
                 if other.1 < oldest.1 {
                     oldest = other.clone();
@@ -124,22 +136,23 @@ mod tests {
 
     #[test]
     fn a_dropped_delete_is_exposed_until_every_site_that_had_the_item_is_rebuilt() {
-        let (table, own) = (TableId(1), Site { region: 0, generation: 0 });
+        let table = TableId(1);
+        let own = Site { region: 0, generation: 0 };
         let other = |generation| Site { region: 1, generation };
         let at = |ms| Version { hlc: Hlc::from_ms(ms), ..Version::default() };
         let write = |record: &mut Unreplicated, key: &str, ms| {
-            record.holds(own, Some(table), key.to_owned(), at(ms));
-            record.wrote(own, table, &[PartitionId(1)], (key.to_owned(), at(ms)));
+            record.record_stored(own, Some(table), key.to_owned(), at(ms));
+            record.record_write(own, table, &[PartitionId(1)], key.to_owned(), at(ms));
             record.take_exposures().pop().map(|exposure| exposure.span_ms())
         };
         for held_elsewhere in ["deleted", "another"] {
             let mut record = Unreplicated::default();
-            record.holds(other(0), Some(table), held_elsewhere.to_owned(), at(1));
+            record.record_stored(other(0), Some(table), held_elsewhere.to_owned(), at(1));
             write(&mut record, "deleted", 10);
             write(&mut record, "deleted", 20);
-            record.drops(own, table, "deleted".to_owned());
+            record.record_tombstone_dropped(own, table, "deleted".to_owned());
             assert_eq!(write(&mut record, "next", 100), Some(90));
-            record.holds(other(1), Some(table), "backfilled".to_owned(), at(1));
+            record.record_stored(other(1), Some(table), "backfilled".to_owned(), at(1));
             assert_eq!(write(&mut record, "last", 150), Some(50));
         }
     }

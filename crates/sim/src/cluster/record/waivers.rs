@@ -14,7 +14,7 @@ pub struct Waivers(Mutex<BTreeMap<usize, rt::Instant>>);
 
 impl Waivers {
     fn last(&self) -> MutexGuard<'_, BTreeMap<usize, rt::Instant>> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     pub fn note(&self, region: usize) {
@@ -22,7 +22,7 @@ impl Waivers {
     }
 
     /// Whether the limit may have been waived in a region at any time from `since` on.
-    pub fn apply(&self, region: usize, since: rt::Instant) -> bool {
+    pub fn is_waived(&self, region: usize, since: rt::Instant) -> bool {
         self.last().get(&region).is_some_and(|last| *last + WAIVER_GRACE >= since)
     }
 }

@@ -15,9 +15,9 @@ pub use properties::PROPERTY;
 
 use crate::cluster::plan::{Plan, REGIONS};
 use crate::cluster::world::World;
+use meridian_router::simulation::Request;
+use meridian_routing::region_selector::RegionSelector;
 use meridian_runtime as rt;
-use meridian_server::router::region_selector::RegionSelector;
-use meridian_server::router::simulation::Request;
 use meridian_wire::{ApiError, Operation};
 use ports::Ports;
 use process::Machine;
@@ -37,15 +37,15 @@ pub struct Routers {
 }
 
 /// A router's response to a client.
-pub struct Routed {
+pub struct RoutedResponse {
     pub result: Result<Value, ApiError>,
     /// The region whose node responded.
     pub region: Option<usize>,
 }
 
-/// What happens to a request once the router has chosen its first node.
+/// The faults that affect a request once the router has chosen its first node.
 #[derive(Clone, Copy, Default)]
-pub struct Mishaps {
+pub struct RequestFaults {
     pub delay: Option<Duration>,
     pub kill_after: Option<Duration>,
 }
@@ -72,11 +72,12 @@ impl Routers {
     pub async fn send(
         &self,
         router: usize,
-        (operation, body): (Operation, &Value),
-        mishaps: Mishaps,
-    ) -> Option<Routed> {
+        operation: Operation,
+        body: &Value,
+        request_faults: RequestFaults,
+    ) -> Option<RoutedResponse> {
         let mut request = Request::new(body.to_string().into());
-        self.ports.plan_mishaps(&mut request, mishaps);
+        self.ports.attach_faults(&mut request, request_faults);
         let response = self.machines[router].respond(operation, request).await.ok()?;
         Some(responses::decode(&response))
     }
@@ -90,10 +91,10 @@ impl Routers {
     }
 
     /// The region that all routers use, if they also agree on their tokens and on the regions that they have abandoned.
-    /// With different tokens, one has declined a return that another is about to make.
+    /// If the tokens differ, one router has declined to return to a region to which another router is about to return.
     pub fn common_region(&self) -> Option<usize> {
         let view = |selector: &RegionSelector| {
-            let abandoned = selector.abandoned().into_iter().map(|it| it.region);
+            let abandoned = selector.abandoned_regions().into_iter().map(|it| it.region);
             (selector.current(), selector.tokens(), abandoned.collect::<Vec<_>>())
         };
         let views: Vec<_> = (0..ROUTERS).map(|router| self.inspect(router, view)).collect();
@@ -112,8 +113,8 @@ impl Routers {
         machine.state().disturbances.push(disturbance);
         rt::sleep(duration).await;
         let disturbances = &mut machine.state().disturbances;
-        let at = disturbances.iter().position(|it| *it == disturbance);
-        disturbances.remove(at.expect("only its own fault ends a disturbance"));
+        let index = disturbances.iter().position(|it| *it == disturbance);
+        disturbances.remove(index.expect("only its own fault ends a disturbance"));
     }
 
     pub async fn pause(&self, router: usize, duration: Duration) {
@@ -138,14 +139,14 @@ impl Routers {
         self.machines[router].start(world);
     }
 
-    /// Whether a node of the home region has listed a table to a router since that last lost its state.
-    pub fn was_told_of(&self, router: usize, table: &str) -> bool {
+    /// Whether a node of the home region has listed a table to a router since the router last lost its state.
+    pub fn knows_table(&self, router: usize, table: &str) -> bool {
         self.machines[router].state().listed.contains(table)
     }
 
     /// Whether some router waits for the end of a region's rebuild.
-    pub fn await_rebuild(&self) -> bool {
-        self.any(|selector| selector.abandoned().iter().any(|it| it.rebuilt))
+    pub fn is_awaiting_rebuild(&self) -> bool {
+        self.any(|selector| selector.abandoned_regions().iter().any(|it| it.rebuilt))
     }
 
     /// Whether every router can forward requests.
@@ -155,7 +156,9 @@ impl Routers {
 
     /// Whether some router sends a region no traffic until its failback.
     pub fn has_abandoned(&self, region: usize) -> bool {
-        self.any(|selector| selector.abandoned().iter().any(|it| it.region == REGIONS[region]))
+        self.any(|selector| {
+            selector.abandoned_regions().iter().any(|it| it.region == REGIONS[region])
+        })
     }
 
     /// Lets the traffic return to a region, as `meridian admin` does after a failback or rebuild.

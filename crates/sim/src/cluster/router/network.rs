@@ -15,13 +15,13 @@ use crate::cluster::workload::client::kill_during_request;
 use crate::cluster::world::World;
 use async_trait::async_trait;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
-use meridian_api::fencing::Hold;
 use meridian_base::NodeId;
 use meridian_node::Node;
+use meridian_router::simulation::{Environment, Request, Response};
+use meridian_routing::fencing::Hold;
+use meridian_routing::region_selector::Move;
 use meridian_runtime as rt;
 use meridian_runtime::Process;
-use meridian_server::router::region_selector::Move;
-use meridian_server::router::simulation::{Environment, Request, Response};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-/// As the router's own.
+/// The same timeout as in the production router.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -37,7 +37,7 @@ const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Disturbance {
     pub region: usize,
-    /// The only node that it affects.
+    /// If set, the fault affects only this node.
     pub node: Option<NodeId>,
     pub effect: Effect,
 }
@@ -62,7 +62,7 @@ struct Path {
     node: NodeId,
     region: usize,
     is_return: bool,
-    /// The link of the router's neighbour.
+    /// The link of the node beside which the router runs, if they share their links.
     shared: Option<Arc<Link>>,
 }
 
@@ -92,14 +92,18 @@ impl Path {
 
     fn delay(&self) -> Duration {
         let is_near = self.world.routers.machines[self.router].region == self.region;
-        let latency = Duration::from_millis(if is_near { 0 } else { self.world.plan.far_ms });
+        let latency = Duration::from_millis(if is_near {
+            0
+        } else {
+            self.world.plan.inter_region_latency_ms
+        });
         let extra =
             |effect| if let Effect::Delay { ms } = effect { rt::random_below(ms) } else { 0 };
         let extra = Duration::from_millis(self.effects().into_iter().map(extra).sum());
         self.shared.as_deref().map_or(latency, Link::delay) + extra
     }
 
-    /// Takes as long as a message does.
+    /// Waits for the transit time of a message, and for as long as the link is cut.
     async fn travel(&self) {
         let delay = self.delay();
         if !delay.is_zero() {
@@ -132,37 +136,38 @@ impl Connections {
     }
 
     fn idle(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Process>>> {
-        self.idle.lock().expect("no holder panics")
+        self.idle.lock().expect("the lock is not poisoned")
     }
 
     /// Runs `work` in the process of the node at `address`, and brings its result back.
     async fn exchange<T, F>(
         &self,
         address: &str,
-        is_out: &AtomicBool,
+        is_sent: &AtomicBool,
         work: impl FnOnce(Arc<Host>, Arc<Node>) -> F + Send + 'static,
     ) -> io::Result<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let (world, id) = (self.world(), node_at(address));
-        self.machine(&world).review(&world.journal);
+        let world = self.world();
+        let id = node_at(address);
+        self.machine(&world).check_decisions(&world.journal);
         let [out, back] =
             [false, true].map(|is_return| Path::new(&world, self.router, id, is_return));
         let host = world.hosts().into_iter().find(|host| host.id == id);
         let listener = || {
             let host = host.as_ref().filter(|host| host.node().is_some())?;
-            Some(host.life()?.process())
+            Some(host.lifeline()?.process())
         };
         let is_silent = || back.is_cut() || !world.network.has_power(id);
 
         // The router knows that a connection was closed only if the node's host could tell it.
-        let kept = self.idle().get_mut(address).and_then(|idle| {
+        let idle_connection = self.idle().get_mut(address).and_then(|idle| {
             idle.retain(|peer| Some(*peer) == listener() || is_silent());
             idle.pop()
         });
-        let peer = match kept {
+        let peer = match idle_connection {
             Some(peer) => peer,
             None => {
                 let handshake = async {
@@ -176,12 +181,12 @@ impl Connections {
             }
         };
 
-        is_out.store(true, Relaxed);
+        is_sent.store(true, Relaxed);
         let response = host.as_ref().filter(|_| listener() == Some(peer)).and_then(|host| {
-            let own = Arc::clone(host);
+            let target_host = Arc::clone(host);
             host.call(|node| async move {
                 out.travel().await;
-                work(own, node).await
+                work(target_host, node).await
             })
         });
         let response = match response {
@@ -205,15 +210,15 @@ impl Environment for Connections {
         &self,
         address: &str,
         request: Request,
-        is_out: &AtomicBool,
+        is_sent: &AtomicBool,
     ) -> io::Result<Response> {
         let world = self.world();
         let respond = move |host: Arc<Host>, node: Arc<Node>| async move {
-            let mishaps = world.routers.ports.take_mishaps(&request);
-            if let Some(delay) = mishaps.delay {
+            let request_faults = world.routers.ports.take_faults(&request);
+            if let Some(delay) = request_faults.delay {
                 rt::sleep(delay).await;
             }
-            if let Some(after) = mishaps.kill_after {
+            if let Some(after) = request_faults.kill_after {
                 kill_during_request(&world, &host, after);
             }
             let port = world.routers.ports.of(host.site, node);
@@ -232,7 +237,7 @@ impl Environment for Connections {
             }
             response
         };
-        self.exchange(address, is_out, respond).await
+        self.exchange(address, is_sent, respond).await
     }
 
     async fn call(&self, address: &str, call: AdminCall) -> io::Result<Result<Value, AdminError>> {
@@ -243,9 +248,10 @@ impl Environment for Connections {
                 .journal
                 .event(Event::HandoverRequested, format_args!("router {router} to {region}"));
         }
-        let (sent, is_out) = (call.clone(), AtomicBool::new(false));
+        let sent = call.clone();
+        let is_sent = AtomicBool::new(false);
         let respond = move |_, node: Arc<Node>| async move { node.call(sent).await };
-        let result = self.exchange(address, &is_out, respond).await?;
+        let result = self.exchange(address, &is_sent, respond).await?;
         if let Ok(response) = &result {
             world.journal.count_admin_call(&call);
             if matches!(call, AdminCall::Tables)
@@ -280,9 +286,10 @@ impl Environment for Connections {
     }
 
     fn overrode_fence(&self) {
-        let (world, router) = (self.world(), self.router);
+        let world = self.world();
+        let router = self.router;
         let region = REGIONS[world.routers.current(router)];
-        let what = format!("router {router} overrides the fence of {region}");
-        world.journal.event(Event::RouterFailedOver, what);
+        let description = format!("router {router} overrides the fence of {region}");
+        world.journal.event(Event::RouterFailedOver, description);
     }
 }

@@ -8,12 +8,13 @@ use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
 use crate::cluster::world::World;
 use crate::environment::lifeline::process_of;
-use crate::random::Dice;
+use crate::random::Random;
+use meridian_config::{Address, LogFormat, RouterConfig, RouterRegion};
+use meridian_router::SimulatedRouter;
+use meridian_router::simulation::{Request, Response};
+use meridian_routing::region_selector::{Move, Reason, RegionSelector, Status};
 use meridian_runtime as rt;
 use meridian_runtime::Process;
-use meridian_server::config::{Address, LogFormat, RouterConfig, RouterRegion};
-use meridian_server::router::region_selector::{Move, Reason, RegionSelector, Status};
-use meridian_server::router::simulation::{Request, Response, SimulatedRouter};
 use meridian_wire::Operation;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -29,7 +30,7 @@ const CATCH_UP_TIME: Duration = Duration::from_millis(500);
 pub(super) struct Machine {
     number: usize,
     pub(super) region: usize,
-    /// Whether it runs beside the first node of its region, so that the faults of that node's links affect it too.
+    /// Whether the router runs beside the first node of its region, so that the faults of that node's links affect it too.
     pub(super) shares_links: bool,
     probe_interval: Duration,
     detects_crashes: bool,
@@ -42,7 +43,7 @@ pub(super) struct State {
     process: Process,
     starts: u64,
     pub(super) file: Option<String>,
-    /// The tables of the home region that have been listed to it since it last lost `file`.
+    /// The home region's tables that nodes have listed to the router since it last lost its state file.
     pub(super) listed: BTreeSet<String>,
     pub(super) disturbances: Vec<Disturbance>,
     /// The number of faults that pause the process.
@@ -54,20 +55,20 @@ pub(super) struct State {
 
 impl Machine {
     pub(super) fn new(number: usize, plan: &Plan) -> Machine {
-        let mut dice = Dice::of(plan.seed, "router").fork(number as u64);
+        let mut random = Random::of(plan.seed, "router").fork(number as u64);
         Machine {
             number,
-            region: dice.place(plan.regions().len()),
-            shares_links: dice.chance(300),
-            // The default interval is rare, because probes are most of a router's cost.
-            probe_interval: Duration::from_millis(if dice.chance(100) { 100 } else { 300 }),
-            detects_crashes: dice.chance(500),
+            region: random.index(plan.regions().len()),
+            shares_links: random.chance(300),
+            // Few seeds use the default probe interval, because probes dominate the cost of simulating a router.
+            probe_interval: Duration::from_millis(if random.chance(100) { 100 } else { 300 }),
+            detects_crashes: random.chance(500),
             state: Mutex::default(),
         }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     pub(super) fn router(&self) -> Arc<SimulatedRouter> {
@@ -76,7 +77,8 @@ impl Machine {
 
     /// The settings of a new topology, with the nodes that are in service now.
     fn config(&self, world: &World) -> RouterConfig {
-        let address = |text: String| text.parse::<Address>().expect("it has a host and a port");
+        let address =
+            |text: String| text.parse::<Address>().expect("a node's address has a host and a port");
         let region = |at: usize| {
             let nodes = world.hosts_of(at).into_iter().map(|host| addresses_of(host.id));
             let (endpoints, admin_endpoints) =
@@ -109,7 +111,7 @@ impl Machine {
     /// Replaces the process by one that has only the state file.
     pub(super) fn start(&self, world: &Arc<World>) {
         if self.state().router.is_some() {
-            self.review(&world.journal);
+            self.check_decisions(&world.journal);
             rt::kill(self.state().process);
         }
         let process = process_of(FIRST_ID + self.number as u64, self.state().starts);
@@ -119,7 +121,7 @@ impl Machine {
         (state.router, state.process) = (Some(Arc::new(router)), process);
         (state.pauses, state.running_since, state.declined_returns) = (0, Some(rt::now()), 0);
         state.starts += 1;
-        state.checks.restarted();
+        state.checks.record_restart();
     }
 
     pub(super) fn kill(&self) {
@@ -160,7 +162,8 @@ impl Machine {
         operation: Operation,
         request: Request,
     ) -> oneshot::Receiver<Response> {
-        let (router, process) = (self.router(), self.state().process);
+        let router = self.router();
+        let process = self.state().process;
         let (respond, response) = oneshot::channel();
         rt::spawn_in(
             process,
@@ -172,14 +175,15 @@ impl Machine {
     pub(super) fn readmit(&self, region: usize) {
         let router = self.router();
         router.readmit(REGIONS[region]);
-        router.inspect(|selector, _| self.state().checks.review(selector));
+        router.inspect(|selector, _| self.state().checks.check_decisions(selector));
     }
 
-    /// Looks at the decisions that the router does not report. It precedes each of the router's requests.
-    pub(super) fn review(&self, journal: &Journal) {
+    /// Inspects the decisions that the router does not report. Called before each of the router's requests.
+    pub(super) fn check_decisions(&self, journal: &Journal) {
         let has_declined = self.router().inspect(|selector, _| {
-            let (mut state, declined) = (self.state(), selector.declined_returns());
-            state.checks.review(selector);
+            let mut state = self.state();
+            let declined = selector.declined_returns();
+            state.checks.check_decisions(selector);
             std::mem::replace(&mut state.declined_returns, declined) < declined
         });
         if has_declined {
@@ -194,16 +198,20 @@ impl Machine {
     }
 
     pub(super) fn moved(&self, world: &World, step: Move) {
-        let (journal, newest) = (&world.journal, world.global());
-        let left = newest.as_ref().and_then(|state| state.regions().get(REGIONS[step.from]));
-        let target = left.and_then(|region| region.handover.evacuated_to.as_deref());
+        let journal = &world.journal;
+        let newest = world.global();
+        let previous_region =
+            newest.as_ref().and_then(|state| state.regions().get(REGIONS[step.from]));
+        let target = previous_region.and_then(|region| region.handover.evacuated_to.as_deref());
         let is_evacuation =
             matches!(step.reason, Reason::Recorded(Status::Evacuated | Status::Recovering))
                 && target == Some(REGIONS[step.to]);
         if step.reason != Reason::Preference && !is_evacuation {
             journal.count(Event::RouterFailedOver);
         }
-        let (number, to, reason) = (self.number, REGIONS[step.to], step.reason);
+        let number = self.number;
+        let to = REGIONS[step.to];
+        let reason = step.reason;
         journal.event(Event::RouterMoved, format_args!("router {number} to {to}, {reason:?}"));
         if reason == Reason::Notice {
             journal.count(Event::RouterFollowed);
@@ -212,7 +220,7 @@ impl Machine {
             .inspect(|selector, now| self.state().checks.moved(step, selector, now, journal));
     }
 
-    /// Whether it serves requests by current records, with a token for every region that it may return to.
+    /// Whether the router has up-to-date region records, and a token for every region to which it may return.
     pub(super) fn is_settled(&self) -> bool {
         let has_tokens = |selector: &RegionSelector, _: Duration| {
             let tokens = selector.tokens().to_string();
@@ -227,6 +235,7 @@ impl Machine {
 
     pub(super) fn is_serving(&self) -> bool {
         let router = self.router();
-        router.is_ready() && router.inspect(|selector, now| selector.held_for(now).is_none())
+        router.is_ready()
+            && router.inspect(|selector, now| selector.hold_source_region(now).is_none())
     }
 }

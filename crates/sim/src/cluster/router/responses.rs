@@ -1,8 +1,8 @@
 //! Decodes a router's HTTP response, as an SDK does. The items and throttling reasons of errors are left out.
 
-use super::Routed;
+use super::RoutedResponse;
 use crate::cluster::plan::REGIONS;
-use meridian_server::router::simulation::Response;
+use meridian_router::simulation::Response;
 use meridian_wire::{ApiError, CancellationReason};
 use serde_json::Value;
 
@@ -60,12 +60,12 @@ const CANCELLATION_CODES: [&str; 8] = [
     "ValidationError",
 ];
 
-pub(super) fn decode(response: &Response) -> Routed {
+pub(super) fn decode(response: &Response) -> RoutedResponse {
     let body: Value = serde_json::from_slice(response.body()).expect("a response is JSON");
     let region = response.headers().get("x-meridian-region");
     let region = region.and_then(|region| REGIONS.iter().position(|name| region == *name));
     let result = if response.status().is_success() { Ok(body) } else { Err(error(&body)) };
-    Routed { result, region }
+    RoutedResponse { result, region }
 }
 
 fn error(body: &Value) -> ApiError {

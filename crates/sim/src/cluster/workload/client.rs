@@ -4,12 +4,11 @@ use crate::cluster::hosts::host::Host;
 use crate::cluster::hosts::interruption::Interruption;
 use crate::cluster::plan::Site;
 use crate::cluster::record::event::Event;
-use crate::cluster::router::{Mishaps, ROUTERS};
+use crate::cluster::router::{ROUTERS, RequestFaults};
 use crate::cluster::workload::tables::{key_of, value_of};
 use crate::cluster::world::World;
-use crate::random::Dice;
+use crate::random::Random;
 use meridian_api::RequestContext;
-use meridian_api::fencing;
 use meridian_base::NodeId;
 use meridian_runtime as rt;
 use meridian_wire::{ApiError, Operation, Retry};
@@ -27,11 +26,11 @@ const ATTEMPTS_MAX: u32 = 3;
 /// Why a request did not succeed.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Failure {
-    /// It had no effect, and repeating it would not help.
+    /// The request had no effect, and a retry would fail too.
     Rejected(ApiError),
-    /// It had no effect.
+    /// The request had no effect.
     NotApplied,
-    /// It may have taken effect, or may still do so.
+    /// The request may have taken effect, or may still do so.
     Unknown,
 }
 
@@ -42,13 +41,15 @@ pub enum Route {
     /// To a ready node of a region, as behind a load balancer.
     Ready(usize),
     Node(NodeId),
+    /// To any node whose catalog has this table, so that a retry may reach another region.
+    Holder(&'static str),
     /// Through any of the routers, as behind a load balancer.
     Router,
 }
 
 pub struct Client {
     pub world: Arc<World>,
-    pub dice: Dice,
+    pub random: Random,
     route: Route,
     /// Kills the node that gets the next request, this long after it was sent.
     pub kill_after: Option<Duration>,
@@ -58,8 +59,17 @@ pub struct Client {
 
 impl Client {
     pub fn new(world: &Arc<World>, route: Route) -> Client {
-        let dice = world.dice("client");
-        Client { world: Arc::clone(world), dice, route, kill_after: None, delay: None }
+        let random = world.random("client");
+        Client { world: Arc::clone(world), random, route, kill_after: None, delay: None }
+    }
+
+    /// A client of a table that is in the home region, unless the plan places it.
+    pub fn of_table(world: &Arc<World>, table: &'static str) -> Client {
+        let is_placed = world.plan.is_placed(table);
+        Client::new(
+            world,
+            if is_placed { Route::Holder(table) } else { Route::Region(world.plan.home) },
+        )
     }
 
     pub fn is_at_home(&self) -> bool {
@@ -75,7 +85,9 @@ impl Client {
     /// Waits for up to `ms_max` between two requests. Returns false once the load has ended.
     pub async fn think(&mut self, ms_max: u64) -> bool {
         let mut has_ended = self.world.end_load.subscribe();
-        rt::timeout(self.dice.millis(0, ms_max), has_ended.wait_for(|ended| *ended)).await.is_err()
+        rt::timeout(self.random.millis(0, ms_max), has_ended.wait_for(|ended| *ended))
+            .await
+            .is_err()
     }
 
     /// Sends a request once.
@@ -86,12 +98,15 @@ impl Client {
                 self.world.hosts_where(|it| it.site.region == region && it.is_ready())
             }
             Route::Node(id) => self.world.hosts_where(|host| host.id == id),
+            Route::Holder(table) => self.world.hosts_where(|host| {
+                host.node().is_some_and(|node| node.context.catalog().table(table).is_some())
+            }),
             Route::Router => {
-                let router = self.dice.place(ROUTERS);
+                let router = self.random.index(ROUTERS);
                 return self.attempt_through(router, operation, body).await.0;
             }
         };
-        let host = self.dice.pick(&hosts).ok_or(Failure::NotApplied)?;
+        let host = self.random.pick(&hosts).ok_or(Failure::NotApplied)?;
         if let Some(delay) = self.delay.take() {
             rt::sleep(delay).await;
         }
@@ -102,20 +117,21 @@ impl Client {
             Operation::CreateTable | Operation::UpdateTable | Operation::DeleteTable => {
                 Interruption::draw(
                     &self.world,
-                    &mut self.dice,
+                    &mut self.random,
                     format_args!("{operation:?} {body}"),
                 )
             }
             _ => Interruption::default(),
         };
-        let (target, body) = (operation.target(), body.to_string());
+        let target = operation.target();
+        let body = body.to_string();
         let response = host.call(|node| async move {
-            let region = node.options.region.clone();
+            let region = node.context.options.region.clone();
             let context =
                 RequestContext { region, endpoint: String::new(), require_s3_permissions: false };
             let handled =
                 meridian_api::handle(node.as_ref(), &context, None, &target, body.as_bytes(), None);
-            fencing::scope(None, interruption.run(Box::pin(handled))).await.0
+            interruption.run(Box::pin(handled)).await
         });
         let response = rt::timeout(TIMEOUT, response.ok_or(Failure::NotApplied)?).await;
         let response = response.ok().and_then(Result::ok).flatten();
@@ -133,8 +149,9 @@ impl Client {
         operation: Operation,
         body: &Value,
     ) -> (Result<Value, Failure>, Option<usize>) {
-        let mishaps = Mishaps { delay: self.delay.take(), kill_after: self.kill_after.take() };
-        let sending = self.world.routers.send(router, (operation, body), mishaps);
+        let request_faults =
+            RequestFaults { delay: self.delay.take(), kill_after: self.kill_after.take() };
+        let sending = self.world.routers.send(router, operation, body, request_faults);
         let response = rt::timeout(TIMEOUT, sending).await.ok().flatten();
         let region = response.as_ref().and_then(|it| it.region);
         (self.outcome(operation, response.map(|it| it.result)), region)
@@ -173,7 +190,8 @@ impl Client {
 
     /// Sends a request and retries it with backoff as the SDKs do, even after an unknown outcome.
     pub async fn send(&mut self, operation: Operation, body: &Value) -> Result<Value, Failure> {
-        let (mut attempts, mut is_unknown) = (0, false);
+        let mut attempts = 0;
+        let mut is_unknown = false;
         loop {
             let failure = match self.attempt(operation, body).await {
                 Ok(response) => return Ok(response),
@@ -184,7 +202,7 @@ impl Client {
             if attempts == ATTEMPTS_MAX || matches!(failure, Failure::Rejected(_)) {
                 return Err(if is_unknown { Failure::Unknown } else { failure });
             }
-            rt::sleep(self.dice.millis(0, 50 << attempts)).await;
+            rt::sleep(self.random.millis(0, 50 << attempts)).await;
         }
     }
 
@@ -227,10 +245,11 @@ impl Client {
 
 /// Kills the node that has just got a request, unless the run allows no fault by then.
 pub fn kill_during_request(world: &Arc<World>, host: &Arc<Host>, after: Duration) {
-    let (world, host) = (Arc::clone(world), Arc::clone(host));
+    let world = Arc::clone(world);
+    let host = Arc::clone(host);
     rt::spawn_in(rt::Process::default(), async move {
         rt::sleep(after).await;
-        if world.is_turbulent.load(Relaxed) && world.calm.try_read().is_ok() {
+        if world.is_fault_phase.load(Relaxed) && world.fault_lock.try_read().is_ok() {
             world.journal.event(Event::Kill, format_args!("node {}, during a request", host.id));
             host.crash(false);
         }

@@ -20,30 +20,31 @@ use std::sync::{Arc, Mutex};
 const COUNT: u64 = 48;
 
 /// For each item, the newest version that every replica has held.
-type Settled = Mutex<BTreeMap<String, Version>>;
+type SettledVersions = Mutex<BTreeMap<String, Version>>;
 
 fn key(number: u64) -> String {
     format!("old{number}")
 }
 
-/// The body of the TransactWriteItems that creates them.
+/// The body of the TransactWriteItems that creates the items.
 pub fn create() -> Value {
     let put = |n| json!({"Put": {"TableName": ROAMING, "Item": tables::item(&key(n), 0)}});
     json!({"TransactItems": (0..COUNT).map(put).collect::<Vec<_>>()})
 }
 
 pub async fn run(world: Arc<World>) {
-    let (table, settled) = (world.await_table(ROAMING).await, Settled::default());
+    let table = world.await_table(ROAMING).await;
+    let settled = SettledVersions::default();
     let routes = world.plan.regions().map(Route::Region).chain([Route::Router]);
     let clients = routes.map(|route| update(Client::new(&world, route), table, &settled));
     tokio::join!(biased; sample(&world, table, &settled), join_all(clients));
 }
 
-async fn update(mut client: Client, table: TableId, settled: &Settled) {
+async fn update(mut client: Client, table: TableId, settled: &SettledVersions) {
     let world = Arc::clone(&client.world);
     while client.think(600).await {
-        let key = key(client.dice.below(COUNT));
-        let floor = settled.lock().expect("no holder panics").get(&key).copied();
+        let key = key(client.random.below(COUNT));
+        let floor = settled.lock().expect("the lock is not poisoned").get(&key).copied();
         let mut body = increment(&world, ROAMING, &key);
         body["ReturnValues"] = json!("ALL_OLD");
         let Ok(response) = client.attempt(Operation::UpdateItem, &body).await else { continue };
@@ -64,14 +65,14 @@ fn version_of(changes: &[Change], key: &str, value: Option<u64>) -> Option<Versi
 }
 
 /// Raises the settled versions whenever it is certain which regions have a replica.
-async fn sample(world: &Arc<World>, table: TableId, settled: &Settled) {
+async fn sample(world: &Arc<World>, table: TableId, settled: &SettledVersions) {
     let mut timer = Client::new(world, Route::Router);
     while timer.think(500).await {
         let Some(sites) = complete_replicas(world) else { continue };
         let changes = world.changes.of(table);
         let held: BTreeMap<_, _> =
             changes.iter().map(|it| ((it.site, &it.key), it.version)).collect();
-        let mut settled = settled.lock().expect("no holder panics");
+        let mut settled = settled.lock().expect("the lock is not poisoned");
         for key in (0..COUNT).map(key) {
             let everywhere =
                 sites.iter().map(|site| held.get(&(*site, &key)).copied()).min().flatten();
@@ -92,7 +93,9 @@ fn complete_replicas(world: &World) -> Option<Vec<Site>> {
         let hosts = world.hosts_of(region);
         for host in &hosts {
             let node = host.node().filter(|_| host.is_ready())?;
-            (node.catalog().table(ROAMING).is_some() == status.is_some()).then_some(())?;
+            if node.context.catalog().table(ROAMING).is_some() != status.is_some() {
+                return None;
+            }
         }
         match status {
             Some(ReplicaStatus::Active) => sites.push(hosts.first()?.site),
@@ -105,8 +108,8 @@ fn complete_replicas(world: &World) -> Option<Vec<Site>> {
 
 /// Checks the final items. Removing the replica of a Lost region gives up that region's stranded writes.
 pub fn check(world: &World, table: TableId, found: &Contents) -> Result<(), String> {
-    let (lost, changes) =
-        (world.ever_lost.lock().expect("no holder panics").clone(), world.changes.of(table));
+    let lost = world.ever_lost.lock().expect("the lock is not poisoned").clone();
+    let changes = world.changes.of(table);
     let is_kept = |region| region == world.plan.home || !lost.contains(&region);
     let mut kept = changes.iter().filter(|change| is_kept(change.site.region));
     match kept

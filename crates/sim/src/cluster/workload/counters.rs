@@ -37,18 +37,18 @@ pub struct Counter {
     values: Mutex<BTreeSet<u64>>,
 }
 
-pub fn unplanned(world: &World) -> u64 {
+pub fn unplanned_failovers(world: &World) -> u64 {
     let counts = world.journal.counts();
     UNPLANNED.iter().filter_map(|event| counts.get(event)).sum()
 }
 
-/// Whether a return without a proof may still be in progress: nodes that have not applied it forward requests unfenced.
+/// Whether a forced failback may still be in progress. Nodes that have not applied it forward requests without fencing.
 fn is_returning_unproven(world: &World, region: usize) -> bool {
     let epoch = |global: Arc<GlobalState>| global.regions().get(REGIONS[region]).map(|it| it.epoch);
     let latest = world.global().and_then(epoch);
     let mut nodes = world.hosts_of(region).into_iter().filter_map(|host| host.node());
     world.journal.has_occurred(Event::HandoverOverridden)
-        && nodes.any(|node| epoch(node.control.global_state()) < latest)
+        && nodes.any(|node| epoch(node.context.control.global_state()) < latest)
 }
 
 pub async fn run(world: Arc<World>) {
@@ -67,9 +67,10 @@ pub async fn run(world: Arc<World>) {
         if is_returning_unproven(&world, region) {
             continue;
         }
-        let (counter, before) = (Counter::new(&world, ITEMS, "counters"), unplanned(&world));
+        let counter = Counter::new(&world, ITEMS, "counters");
+        let before = unplanned_failovers(&world);
         world.journal.note(format_args!("counter {} begins in {}", counter.key, REGIONS[region]));
-        let is_valid = || unplanned(&world) == before;
+        let is_valid = || unplanned_failovers(&world) == before;
         // The direct clients of another region would stay there when the routers return.
         let direct = (region == 0).then_some(Route::Region(region));
         let routes = [Route::Router, Route::Router].into_iter().chain(direct);
@@ -86,11 +87,11 @@ impl Counter {
     /// Increments and reads the counter for as long as it must be linearizable.
     pub async fn exercise(&self, mut client: Client, is_valid: impl Fn() -> bool) {
         let world = Arc::clone(&client.world);
-        let values = || self.values.lock().expect("no holder panics");
+        let values = || self.values.lock().expect("the lock is not poisoned");
         while client.think(200).await && is_valid() {
-            client.delay = client.dice.chance(50).then(|| client.dice.millis(0, 2_000));
+            client.delay = client.random.chance(50).then(|| client.random.millis(0, 2_000));
             let before = values().last().copied().unwrap_or(0);
-            let is_read = client.dice.chance(200);
+            let is_read = client.random.chance(200);
             let response = if is_read {
                 let key = tables::key(&self.key);
                 let body = json!({"TableName": self.table, "Key": key, "ConsistentRead": true});
@@ -105,9 +106,11 @@ impl Counter {
             let is_linearizable =
                 if is_read { value >= before } else { value > before && values().insert(value) };
             if !is_linearizable {
-                let what = if is_read { "a strong read" } else { "an increment" };
-                let detail =
-                    format!("{what} of {} returned {value}; it began after {before}", self.key);
+                let request_kind = if is_read { "a strong read" } else { "an increment" };
+                let detail = format!(
+                    "{request_kind} of {} returned {value}; it began after {before}",
+                    self.key
+                );
                 world.journal.violation(self.property, detail);
             }
             world.journal.count(Event::CounterChecked);

@@ -13,7 +13,7 @@ fn key(number: u64) -> String {
     format!("fixed{number}")
 }
 
-/// The body of the TransactWriteItems that creates them.
+/// The body of the TransactWriteItems that creates the items.
 pub fn create() -> Value {
     let put = |n| json!({"Put": {"TableName": REGISTERS, "Item": tables::item(&key(n), 0)}});
     json!({"TransactItems": (0..COUNT).map(put).collect::<Vec<_>>()})
@@ -24,7 +24,7 @@ pub async fn read(mut client: Client) {
     let partitions = || world.table(world.plan.home, REGISTERS).map(|one| one.partitions.clone());
     let initial = partitions();
     while client.think(300).await {
-        if client.dice.chance(100) {
+        if client.random.chance(100) {
             scan(&mut client).await;
         }
         // A replica of an initial partition may be replaying its log from before the items were written.
@@ -38,7 +38,7 @@ pub async fn read(mut client: Client) {
 }
 
 async fn get(client: &mut Client) {
-    let key = key(client.dice.below(COUNT));
+    let key = key(client.random.below(COUNT));
     let body = json!({"TableName": REGISTERS, "Key": tables::key(&key)});
     let response = client.attempt(Operation::GetItem, &body).await;
     if response.is_ok_and(|response| response["Item"].is_null()) {

@@ -16,9 +16,9 @@ const WINDOW_KEYS: u64 = 6;
 /// The window moves on by one key this often. A lost or resurrected write therefore stays visible.
 const WINDOW_STEP_MS: u64 = 400;
 
-/// What a client was told about a write.
+/// The outcome of a write, as reported to its client.
 #[derive(Clone)]
-pub enum Told {
+pub enum WriteResult {
     Put(u64),
     NotPut(u64),
     /// The item of this key, which had this value, was deleted.
@@ -26,45 +26,47 @@ pub enum Told {
 }
 
 /// Puts and deletes items of [`ITEMS`] or [`STRONG`], which have no key in common.
-pub async fn write_items(mut client: Client, table: &str) -> Vec<Told> {
-    let mut told = Vec::new();
+pub async fn write_items(mut client: Client, table: &str) -> Vec<WriteResult> {
+    let mut outcomes = Vec::new();
     let (prefix, pause_ms_max) = if table == STRONG { ('t', 600) } else { ('k', 300) };
     while client.think(pause_ms_max).await {
         let first = client.world.journal.elapsed_ms() / WINDOW_STEP_MS;
-        let key = format!("{prefix}{}", first + client.dice.below(WINDOW_KEYS));
-        if table == ITEMS && client.dice.chance(100) {
+        let key = format!("{prefix}{}", first + client.random.below(WINDOW_KEYS));
+        if table == ITEMS && client.random.chance(100) {
             let other = format!("{prefix}{}", first + WINDOW_KEYS);
-            told.extend(put_together(&mut client, [key, other]).await);
+            outcomes.extend(put_together(&mut client, [key, other]).await);
             continue;
         }
-        if client.dice.chance(700) {
-            told.extend(put(&mut client, table, &key).await);
+        if client.random.chance(700) {
+            outcomes.extend(put(&mut client, table, &key).await);
             continue;
         }
         let body = json!({"TableName": table, "Key": tables::key(&key), "ReturnValues": "ALL_OLD"});
         if let Ok(response) = client.send(Operation::DeleteItem, &body).await {
             client.world.journal.count(Event::WriteAcknowledged);
-            told.extend(value_of(&response["Attributes"]).map(|old| Told::Deleted(key, old)));
+            outcomes.extend(
+                value_of(&response["Attributes"]).map(|old| WriteResult::Deleted(key, old)),
+            );
         }
     }
-    told
+    outcomes
 }
 
 /// Puts items into [`COLD`], with pauses in which it falls asleep.
-pub async fn write_rarely(mut client: Client) -> Vec<Told> {
-    let mut told = Vec::new();
+pub async fn write_rarely(mut client: Client) -> Vec<WriteResult> {
+    let mut outcomes = Vec::new();
     while client.think(30_000).await {
-        told.extend(wake(&mut client).await);
+        outcomes.extend(wake(&mut client).await);
     }
-    told
+    outcomes
 }
 
 /// Puts a new item into [`COLD`].
-pub async fn wake(client: &mut Client) -> Option<Told> {
+pub async fn wake(client: &mut Client) -> Option<WriteResult> {
     put_new(client, COLD).await
 }
 
-pub async fn put_new(client: &mut Client, table: &str) -> Option<Told> {
+pub async fn put_new(client: &mut Client, table: &str) -> Option<WriteResult> {
     let key = format!("k{}", client.world.next_number());
     put(client, table, &key).await
 }
@@ -81,21 +83,21 @@ pub async fn write_scratch(mut client: Client) {
     }
 }
 
-async fn put(client: &mut Client, table: &str, key: &str) -> Option<Told> {
+async fn put(client: &mut Client, table: &str, key: &str) -> Option<WriteResult> {
     let value = client.world.next_number();
     let body = json!({"TableName": table, "Item": tables::item(key, value)});
-    send_puts(client, Operation::PutItem, &body).await.map(|told| told(value))
+    send_puts(client, Operation::PutItem, &body).await.map(|outcome| outcome(value))
 }
 
 /// Puts items into [`ITEMS`] in one transaction.
-async fn put_together(client: &mut Client, keys: [String; 2]) -> Vec<Told> {
+async fn put_together(client: &mut Client, keys: [String; 2]) -> Vec<WriteResult> {
     let items = keys.map(|key| (key, client.world.next_number()));
     let puts = items.each_ref().map(
         |(key, value)| json!({"Put": {"TableName": ITEMS, "Item": tables::item(key, *value)}}),
     );
-    let told =
+    let outcome =
         send_puts(client, Operation::TransactWriteItems, &json!({"TransactItems": puts})).await;
-    items.into_iter().filter_map(|(_, value)| Some(told?(value))).collect()
+    items.into_iter().filter_map(|(_, value)| Some(outcome?(value))).collect()
 }
 
 /// Returns what the client was told about each value, unless the outcome is unknown.
@@ -103,7 +105,7 @@ pub async fn send_puts(
     client: &mut Client,
     operation: Operation,
     body: &Value,
-) -> Option<fn(u64) -> Told> {
+) -> Option<fn(u64) -> WriteResult> {
     let result = client.send(operation, body).await;
     match &result {
         // A region lacks the table while it is being rebuilt, or while the strong table is regional.
@@ -114,14 +116,14 @@ pub async fn send_puts(
     match result {
         Ok(_) => {
             client.world.journal.count(Event::WriteAcknowledged);
-            Some(Told::Put)
+            Some(WriteResult::Put)
         }
         Err(Failure::Unknown) => None,
-        Err(Failure::NotApplied | Failure::Rejected(_)) => Some(Told::NotPut),
+        Err(Failure::NotApplied | Failure::Rejected(_)) => Some(WriteResult::NotPut),
     }
 }
 
-pub fn check(world: &World, told: &[Told]) {
+pub fn check(world: &World, outcomes: &[WriteResult]) {
     let ids = [ITEMS, COLD, SESSIONS, STRONG]
         .into_iter()
         .filter_map(|name| world.table(world.plan.home, name));
@@ -132,15 +134,15 @@ pub fn check(world: &World, told: &[Told]) {
         let put = of_key().filter(|change| change.value == Some(old)).map(|c| c.version).min();
         of_key().any(|change| change.value.is_none() && Some(change.version) > put)
     };
-    for told in told {
-        let detail = match told {
-            Told::Put(value) if !committed.contains(value) => {
+    for outcome in outcomes {
+        let detail = match outcome {
+            WriteResult::Put(value) if !committed.contains(value) => {
                 format!("the put of {value} was acknowledged but not committed")
             }
-            Told::NotPut(value) if committed.contains(value) => {
+            WriteResult::NotPut(value) if committed.contains(value) => {
                 format!("the put of {value} was committed, but reported to have no effect")
             }
-            Told::Deleted(key, old) if !is_deleted(key, *old) => {
+            WriteResult::Deleted(key, old) if !is_deleted(key, *old) => {
                 format!("the delete of {key}={old} was acknowledged but not committed")
             }
             _ => continue,

@@ -29,10 +29,10 @@ pub type Checks = BoxFuture<'static, ()>;
 
 /// A table, its clients and the operator's actions on it.
 pub struct Workload {
-    /// Its name in plans and reports.
+    /// The workload's name in plans and reports.
     pub event: Event,
     pub table: &'static str,
-    /// Its share of the seeds.
+    /// The relative probability that a seed selects the workload.
     pub weight: usize,
     /// Creates the table. Faults may interrupt any step.
     pub set_up: fn(Arc<World>) -> BoxFuture<'static, ()>,
@@ -56,6 +56,6 @@ pub const WORKLOADS: &[Workload] = &[
 ];
 
 /// The results of tasks. A task that panics has none, and the runtime reports the panic.
-pub async fn results<T>(tasks: Vec<JoinHandle<T>>) -> Vec<T> {
+pub async fn join_results<T>(tasks: Vec<JoinHandle<T>>) -> Vec<T> {
     join_all(tasks).await.into_iter().flatten().collect()
 }

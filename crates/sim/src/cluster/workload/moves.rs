@@ -31,10 +31,11 @@ pub async fn run(world: Arc<World>) {
 async fn operate(world: &Arc<World>) {
     let mut operator = Session::new(world, "moves");
     while operator.next_action(&[Event::TableMoved]).await.is_some() {
-        let region = REGIONS[operator.dice.place(world.plan.regions().len())];
-        let write_region = operator.dice.chance(800).then(|| region.to_owned());
+        let region = REGIONS[operator.random.index(world.plan.regions().len())];
+        let write_region = operator.random.chance(800).then(|| region.to_owned());
         let request = MoveRequest { tables: vec![MOVED.to_owned()], write_region };
-        let (isolates, duration) = (operator.dice.chance(400), operator.dice.millis(500, 2_500));
+        let isolates = operator.random.chance(400);
+        let duration = operator.random.millis(500, 2_500);
         if isolates && world.plan.enables(Event::RegionsSeparated) {
             rt::spawn(isolate_writer(Arc::clone(world), duration));
         }
@@ -46,7 +47,7 @@ async fn operate(world: &Arc<World>) {
 
 /// Isolates the write region as soon as a move has begun. A fault at a random time nearly always fails the rehearsal instead.
 async fn isolate_writer(world: Arc<World>, duration: Duration) {
-    let Ok(_not_calm) = world.calm.try_read() else { return };
+    let Ok(_fault_guard) = world.fault_lock.try_read() else { return };
     let moving_from = || {
         let route = world.global()?.tables().get(MOVED)?.write_region.clone();
         REGIONS.iter().position(|name| route.is_moving && route.region.as_deref() == Some(name))
@@ -84,7 +85,8 @@ async fn count(world: &Arc<World>, is_shared: bool) {
         if !world.plan.regions().all(is_active) || world.redundancy.try_lock().is_err() {
             continue;
         }
-        let (before, has_ended) = (losses(), AtomicBool::new(false));
+        let before = losses();
+        let has_ended = AtomicBool::new(false);
         let is_valid = || {
             let holds = losses() == before && world.global().is_some_and(|it| is_protected(&it));
             !has_ended.fetch_or(!holds, Relaxed) && holds
@@ -104,9 +106,9 @@ async fn count(world: &Arc<World>, is_shared: bool) {
 /// A transaction that commits after a move would overwrite later increments, whose values then recur.
 async fn transact(mut client: Client, counter: &Counter, is_valid: impl Fn() -> bool) {
     while client.think(1_500).await && is_valid() {
-        let keys = [counter.key.clone(), format!("{}-{}", counter.key, client.dice.place(3))];
+        let keys = [counter.key.clone(), format!("{}-{}", counter.key, client.random.index(3))];
         let updates = keys.map(|key| json!({"Update": increment(&client.world, MOVED, &key)}));
-        // It is refused while another region has the table.
+        // The transaction is refused while another region is the write region.
         let _ =
             client.attempt(Operation::TransactWriteItems, &json!({"TransactItems": updates})).await;
     }

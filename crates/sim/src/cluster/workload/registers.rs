@@ -28,7 +28,8 @@ impl Registers {
     /// Checks the history until the load ends.
     pub fn start(world: &Arc<World>, table: &'static str) -> Registers {
         let registers = Registers { table, calls: Arc::default() };
-        let (world, checked) = (Arc::clone(world), registers.clone());
+        let world = Arc::clone(world);
+        let checked = registers.clone();
         rt::spawn(async move {
             while !*world.end_load.borrow() {
                 rt::sleep(CHECK_INTERVAL).await;
@@ -39,16 +40,16 @@ impl Registers {
     }
 
     fn calls(&self) -> MutexGuard<'_, [Vec<checker::Operation>; KEYS]> {
-        self.calls.lock().expect("no holder panics")
+        self.calls.lock().expect("the lock is not poisoned")
     }
 
     /// Reads and writes registers. Each attempt is a call of its own, so it does not retry.
     pub async fn run(self, mut client: Client, number: u32) {
         let mut seen = [None; KEYS];
         while client.think(300).await {
-            let (key, new) =
-                (client.dice.place(KEYS), Some(checker::Value(client.world.next_number())));
-            let call = match client.dice.below(10) {
+            let key = client.random.index(KEYS);
+            let new = Some(checker::Value(client.world.next_number()));
+            let call = match client.random.below(10) {
                 0..4 => Call::Get,
                 4..6 => Call::Put(new),
                 6 => Call::Put(None),
@@ -81,7 +82,7 @@ impl Registers {
         };
         let place = self.calls()[key].len();
         self.calls()[key].push(operation);
-        operation.reply = perform(client, (self.table, key), call).await;
+        operation.reply = perform(client, self.table, key, call).await;
         operation.completed = client.world.next_number();
         self.calls()[key][place] = operation;
         operation
@@ -92,14 +93,15 @@ impl Registers {
         for key in 0..KEYS {
             while !matches!(self.record(&mut reader, 0, key, Call::Get).await.reply, Reply::Got(_))
             {
-                rt::sleep(reader.dice.millis(100, 300)).await;
+                rt::sleep(reader.random.millis(100, 300)).await;
             }
             self.check_history(world, key);
         }
     }
 
     fn check_history(&self, world: &World, key: usize) {
-        let (calls, initial): (_, State) = (&self.calls()[key], None);
+        let calls = &self.calls()[key];
+        let initial: State = None;
         let detail = match checker::check_register(initial, calls, SEARCH_STEPS_MAX) {
             Verdict::Linearizable => return,
             Verdict::Undecided => "the search exceeded its budget".to_owned(),
@@ -114,7 +116,7 @@ impl Registers {
     }
 }
 
-async fn perform(client: &mut Client, (table, key): (&str, usize), call: Call) -> Reply {
+async fn perform(client: &mut Client, table: &str, key: usize, call: Call) -> Reply {
     let name = format!("r{key}");
     let put = |new: checker::Value| json!({"TableName": table, "Item": tables::item(&name, new.0)});
     let (operation, mut body) = match call {
@@ -156,7 +158,9 @@ async fn perform(client: &mut Client, (table, key): (&str, usize), call: Call) -
             Reply::Refused(None)
         }
         Err(Failure::Unknown) => Reply::Unknown,
-        Err(Failure::Rejected(ApiError::ResourceNotFound(_))) if !client.is_at_home() => {
+        Err(Failure::Rejected(ApiError::ResourceNotFound(_)))
+            if !client.is_at_home() || client.world.plan.may_leave_home(table) =>
+        {
             Reply::Failed
         }
         Err(Failure::NotApplied | Failure::Rejected(_)) => {

@@ -9,7 +9,7 @@ use super::client::{Client, Failure, Route};
 use super::counters::increment;
 use super::tables::{self, key_of, value_of};
 use super::{Checks, Workload};
-use crate::cluster::operator::requests::{create_table, ensure};
+use crate::cluster::operator::requests::{create_table, send_until_effective};
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::convergence::eventually;
@@ -41,7 +41,7 @@ pub const ROUTED_TABLE: Workload = Workload {
 };
 
 /// The value of a write, and its outcome.
-type Written = (u64, Result<(), Failure>);
+type WriteRecord = (u64, Result<(), Failure>);
 
 fn fixed_key(number: u64) -> String {
     format!("fixed{number}")
@@ -57,7 +57,8 @@ fn replica(world: &World, region: usize) -> Option<ReplicaStatus> {
 
 /// In half of the seeds the table begins as a regional one.
 async fn set_up(world: Arc<World>) {
-    let (mut operator, home) = (Session::new(&world, ROUTED), world.plan.home);
+    let mut operator = Session::new(&world, ROUTED);
+    let home = world.plan.home;
     let mut client = Client::new(&world, Route::Region(home));
     // Without a stream, a regional table has no change records.
     let mut body = tables::create(ROUTED);
@@ -66,12 +67,15 @@ async fn set_up(world: Arc<World>) {
     create_table(&operator, body).await;
     let put = |n| json!({"Put": {"TableName": ROUTED, "Item": tables::item(&fixed_key(n), n)}});
     let body = json!({"TransactItems": (0..FIXED_ITEMS).map(put).collect::<Vec<_>>()});
-    ensure(&operator, &mut client, (Operation::TransactWriteItems, body), || false).await;
-    let is_global = operator.dice.chance(500);
+    send_until_effective(&operator, &mut client, Operation::TransactWriteItems, body, || false)
+        .await;
+    let is_global = operator.random.chance(500);
     for region in world.plan.regions().filter(|region| is_global && *region != home) {
-        let request =
-            (Operation::UpdateTable, tables::change_replica(ROUTED, REGIONS[region], true));
-        ensure(&operator, &mut client, request, || replica(&world, region).is_some()).await;
+        let body = tables::change_replica(ROUTED, REGIONS[region], true);
+        send_until_effective(&operator, &mut client, Operation::UpdateTable, body, || {
+            replica(&world, region).is_some()
+        })
+        .await;
     }
 }
 
@@ -90,20 +94,20 @@ fn share(region: Option<usize>, percent: u8) -> AdminCall {
     AdminCall::TableShareReads(ShareReadsRequest { tables: vec![ROUTED.to_owned()], read_share })
 }
 
-/// Each request is sent once. Whatever comes of it, the clients must notice nothing.
+/// Each request is sent once. Whatever its outcome, the clients must be unaffected.
 async fn operate(world: &Arc<World>) {
     let mut operator = Session::new(world, "read shares");
     let mut client = Client::new(world, Route::Region(world.plan.home));
     while operator.next_action(&[Event::ReadsShared]).await.is_some() {
-        let region = world.plan.away(&mut operator.dice);
+        let region = world.plan.random_other_region(&mut operator.random);
         let status = replica(world, region);
-        let percent = if operator.dice.chance(500) { 100 } else { 40 };
-        let call = share(operator.dice.chance(850).then_some(region), percent);
+        let percent = if operator.random.chance(500) { 100 } else { 40 };
+        let call = share(operator.random.chance(850).then_some(region), percent);
         if status.is_some() && operator.call(|_| true, call).await.is_ok() {
             world.journal.count(Event::ReadsShared);
             operator.pause(0, 2_000).await;
         }
-        if status.is_none() || operator.dice.chance(400) {
+        if status.is_none() || operator.random.chance(400) {
             let body = tables::change_replica(ROUTED, REGIONS[region], status.is_none());
             let result = client.attempt(Operation::UpdateTable, &body).await.map(drop);
             world.journal.note(format_args!("{body}: {result:?}"));
@@ -111,14 +115,16 @@ async fn operate(world: &Arc<World>) {
     }
 }
 
-async fn exercise(mut client: Client, router: usize) -> Vec<Written> {
-    let (world, mut written) = (Arc::clone(&client.world), Vec::new());
+async fn exercise(mut client: Client, router: usize) -> Vec<WriteRecord> {
+    let world = Arc::clone(&client.world);
+    let mut written = Vec::new();
     while client.think(400).await {
-        let (number, is_strong) = (client.dice.below(FIXED_ITEMS), client.dice.chance(300));
+        let number = client.random.below(FIXED_ITEMS);
+        let is_strong = client.random.chance(300);
         let mut update = increment(&world, ROUTED, &format!("counter{}", number % COUNTERS));
         let value = update["ExpressionAttributeValues"][":v"]["S"].as_str();
         let value: u64 = value.and_then(|it| it.parse().ok()).expect("an increment sets a value");
-        let (operation, body) = match client.dice.below(10) {
+        let (operation, body) = match client.random.below(10) {
             0..3 => (Operation::GetItem, get(number, is_strong)),
             3..5 => (Operation::Scan, json!({"TableName": ROUTED, "ConsistentRead": is_strong})),
             5 => (
@@ -127,29 +133,31 @@ async fn exercise(mut client: Client, router: usize) -> Vec<Written> {
             ),
             _ => (Operation::UpdateItem, update),
         };
-        client.delay = client.dice.chance(30).then(|| client.dice.millis(0, 2_000));
-        let was_told = world.routers.was_told_of(router, ROUTED);
+        client.delay = client.random.chance(30).then(|| client.random.millis(0, 2_000));
+        let knew_table = world.routers.knows_table(router, ROUTED);
         let (result, region) = client.attempt_through(router, operation, &body).await;
-        let what = || {
+        let describe = || {
             let region = region.map(|at| REGIONS[at]);
             format!("{operation:?} {body} through router {router}, in {region:?},")
         };
         match &result {
             Ok(response) => {
                 if let Some(key) = missing_item(operation, number, response) {
-                    world.journal.violation("complete-replicas", format!("{} lacks {key}", what()));
+                    world
+                        .journal
+                        .violation("complete-replicas", format!("{} lacks {key}", describe()));
                 }
                 if region != Some(world.routers.current(router)) {
                     world.journal.count(Event::ServedByOtherRegion);
                 }
             }
-            Err(Failure::Rejected(ApiError::ResourceNotFound(_))) if was_told => {
-                world.journal.violation("table-found", format!("{} finds no table", what()));
+            Err(Failure::Rejected(ApiError::ResourceNotFound(_))) if knew_table => {
+                world.journal.violation("table-found", format!("{} finds no table", describe()));
             }
             Err(Failure::Rejected(
                 ApiError::ResourceNotFound(_) | ApiError::TransactionCanceled(_),
             )) => {}
-            Err(_) => client.expect_no_rejection(&what(), &result),
+            Err(_) => client.expect_no_rejection(&describe(), &result),
         }
         if matches!(operation, Operation::UpdateItem | Operation::TransactWriteItems) {
             written.push((value, result.map(drop)));
@@ -173,8 +181,9 @@ fn missing_item(operation: Operation, number: u64, response: &Value) -> Option<S
 }
 
 /// The regions that serve a read through each router.
-async fn readers(world: &Arc<World>, is_strong: bool) -> Result<Vec<usize>, String> {
-    let (mut client, mut regions) = (Client::new(world, Route::Router), Vec::new());
+async fn read_regions(world: &Arc<World>, is_strong: bool) -> Result<Vec<usize>, String> {
+    let mut client = Client::new(world, Route::Router);
+    let mut regions = Vec::new();
     for router in 0..ROUTERS {
         let (result, region) =
             client.attempt_through(router, Operation::GetItem, &get(0, is_strong)).await;
@@ -186,28 +195,28 @@ async fn readers(world: &Arc<World>, is_strong: bool) -> Result<Vec<usize>, Stri
 
 async fn check_served(world: &Arc<World>) {
     let attempts = eventually(world);
-    while attempts.again("table-found", readers(world, true).await.map(drop)).await {}
+    while attempts.should_retry("table-found", read_regions(world, true).await.map(drop)).await {}
 }
 
-/// Shares all reads with a region that takes no traffic, and then removes the share. A region knows its lag only
-/// behind those with which it has a table in common, so the table must have all replicas.
+/// Shares all reads with a region that takes no traffic, and then removes the share. A region knows its lag only behind
+/// the regions with which it has a table in common, so the table must have all replicas.
 async fn check_share(world: &Arc<World>) {
     if world.plan.regions().any(|region| replica(world, region).is_none()) {
         return;
     }
-    let (mut operator, region) =
-        (Session::new(world, "read shares"), world.plan.regions().len() - 1);
+    let mut operator = Session::new(world, "read shares");
+    let region = world.plan.regions().len() - 1;
     for shared in [Some(region), None] {
-        operator.insist(|_| true, share(shared, 100)).await;
+        operator.retry_until_ok(|_| true, share(shared, 100)).await;
         let attempts = eventually(world);
-        while attempts.again("read-shares", compare_readers(world, shared).await).await {}
+        while attempts.should_retry("read-shares", compare_readers(world, shared).await).await {}
     }
     world.journal.count(Event::ReadShareChecked);
 }
 
 async fn compare_readers(world: &Arc<World>, shared: Option<usize>) -> Result<(), String> {
     for is_strong in [false, true] {
-        let found = readers(world, is_strong).await?;
+        let found = read_regions(world, is_strong).await?;
         let expected =
             |router| shared.filter(|_| !is_strong).unwrap_or(world.routers.current(router));
         if found != Vec::from_iter((0..ROUTERS).map(expected)) {
@@ -220,7 +229,7 @@ async fn compare_readers(world: &Arc<World>, shared: Option<usize>) -> Result<()
     Ok(())
 }
 
-async fn check_written(world: &World, written: &[Written]) {
+async fn check_written(world: &World, written: &[WriteRecord]) {
     let mut versions: BTreeMap<u64, BTreeSet<Version>> = BTreeMap::new();
     for change in world.changes.of(world.await_table(ROUTED).await) {
         if let Some(value) = change.value.filter(|_| change.key.starts_with("counter")) {

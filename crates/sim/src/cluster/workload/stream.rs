@@ -52,10 +52,12 @@ impl Consumer {
 
     /// Opens the shards that have no parent, or whose parent has been read to its end.
     async fn open(&mut self) -> Result<(), Failure> {
-        let (client, name) = (&mut self.client, self.table);
+        let client = &mut self.client;
+        let name = self.table;
         let table = client.send(Operation::DescribeTable, &json!({"TableName": name})).await?;
         let arn = &table["Table"]["LatestStreamArn"];
-        let (mut listed, mut request) = (Vec::new(), json!({"StreamArn": arn}));
+        let mut listed = Vec::new();
+        let mut request = json!({"StreamArn": arn});
         loop {
             let mut page =
                 client.send(Operation::DescribeStream, &request).await?["StreamDescription"].take();
@@ -67,7 +69,8 @@ impl Consumer {
         }
         let mut opened = Vec::new();
         for shard in listed {
-            let (id, parent) = (shard["ShardId"].clone(), shard["ParentShardId"].clone());
+            let id = shard["ShardId"].clone();
+            let parent = shard["ParentShardId"].clone();
             let ended = self.shards.iter().find(|one| one.id == parent && one.iterator.is_null());
             if self.shards.iter().any(|one| one.id == id) || !parent.is_null() && ended.is_none() {
                 continue;
@@ -104,7 +107,8 @@ impl Consumer {
                     journal.count(Event::ChildShardRead);
                 }
                 let number = record["SequenceNumber"].as_str().and_then(|text| text.parse().ok());
-                let (key, old) = (key_of(&record["Keys"]), value_of(&record["OldImage"]));
+                let key = key_of(&record["Keys"]);
+                let old = value_of(&record["OldImage"]);
                 let before = self.states.get(&key).and_then(|states| *states.last()?);
                 if number <= Some(*last) || old != before {
                     journal.violation(
@@ -119,7 +123,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Reads on, and returns how the stream still differs from the changes that the replicas applied.
+    /// Continues reading, and returns how the stream still differs from the changes that the replicas applied.
     pub async fn difference(&mut self) -> Result<(), String> {
         if self.client.is_region_destroyed() {
             return Ok(());

@@ -11,13 +11,17 @@ pub const ITEMS: &str = "items";
 pub const COLD: &str = "cold";
 /// A regional table of linearizable registers.
 pub const REGISTERS: &str = "registers";
-/// A regional table that is written only by transactions.
+/// A regional or strong table that is written only by transactions.
 pub const ACCOUNTS: &str = "accounts";
+/// If [`ACCOUNTS`] can be strong, a second table to which each transfer makes the same changes.
+pub const LEDGER: &str = "ledger";
+/// A regional or strong table with a sort key and a local index. `workload::orders` describes its items.
+pub const ORDERS: &str = "orders";
 /// A table that the operator creates, changes and deletes during the faults.
 pub const SCRATCH: &str = "scratch";
 /// In some seeds, a strong table with registers and items, an index, a stream and point-in-time recovery.
 pub const STRONG: &str = "strong";
-/// In some seeds, a regional table whose items expire, as some of [`ITEMS`] then do.
+/// In some seeds, a regional or strong table whose items expire, as some of [`ITEMS`] then do.
 pub const SESSIONS: &str = "sessions";
 /// In some seeds, a global table of counters whose write region the operator moves.
 pub const MOVED: &str = "moved";
@@ -109,11 +113,12 @@ pub fn change_replica(table: &str, region: &str, adds: bool) -> Value {
     json!({"TableName": table, "ReplicaUpdates": [{change: {"RegionName": region}}]})
 }
 
-/// The body of the UpdateTable that makes [`STRONG`] strong.
-pub fn make_strong(replicas: &[String], witness: Option<&str>) -> Value {
+/// The body of the UpdateTable that makes a table strong.
+pub fn make_strong(table: &str, replicas: &[String], witness: Option<&str>) -> Value {
     let create = |region: &str| json!({"Create": {"RegionName": region}});
     let replicas: Value = replicas.iter().map(|region| create(region)).collect();
-    let mut body = json!({"TableName": STRONG, "MultiRegionConsistency": "STRONG", "ReplicaUpdates": replicas});
+    let mut body =
+        json!({"TableName": table, "MultiRegionConsistency": "STRONG", "ReplicaUpdates": replicas});
     if let Some(witness) = witness {
         body["GlobalTableWitnessUpdates"] = json!([create(witness)]);
     }

@@ -11,7 +11,7 @@ const TOP_K: usize = 20;
 /// Searches under faults, which also keeps the caches of the nodes in use.
 pub async fn read(mut client: Client) {
     while client.think(500).await {
-        let Ok(found) = newest(&mut client).await else { continue };
+        let Ok(found) = search_newest(&mut client).await else { continue };
         if found.iter().map(key_of).collect::<BTreeSet<_>>().len() < found.len() {
             client
                 .world
@@ -23,7 +23,8 @@ pub async fn read(mut client: Client) {
 
 /// Compares a search with the items of the table.
 pub async fn check(client: &mut Client, items: &[Value]) -> Result<(), String> {
-    let found = newest(client).await.map_err(|failure| format!("a search fails: {failure:?}"))?;
+    let found =
+        search_newest(client).await.map_err(|failure| format!("a search fails: {failure:?}"))?;
     let found: Vec<_> = found.iter().map(value_of).collect();
     let mut expected: Vec<_> =
         items.iter().filter(|it| it.get("e").is_some()).map(value_of).collect();
@@ -37,7 +38,7 @@ pub async fn check(client: &mut Client, items: &[Value]) -> Result<(), String> {
 }
 
 /// The items with the greatest values, which a stale cache would lack.
-async fn newest(client: &mut Client) -> Result<Vec<Value>, Failure> {
+async fn search_newest(client: &mut Client) -> Result<Vec<Value>, Failure> {
     let body = json!({"TableName": ITEMS, "IndexName": VECTOR_INDEX, "SearchVector": [{"N": "1"}], "TopK": TOP_K});
     let response = client.send(Operation::SearchVectors, &body).await?;
     Ok(response["SearchResults"]

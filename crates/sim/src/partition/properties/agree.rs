@@ -1,5 +1,5 @@
-//! Replicas agree at each position: that they apply the same entries with the same outcomes and
-//! reach the same states is compared as they apply them; here, that no position was left out.
+//! Replicas agree at each log index. The recorder compares entries, outcomes and states as they are applied. This
+//! module checks that no index was skipped.
 
 use crate::partition::recorder::Record;
 use meridian_base::LogIndex;

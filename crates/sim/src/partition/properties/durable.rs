@@ -1,6 +1,5 @@
-//! Acknowledged writes survive, once: every acknowledged value is in the committed log, no value is
-//! there twice, none of a write that failed is, and what a key holds in the end explains all
-//! acknowledged writes.
+//! Acknowledged writes survive exactly once. The committed log contains every acknowledged value, no value twice, and
+//! no value of a failed write. The final value of each key is consistent with all acknowledged writes.
 
 use crate::partition::recorder::Record;
 use crate::partition::workload::requests::value_of;
@@ -14,7 +13,7 @@ pub const NAME: &str = "acknowledged-writes-survive";
 
 pub fn check(record: &mut Record) {
     let mut found = Vec::new();
-    let written = written(record, &mut found);
+    let written = committed_value_counts(record, &mut found);
     for (key, calls) in record.histories.keys.iter().enumerate() {
         for operation in calls {
             if let (Reply::Done, Some(Some(value))) = (operation.reply, operation.written())
@@ -28,10 +27,10 @@ pub fn check(record: &mut Record) {
         for value in refused.filter_map(new_value).filter(|value| written.contains_key(value)) {
             found.push(format!("key {key}: {} was refused and is there", value.0));
         }
-        let Some(Some(finally)) = record.histories.finally.get(key) else { continue };
-        let verdict = check_durable(None, calls, *finally);
+        let Some(Some(final_value)) = record.histories.final_values.get(key) else { continue };
+        let verdict = check_durable(None, calls, *final_value);
         if !verdict.lost.is_empty() || verdict.foreign {
-            found.push(format!("key {key} holds {finally:?} in the end: {verdict:?}"));
+            found.push(format!("key {key} holds {final_value:?} in the end: {verdict:?}"));
         }
     }
     found.into_iter().for_each(|detail| record.violation(NAME, detail));
@@ -44,8 +43,8 @@ fn new_value(operation: &meridian_checker::Operation) -> Option<Value> {
     }
 }
 
-/// The values in the committed log, with how often each is there.
-fn written(record: &Record, found: &mut Vec<String>) -> BTreeMap<Value, u32> {
+/// The values in the committed log, each with its number of occurrences.
+fn committed_value_counts(record: &Record, found: &mut Vec<String>) -> BTreeMap<Value, u32> {
     let mut written: BTreeMap<Value, u32> = BTreeMap::new();
     for (_, command, outcome) in record.commands() {
         let Command::Batch(batch) = command else { continue };

@@ -1,5 +1,5 @@
-//! The fence holds: no decision that was evaluated over a dropped one takes effect. An accepted
-//! batch is the successor of the last accepted one of the incarnation that began last.
+//! The fence holds: a decision that depends on a dropped decision never takes effect. Each accepted batch directly
+//! follows the last accepted batch of the latest incarnation.
 
 use crate::partition::recorder::Record;
 use meridian_base::{Incarnation, Sequence};
@@ -9,7 +9,8 @@ use meridian_partition::{ApplyOutcome, Command};
 pub const NAME: &str = "fence";
 
 pub fn check(record: &mut Record) {
-    let (mut incarnation, mut sequence) = (Incarnation(0), Sequence(0));
+    let mut incarnation = Incarnation(0);
+    let mut sequence = Sequence(0);
     let mut found = Vec::new();
     for (index, command, outcome) in record.commands() {
         let accepted = outcome == ApplyOutcome::Accepted;

@@ -1,4 +1,4 @@
-//! Once everything is healed, every key takes a write and answers a strong read in time.
+//! After all faults have ended, a write and a strong read of every key succeed in time.
 
 use crate::partition::recorder::Record;
 use meridian_checker::{Operation, Reply};
@@ -11,12 +11,12 @@ fn last(record: &Record, key: u32) -> Option<Operation> {
     record.histories.keys.get(key)?.last().copied()
 }
 
-/// Notes what the last strong read of a key gave.
+/// Records the result of the last strong read of a key as its final value.
 pub fn note_final(record: &mut Record, key: u32) {
     match last(record, key).map(|operation| operation.reply) {
         Some(Reply::Got(state)) => {
             let slot =
-                usize::try_from(key).ok().and_then(|at| record.histories.finally.get_mut(at));
+                usize::try_from(key).ok().and_then(|at| record.histories.final_values.get_mut(at));
             if let Some(slot) = slot {
                 *slot = Some(state);
             }
@@ -25,7 +25,7 @@ pub fn note_final(record: &mut Record, key: u32) {
     }
 }
 
-/// Notes how the last write of a key ended.
+/// Checks that the last write of a key succeeded.
 pub fn note_write(record: &mut Record, key: u32) {
     let reply = last(record, key).map(|operation| operation.reply);
     if reply != Some(Reply::Done) {

@@ -1,4 +1,4 @@
-//! What must hold in every run, one property a file.
+//! The properties that must hold in every run, one per file.
 
 pub mod agree;
 pub mod durable;
@@ -9,7 +9,7 @@ pub mod versions;
 
 use crate::partition::recorder::Record;
 
-/// Checks what can be told only when a run is over. Replicas that disagree are found while it runs.
+/// Checks the properties that need the complete history. The recorder detects diverging replicas during the run.
 pub fn check(record: &mut Record) {
     agree::check(record);
     fence::check(record);

@@ -1,5 +1,5 @@
-//! Versions grow: every write of a partition has a greater version than all before it and than the
-//! floor of its incarnation, whatever the clocks say.
+//! Versions increase: regardless of the clocks, the version of each write exceeds all earlier versions of the partition
+//! and the floor of its incarnation.
 
 use crate::partition::recorder::Record;
 use meridian_base::Hlc;

@@ -1,9 +1,9 @@
-//! How a client's call reaches a node: over a network of its own, and never twice by itself.
+//! Delivers a client's call to a node. Calls bypass the replicas' network, and are never duplicated.
 //!
 //! # Invariants
 //!
 //! - `Down` means that the node certainly did nothing.
-//! - A client that gives up learns nothing more: its call is unknown.
+//! - After a client times out, it receives no response, and the outcome of its call is unknown.
 
 use crate::partition::network::{Endpoint, Net};
 use meridian_base::NodeId;
@@ -14,16 +14,16 @@ use std::future::{Future, pending};
 use std::pin::Pin;
 use std::sync::Arc;
 
-type Answer<T> = Pin<Box<dyn Future<Output = Result<T, Refused>> + Send>>;
+type ResponseFuture<T> = Pin<Box<dyn Future<Output = Result<T, Refused>> + Send>>;
 
 /// How a call to one node ended.
 pub enum CallOutcome<T> {
-    Answered(Result<T, Refused>),
-    /// The node was not there.
+    Responded(Result<T, Refused>),
+    /// The node was not running.
     Down,
 }
 
-/// Drops a handler on its node when nobody waits for it any more, as a closed connection does.
+/// Aborts a handler on its node when the caller stops waiting, as a closed connection does.
 struct Handler<T>(rt::JoinHandle<T>);
 
 impl<T> Drop for Handler<T> {
@@ -32,23 +32,25 @@ impl<T> Drop for Handler<T> {
     }
 }
 
-/// Calls a node and waits for its answer, for ever when it dies.
+/// Calls a node and waits for its response. Never returns if the node dies meanwhile.
 pub async fn call<T: Send + 'static>(
     net: &Net,
     node: NodeId,
-    ask: impl FnOnce(Arc<HostedPartition>) -> Answer<T>,
+    request: impl FnOnce(Arc<HostedPartition>) -> ResponseFuture<T>,
 ) -> CallOutcome<T> {
     rt::sleep(net.client_delay()).await;
-    let Some(Endpoint { life, hosted, .. }) = net.endpoint(node) else { return CallOutcome::Down };
-    let mut handler = Handler(rt::spawn_in(life.process(), ask(hosted)));
-    let answer = match (&mut handler.0).await {
-        Ok(answer) => answer,
-        // The handler panicked: found by its panic.
+    let Some(Endpoint { lifeline, hosted, .. }) = net.endpoint(node) else {
+        return CallOutcome::Down;
+    };
+    let mut handler = Handler(rt::spawn_in(lifeline.process(), request(hosted)));
+    let response = match (&mut handler.0).await {
+        Ok(response) => response,
+        // The handler panicked, which the runtime reports.
         Err(_) => pending().await,
     };
-    if life.is_dead() {
+    if lifeline.is_dead() {
         return pending().await;
     }
     rt::sleep(net.client_delay()).await;
-    CallOutcome::Answered(answer)
+    CallOutcome::Responded(response)
 }

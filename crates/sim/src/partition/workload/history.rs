@@ -1,4 +1,4 @@
-//! What clients saw, per key, on one clock.
+//! The calls that clients observed for each key, timed by one clock.
 
 use meridian_checker::{Operation, State};
 use meridian_runtime as rt;
@@ -9,19 +9,19 @@ pub struct Histories {
     /// Calls by key, in the order in which they ended.
     pub keys: Vec<Vec<Operation>>,
     /// What each key held in the end.
-    pub finally: Vec<Option<State>>,
+    pub final_values: Vec<Option<State>>,
     last: u64,
 }
 
 impl Histories {
-    /// Histories of so many keys.
+    /// Creates empty histories for this number of keys.
     pub fn of(keys: u32) -> Histories {
         let keys = usize::try_from(keys).unwrap_or(0);
-        Histories { keys: vec![Vec::new(); keys], finally: vec![None; keys], last: 0 }
+        Histories { keys: vec![Vec::new(); keys], final_values: vec![None; keys], last: 0 }
     }
 
-    /// The next moment: virtual time in nanoseconds, made strictly growing, so that the order of
-    /// events within one tick of the virtual clock is known too.
+    /// Returns a strictly increasing timestamp, based on virtual time in nanoseconds. It also orders the events within
+    /// one tick of the virtual clock.
     pub fn tick(&mut self, started: rt::Instant) -> u64 {
         let now = u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX);
         self.last = now.max(self.last + 1);

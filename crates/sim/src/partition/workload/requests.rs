@@ -12,7 +12,7 @@ use std::ops::Bound;
 /// The attribute that holds the value.
 pub const VALUE: &str = "v";
 
-/// How a write is asked for; all leave the same item.
+/// The form of a write request. Both forms produce the same item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     /// As a whole item.
@@ -21,12 +21,12 @@ pub enum Form {
     Update,
 }
 
-/// The key of a number.
+/// The key with this number.
 pub fn key(number: u32) -> Key {
     Key { partition: AttributeValue::S(format!("key-{number}")), sort: None }
 }
 
-/// The number of a key.
+/// The number of an item's key.
 pub fn number_of(item: &Item) -> Option<u32> {
     match item.get("p") {
         Some(AttributeValue::S(name)) => name.strip_prefix("key-")?.parse().ok(),
@@ -57,7 +57,7 @@ fn item(key: u32, Value(value): Value) -> Item {
     ])
 }
 
-/// A write that leaves `new`.
+/// A write that sets the key to `new`.
 pub fn write(number: u32, new: State, form: Form) -> Write {
     let action = match (new, form) {
         (None, _) => Action::Delete,
@@ -100,7 +100,7 @@ pub fn page(by_index: bool) -> PageRequest {
         bytes_max: 1024 * 1024,
         filter: None,
         count_only: false,
-        index: by_index.then_some(IndexRead { number: 0, shown: None, whole: false }),
+        index: by_index.then_some(IndexRead { number: 0, projection: None, whole: false }),
         vectors: Default::default(),
     }
 }

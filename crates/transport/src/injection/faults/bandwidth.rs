@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 use crate::poison::lock;
 
-/// How long one turn occupies the link. An idle link saves up as much, which evens out late timers.
+/// How long one turn occupies the link. An idle link accumulates credit for one turn, which compensates for late
+/// timers.
 const TURN_MS: u64 = 20;
 const TURN_BYTES_MIN: usize = 64;
 
@@ -46,7 +47,7 @@ impl Pacer {
         usize::try_from(bytes).unwrap_or(usize::MAX).max(TURN_BYTES_MIN)
     }
 
-    /// Accounts for a transfer, and returns when its connection may continue.
+    /// Accounts for a transfer, and returns the time at which its connection may continue.
     pub(super) fn charge(&self, bytes: usize) -> Instant {
         self.carried.increment(bytes as u64);
         let now = Instant::now();

@@ -15,10 +15,10 @@ use crate::proto::Frame;
 
 /// Frames that leave in order, each after the outbound delay that is currently in effect.
 pub(crate) struct ImpairedFrames<S> {
-    /// `None` once it has ended.
+    /// `None` once the source has ended.
     source: Option<S>,
     watcher: Watcher,
-    /// With the time at which each entered.
+    /// The delayed frames, each with the time at which it was queued.
     held: VecDeque<(Instant, Frame)>,
     held_bytes: usize,
 }

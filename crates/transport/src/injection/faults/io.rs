@@ -23,11 +23,11 @@ use tokio::time::Instant;
 
 use super::{Bandwidth, Effect, Impairment, Path, Watcher};
 
-/// A connection that has been cut for this long fails. Both ends have given it up as silent by then.
+/// A connection that has been cut for this long fails. Both ends have already timed out by then.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Most bytes that wait for their delay: the HTTP/2 window of a peer's stream.
+/// The maximum number of delayed bytes: the HTTP/2 window of a peer's stream.
 const HELD_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Bytes that are read into the delay line at once.
+/// The size of one read into the delay line.
 const CHUNK_BYTES: usize = 16 * 1024;
 
 /// One direction of a socket.
@@ -35,7 +35,7 @@ struct Gate {
     watcher: Watcher,
     direction: fn(Impairment) -> Effect,
     cut_since: Option<Instant>,
-    /// When a limited link has carried the last transfer.
+    /// The time at which the bandwidth limit allows the next transfer.
     next_turn: Option<Instant>,
 }
 
@@ -78,11 +78,12 @@ impl Gate {
 
 /// A stream that follows the fault rules.
 pub(crate) struct ImpairedIo<T: Send + 'static> {
-    /// Taken only by `drop`.
+    /// `None` only during `drop`.
     inner: Option<T>,
     inbound: Gate,
     outbound: Gate,
-    /// The results of reads with their times. The end of the stream, which is empty, or an error comes last.
+    /// The delayed results of reads, with their arrival times. Only the last one can be an error,
+    /// or the empty read that marks the end of the stream.
     held: VecDeque<(Instant, io::Result<Bytes>)>,
     held_bytes: usize,
 }
@@ -112,7 +113,7 @@ impl<T: Send + 'static> ImpairedIo<T> {
 }
 
 impl<T: AsyncRead + Unpin + Send + 'static> ImpairedIo<T> {
-    /// Reads what has waited for the delay.
+    /// Reads the bytes whose delay has elapsed.
     fn poll_delayed(
         &mut self,
         cx: &mut Context<'_>,
@@ -236,8 +237,8 @@ impl<T: AsyncWrite + Unpin + Send + 'static> AsyncWrite for ImpairedIo<T> {
         self.inner().is_write_vectored()
     }
 
-    /// Sends nothing on a socket, so it does not stall: HTTP/2 flushes before it reads, and the inbound
-    /// direction may be open.
+    /// A flush sends nothing on a socket, so it does not stall. HTTP/2 flushes before it reads, and
+    /// the inbound direction may not be cut.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(self.inner_mut()).poll_flush(cx)
     }

@@ -137,8 +137,9 @@ impl Arguments {
         jobs: impl Iterator<Item = J> + Send,
         run: impl Fn(J) -> T + Sync,
     ) -> Vec<T> {
-        let (jobs, results) = (Mutex::new(jobs), Mutex::new(Vec::new()));
-        let next = || jobs.lock().expect("no holder panics").next();
+        let jobs = Mutex::new(jobs);
+        let results = Mutex::new(Vec::new());
+        let next = || jobs.lock().expect("the lock is not poisoned").next();
         std::thread::scope(|scope| {
             for _ in
                 0..self.jobs.or(std::thread::available_parallelism().ok()).map_or(1, usize::from)
@@ -146,11 +147,11 @@ impl Arguments {
                 scope.spawn(|| {
                     while let Some(job) = next() {
                         let result = run(job);
-                        results.lock().expect("no holder panics").push(result);
+                        results.lock().expect("the lock is not poisoned").push(result);
                     }
                 });
             }
         });
-        results.into_inner().expect("no holder panics")
+        results.into_inner().expect("the lock is not poisoned")
     }
 }

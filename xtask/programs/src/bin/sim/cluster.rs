@@ -8,7 +8,7 @@ use meridian_sim::cluster::Event;
 use meridian_sim::cluster::bugs::{BUGS, Bug};
 use meridian_sim::cluster::outcome::Outcome;
 use meridian_sim::cluster::run::{Settings, run as run_seed};
-use meridian_sim::cluster::shrink::{Failing, shrink};
+use meridian_sim::cluster::shrink::{FailingRun, shrink};
 use std::process::Command;
 
 const SEEDS: usize = 20;
@@ -95,7 +95,8 @@ fn replay(settings: &Settings, first: &Outcome) -> Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--trace-only", "--seed", &first.seed.to_string()]).args(options(settings));
     let second = String::from_utf8(command.output()?.stdout)?;
-    let (first, second) = (format!("{:016x}", first.trace_hash), second.trim());
+    let first = format!("{:016x}", first.trace_hash);
+    let second = second.trim();
     anyhow::ensure!(first == second, "the trace is {first}, but {second} in another process");
     Ok(())
 }
@@ -105,7 +106,7 @@ fn show_failures(arguments: &Arguments, settings: &Settings, outcomes: &[Outcome
     let mut failed = outcomes.iter().filter(|outcome| !outcome.violations.is_empty());
     let is_replay = settings.log.is_some() || settings.steps.is_some();
     let shown = arguments.in_parallel(failed.by_ref().take(SHOWN_MAX), |outcome| {
-        let failing = Failing { settings: settings.clone(), outcome: outcome.clone() };
+        let failing = FailingRun { settings: settings.clone(), outcome: outcome.clone() };
         if arguments.no_shrink || is_replay || outcome.violations[0].property == "determinism" {
             return failing;
         }
@@ -113,10 +114,11 @@ fn show_failures(arguments: &Arguments, settings: &Settings, outcomes: &[Outcome
         shrink(failing, |settings| run_seed(outcome.seed, settings))
     });
     for failing in shown {
-        let Failing { settings, outcome } = &failing;
+        let FailingRun { settings, outcome } = &failing;
         Arguments::show_failure(outcome.seed, &options(settings), &outcome.violations);
-        let (plan, steps) = (settings.plan(outcome.seed), failing.steps());
-        let setting = Vec::from_iter(plan.setting().map(Event::name)).join(", ");
+        let plan = settings.plan(outcome.seed);
+        let steps = failing.steps();
+        let setting = Vec::from_iter(plan.enabled_events().map(Event::name)).join(", ");
         println!("  nodes {:?}; {setting}; {} steps:", plan.nodes, steps.len());
         steps.iter().for_each(|step| println!("    {step}"));
         println!("  timeline:");

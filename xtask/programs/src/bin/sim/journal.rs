@@ -22,9 +22,10 @@ pub struct Totals {
 
 impl Totals {
     fn add(&mut self, record: &Value) {
-        let (Some(seed), Some(coverage)) =
-            (record["seed"].as_u64(), Coverage::from_json(&record["coverage"]))
-        else {
+        let Some(seed) = record["seed"].as_u64() else {
+            return;
+        };
+        let Some(coverage) = Coverage::from_json(&record["coverage"]) else {
             return;
         };
         if self.seeds.insert(seed) {
@@ -53,7 +54,7 @@ impl Journal {
     }
 
     pub fn totals(&self) -> MutexGuard<'_, Totals> {
-        self.totals.lock().expect("no holder panics")
+        self.totals.lock().expect("the lock is not poisoned")
     }
 
     pub fn has(&self, seed: u64) -> bool {

@@ -19,7 +19,8 @@ use object_store::ObjectStoreExt;
 use serde_json::{Value, json};
 
 async fn region_with_bucket() -> (Region, Bucket) {
-    let (mut region, bucket) = (Region::start(EngineKind::Lsm).await, Bucket::new());
+    let mut region = Region::start(EngineKind::Lsm).await;
+    let bucket = Bucket::new();
     region.stop_nodes().await;
     region.buckets = bucket.configuration();
     for id in 1..=3 {
@@ -122,7 +123,8 @@ async fn an_operation_keeps_its_rate_and_blocks_its_table_until_it_is_cancelled(
     let cancel =
         async || call(node, None, Operation::CancelBulkOperation, &operation).await.unwrap();
     assert_eq!(cancel().await["BulkOperationStatus"], "CANCELLING");
-    let (ended, written) = (outcome(node, &operation).await, item_count(node).await);
+    let ended = outcome(node, &operation).await;
+    let written = item_count(node).await;
     assert_eq!(ended, json!(["CANCELLED", "Cancelled", written, 0]));
     assert_eq!(
         bucket.manifest().await,
@@ -165,7 +167,8 @@ async fn deleting_the_table_fails_the_operation_and_spares_a_table_of_the_same_n
 
 async fn load_and_read_everywhere(cluster: Cluster, bucket: Bucket) {
     bucket.put("a", row(1, "x") + &row(2, "x")).await;
-    let (node, request) = (cluster.node(1), request());
+    let node = cluster.node(1);
+    let request = request();
     // It is refused until all replicas are active.
     answered(async || call(node, None, Operation::StartBulkPutItems, &request).await).await;
     assert_eq!(

@@ -8,7 +8,7 @@ use crate::cluster_tests::harness::faulty_store::FaultyStore;
 use crate::cluster_tests::harness::testing::{Cluster, answered, definition, eventually};
 use flate2::read::GzDecoder;
 use meridian_api::{Backend, RequestContext, Sender, handle};
-use meridian_backup::buckets::{Buckets, Place};
+use meridian_backup::buckets::{BucketStorage, Buckets};
 use meridian_node::Node;
 use meridian_runtime as rt;
 use meridian_wire::{ApiError, Fault, Operation};
@@ -27,7 +27,10 @@ impl Bucket {
     }
 
     fn configuration(&self) -> Buckets {
-        Buckets::new([("bucket".to_owned(), Place::Store(Arc::clone(&self.0) as _))].into(), None)
+        Buckets::new(
+            [("bucket".to_owned(), BucketStorage::Store(Arc::clone(&self.0) as _))].into(),
+            None,
+        )
     }
 
     async fn put(&self, name: &str, content: String) {
@@ -81,9 +84,10 @@ async fn call(
     operation: Operation,
     body: &Value,
 ) -> Result<Value, ApiError> {
-    let region = node.options.region.clone();
+    let region = node.context.options.region.clone();
     let context = RequestContext { region, endpoint: String::new(), require_s3_permissions: true };
-    let (target, body) = (operation.target(), body.to_string());
+    let target = operation.target();
+    let body = body.to_string();
     answered(async || match handle(node, &context, sender, &target, body.as_bytes(), None).await {
         Err(error) if error.row().fault != Fault::Client => Err(error),
         result => Ok(result.map(|response| serde_json::from_slice(&response).unwrap())),

@@ -27,7 +27,7 @@ fn key_without(missing: &str) -> KnownKey {
     let policy = Policy::of_identity(&json!({"Statement": statements}).to_string()).unwrap();
     let identity =
         Identity { user: User::unnamed(ACCOUNT_ID, "loader"), policies: Some(vec![policy.into()]) };
-    let credential = Credential { secret: "secret".into(), token: None };
+    let credential = Credential::new("secret".into(), None);
     KnownKey { credential, identity: identity.into(), until_ms: None, admin: [].into() }
 }
 
@@ -42,7 +42,8 @@ fn sender(key: KnownKey) -> Sender {
 
 /// Changes the key or the cluster during an operation, which must then fail for `reason`.
 async fn revoke(reason: &str, key: Option<KnownKey>, change: impl AsyncFnOnce(&Cluster)) -> Bucket {
-    let (bucket, file) = (Bucket::new(), Arc::new(Mutex::new(Some(Arc::new(key_without(""))))));
+    let bucket = Bucket::new();
+    let file = Arc::new(Mutex::new(Some(Arc::new(key_without("")))));
     let cluster = Cluster::start_with(1, |options| {
         let file = Arc::clone(&file);
         options.file_keys =

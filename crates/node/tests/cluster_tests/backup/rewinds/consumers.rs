@@ -26,7 +26,8 @@ fn comparable(records: &[Value]) -> Vec<Value> {
 async fn a_stream_and_a_trigger_see_the_same_as_if_a_client_had_undone_the_changes() {
     let handlers = Handlers::default();
     let cluster =
-        start(1, |it| (it.partitions, it.destinations) = (1, handlers.destinations())).await;
+        start(1, |it| (it.options.partitions, it.destinations) = (1, handlers.destinations()))
+            .await;
     let node = cluster.node(1);
     enable_recovery(node).await;
     write(node, "a=1 b=1").await;

@@ -52,7 +52,8 @@ async fn a_rewind_resumes_after_its_leader_has_stopped_and_records_no_values() {
     let leader = region.region_leader().await;
     let node = Arc::clone(region.node(leader % 3 + 1));
     reaches(&node, &started, |it| it.counts.restored > 0).await;
-    let stored = String::from_utf8_lossy(&node.control.region_state().encode()).into_owned();
+    let stored =
+        String::from_utf8_lossy(&node.context.control.region_state().encode()).into_owned();
     let in_hex = meridian_base::hex::encode(DAMAGED.as_bytes());
     assert!(stored.contains(&started.id) && !stored.contains(DAMAGED) && !stored.contains(&in_hex));
 
@@ -70,7 +71,7 @@ async fn a_rewind_is_cancelled_while_it_is_queued_and_while_it_writes() {
     let node = cluster.node(1);
     let request = damage(node, 1).await;
     for is_queued in [true, false] {
-        node.tasks.set_suspended("rewinds", is_queued);
+        node.context.tasks.set_suspended("rewinds", is_queued);
         let started = begin(node, &request).await;
         if !is_queued {
             let second = send_as::<Rewind>(node, None, RewindCall::Start(request.clone())).await;
@@ -80,7 +81,7 @@ async fn a_rewind_is_cancelled_while_it_is_queued_and_while_it_writes() {
             reaches(node, &started, |it| it.counts.restored > 0).await;
         }
         answered(async || cancel_operation(node, &started.operation).await).await;
-        node.tasks.set_suspended("rewinds", false);
+        node.context.tasks.set_suspended("rewinds", false);
         let done = ended(node, &started).await;
         assert_eq!((done.state, done.counts.restored == 0), (OperationState::Cancelled, is_queued));
         assert_eq!(good_items(node).await, done.counts.restored);
@@ -96,7 +97,7 @@ fn key(admin: AdminPermission, statements: &[Value]) -> Arc<KnownKey> {
     let policy = Policy::of_identity(&json!({"Statement": statements}).to_string()).unwrap();
     let user = User::unnamed(ACCOUNT_ID, "operator");
     let identity = Arc::new(Identity { user, policies: Some(vec![policy.into()]) });
-    let credential = Credential { secret: "secret".into(), token: None };
+    let credential = Credential::new("secret".into(), None);
     Arc::new(KnownKey { credential, identity, until_ms: None, admin: [admin].into() })
 }
 
@@ -160,7 +161,7 @@ async fn a_rewind_needs_unrestricted_permissions_to_start_and_to_continue() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_item_that_is_put_and_deleted_again_during_a_rewind_stays_deleted() {
-    let cluster = start(1, |options| options.partitions = 1).await;
+    let cluster = start(1, |options| options.options.partitions = 1).await;
     let node = cluster.node(1);
     // At one item a second, the rewind outlasts a round of the task that drops tombstones.
     let keys = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
@@ -171,11 +172,11 @@ async fn an_item_that_is_put_and_deleted_again_during_a_rewind_stays_deleted() {
     join_all(keys.map(|key| delete(node, key))).await;
     let request = RewindRequest { items_per_s_max: Some(1), ..between(to_ms, moment(node).await) };
 
-    node.tasks.set_suspended("rewinds", true);
+    node.context.tasks.set_suspended("rewinds", true);
     let started = begin(node, &request).await;
     moment(node).await;
     put_and_delete("a").await;
-    node.tasks.set_suspended("rewinds", false);
+    node.context.tasks.set_suspended("rewinds", false);
     reaches(node, &started, |it| it.counts.recreated > 0).await;
     join_all(keys[1..].iter().map(|key| put_and_delete(key))).await;
     let done = ended(node, &started).await;
@@ -183,7 +184,7 @@ async fn an_item_that_is_put_and_deleted_again_during_a_rewind_stays_deleted() {
     let left = left(node, &request, &done).await;
     assert!(left.len() > 1 && left[0] == "a", "{left:?}");
     assert_eq!(counted(done.counts), [0, (keys.len() - left.len()) as u64, 0, left.len() as u64]);
-    let marks = node.hosting.marks(node.table("t").unwrap().partitions[0]).unwrap();
-    assert!(!marks.remembers_deletes());
+    let marks = node.context.hosting.marks(node.table("t").unwrap().partitions[0]).unwrap();
+    assert!(!marks.needs_tombstones_for_deletes());
     cluster.stop().await;
 }

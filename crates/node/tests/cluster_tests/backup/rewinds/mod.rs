@@ -5,12 +5,13 @@ mod lifecycle;
 mod regions;
 
 use super::archive::latest_ms;
+use super::catalogue::{from, restored};
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, delete, eventually, put, set_recovery, strong_get, write_with_retries,
 };
 use crate::cluster_tests::tables::indexes::{added, all, equals_the_table, is_active, update};
 use meridian_admin::Body;
-use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, RewindCall};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, RestoreKind, RewindCall};
 use meridian_admin::types::{
     LeftItems, LeftItemsRequest, OperationState, Rewind, RewindCounts, RewindPreview, RewindRequest,
 };
@@ -107,7 +108,8 @@ async fn rewind(node: &Node, request: &RewindRequest) -> Rewind {
 }
 
 async fn left(node: &Node, request: &RewindRequest, rewind: &Rewind) -> Vec<String> {
-    let (rewind, started_ms) = (request.clone(), Some(rewind.started_ms));
+    let started_ms = Some(rewind.started_ms);
+    let rewind = request.clone();
     let call = RewindCall::Left(LeftItemsRequest { rewind, started_ms, after: None });
     let page: LeftItems = send_as(node, None, call).await.unwrap();
     let mut keys =
@@ -139,7 +141,8 @@ async fn holds(node: &Node, words: &str) {
 }
 
 async fn split(node: &Node) {
-    let (partitions, table) = (node.table("t").unwrap().partitions.clone(), "t".to_owned());
+    let partitions = node.table("t").unwrap().partitions.clone();
+    let table = "t".to_owned();
     let call = AdminCall::PartitionSplit { table, partition: partitions[0].0 };
     eventually("the partition is split", async || {
         let _ = node.call(call.clone()).await;
@@ -150,7 +153,7 @@ async fn split(node: &Node) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_period_is_undone_across_splits_and_that_is_undone_in_turn() {
-    let cluster = start(1, |options| options.partitions = 1).await;
+    let cluster = start(1, |options| options.options.partitions = 1).await;
     let node = cluster.node(1);
     update(node, &added("by-v")).await;
     is_active(node, "by-v").await;
@@ -173,11 +176,11 @@ async fn a_period_is_undone_across_splits_and_that_is_undone_in_turn() {
 
     // This write follows the request, and precedes the rewind.
     let request = only_value("bad", between(to_ms, until_ms));
-    node.tasks.set_suspended("rewinds", true);
+    node.context.tasks.set_suspended("rewinds", true);
     let started = begin(node, &request).await;
     write(node, "d=meanwhile").await;
     let undo_to_ms = moment(node).await;
-    node.tasks.set_suspended("rewinds", false);
+    node.context.tasks.set_suspended("rewinds", false);
     let first = ended(node, &started).await;
     assert_eq!(counted(first.counts), [1, 1, 1, 2], "{first:?}");
     holds(node, "a=1 b=1 c=later d=meanwhile e=good").await;
@@ -227,6 +230,75 @@ async fn expired_items_and_those_that_an_index_refuses_are_not_written() {
     assert_eq!(done.counts, expected);
     assert_eq!(strong_get(node, "t", "kept").await.unwrap(), "1");
     assert_eq!(left(node, &request, &done).await, ["number"]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_live_item_gets_an_expired_state_only_once_time_to_live_is_disabled() {
+    let cluster = start(1, |_| ()).await;
+    let node = cluster.node(1);
+    let set_ttl = async |ttl: Setting<String>| {
+        let settings = TableSettings { ttl, ..TableSettings::default() };
+        answered(async || node.update_table("t", settings.clone()).await).await;
+    };
+    let past_s = node.now_ms() / 1000 - 60;
+    let old = Item::from([
+        ("pk".to_owned(), AttributeValue::S("a".into())),
+        ("v".to_owned(), AttributeValue::S("old".into())),
+        ("due".to_owned(), AttributeValue::N(Number::parse(&past_s.to_string()).unwrap())),
+    ]);
+    enable_recovery(node).await;
+    write_with_retries(node, "t", "a", &Action::Put(old)).await;
+    let to_ms = moment(node).await;
+    write(node, "a=renewed").await;
+    let request = between(to_ms, moment(node).await);
+    set_ttl(Setting::Set("due".into())).await;
+
+    let expected = RewindCounts { expired: 1, ..RewindCounts::default() };
+    assert_eq!(preview(node, &request).await.unwrap().counts, expected);
+    let done = rewind(node, &request).await;
+    assert_eq!(done.counts, expected);
+    assert_eq!(left(node, &request, &done).await, ["a"]);
+    holds(node, "a=renewed").await;
+
+    set_ttl(Setting::Unset).await;
+    assert_eq!(counted(rewind(node, &request).await.counts), [1, 0, 0, 0]);
+    holds(node, "a=old").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_time_at_which_another_table_had_the_name_is_refused() {
+    let cluster = start(1, |_| ()).await;
+    let node = cluster.node(1);
+    let archived_moment = async || {
+        let at_ms = moment(node).await;
+        eventually("it is archived", async || latest_ms(node).await > at_ms).await;
+        at_ms
+    };
+    enable_recovery(node).await;
+    let before_copy_ms = archived_moment().await;
+    restored(node, from("t"), "copy", Some(before_copy_ms), RestoreKind::AllSettings).await;
+    eventually("the copy has a history", async || {
+        let copy = node.table("copy").unwrap();
+        node.archive.restorable_window(&copy).await.is_ok_and(|it| it.is_some())
+    })
+    .await;
+    let before_swap_ms = archived_moment().await;
+    let copy = node.table("copy").unwrap().id;
+    let swap = AdminCall::TableSwap { first: "t".into(), second: "copy".into() };
+    node.call(swap).await.unwrap();
+    eventually("the copy has the name", async || node.table("t").unwrap().id == copy).await;
+
+    for to_ms in [before_copy_ms, before_swap_ms] {
+        let error = preview(node, &between(to_ms, node.now_ms())).await.unwrap_err().to_string();
+        assert!(error.contains("`meridian admin restore t t-"), "{error}");
+    }
+    answered(async || {
+        let to_ms = moment(node).await;
+        preview(node, &between(to_ms, moment(node).await)).await
+    })
+    .await;
     cluster.stop().await;
 }
 

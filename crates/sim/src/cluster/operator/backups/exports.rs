@@ -2,7 +2,7 @@
 //! period, and agree with its manifests and its description.
 
 use super::restores::Source;
-use super::{Archivist, milliseconds, seconds};
+use super::{BackupOperator, milliseconds, seconds};
 use crate::cluster::hosts::host::BUCKET;
 use crate::cluster::operator::tables::history_at;
 use crate::cluster::properties::contents::compare;
@@ -16,14 +16,14 @@ use meridian_wire::Operation;
 use serde_json::{Value, json};
 use std::io::Read;
 
-impl Archivist {
+impl BackupOperator {
     /// Exports the table at a time, or at the time of the request.
     pub(super) async fn export_at(&mut self, at_ms: u64) {
         let repair = self.damage(&Source::History(at_ms));
-        let asked = self.operator.dice.chance(600).then_some(at_ms);
-        let body = asked.map_or(json!({}), |at_ms| json!({"ExportTime": seconds(at_ms)}));
+        let requested = self.operator.random.chance(600).then_some(at_ms);
+        let body = requested.map_or(json!({}), |at_ms| json!({"ExportTime": seconds(at_ms)}));
         if let Some(export) = self.export(body).await {
-            self.report(&export, self.check_full(&export, asked));
+            self.report(&export, self.check_full(&export, requested));
         }
         if let Some(repair) = repair {
             let _ = repair.await;
@@ -43,15 +43,16 @@ impl Archivist {
     fn report(&self, export: &Value, checked: Result<(), String>) {
         match checked {
             Ok(()) => self.world.journal.event(Event::Export, &export["ExportArn"]),
-            Err(why) => self.world.journal.violation("exports", format!("{export}: {why}")),
+            Err(reason) => self.world.journal.violation("exports", format!("{export}: {reason}")),
         }
     }
 
     /// Returns the description of the export, if it completes.
     async fn export(&mut self, mut body: Value) -> Option<Value> {
-        let table = self.insist(Operation::DescribeTable, &json!({"TableName": self.table})).await;
-        let (table_arn, token) =
-            (&table["Table"]["TableArn"], format!("export{}", self.world.next_number()));
+        let table =
+            self.retry_until_ok(Operation::DescribeTable, &json!({"TableName": self.table})).await;
+        let table_arn = &table["Table"]["TableArn"];
+        let token = format!("export{}", self.world.next_number());
         (body["TableArn"], body["S3Bucket"]) = (table_arn.clone(), json!(BUCKET));
         (body["S3Prefix"], body["ClientToken"]) = (json!(token), json!(token));
         let arn = loop {
@@ -64,19 +65,19 @@ impl Archivist {
         let ended = |response: &Value| {
             Some(&response["ExportDescription"]).filter(|it| it["EndTime"].is_number()).cloned()
         };
-        let describe = (Operation::DescribeExport, json!({"ExportArn": arn}));
-        let export = self.await_response(describe, ended).await;
+        let describe = json!({"ExportArn": arn});
+        let export = self.await_response(Operation::DescribeExport, describe, ended).await;
         let is_listed = |listed: &Value| {
             let one =
                 listed["ExportSummaries"].as_array()?.iter().find(|it| it["ExportArn"] == arn)?;
             (one["ExportStatus"] == export["ExportStatus"]).then_some(())
         };
-        self.await_response((Operation::ListExports, json!({"TableArn": table_arn})), is_listed)
+        self.await_response(Operation::ListExports, json!({"TableArn": table_arn}), is_listed)
             .await;
         if export["ExportStatus"] == "COMPLETED" {
             return Some(export);
         }
-        // Faults can exhaust its attempts, but only damage takes away a time that was offered.
+        // Faults can exhaust the export's attempts, but only damage makes a restorable time unavailable.
         self.world.journal.note(format_args!("an export has failed: {}", export["FailureMessage"]));
         if self.was_history_damaged {
             self.world.journal.count(Event::DamageReported);
@@ -86,10 +87,10 @@ impl Archivist {
         None
     }
 
-    fn check_full(&self, export: &Value, asked: Option<u64>) -> Result<(), String> {
+    fn check_full(&self, export: &Value, requested: Option<u64>) -> Result<(), String> {
         let at_ms = milliseconds(&export["ExportTime"]).ok_or("it has no time")?;
-        if asked.is_some_and(|asked| asked / 1000 != at_ms / 1000) {
-            return Err(format!("{asked:?} was asked for"));
+        if requested.is_some_and(|requested| requested / 1000 != at_ms / 1000) {
+            return Err(format!("{requested:?} was asked for"));
         }
         let items =
             Vec::from_iter(rows(&self.world, export)?.iter().map(|row| row["Item"].clone()));
@@ -101,7 +102,7 @@ impl Archivist {
         compare(&self.world, self.id, &found, &history_at(&self.world, self.id, at_ms))
     }
 
-    /// Its rows must lead from the table before the period to the table at its end.
+    /// Applying the export's rows to the table before the period must produce the table at the end of the period.
     fn check_incremental(&self, export: &Value, from_ms: u64) -> Result<(), String> {
         let to_ms = milliseconds(&export["IncrementalExportSpecification"]["ExportToTime"]);
         let to_ms = to_ms.ok_or("it has no end")?;
@@ -133,15 +134,18 @@ fn rows(world: &World, export: &Value) -> Result<Vec<Value>, String> {
     let summary = parse(&read(&export["ExportManifest"])?)?.pop().ok_or("the summary is empty")?;
     let mut rows = Vec::new();
     for file in parse(&read(&summary["manifestFilesS3Key"])?)? {
-        let (stored, mut plain) = (read(&file["dataFileS3Key"])?, Vec::new());
-        MultiGzDecoder::new(&stored[..]).read_to_end(&mut plain).map_err(|it| it.to_string())?;
-        let own = parse(&plain)?;
-        if file["itemCount"] != own.len()
+        let stored = read(&file["dataFileS3Key"])?;
+        let mut decompressed = Vec::new();
+        MultiGzDecoder::new(&stored[..])
+            .read_to_end(&mut decompressed)
+            .map_err(|it| it.to_string())?;
+        let file_rows = parse(&decompressed)?;
+        if file["itemCount"] != file_rows.len()
             || file["md5Checksum"] != meridian_interchange::checksum(&stored)
         {
-            return Err(format!("{file} does not describe its {} rows", own.len()));
+            return Err(format!("{file} does not describe its {} rows", file_rows.len()));
         }
-        rows.extend(own);
+        rows.extend(file_rows);
     }
     if summary["itemCount"] != rows.len() || export["ItemCount"] != rows.len() {
         return Err(format!("it has {} rows, and the summary {summary}", rows.len()));

@@ -1,4 +1,4 @@
-//! Backups, restores and exports, and the expiry of what they read.
+//! Backups, restores and exports, and the expiry of archive objects.
 
 mod damage;
 mod exports;
@@ -10,12 +10,12 @@ pub mod sharing;
 
 use crate::cluster::hosts::host::{Host, VAULT};
 use crate::cluster::hosts::object_store::SimStore;
-use crate::cluster::operator::jobs::{await_response, insist};
+use crate::cluster::operator::jobs::{await_response, retry_until_ok};
 use crate::cluster::operator::requests::enable_recovery;
 use crate::cluster::operator::session::{Failure, Session};
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
-use crate::cluster::workload::accounts::Acknowledged;
+use crate::cluster::workload::accounts::AcknowledgedReceipts;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::tables::ACCOUNTS;
 use crate::cluster::world::World;
@@ -30,41 +30,41 @@ use std::sync::Arc;
 
 const HISTORY_ACTIONS: [Event; 2] = [Event::PointInTimeRestore, Event::Export];
 
-fn has_recovery(world: &World) -> bool {
+fn uses_point_in_time_recovery(world: &World) -> bool {
     HISTORY_ACTIONS.iter().any(|action| world.plan.enables(*action))
 }
 
-/// Whether the operator has cancelled the copy of a backup of the home region. A request that was repeated after the
-/// cancellation waits for longer than a run lasts.
+/// Whether the operator has cancelled the copy of a backup of the home region. A copy that is requested again after the
+/// cancellation is delayed for longer than a run lasts.
 fn was_copy_cancelled(world: &World, backup: &BackupRecord) -> bool {
     let id = format!("copy-backup/{}/{}/{VAULT}", REGIONS[world.plan.home], backup.id.0);
     world.was_cancellation_requested(&id) && backup.aborted_copies.contains_key(VAULT)
 }
 
-/// Enables recovery for [`ACCOUNTS`] before its first write, if the plan needs it.
+/// Enables point-in-time recovery for [`ACCOUNTS`] before its first write, if the plan needs it.
 pub async fn prepare_accounts(world: Arc<World>) {
-    if has_recovery(&world) {
-        let mut archivist = Archivist::new(&world, "recovery", ACCOUNTS).await;
-        enable_recovery(&archivist.operator, world.plan.home, ACCOUNTS).await;
-        archivist.window().await;
+    if uses_point_in_time_recovery(&world) {
+        let mut backup_operator = BackupOperator::new(&world, "recovery", ACCOUNTS).await;
+        enable_recovery(&backup_operator.operator, world.plan.home, ACCOUNTS).await;
+        backup_operator.window().await;
     }
 }
 
 /// Backs up, restores and exports [`ACCOUNTS`] while its clients make transfers.
-pub async fn protect_accounts(world: Arc<World>, acknowledged: Acknowledged) {
+pub async fn protect_accounts(world: Arc<World>, acknowledged: AcknowledgedReceipts) {
     let backups = async {
-        let mut archivist = Archivist::new(&world, "on-demand backups", ACCOUNTS).await;
-        while archivist.operator.next_action(&[Event::OnDemandBackup]).await.is_some() {
-            archivist.cycle_backup(&acknowledged).await;
+        let mut backup_operator = BackupOperator::new(&world, "on-demand backups", ACCOUNTS).await;
+        while backup_operator.operator.next_action(&[Event::OnDemandBackup]).await.is_some() {
+            backup_operator.cycle_backup(&acknowledged).await;
         }
     };
     let history = async {
-        let mut archivist = Archivist::new(&world, "recovery", ACCOUNTS).await;
-        while let Some(action) = archivist.operator.next_action(&HISTORY_ACTIONS).await {
-            let Some(at_ms) = archivist.restorable_time().await else { continue };
+        let mut backup_operator = BackupOperator::new(&world, "recovery", ACCOUNTS).await;
+        while let Some(action) = backup_operator.operator.next_action(&HISTORY_ACTIONS).await {
+            let Some(at_ms) = backup_operator.restorable_time().await else { continue };
             if action == Event::Export {
-                archivist.export_at(at_ms).await;
-            } else if archivist.restore(&Source::History(at_ms)).await.is_some() {
+                backup_operator.export_at(at_ms).await;
+            } else if backup_operator.restore(&Source::History(at_ms)).await.is_some() {
                 world.journal.count(action);
             }
         }
@@ -72,45 +72,47 @@ pub async fn protect_accounts(world: Arc<World>, acknowledged: Acknowledged) {
     tokio::join!(biased; Box::pin(backups), Box::pin(history));
 }
 
-/// An operator who looks after one regional table of the home region.
-struct Archivist {
+/// An operator who backs up, restores and exports one regional table of the home region.
+struct BackupOperator {
     world: Arc<World>,
     operator: Session,
     client: Client,
     table: &'static str,
     id: TableId,
-    /// Whether all its changes are known. Replicas write change records only while the change log has a consumer.
+    /// Whether all changes of the table are recorded. Replicas write change records only while the change log has a
+    /// consumer.
     has_history: bool,
-    /// Whether its steps may damage objects.
+    /// Whether this operator may damage objects.
     damages: bool,
-    /// Nodes react to damage by starting a new history, so it can have effects after its repair.
+    /// Nodes react to damage by starting a new history, so damage can have effects after its repair.
     was_history_damaged: bool,
 }
 
-impl Archivist {
-    async fn new(world: &Arc<World>, session: &'static str, table: &'static str) -> Archivist {
-        Archivist {
+impl BackupOperator {
+    async fn new(world: &Arc<World>, session: &'static str, table: &'static str) -> BackupOperator {
+        BackupOperator {
             world: Arc::clone(world),
             operator: Session::new(world, session),
             client: Client::new(world, Route::Ready(world.plan.home)),
             table,
             id: world.await_table(table).await,
-            has_history: table != ACCOUNTS || has_recovery(world),
+            has_history: table != ACCOUNTS || uses_point_in_time_recovery(world),
             damages: table == ACCOUNTS && world.plan.enables(Event::ObjectsDamaged),
             was_history_damaged: false,
         }
     }
 
-    async fn insist(&mut self, operation: Operation, body: &Value) -> Value {
-        insist(&self.operator, &mut self.client, operation, body).await
+    async fn retry_until_ok(&mut self, operation: Operation, body: &Value) -> Value {
+        retry_until_ok(&self.operator, &mut self.client, operation, body).await
     }
 
     async fn await_response<T>(
         &mut self,
-        request: (Operation, Value),
+        operation: Operation,
+        body: Value,
         accept: impl Fn(&Value) -> Option<T>,
     ) -> T {
-        await_response(&self.operator, &mut self.client, request, accept).await
+        await_response(&self.operator, &mut self.client, operation, body, accept).await
     }
 
     async fn call(&mut self, call: AdminCall) -> Result<Value, Failure> {
@@ -121,16 +123,16 @@ impl Archivist {
     /// Repeats a call until its response is as expected. A node may respond from an outdated state.
     async fn await_report(&mut self, call: AdminCall, is_expected: impl Fn(&Value) -> bool) {
         loop {
-            let why = match self.call(call.clone()).await {
+            let reason = match self.call(call.clone()).await {
                 Ok(response) if is_expected(&response) => return,
                 Ok(response) => format!("{call:?} returns {response}"),
-                Err(why) => why.to_string(),
+                Err(reason) => reason.to_string(),
             };
-            self.operator.wait(why).await;
+            self.operator.wait(reason).await;
         }
     }
 
-    /// Whether a time that was offered may be refused: after damage, or if a node has led with a wrong clock.
+    /// Whether a time that was reported as restorable may be refused: after damage, or if a node has led with a wrong clock.
     fn may_lack_history(&self) -> bool {
         self.was_history_damaged || self.world.journal.has_occurred(Event::CommitTimesAhead)
     }

@@ -2,13 +2,13 @@
 //! request, and its copy outlives it. The property `retention`: nothing of a deleted backup remains.
 
 use super::restores::Source;
-use super::{Archivist, was_copy_cancelled};
+use super::{BackupOperator, was_copy_cancelled};
 use crate::cluster::hosts::host::VAULT;
-use crate::cluster::operator::requests::ensure;
+use crate::cluster::operator::requests::send_until_effective;
 use crate::cluster::operator::session::decode;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
-use crate::cluster::workload::accounts::Acknowledged;
+use crate::cluster::workload::accounts::AcknowledgedReceipts;
 use crate::cluster::workload::client::values;
 use crate::cluster::world::World;
 use meridian_admin::backend::AdminCall;
@@ -19,7 +19,7 @@ use meridian_wire::Operation;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The first backup of the home region that is wanted and not being deleted.
+/// The first backup of the home region that matches the predicate and is not being deleted.
 fn find(world: &World, is_wanted: impl Fn(&BackupRecord) -> bool) -> Option<BackupRecord> {
     world.region_state(world.plan.home)?.backups().find(|backup| is_wanted(backup)).cloned()
 }
@@ -40,13 +40,13 @@ fn is_readable(contents: &Value, region: &str, backup: &BackupRecord) -> Option<
     Some(entry.error.is_none() && entry.name.as_ref() == Some(&backup.table_name))
 }
 
-impl Archivist {
-    pub(super) async fn cycle_backup(&mut self, acknowledged: &Acknowledged) {
+impl BackupOperator {
+    pub(super) async fn cycle_backup(&mut self, acknowledged: &AcknowledgedReceipts) {
         let receipts = acknowledged.receipts();
         let (backup, arn) = self.create_backup().await;
         // The operator who restores the history may damage the same objects.
         self.was_history_damaged = self.damages && backup.is_manifest();
-        let wants_copy = self.has_level(3) && self.operator.dice.chance(400);
+        let wants_copy = self.has_level(3) && self.operator.random.chance(400);
         let is_copied = wants_copy && self.copy(&backup).await;
         self.expect_receipts(&Source::Backup(backup.clone(), arn.clone()), &receipts).await;
         let world = Arc::clone(&self.world);
@@ -71,8 +71,15 @@ impl Archivist {
             let state = world.region_state(world.plan.home);
             state.is_some_and(|state| state.backups().all(|it| it.id != backup.id))
         };
-        let request = (Operation::DeleteBackup, json!({"BackupArn": arn}));
-        ensure(&self.operator, &mut self.client, request, is_deleted).await;
+        let body = json!({"BackupArn": arn});
+        send_until_effective(
+            &self.operator,
+            &mut self.client,
+            Operation::DeleteBackup,
+            body,
+            is_deleted,
+        )
+        .await;
     }
 
     async fn expect_receipts(&mut self, source: &Source, receipts: &[String]) {
@@ -86,15 +93,22 @@ impl Archivist {
 
     /// Returns an available backup and its ARN. Repeated requests may leave further ones.
     pub(super) async fn create_backup(&mut self) -> (BackupRecord, String) {
-        let (world, name) =
-            (Arc::clone(&self.world), format!("backup{}", self.world.next_number()));
+        let world = Arc::clone(&self.world);
+        let name = format!("backup{}", self.world.next_number());
         let body = json!({"TableName": self.table, "BackupName": name});
         let exists = || find(&world, |it| it.name == name).is_some();
         let mut is_requested = false;
         while find(&world, |it| it.name == name && it.is_available()).is_none() {
             if !is_requested || world.was_cancellation_requested("backup/") && !exists() {
-                let request = (Operation::CreateBackup, body.clone());
-                ensure(&self.operator, &mut self.client, request, exists).await;
+                let body = body.clone();
+                send_until_effective(
+                    &self.operator,
+                    &mut self.client,
+                    Operation::CreateBackup,
+                    body,
+                    exists,
+                )
+                .await;
                 world.journal.event(Event::OnDemandBackup, &name);
                 is_requested = true;
             }
@@ -118,7 +132,7 @@ impl Archivist {
             let one = summary(listed, &backup).filter(|it| it["BackupStatus"] == "AVAILABLE")?;
             one["BackupArn"].as_str().map(str::to_owned)
         };
-        let arn = self.await_response(self.list_backups(), arn).await;
+        let arn = self.await_response(Operation::ListBackups, self.list_backups_body(), arn).await;
         let is_described = |response: &Value| {
             let description = &response["BackupDescription"];
             (description["BackupDetails"]["BackupStatus"] == "AVAILABLE"
@@ -126,8 +140,8 @@ impl Archivist {
                 && description["SourceTableDetails"]["TableName"] == backup.table_name)
                 .then_some(())
         };
-        let describe = (Operation::DescribeBackup, json!({"BackupArn": arn}));
-        self.await_response(describe, is_described).await;
+        let describe = json!({"BackupArn": arn});
+        self.await_response(Operation::DescribeBackup, describe, is_described).await;
         if backup.kind == BackupKind::User {
             let at = format!("{}Z", iso_label(backup.at_ms));
             let is_listed = |response: &Value| {
@@ -139,8 +153,8 @@ impl Archivist {
         (backup, arn)
     }
 
-    fn list_backups(&self) -> (Operation, Value) {
-        (Operation::ListBackups, json!({"TableName": self.table, "BackupType": "ALL"}))
+    fn list_backups_body(&self) -> Value {
+        json!({"TableName": self.table, "BackupType": "ALL"})
     }
 
     /// Returns false if the copy was cancelled.
@@ -173,16 +187,16 @@ impl Archivist {
             self.operator.wait(format!("{} is not removed", backup.name)).await;
         }
         let is_unlisted = |listed: &Value| summary(listed, backup).is_none().then_some(());
-        self.await_response(self.list_backups(), is_unlisted).await;
-        let left = match backup.kind {
+        self.await_response(Operation::ListBackups, self.list_backups_body(), is_unlisted).await;
+        let remaining_objects = match backup.kind {
             BackupKind::User => self.objects(&self.world.store, "backups", backup.id.0),
             BackupKind::System => self.objects(&self.world.store, "tables", backup.table.0),
         };
-        if !left.is_empty() {
+        if !remaining_objects.is_empty() {
             return self
                 .world
                 .journal
-                .violation("retention", format!("{} left {left:?}", backup.name));
+                .violation("retention", format!("{} left {remaining_objects:?}", backup.name));
         }
         let is_absent = |all: &Value| is_readable(all, REGIONS[home], backup).is_none();
         self.await_report(AdminCall::Archived, is_absent).await;

@@ -22,9 +22,10 @@ pub async fn run(world: Arc<World>) {
     if !world.plan.enables(Event::BackupPlan) {
         return;
     }
-    let (mut operator, home) = (Session::new(&world, "backups"), world.plan.home);
+    let mut operator = Session::new(&world, "backups");
+    let home = world.plan.home;
     let at_home = |host: &Host| host.site.region == home;
-    // A minute begins 20 s into the run, among the faults.
+    // The wall clock reaches a full minute 20 s into the run, so the plan runs during the fault phase.
     let plan = BackupPlan {
         name: NAME.to_owned(),
         tables: tables(&world).map(str::to_owned).collect(),
@@ -36,14 +37,14 @@ pub async fn run(world: Arc<World>) {
         ..BackupPlan::default()
     };
     let apply = AdminCall::ApplyPlan(Box::new(ApplyPlanRequest { plan, confirm: false }));
-    while let Err(why) = operator.call(at_home, apply.clone()).await {
-        operator.wait(why).await;
+    while let Err(reason) = operator.call(at_home, apply.clone()).await {
+        operator.wait(reason).await;
     }
     let regional = world.await_table(REGISTERS).await;
     loop {
         let states = world.plan.regions().filter_map(|region| world.region_state(region));
-        if let Some(why) = states.filter_map(|state| check(&state).err()).next() {
-            return world.journal.violation("backup-plan", why);
+        if let Some(reason) = states.filter_map(|state| check(&state).err()).next() {
+            return world.journal.violation("backup-plan", reason);
         }
         let state = world.region_state(home);
         if state.is_some_and(|it| it.runs_of(regional).is_some_and(|runs| !runs.passed.is_empty()))
@@ -53,11 +54,11 @@ pub async fn run(world: Arc<World>) {
         operator.wait("no restore test has passed").await;
     }
     let remove = AdminCall::RemovePlan { name: NAME.to_owned() };
-    while let Err(why) = operator.call(at_home, remove.clone()).await {
-        if matches!(why.error, Some(AdminError::NotFound(_))) {
+    while let Err(reason) = operator.call(at_home, remove.clone()).await {
+        if matches!(reason.error, Some(AdminError::NotFound(_))) {
             break;
         }
-        operator.wait(why).await;
+        operator.wait(reason).await;
     }
     restore_copy(&mut operator).await;
 }
@@ -89,7 +90,8 @@ fn check(state: &RegionState) -> Result<(), String> {
 
 /// Only the global table has a complete history. The home region has no backup of it if another region took it over.
 async fn restore_copy(operator: &mut Session) {
-    let (world, home) = (Arc::clone(&operator.world), operator.world.plan.home);
+    let world = Arc::clone(&operator.world);
+    let home = operator.world.plan.home;
     let backup = loop {
         let state = world.region_state(home);
         match state.map(|it| {
@@ -109,7 +111,12 @@ async fn restore_copy(operator: &mut Session) {
         vault: Some(VAULT.to_owned()),
     };
     let name = format!("restored{}", world.next_number());
-    let call = AdminCall::Restore { from, to: name.clone(), at_ms: None, kind: RestoreKind::Usual };
+    let call = AdminCall::Restore {
+        from,
+        to: name.clone(),
+        at_ms: None,
+        kind: RestoreKind::DefaultSettings,
+    };
     let Ok(begun) = operator.call(|host| host.site.region == home, call).await else { return };
     if decode::<RestoreStarted>(&begun).at_ms != backup.at_ms {
         world
@@ -117,5 +124,5 @@ async fn restore_copy(operator: &mut Session) {
             .violation("backup-plan", format!("the copy of {} has another time", backup.name));
     }
     let mut client = Client::new(&world, Route::Region(home));
-    check_restored(operator, &mut client, (backup.table, home), &name, backup.at_ms).await;
+    check_restored(operator, &mut client, backup.table, home, &name, backup.at_ms).await;
 }

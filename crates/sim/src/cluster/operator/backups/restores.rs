@@ -1,7 +1,7 @@
-//! Restores through the DynamoDB API and through jobs, with the property `restore`. Whatever is offered can be
+//! Restores through the DynamoDB API and through jobs, with the property `restore`. Every restorable time can be
 //! restored. If objects are damaged, the restore may fail instead, but a table that becomes active is exact.
 
-use super::{Archivist, milliseconds, seconds};
+use super::{BackupOperator, milliseconds, seconds};
 use crate::cluster::hosts::host::VAULT;
 use crate::cluster::operator::session::decode;
 use crate::cluster::operator::tables::{
@@ -20,11 +20,11 @@ use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// How often something is requested that damage may have made impossible.
+/// The maximum number of attempts of a request that damage may have made impossible.
 const ATTEMPTS_MAX: u32 = 20;
 
 pub enum Source {
-    /// With its ARN.
+    /// A backup and its ARN.
     Backup(BackupRecord, String),
     /// The copy of a backup in the vault.
     Copy(BackupRecord),
@@ -41,18 +41,18 @@ impl Source {
     }
 }
 
-impl Archivist {
-    /// Any time that DescribeContinuousBackups offers. Only damage can leave none.
+impl BackupOperator {
+    /// A random time that DescribeContinuousBackups reports as restorable. Returns `None` only after damage.
     pub(super) async fn restorable_time(&mut self) -> Option<u64> {
         let (earliest, latest) = self.window().await?;
-        Some(self.operator.dice.between(earliest, latest))
+        Some(self.operator.random.between(earliest, latest))
     }
 
     /// The restorable times, without the first second, of which only a part can be restored.
     pub(super) async fn window(&mut self) -> Option<(u64, u64)> {
         let body = json!({"TableName": self.table});
         for attempt in 0.. {
-            let response = self.insist(Operation::DescribeContinuousBackups, &body).await;
+            let response = self.retry_until_ok(Operation::DescribeContinuousBackups, &body).await;
             let times = &response["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"];
             let earliest = milliseconds(&times["EarliestRestorableDateTime"]).map(|ms| ms + 1_000);
             match earliest.zip(milliseconds(&times["LatestRestorableDateTime"])) {
@@ -70,9 +70,9 @@ impl Archivist {
         let repair = self.damage(source);
         let may_fail = repair.is_some() || self.was_history_damaged;
         let can_request = !matches!(source, Source::Copy(_));
-        let has_table = if can_request && (!self.has_level(3) || self.operator.dice.chance(500)) {
+        let has_table = if can_request && (!self.has_level(3) || self.operator.random.chance(500)) {
             self.request_restore(source, &name).await
-        } else if self.operator.dice.chance(300) {
+        } else if self.operator.random.chance(300) {
             self.verify(source, &name, may_fail).await;
             false
         } else {
@@ -89,7 +89,7 @@ impl Archivist {
     /// Returns whether the table has been created.
     pub(super) async fn request_restore(&mut self, source: &Source, name: &str) -> bool {
         let mut body = json!({"TargetTableName": name});
-        let is_latest = matches!(source, Source::History(_)) && self.operator.dice.chance(300);
+        let is_latest = matches!(source, Source::History(_)) && self.operator.random.chance(300);
         let operation = if let Source::Backup(_, arn) = source {
             body["BackupArn"] = json!(arn);
             Operation::RestoreTableFromBackup
@@ -105,9 +105,9 @@ impl Archivist {
             let result = self.client.attempt(operation, &body).await;
             let table = self.world.table(self.world.plan.home, name);
             if let Some(at_ms) = table.and_then(|it| Some(it.restore.as_ref()?.source.at_ms)) {
-                // The API moves a time to what can be restored of its second.
+                // The API rounds a time to a restorable time within the same second.
                 let is_right = match source {
-                    Source::History(asked) => is_latest || at_ms / 1000 == asked / 1000,
+                    Source::History(requested) => is_latest || at_ms / 1000 == requested / 1000,
                     _ => at_ms == source.at_ms(),
                 };
                 if !is_right {
@@ -150,13 +150,13 @@ impl Archivist {
             match self.call(start.clone()).await {
                 Ok(started) => break decode::<RestoreJob>(&started).id,
                 Err(_) if self.may_lack_history() && attempts > ATTEMPTS_MAX => return None,
-                Err(why) => self.operator.wait(why).await,
+                Err(reason) => self.operator.wait(reason).await,
             }
         };
         let job = loop {
             self.operator.wait(format!("restore job {} has not ended", id.number)).await;
             if self.was_history_damaged {
-                self.excuse_errors(Duration::ZERO);
+                self.allow_logged_errors(Duration::ZERO);
             }
             let state = self.world.region_state(self.world.plan.home);
             if state.is_none_or(|it| it.restore_job(id.number).is_some_and(|it| it.is_running())) {
@@ -165,8 +165,10 @@ impl Archivist {
             let follow = AdminCall::RestoreJob { id: id.clone(), acknowledge: true };
             match self.call(follow).await.map(|job| decode::<RestoreJob>(&job)) {
                 Ok(job) if job.state != OperationState::Running => break job,
-                // A delayed repetition has replaced it.
-                Err(why) if matches!(why.error, Some(AdminError::NotFound(_))) => return None,
+                // A delayed duplicate of the request has replaced the job.
+                Err(reason) if matches!(reason.error, Some(AdminError::NotFound(_))) => {
+                    return None;
+                }
                 _ => {}
             }
         };
@@ -229,7 +231,7 @@ impl Archivist {
                 return None;
             }
             if self.was_history_damaged {
-                self.excuse_errors(Duration::ZERO);
+                self.allow_logged_errors(Duration::ZERO);
             }
             self.operator.wait(format!("{name} is not restored")).await;
         };
@@ -240,14 +242,14 @@ impl Archivist {
         };
         self.await_report(AdminCall::Restoring { table: name.to_owned() }, is_done).await;
         if self.has_history {
-            check_restored(&self.operator, &mut self.client, (self.id, home), name, at_ms).await;
+            check_restored(&self.operator, &mut self.client, self.id, home, name, at_ms).await;
         } else {
             delete_restored(&self.operator, &mut self.client, home, name).await;
         }
         Some(items)
     }
 
-    /// Gives up a restore. It may also complete meanwhile.
+    /// Abandons a restore by dropping its table. The restore may complete meanwhile.
     async fn drop_table(&mut self, name: &str) {
         self.world.journal.count(Event::DamageReported);
         let home = self.world.plan.home;
@@ -256,7 +258,7 @@ impl Archivist {
             .region_state(home)
             .is_none_or(|state| state.tables().get(name).is_some_and(|table| !table.serves()))
         {
-            self.excuse_errors(Duration::ZERO);
+            self.allow_logged_errors(Duration::ZERO);
             let _ = self.call(AdminCall::TableDrop { table: name.to_owned() }).await;
             self.operator.wait(format!("{name} is not dropped")).await;
         }

@@ -3,10 +3,10 @@
 //!
 //! Days pass as steps of all clocks. Other properties are stated in true time, so this is the last stage of a run.
 
-use super::Archivist;
+use super::BackupOperator;
 use super::restores::Source;
 use crate::cluster::hosts::host::VAULT;
-use crate::cluster::operator::requests::{create_table, ensure};
+use crate::cluster::operator::requests::{create_table, send_until_effective};
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::{CLOCK_OFFSET_MS_MAX, REGIONS};
 use crate::cluster::record::event::Event;
@@ -23,13 +23,13 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// It keeps one day of history, and a plan keeps its latest daily backup.
+/// A table that keeps one day of history. A backup plan keeps its latest daily backup.
 const AGING: &str = "aging";
-/// It is deleted on the first day.
+/// A table that is deleted on the first day.
 const DELETED: &str = "deleted";
 const KEYS: u64 = 12;
 const HOUR_MS: u64 = 3_600_000;
-/// How far the clocks are ahead when the tables above are done.
+/// How many hours the clocks are ahead when the checks of these two tables end.
 pub(super) const LAST_HOUR: u64 = 38 * 24;
 
 pub async fn run(world: &Arc<World>) {
@@ -38,10 +38,17 @@ pub async fn run(world: &Arc<World>) {
     }
     let (mut aging, mut deleted) =
         tokio::join!(biased; Box::pin(begin(world, AGING)), Box::pin(begin(world, DELETED)));
-    let request = (Operation::DeleteTable, json!({"TableName": DELETED}));
+    let body = json!({"TableName": DELETED});
     let is_gone = || world.table(world.plan.home, DELETED).is_none();
-    ensure(&deleted.operator, &mut deleted.client, request, is_gone).await;
-    let system =
+    send_until_effective(
+        &deleted.operator,
+        &mut deleted.client,
+        Operation::DeleteTable,
+        body,
+        is_gone,
+    )
+    .await;
+    let (system, system_arn) =
         deleted.await_backup(|it| it.kind == BackupKind::System && it.table_name == DELETED).await;
     aging.split().await;
     let first_day = aging.await_objects("/log/", &[]).await;
@@ -51,37 +58,37 @@ pub async fn run(world: &Arc<World>) {
     aging.set_clocks(25).await;
     aging.write().await;
     aging.await_objects("/end", &bases).await;
-    aging.await_rest().await;
+    aging.await_sleep().await;
     aging.write().await;
-    let kept = aging.create_backup().await;
+    let (kept, kept_arn) = aging.create_backup().await;
     aging.apply_plan().await;
-    aging.await_rest().await;
+    aging.await_sleep().await;
 
     aging.set_clocks(51).await;
     aging.write().await;
     aging.await_expiry(&first_day).await;
     aging.check_window().await;
     let (planned, _) = aging.await_backup(|it| is_planned(it) && it.is_in(VAULT)).await;
-    deleted.expect_restorable(system.clone()).await;
+    deleted.expect_restorable(system.clone(), system_arn).await;
 
     aging.set_clocks(35 * 24 + 1).await;
     aging.write().await;
-    // The first backup after missed runs displaces none.
+    // The first backup after missed runs causes no earlier backup to expire.
     aging.await_backup(|it| is_planned(it) && it.id > planned.id && it.is_in(VAULT)).await;
     aging.set_clocks(36 * 24 + 1).await;
     aging.await_removal(&planned).await;
-    let left = aging.objects(&world.vault, "backups", planned.id.0);
-    if !left.is_empty() {
-        world.journal.violation("retention", format!("an expired copy left {left:?}"));
+    let remaining_objects = aging.objects(&world.vault, "backups", planned.id.0);
+    if !remaining_objects.is_empty() {
+        world.journal.violation("retention", format!("an expired copy left {remaining_objects:?}"));
     }
-    deleted.await_removal(&system.0).await;
-    aging.await_rest().await;
+    deleted.await_removal(&system).await;
+    aging.await_sleep().await;
 
     // The history no longer needs the objects of the backup that is kept.
     aging.set_clocks(LAST_HOUR).await;
     aging.write().await;
-    aging.await_rest().await;
-    aging.expect_restorable(kept).await;
+    aging.await_sleep().await;
+    aging.expect_restorable(kept, kept_arn).await;
     world.journal.count(Event::BackupExpired);
 }
 
@@ -90,22 +97,22 @@ fn is_planned(backup: &BackupRecord) -> bool {
 }
 
 /// Creates a table with a history.
-pub(super) async fn begin(world: &Arc<World>, name: &'static str) -> Archivist {
+pub(super) async fn begin(world: &Arc<World>, name: &'static str) -> BackupOperator {
     create_table(&Session::new(world, name), tables::create(name)).await;
-    let mut archivist = Archivist::new(world, name, name).await;
-    archivist.set_recovery(true).await;
-    archivist.write().await;
-    archivist
+    let mut backup_operator = BackupOperator::new(world, name, name).await;
+    backup_operator.set_recovery(true).await;
+    backup_operator.write().await;
+    backup_operator
 }
 
-impl Archivist {
+impl BackupOperator {
     pub(super) async fn set_recovery(&mut self, is_enabled: bool) {
         let recovery = match is_enabled {
             true => json!({"PointInTimeRecoveryEnabled": true, "RecoveryPeriodInDays": 1}),
             false => json!({"PointInTimeRecoveryEnabled": false}),
         };
         let body = json!({"TableName": self.table, "PointInTimeRecoverySpecification": recovery});
-        self.insist(Operation::UpdateContinuousBackups, &body).await;
+        self.retry_until_ok(Operation::UpdateContinuousBackups, &body).await;
         if is_enabled {
             self.window().await;
         }
@@ -115,10 +122,15 @@ impl Archivist {
     pub(super) async fn write(&mut self) {
         for key in 0..KEYS {
             let item = tables::item(&format!("{}{key}", self.table), self.world.next_number());
-            self.insist(Operation::PutItem, &json!({"TableName": self.table, "Item": item})).await;
+            self.retry_until_ok(
+                Operation::PutItem,
+                &json!({"TableName": self.table, "Item": item}),
+            )
+            .await;
         }
-        let key = tables::key(&format!("{}{}", self.table, self.operator.dice.below(KEYS)));
-        self.insist(Operation::DeleteItem, &json!({"TableName": self.table, "Key": key})).await;
+        let key = tables::key(&format!("{}{}", self.table, self.operator.random.below(KEYS)));
+        self.retry_until_ok(Operation::DeleteItem, &json!({"TableName": self.table, "Key": key}))
+            .await;
     }
 
     async fn apply_plan(&mut self) {
@@ -138,8 +150,8 @@ impl Archivist {
     /// May split a partition, whose objects then have no leader that would expire them.
     pub(super) async fn split(&mut self) {
         let table = self.world.table(self.world.plan.home, self.table);
-        let partition = table.and_then(|table| self.operator.dice.pick(&table.partitions));
-        if let Some(partition) = partition.filter(|_| self.operator.dice.chance(500)) {
+        let partition = table.and_then(|table| self.operator.random.pick(&table.partitions));
+        if let Some(partition) = partition.filter(|_| self.operator.random.chance(500)) {
             let table = self.table.to_owned();
             let _ = self.call(AdminCall::PartitionSplit { table, partition: partition.0 }).await;
         }
@@ -147,14 +159,18 @@ impl Archivist {
 
     /// Sets all clocks to this many hours after the true time, and may add a fault.
     pub(super) async fn set_clocks(&mut self, hours: u64) {
-        let (world, dice) = (Arc::clone(&self.world), &mut self.operator.dice);
+        let world = Arc::clone(&self.world);
+        let random = &mut self.operator.random;
         world.journal.note(format_args!("all clocks are {hours} hours ahead"));
         for host in world.hosts() {
-            host.clock
-                .jump((hours * HOUR_MS).cast_signed() + dice.around_zero(CLOCK_OFFSET_MS_MAX));
+            host.clock.set_offset_ms(
+                (hours * HOUR_MS).cast_signed() + random.around_zero(CLOCK_OFFSET_MS_MAX),
+            );
         }
-        let (host, delay) = (dice.pick(&world.hosts_of(world.plan.home)), dice.millis(0, 20_000));
-        let (fault, duration) = (dice.below(3), dice.millis(1_000, 5_000));
+        let host = random.pick(&world.hosts_of(world.plan.home));
+        let delay = random.millis(0, 20_000);
+        let fault = random.below(3);
+        let duration = random.millis(1_000, 5_000);
         rt::spawn(async move {
             rt::sleep(delay).await;
             if let Some(host) = host.filter(|_| fault == 0) {
@@ -184,12 +200,14 @@ impl Archivist {
     }
 
     /// Waits until the partitions sleep. Each maintains its archive before it next falls asleep.
-    async fn await_rest(&mut self) {
-        let is_awake = |archivist: &Archivist| {
-            let hosts = archivist.world.hosts_of(archivist.world.plan.home);
-            let mut open =
-                hosts.iter().filter_map(|it| it.node()).flat_map(|it| it.hosting.partitions());
-            open.any(|hosted| hosted.spec.table == archivist.id)
+    async fn await_sleep(&mut self) {
+        let is_awake = |backup_operator: &BackupOperator| {
+            let hosts = backup_operator.world.hosts_of(backup_operator.world.plan.home);
+            let mut open = hosts
+                .iter()
+                .filter_map(|it| it.node())
+                .flat_map(|it| it.context.hosting.partitions());
+            open.any(|hosted| hosted.spec.table == backup_operator.id)
         };
         while is_awake(self) {
             self.operator.wait(format!("{} does not sleep", self.table)).await;
@@ -217,7 +235,8 @@ impl Archivist {
 
     pub(super) async fn expect_restorable(
         &mut self,
-        (backup, arn): (BackupRecord, String),
+        backup: BackupRecord,
+        arn: String,
     ) -> Option<Vec<Value>> {
         let name = format!("restored{}", self.world.next_number());
         self.request_restore(&Source::Backup(backup, arn), &name).await;

@@ -1,7 +1,7 @@
 //! Mixes the backups of a table with deletions, splits, expiry, disabling recovery, key rotation and node failures.
 //! Every backup that remains restores exactly, and no object remains after the last of them.
 
-use super::Archivist;
+use super::BackupOperator;
 use super::retention::{LAST_HOUR, begin};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::values;
@@ -17,72 +17,84 @@ const STEPS: usize = 8;
 const MONTH_HOURS: u64 = 31 * 24;
 
 /// A backup, its ARN, and the items that it must have.
-type Expected = ((BackupRecord, String), BTreeMap<String, u64>);
+type ExpectedBackup = ((BackupRecord, String), BTreeMap<String, u64>);
 
 pub async fn run(world: &Arc<World>) {
     if !world.plan.enables(Event::DaysPass) || world.feature_level().0 < 4 {
         return;
     }
-    let mut it = Box::pin(begin(world, SHARED)).await;
+    let mut backup_operator = Box::pin(begin(world, SHARED)).await;
     // Without recovery, its replicas record no changes.
-    it.has_history = false;
-    let (mut backups, mut hours, mut has_recovery) = (vec![it.back_up().await], LAST_HOUR, true);
+    backup_operator.has_history = false;
+    let mut backups = vec![backup_operator.back_up().await];
+    let mut hours = LAST_HOUR;
+    let mut has_recovery = true;
     for _ in 0..STEPS {
-        match it.operator.dice.below(8) {
-            0 | 1 => backups.push(it.back_up().await),
+        match backup_operator.operator.random.below(8) {
+            0 | 1 => backups.push(backup_operator.back_up().await),
             2 if backups.len() > 1 => {
-                let at = it.operator.dice.below(backups.len() as u64) as usize;
-                it.remove_backup(backups.remove(at).0).await;
+                let index = backup_operator.operator.random.below(backups.len() as u64) as usize;
+                let ((backup, arn), _) = backups.remove(index);
+                backup_operator.remove_backup(backup, arn).await;
             }
-            2 | 3 => it.split().await,
+            2 | 3 => backup_operator.split().await,
             4 => {
                 has_recovery = !has_recovery;
-                it.set_recovery(has_recovery).await;
+                backup_operator.set_recovery(has_recovery).await;
             }
-            5 => _ = it.call(AdminCall::Rewrap { cluster: None, region: None, vault: None }).await,
+            5 => {
+                _ = backup_operator
+                    .call(AdminCall::Rewrap { cluster: None, region: None, vault: None })
+                    .await
+            }
             _ => {
-                hours += if it.operator.dice.chance(500) { MONTH_HOURS } else { 50 };
-                it.set_clocks(hours).await;
+                hours += if backup_operator.operator.random.chance(500) { MONTH_HOURS } else { 50 };
+                backup_operator.set_clocks(hours).await;
             }
         }
-        it.write().await;
+        backup_operator.write().await;
     }
-    it.set_recovery(false).await;
-    it.operator.pause(3_000, 5_000).await;
+    backup_operator.set_recovery(false).await;
+    backup_operator.operator.pause(3_000, 5_000).await;
     // A new leader of the region waits an hour before it expires histories.
-    while it
-        .objects(&world.store, "tables", it.id.0)
+    while backup_operator
+        .objects(&world.store, "tables", backup_operator.id.0)
         .iter()
         .any(|it| it.as_ref().contains("/meta/"))
     {
         hours += 50;
-        it.set_clocks(hours).await;
-        it.operator.pause(10_000, 12_000).await;
+        backup_operator.set_clocks(hours).await;
+        backup_operator.operator.pause(10_000, 12_000).await;
     }
-    for (backup, expected) in backups {
-        let restored = it.expect_restorable(backup.clone()).await;
+    for ((backup, arn), expected) in backups {
+        let restored = backup_operator.expect_restorable(backup.clone(), arn.clone()).await;
         if let Some(found) = restored.map(|items| values(&items)).filter(|it| *it != expected) {
             world
                 .journal
-                .violation("backups", format!("{} has {found:?}, not {expected:?}", backup.0.name));
+                .violation("backups", format!("{} has {found:?}, not {expected:?}", backup.name));
         }
-        if backup.0.is_manifest() {
+        if backup.is_manifest() {
             world.journal.count(Event::SharedBackupRestored);
         }
-        it.remove_backup(backup).await;
+        backup_operator.remove_backup(backup, arn).await;
     }
     // Repeated requests may have left further backups.
     let state = world.region_state(world.plan.home);
-    if state.is_some_and(|state| state.all_backups().values().all(|backup| backup.table != it.id)) {
-        let left = it.objects(&world.store, "tables", it.id.0);
-        if !left.is_empty() {
-            world.journal.violation("retention", format!("the last backup left {left:?}"));
+    if state.is_some_and(|state| {
+        state.all_backups().values().all(|backup| backup.table != backup_operator.id)
+    }) {
+        let remaining_objects =
+            backup_operator.objects(&world.store, "tables", backup_operator.id.0);
+        if !remaining_objects.is_empty() {
+            world
+                .journal
+                .violation("retention", format!("the last backup left {remaining_objects:?}"));
         }
     }
 }
 
-impl Archivist {
-    async fn back_up(&mut self) -> Expected {
+impl BackupOperator {
+    async fn back_up(&mut self) -> ExpectedBackup {
         let items = loop {
             match self.client.scan(self.table, None).await {
                 Ok(items) => break values(&items),
@@ -92,7 +104,7 @@ impl Archivist {
         (self.create_backup().await, items)
     }
 
-    async fn remove_backup(&mut self, (backup, arn): (BackupRecord, String)) {
+    async fn remove_backup(&mut self, backup: BackupRecord, arn: String) {
         self.delete_backup(&backup, &arn).await;
         self.await_removal(&backup).await;
     }

@@ -8,7 +8,7 @@ use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::properties::convergence::eventually;
 use crate::cluster::record::event::Event;
-use crate::cluster::world::World;
+use crate::cluster::world::{CONVERSION_PREFIX, World};
 use meridian_admin::backend::AdminCall;
 use meridian_admin::types::{Operation, OperationState, Operations};
 use meridian_runtime as rt;
@@ -22,16 +22,20 @@ const WATCH_TIME: Duration = Duration::from_secs(8);
 
 /// Returns the reports of the cancellations that succeeded.
 pub async fn run(world: Arc<World>) -> Vec<Operation> {
-    let (mut operator, mut cancelled) = (Session::new(&world, "cancellations"), Vec::new());
+    let mut operator = Session::new(&world, "cancellations");
+    let mut cancelled = Vec::new();
     while operator.next_action(&[Event::OperationCancelled]).await.is_some() {
         let Some((host, Operation { id, .. })) = watch(&mut operator).await else { continue };
-        world.cancellations.lock().expect("no holder panics").push(id.clone());
+        world.cancellations.lock().expect("the lock is not poisoned").push(id.clone());
         let call = AdminCall::OperationCancel { id: id.clone() };
         let Ok(response) = operator.call(|other| other.site == host.site, call).await else {
             continue;
         };
         let report: Operation = decode(&response);
         world.journal.event(Event::OperationCancelled, &id);
+        if id.starts_with(CONVERSION_PREFIX) {
+            world.journal.count(Event::ConversionCancelled);
+        }
         if report.id != id || report.state != OperationState::Cancelled {
             world.journal.violation(PROPERTY, format!("cancelling {id} reports {report:?}"));
         }
@@ -39,9 +43,9 @@ pub async fn run(world: Arc<World>) -> Vec<Operation> {
         // The next operation with this id replaces its entry.
         operator.pause(0, 1_500).await;
         if let Ok(listed) = list(&world, &host).await
-            && let Err(why) = check_listed(&listed, &cancelled, &[OperationState::Completed])
+            && let Err(reason) = check_listed(&listed, &cancelled, &[OperationState::Completed])
         {
-            world.journal.violation(PROPERTY, why);
+            world.journal.violation(PROPERTY, reason);
         }
     }
     cancelled
@@ -51,15 +55,16 @@ async fn list(world: &World, host: &Host) -> Result<Vec<Operation>, String> {
     Ok(query::<Operations>(world, host, AdminCall::Operations).await?.operations)
 }
 
-/// Sometimes it returns an operation that is listed as not cancellable.
+/// Waits for a running operation to be listed. Occasionally selects one that is not cancellable.
 async fn watch(operator: &mut Session) -> Option<(Arc<Host>, Operation)> {
-    let (world, deadline) = (Arc::clone(&operator.world), rt::now() + WATCH_TIME);
-    while rt::now() < deadline && world.is_turbulent.load(Relaxed) {
-        let host = operator.dice.pick(&world.hosts())?;
+    let world = Arc::clone(&operator.world);
+    let deadline = rt::now() + WATCH_TIME;
+    while rt::now() < deadline && world.is_fault_phase.load(Relaxed) {
+        let host = operator.random.pick(&world.hosts())?;
         let mut listed = list(&world, &host).await.unwrap_or_default();
-        let takes_any = operator.dice.chance(100);
+        let takes_any = operator.random.chance(100);
         listed.retain(|it| it.state == OperationState::Running && (it.cancellable || takes_any));
-        if let Some(operation) = operator.dice.pick(&listed) {
+        if let Some(operation) = operator.random.pick(&listed) {
             return Some((host, operation));
         }
         operator.pause(20, 300).await;
@@ -82,13 +87,13 @@ fn check_listed(
 }
 
 pub async fn check(world: &World, cancelled: &[Operation]) {
-    let (attempts, forbidden) =
-        (eventually(world), [OperationState::Running, OperationState::Completed]);
+    let attempts = eventually(world);
+    let forbidden = [OperationState::Running, OperationState::Completed];
     for host in world.hosts_where(|_| !cancelled.is_empty()) {
         loop {
             let listed = list(world, &host).await;
             let checked = listed.and_then(|listed| check_listed(&listed, cancelled, &forbidden));
-            if !attempts.again(PROPERTY, checked).await {
+            if !attempts.should_retry(PROPERTY, checked).await {
                 break;
             }
         }

@@ -47,12 +47,13 @@ impl Item {
     /// The voters of its partition in the home region, each with its stored record; none unless they all have one.
     fn records(&self, world: &World) -> Option<Vec<(Arc<Host>, Vec<u8>)>> {
         let hosts = world.hosts_of(world.plan.home);
-        let catalogs = hosts.iter().filter_map(|host| Some(host.node()?.catalog()));
+        let catalogs = hosts.iter().filter_map(|host| Some(host.node()?.context.catalog()));
         let catalog = catalogs.max_by_key(|catalog| catalog.state().applied())?;
         let replicas = &catalog.partition_at(self.table, &self.encoded)?.replicas;
         let key = layout::item_key(self.table, &self.encoded);
         let stored = |host: Arc<Host>| {
-            let record = host.node().filter(|_| host.is_ready())?.engine.get(&key).ok()??;
+            let record =
+                host.node().filter(|_| host.is_ready())?.context.engine.get(&key).ok()??;
             Some((host, record))
         };
         hosts.into_iter().filter(|host| replicas.holds(host.id)).map(stored).collect()
@@ -65,11 +66,12 @@ fn position_of(record: &[u8], value: &str) -> Option<usize> {
 
 /// Changes an item on one node, as faulty memory would, and follows the runbook.
 async fn damage_and_repair(operator: &mut Session) -> Option<()> {
-    let (world, home) = (Arc::clone(&operator.world), operator.world.plan.home);
+    let world = Arc::clone(&operator.world);
+    let home = operator.world.plan.home;
     let names = [ITEMS, COLD, REGISTERS].into_iter().filter(|name| world.plan.has_table(name));
-    let name = operator.dice.pick(&Vec::from_iter(names))?;
+    let name = operator.random.pick(&Vec::from_iter(names))?;
     // The runbook forbids changing the nodes meanwhile.
-    let _only_loss = world.redundancy.lock().await;
+    let _redundancy_guard = world.redundancy.lock().await;
     operator.await_redundancy().await;
     let number = world.next_number();
     let key = format!("damaged{number}");
@@ -83,14 +85,14 @@ async fn damage_and_repair(operator: &mut Session) -> Option<()> {
     let item = Item { table: world.await_table(name).await, encoded: encoded.into_bytes() };
     operator.pause(200, 1_000).await;
 
-    let (host, mut record) = operator.dice.pick(&item.records(&world)?)?;
-    let at = position_of(&record, RIGHT).expect("an item is stored as it is");
+    let (host, mut record) = operator.random.pick(&item.records(&world)?)?;
+    let at = position_of(&record, RIGHT).expect("an item is stored uncompressed");
     record[at..at + WRONG.len()].copy_from_slice(WRONG.as_bytes());
     let mut batch = Batch::new();
     batch.put(layout::item_key(item.table, &item.encoded), record);
     world.journal.event(Event::ReplicaDamaged, format_args!("{key} of {name} on node {}", host.id));
     // If this fails, or a crash undoes it, the replicas are equal.
-    let _ = host.call(|node| async move { node.engine.write(batch).is_ok() })?.await;
+    let _ = host.call(|node| async move { node.context.engine.write(batch).is_ok() })?.await;
 
     loop {
         match item.records(&world) {
@@ -100,7 +102,7 @@ async fn damage_and_repair(operator: &mut Session) -> Option<()> {
         }
         operator.wait(format!("the replicas of {key} in {name} differ")).await;
     }
-    // A wrong leader may have passed its value on to all the others.
+    // A leader with the damaged value may have copied it to all other replicas.
     let delete = json!({"TableName": name, "Key": tables::key(&key)});
     let is_wrong = |all: Vec<(_, Vec<u8>)>| position_of(&all[0].1, WRONG).is_some();
     if item.records(&world).is_some_and(is_wrong) {
@@ -111,7 +113,7 @@ async fn damage_and_repair(operator: &mut Session) -> Option<()> {
     Some(())
 }
 
-/// Replaces a wrong replica that the comparison has reported, or else starts one.
+/// Replaces a damaged replica that a comparison has reported, or else starts a comparison.
 async fn replace(operator: &mut Session, table: &str, records: &[(Arc<Host>, Vec<u8>)]) {
     let world = Arc::clone(&operator.world);
     let at_home = |host: &Host| host.site.region == world.plan.home;
@@ -119,7 +121,8 @@ async fn replace(operator: &mut Session, table: &str, records: &[(Arc<Host>, Vec
         let found = records.iter().find(|(_, record)| position_of(record, value).is_some());
         found.map(|(host, _)| host.id.0)
     };
-    let (Some(node), Some(right)) = (holder(WRONG), holder(RIGHT)) else { return };
+    let Some(node) = holder(WRONG) else { return };
+    let Some(right) = holder(RIGHT) else { return };
     let call = AdminCall::Comparisons { keys: true };
     let Ok(shown) = query::<Comparisons>(&world, &records[0].0, call).await else { return };
     let mut differing = shown.differing_replicas.iter();
@@ -145,19 +148,20 @@ pub async fn check(world: &World) {
     let attempts = eventually(world);
     for host in &hosts {
         let start = || query_json(world, host, AdminCall::StartComparisons { table: None });
-        while attempts.again("comparisons", start().await.map(drop)).await {}
+        while attempts.should_retry("comparisons", start().await.map(drop)).await {}
     }
     for host in &hosts {
-        while attempts.again("comparisons", check_results(world, host).await).await {}
+        while attempts.should_retry("comparisons", check_results(world, host).await).await {}
     }
 }
 
 async fn check_results(world: &World, host: &Host) -> Result<(), String> {
-    let shown = query::<Comparisons>(world, host, AdminCall::Comparisons { keys: true }).await?;
-    for progress in &shown.regions {
+    let comparisons =
+        query::<Comparisons>(world, host, AdminCall::Comparisons { keys: true }).await?;
+    for progress in &comparisons.regions {
         let unfinished = (progress.pending, progress.silent_nodes.len());
         expect_equal(&format!("{progress:?}"), unfinished, (0, 0))?;
     }
-    expect_none("replicas differ", &shown.differing_replicas)?;
-    expect_none("regions differ", &shown.differing_items)
+    expect_none("replicas differ", &comparisons.differing_replicas)?;
+    expect_none("regions differ", &comparisons.differing_items)
 }

@@ -1,13 +1,13 @@
 //! Adds a region with the global tables, writes to it, and removes it again, as in `docs/operations/new-region.md`.
 //!
-//! It checks the property `guest-region`: an addition that is reported as completed has filled every table, and a removal
-//! reports what it took away, also when it is repeated. The writes of a region that was evacuated first must all
-//! survive, which `convergence` checks.
+//! It checks the property `guest-region`: an addition that is reported as completed has filled every table, and a
+//! removal reports the replicas that it removed, also when it is repeated. The writes of a region that was evacuated
+//! first must all survive, which `convergence` checks.
 
 use super::queries::query;
 use crate::cluster::hosts::host::Host;
-use crate::cluster::operator::failback::{return_all, return_others};
-use crate::cluster::operator::rebuild::{await_all_active, return_if_lost};
+use crate::cluster::operator::failback::{fail_back_all, fail_back_others};
+use crate::cluster::operator::rebuild::{await_all_active, fail_back_if_lost};
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::properties::health;
@@ -25,10 +25,10 @@ use std::sync::Arc;
 
 const PROPERTY: &str = "guest-region";
 
-/// `generation` counts the earlier visits, whose region had the same name.
-pub async fn visit(operator: &mut Session, generation: u32) {
+/// `generation` is the number of times that a region of this name was added before.
+pub async fn add_and_remove_region(operator: &mut Session, generation: u32) {
     let world = Arc::clone(&operator.world);
-    let _only_loss = world.redundancy.lock().await;
+    let _redundancy_guard = world.redundancy.lock().await;
     await_all_active(operator).await;
     let site = Site { region: world.plan.all_regions().end, generation };
     world.journal.event(Event::GuestRegion, site);
@@ -36,64 +36,66 @@ pub async fn visit(operator: &mut Session, generation: u32) {
     // Until its replicas are complete, the region forwards the writes.
     let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
     let writing = async {
-        let (mut client, mut told) = (Client::new(&world, Route::Node(guest.id)), Vec::new());
+        let mut client = Client::new(&world, Route::Node(guest.id));
+        let mut outcomes = Vec::new();
         let tables = Vec::from_iter(world.plan.bounded_tables());
-        while rt::timeout(client.dice.millis(0, 600), &mut stopped).await.is_err() {
-            let Some(table) = client.dice.pick(&tables) else { break };
-            told.extend(global::put_new(&mut client, table).await);
+        while rt::timeout(client.random.millis(0, 600), &mut stopped).await.is_err() {
+            let Some(table) = client.random.pick(&tables) else { break };
+            outcomes.extend(global::put_new(&mut client, table).await);
         }
-        told
+        outcomes
     };
     let operating = async {
         add(operator, &guest).await;
         operator.pause(500, 4_000).await;
-        leave(operator, &guest).await;
+        stop_region(operator, &guest).await;
         drop(stop);
     };
-    let (told, ()) = tokio::join!(biased; writing, operating);
+    let (outcomes, ()) = tokio::join!(biased; writing, operating);
     remove(operator, &guest).await;
     await_all_active(operator).await;
-    global::check(&world, &told);
+    global::check(&world, &outcomes);
 }
 
 async fn add(operator: &mut Session, guest: &Host) {
-    let (world, region) = (Arc::clone(&operator.world), guest.site.region);
+    let world = Arc::clone(&operator.world);
+    let region = guest.site.region;
     let tables = Selection::Named(world.plan.global_tables().map(str::to_owned).collect());
     let call =
         AdminCall::RegionAddAndFill { region: REGIONS[region].into(), rebuild: false, tables };
     loop {
         operator.pause(500, 1_500).await;
-        return_lost(operator, guest).await;
+        fail_back_lost_regions(operator, guest).await;
         match operator.call(|host| host.id != guest.id, call.clone()).await {
             Ok(response) => {
                 let added: RegionAdded = decode(&response);
                 if added.nodes != [guest.id.0] {
                     world.journal.violation(PROPERTY, format!("{added:?} for node {}", guest.id));
                 }
-                if completes(operator, guest, &added.operation.unwrap_or_default()).await {
+                if await_addition(operator, guest, &added.operation.unwrap_or_default()).await {
                     return world.journal.count(Event::RegionAdded);
                 }
             }
-            Err(why) => operator.wait(why).await,
+            Err(reason) => operator.wait(reason).await,
         }
     }
 }
 
 /// Fails back the regions that the policy `auto` has marked Lost.
-async fn return_lost(operator: &mut Session, guest: &Host) {
-    return_others(operator, guest.site.region).await;
-    return_if_lost(operator, guest.site.region, &[guest.id]).await;
+async fn fail_back_lost_regions(operator: &mut Session, guest: &Host) {
+    fail_back_others(operator, guest.site.region).await;
+    fail_back_if_lost(operator, guest.site.region, &[guest.id]).await;
 }
 
 /// Waits for the end of the addition.
-async fn completes(operator: &mut Session, guest: &Host, id: &str) -> bool {
+async fn await_addition(operator: &mut Session, guest: &Host, id: &str) -> bool {
     let world = Arc::clone(&operator.world);
     // A node that is behind lists an earlier attempt.
     let revision_min = world.global().map_or(0, |global| global.revision());
     loop {
         operator.wait(format!("{id} has not ended")).await;
-        return_lost(operator, guest).await;
-        let Some(host) = operator.dice.pick(&world.hosts()) else { continue };
+        fail_back_lost_regions(operator, guest).await;
+        let Some(host) = operator.random.pick(&world.hosts()) else { continue };
         let listed = query::<Operations>(&world, &host, AdminCall::Operations).await;
         let Some(listed) = listed.ok().filter(|it| it.revision >= revision_min) else { continue };
         let found = listed.operations.into_iter().find(|it| it.id == id);
@@ -110,7 +112,7 @@ async fn completes(operator: &mut Session, guest: &Host, id: &str) -> bool {
 
 fn check_filled(world: &World, guest: &Host, revision: u64) {
     let Some(global) = world.global().filter(|it| it.revision() >= revision) else { return };
-    // The cancellation of one replica removes it.
+    // A replica whose backfill was cancelled has been removed.
     if world.was_cancellation_requested(&format!("add-replica/{}/", guest.site)) {
         return;
     }
@@ -126,14 +128,14 @@ fn check_filled(world: &World, guest: &Host, revision: u64) {
 }
 
 /// Stops the region's node, usually after an evacuation.
-async fn leave(operator: &mut Session, guest: &Host) {
+async fn stop_region(operator: &mut Session, guest: &Host) {
     let world = Arc::clone(&operator.world);
-    // The global group must have its votes in place, and so a majority without this region.
-    while let Err(why) = health::redundancy(&world) {
-        return_lost(operator, guest).await;
-        operator.wait(why).await;
+    // Wait until the global group's voters are redistributed, so that it has a majority without this region.
+    while let Err(reason) = health::check_redundancy(&world) {
+        fail_back_lost_regions(operator, guest).await;
+        operator.wait(reason).await;
     }
-    if operator.dice.chance(300) {
+    if operator.random.chance(300) {
         world.changes.destroy(guest.site);
         world.journal.note(format_args!("{} is lost for good", guest.site));
         return world.retire(guest);
@@ -144,38 +146,42 @@ async fn leave(operator: &mut Session, guest: &Host) {
         abort: false,
         keep_regional: false,
     };
-    while let Err(why) = operator.call(|host| host.id != guest.id, call.clone()).await {
-        operator.wait(why).await;
-        return_all(operator).await;
-        return_lost(operator, guest).await;
+    while let Err(reason) = operator.call(|host| host.id != guest.id, call.clone()).await {
+        operator.wait(reason).await;
+        fail_back_all(operator).await;
+        fail_back_lost_regions(operator, guest).await;
     }
     world.retire(guest);
 }
 
 async fn remove(operator: &mut Session, guest: &Host) {
-    let (world, region) = (Arc::clone(&operator.world), guest.site.region);
+    let world = Arc::clone(&operator.world);
+    let region = guest.site.region;
     let call = AdminCall::RegionRemove { region: REGIONS[region].to_owned(), force: false };
     let removed: RegionRemoved = loop {
         operator.pause(500, 2_500).await;
-        return_others(operator, region).await;
+        fail_back_others(operator, region).await;
         let result = match operator.fail_region(region).await {
             Ok(()) => operator.call(|_| true, call.clone()).await,
-            Err(why) => Err(why),
+            Err(reason) => Err(reason),
         };
         match result {
             Ok(response) => break decode(&response),
-            Err(why) => operator.wait(why).await,
+            Err(reason) => operator.wait(reason).await,
         }
     };
     world.journal.event(Event::RegionRemoved, guest.site);
-    let had = BTreeSet::from_iter(world.plan.global_tables());
-    let is_true = removed.nodes == [guest.id.0]
+    let expected_tables = BTreeSet::from_iter(world.plan.global_tables());
+    let is_accurate = removed.nodes == [guest.id.0]
         && removed.gone.is_empty()
-        && (had == removed.tables.iter().map(String::as_str).collect()
+        && (expected_tables == removed.tables.iter().map(String::as_str).collect()
             || world.was_cancellation_requested(&format!("add-replica/{}/", guest.site)));
     let repeated = operator.call(|_| true, call).await.ok().map(|it| decode::<RegionRemoved>(&it));
-    if !is_true || repeated.as_ref().is_some_and(|it| *it != removed) {
-        let detail = format!("node {} had {had:?}: {removed:?}, and then {repeated:?}", guest.id);
+    if !is_accurate || repeated.as_ref().is_some_and(|it| *it != removed) {
+        let detail = format!(
+            "node {} had {expected_tables:?}: {removed:?}, and then {repeated:?}",
+            guest.id
+        );
         world.journal.violation(PROPERTY, detail);
     }
 }

@@ -12,7 +12,7 @@ mod table_splits;
 
 pub use settings::set_up;
 
-use crate::cluster::workload::{Checks, results};
+use crate::cluster::workload::{Checks, join_results};
 use crate::cluster::world::World;
 use meridian_runtime as rt;
 use settings::Ledger;
@@ -27,7 +27,7 @@ pub async fn run(world: Arc<World>, ledger: Ledger) -> Checks {
         rt::spawn(comparisons::run(Arc::clone(&world))),
         rt::spawn(observer::run(Arc::clone(&world))),
     ];
-    results(others).await;
+    join_results(others).await;
     let ledger = settings.await.unwrap_or_default();
     let cancelled = cancellations.await.unwrap_or_default();
     Box::pin(async move {

@@ -8,7 +8,7 @@ use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::convergence::eventually;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
-use crate::cluster::workload::tables::{INDEX, STRONG};
+use crate::cluster::workload::tables::INDEX;
 use crate::cluster::world::World;
 use meridian_admin::backend::AdminCall;
 use meridian_admin::types::{
@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 const PROPERTY: &str = "admin-reports";
 const PAUSE_MS_MAX: u64 = 2_000;
-/// It allows for the interval of closed timestamps, the latency, and the offsets of the regions' clocks.
+/// The limit allows for the interval of closed timestamps, the latency, and the offsets of the regions' clocks.
 const LAG_MS_MAX: u64 = 5_000;
 
 pub async fn run(world: Arc<World>) {
@@ -30,8 +30,8 @@ pub async fn run(world: Arc<World>) {
     }
     let mut pacing = Client::new(&world, Route::Router);
     while pacing.think(PAUSE_MS_MAX).await {
-        let Some(host) = pacing.dice.pick(&world.hosts()) else { continue };
-        let Some(call) = pacing.dice.pick(&calls(&world, &host)) else { continue };
+        let Some(host) = pacing.random.pick(&world.hosts()) else { continue };
+        let Some(call) = pacing.random.pick(&calls(&world, &host)) else { continue };
         world.journal.set_waiting("observer", Some(format!("{call:?} on node {}", host.id)));
         // Faults can make any call fail.
         let Ok(response) = query_json(&world, &host, call.clone()).await else { continue };
@@ -42,8 +42,8 @@ pub async fn run(world: Arc<World>) {
             }
             _ => Ok(()),
         };
-        if let Err(why) = checked {
-            world.journal.violation(PROPERTY, format!("node {}: {why}", host.id));
+        if let Err(reason) = checked {
+            world.journal.violation(PROPERTY, format!("node {}: {reason}", host.id));
         }
     }
     world.journal.set_waiting("observer", None);
@@ -95,8 +95,10 @@ pub async fn check(world: &Arc<World>) {
     let events = [Event::Observer, Event::OperationCancelled, Event::GuestRegion];
     let attempts = eventually(world);
     for host in world.hosts_where(|_| events.iter().any(|it| world.plan.enables(*it))) {
-        let at_node = |why| format!("node {}: {why}", host.id);
-        while attempts.again(PROPERTY, check_node(world, &host).await.map_err(at_node)).await {}
+        let at_node = |reason| format!("node {}: {reason}", host.id);
+        while attempts.should_retry(PROPERTY, check_node(world, &host).await.map_err(at_node)).await
+        {
+        }
     }
 }
 
@@ -111,7 +113,7 @@ async fn check_node(world: &Arc<World>, host: &Host) -> Result<(), String> {
         return Ok(());
     }
     let tables = query::<Tables>(world, host, AdminCall::Tables).await?.tables;
-    check_lags(&tables, host, &query(world, host, AdminCall::Lag).await?)?;
+    check_lags(world, &tables, host, &query(world, host, AdminCall::Lag).await?)?;
     for name in world.plan.global_tables() {
         let table = tables.iter().find(|it| it.name == name);
         let table = table.ok_or_else(|| format!("{name} is not listed"))?;
@@ -133,10 +135,10 @@ fn check_status(world: &World, status: &ClusterStatus) -> Result<(), String> {
     let expected = world.hosts().iter().map(|host| (host.id.0, host.site.to_string())).collect();
     let found = Vec::from_iter(members().map(|it| (it.id, it.region.clone())));
     expect_equal("the members", found, expected)?;
-    let unwell = members().filter(|it| {
+    let unhealthy = members().filter(|it| {
         it.state != NodeState::Active || !it.alive || it.short_of_disk || it.wrong_clock
     });
-    expect_none("a member is unwell", unwell)?;
+    expect_none("a member is unwell", unhealthy)?;
     check_ranges_of_all(status)?;
     let unserved = status
         .partitions
@@ -145,11 +147,15 @@ fn check_status(world: &World, status: &ClusterStatus) -> Result<(), String> {
     expect_none("a partition is not served", unserved)?;
     expect_none("a region is incomplete", &status.incomplete_regions)?;
     expect_none("the archive fails", &status.archive_failures)?;
-    // Below that level, a rebuilt region lacks its settings.
+    // Below this feature level, a rebuilt region lacks its settings.
     let inherits = world.plan.feature_level.allows(Feature::Succession);
     // The simulated operator leaves write regions where a failover has put them.
     let findings = status.table_findings.iter();
     let findings = findings.filter(|it| it.kind != TableFindingKind::DisplacedWriteRegion);
+    // The simulated policies name another account, so that they never affect a request.
+    let findings = findings.filter(|it| it.kind != TableFindingKind::IneffectiveAllow);
+    // A backup or a restore during a fault may rightly be incomplete.
+    let findings = findings.filter(|it| it.kind != TableFindingKind::IncompleteResults);
     expect_none("a table needs an operator", findings.filter(|_| inherits))
 }
 
@@ -163,13 +169,13 @@ fn check_regions(world: &World, listed: &Regions) -> Result<(), String> {
 }
 
 /// There is a short lag from each other replica of a table with eventual consistency, and none from elsewhere.
-fn check_lags(tables: &[Table], host: &Host, lags: &Lags) -> Result<(), String> {
-    let eventual = tables.iter().filter(|it| it.name != STRONG && !it.is_witness);
+fn check_lags(world: &World, tables: &[Table], host: &Host, lags: &Lags) -> Result<(), String> {
+    let eventual = tables.iter().filter(|it| !world.plan.is_placed(&it.name) && !it.is_witness);
     let origins = eventual.flat_map(|table| {
         table.replicas.iter().map(|it| (table.name.as_str(), it.region.as_str()))
     });
     let expected = origins.filter(|(_, origin)| *origin != REGIONS[host.site.region]).collect();
-    let rows = || lags.lag.iter().filter(|it| it.table != STRONG);
+    let rows = || lags.lag.iter().filter(|it| !world.plan.is_placed(&it.table));
     let found = BTreeSet::from_iter(rows().map(|it| (it.table.as_str(), it.origin.as_str())));
     expect_equal("the origins with a lag", found, expected)?;
     expect_none("a replica lags", rows().filter(|it| it.lag_ms.is_none_or(|ms| ms > LAG_MS_MAX)))
@@ -182,12 +188,13 @@ async fn check_table(world: &Arc<World>, host: &Host, table: &Table) -> Result<(
     expect_equal("the partitions", ids, table.partitions.iter().copied().collect())?;
     let mut counts = BTreeMap::new();
     for holder in world.hosts_of(host.site.region) {
-        let held: Replicas = query(world, &holder, AdminCall::Replicas { table: name() }).await?;
+        let hosted_replicas: Replicas =
+            query(world, &holder, AdminCall::Replicas { table: name() }).await?;
         let assigned = listed.partitions.iter().filter(|it| it.replicas.contains(&holder.id.0));
-        let found = BTreeSet::from_iter(held.replicas.iter().map(|it| it.partition));
-        let what = format!("the replicas of node {}", holder.id);
-        expect_equal(&what, found, assigned.map(|it| it.partition).collect())?;
-        counts.extend(held.replicas.iter().map(|it| (it.partition, it.items)));
+        let found = BTreeSet::from_iter(hosted_replicas.replicas.iter().map(|it| it.partition));
+        let subject = format!("the replicas of node {}", holder.id);
+        expect_equal(&subject, found, assigned.map(|it| it.partition).collect())?;
+        counts.extend(hosted_replicas.replicas.iter().map(|it| (it.partition, it.items)));
     }
     let items = Client::new(world, Route::Node(host.id)).scan_as(&table.name, None, false).await;
     let scanned = items.map(|items| items.len() as u64);

@@ -13,7 +13,7 @@ pub async fn query<R: Body>(world: &World, host: &Host, call: AdminCall) -> Resu
 }
 
 pub async fn query_json(world: &World, host: &Host, call: AdminCall) -> Result<Value, String> {
-    let failed = |why: &str| format!("{call:?} on node {}: {why}", host.id);
+    let failed = |reason: &str| format!("{call:?} on node {}: {reason}", host.id);
     let sent = call.clone();
     let response = host.call(|node| async move { node.call(sent).await });
     let response = response.ok_or_else(|| failed("it does not run"))?.await;
@@ -23,7 +23,7 @@ pub async fn query_json(world: &World, host: &Host, call: AdminCall) -> Result<V
     Ok(response)
 }
 
-/// Fails with the first of some entries, of which there must be none.
+/// Fails unless there are no entries. The error quotes the first entry.
 pub fn expect_none(what: &str, found: impl IntoIterator<Item: Debug>) -> Result<(), String> {
     found.into_iter().next().map_or(Ok(()), |first| Err(format!("{what}: {first:?}")))
 }

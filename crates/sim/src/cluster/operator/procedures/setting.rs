@@ -24,13 +24,13 @@ fn arn(region: usize, table: &str) -> String {
 }
 
 impl Setting {
-    /// Each region has its own value of these.
+    /// The settings that each region sets independently.
     pub const REGIONAL: [Setting; 4] =
         [Setting::Tag, Setting::Policy, Setting::DeletionProtection, Setting::Recovery];
-    /// All replicas share these. They are only ever enabled.
+    /// The settings that all replicas share. The simulation enables them, but never disables them.
     pub const SHARED: [Setting; 2] = [Setting::TimeToLive, Setting::Stream];
 
-    /// One of its values.
+    /// Returns one of the possible values of the setting.
     pub fn value(self, number: u64) -> Value {
         match self {
             Setting::Tag | Setting::Policy => json!(format!("n{number}")),
@@ -80,7 +80,7 @@ impl Setting {
         }
     }
 
-    /// Its value in the region of the client; null if it is not set.
+    /// Reads the setting in the client's region. Returns null if it is not set.
     pub async fn read(
         self,
         client: &mut Client,

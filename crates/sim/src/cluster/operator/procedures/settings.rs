@@ -6,11 +6,11 @@
 
 use super::queries::{expect_equal, query};
 use super::setting::Setting;
-use crate::cluster::operator::failback::return_all;
+use crate::cluster::operator::failback::fail_back_all;
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::{Plan, REGIONS, Site};
 use crate::cluster::properties::convergence::eventually;
-use crate::cluster::properties::health::health;
+use crate::cluster::properties::health::check_health;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Failure, Route};
 use crate::cluster::workload::tables::{ACCOUNTS, REGISTERS, ROAMING, STRONG};
@@ -26,14 +26,14 @@ use std::time::Duration;
 /// How long a healthy cluster may take to copy settings to the global group.
 const COPY_TIME: Duration = Duration::from_secs(3);
 
-/// What clients were told about one setting of one replica.
+/// The outcomes of the requests that changed one setting of one replica.
 struct Entry {
     table: &'static str,
     region: usize,
     setting: Setting,
     /// Oldest first, each with the site that had the table when it was requested.
     acknowledged: Vec<(Value, Site)>,
-    /// These requests may take effect at any time.
+    /// The values of requests with an unknown outcome, which may take effect at any time.
     unknown: Vec<Value>,
 }
 
@@ -62,7 +62,7 @@ impl Entry {
             || is_inherited && self.acknowledged.iter().any(|(value, _)| value == found)
     }
 
-    fn is_promised(&self, world: &World) -> bool {
+    fn is_guaranteed(&self, world: &World) -> bool {
         Setting::SHARED.contains(&self.setting)
             || world.plan.feature_level.allows(Feature::Succession)
             || self.acknowledged.last().is_some_and(|(_, site)| !world.changes.is_destroyed(*site))
@@ -72,12 +72,13 @@ impl Entry {
 /// The permanent tables, each with the regions that keep it throughout.
 fn replicas(plan: &Plan) -> Vec<(&'static str, Vec<usize>)> {
     let global = plan.global_tables().map(|table| (table, plan.regions().collect()));
-    let at_home =
-        [REGISTERS, ACCOUNTS, ROAMING, STRONG].into_iter().filter(|it| plan.has_table(it));
+    let at_home = [REGISTERS, ACCOUNTS, ROAMING, STRONG]
+        .into_iter()
+        .filter(|it| plan.has_table(it) && !plan.may_leave_home(it));
     global.chain(at_home.map(|table| (table, vec![plan.home]))).collect()
 }
 
-/// Gives the tables a random part of the settings.
+/// Applies a random subset of the settings to the tables.
 pub async fn set_up(world: &Arc<World>) -> Ledger {
     let mut entries = Vec::new();
     if !world.plan.enables(Event::Settings) {
@@ -87,15 +88,18 @@ pub async fn set_up(world: &Arc<World>) -> Ledger {
     await_health(&mut operator).await;
     for (table, regions) in replicas(&world.plan) {
         for setting in Setting::SHARED.into_iter().chain(Setting::REGIONAL) {
-            // A strong table has no time to live.
-            if (table, setting) == (STRONG, Setting::TimeToLive) || operator.dice.chance(300) {
+            let is_refused = table == STRONG
+                && setting == Setting::TimeToLive
+                && !world.plan.feature_level.allows(Feature::OrdinaryStrongTables);
+            if is_refused || operator.random.chance(300) {
                 continue;
             }
             if Setting::SHARED.contains(&setting) {
                 enable(&operator, table, setting).await;
             }
             for &region in &regions {
-                let (acknowledged, unknown) = (Vec::new(), Vec::new());
+                let acknowledged = Vec::new();
+                let unknown = Vec::new();
                 let mut entry = Entry { table, region, setting, acknowledged, unknown };
                 let value = setting.value(world.next_number());
                 if Setting::SHARED.contains(&setting) {
@@ -116,15 +120,16 @@ pub async fn set_up(world: &Arc<World>) -> Ledger {
 
 /// The faults of the setup can outlast it, and cause a region to be marked Lost.
 async fn await_health(operator: &mut Session) {
-    while let Err(why) = health(&operator.world) {
-        operator.wait(why).await;
-        return_all(operator).await;
+    while let Err(reason) = check_health(&operator.world) {
+        operator.wait(reason).await;
+        fail_back_all(operator).await;
     }
 }
 
 /// Enables a shared setting, which is an error if the table already has it.
 pub(super) async fn enable(operator: &Session, table: &str, setting: Setting) {
-    let (home, value) = (operator.world.plan.home, setting.value(0));
+    let home = operator.world.plan.home;
+    let value = setting.value(0);
     let mut client = Client::new(&operator.world, Route::Region(home));
     let (operation, body) = setting.request(home, table, &value);
     while setting.read(&mut client, home, table).await.as_ref() != Ok(&value) {
@@ -138,16 +143,16 @@ pub async fn change(world: Arc<World>, mut ledger: Ledger) -> Ledger {
     let regional = ledger.0.iter_mut().filter(|it| Setting::REGIONAL.contains(&it.setting));
     let mut regional = Vec::from_iter(regional);
     while !regional.is_empty() && operator.next_action(&[Event::SettingChanged]).await.is_some() {
-        let at = operator.dice.place(regional.len());
-        let entry = &mut *regional[at];
+        let index = operator.random.index(regional.len());
+        let entry = &mut *regional[index];
         let value = entry.setting.value(world.next_number());
-        let what = format!(
+        let subject = format!(
             "{:?} of {} in {} to {value}",
             entry.setting, entry.table, REGIONS[entry.region]
         );
         match entry.set(&world, value).await {
-            Ok(()) => world.journal.event(Event::SettingChanged, what),
-            Err(failure) => world.journal.note(format_args!("not {what}: {failure:?}")),
+            Ok(()) => world.journal.event(Event::SettingChanged, subject),
+            Err(failure) => world.journal.note(format_args!("not {subject}: {failure:?}")),
         }
     }
     ledger
@@ -155,10 +160,10 @@ pub async fn change(world: Arc<World>, mut ledger: Ledger) -> Ledger {
 
 pub async fn check(world: &Arc<World>, ledger: &Ledger) {
     let attempts = eventually(world);
-    for entry in ledger.0.iter().filter(|it| it.is_promised(world)) {
-        while attempts.again("settings", check_entry(world, entry).await).await {}
+    for entry in ledger.0.iter().filter(|it| it.is_guaranteed(world)) {
+        while attempts.should_retry("settings", check_entry(world, entry).await).await {}
     }
-    while attempts.again("settings", check_rpo_limits(world).await).await {}
+    while attempts.should_retry("settings", check_rpo_limits(world).await).await {}
 }
 
 async fn check_entry(world: &Arc<World>, entry: &Entry) -> Result<(), String> {
@@ -182,8 +187,8 @@ async fn check_rpo_limits(world: &World) -> Result<(), String> {
         let listed = query::<Tables>(world, &host, AdminCall::Tables).await?.tables;
         for name in world.plan.bounded_tables() {
             let found = listed.iter().find(|it| it.name == name).and_then(|it| it.rpo_limit_ms);
-            let what = format!("the RPO limit of {name} on node {}", host.id);
-            expect_equal(&what, found, Some(limit.ms()))?;
+            let subject = format!("the RPO limit of {name} on node {}", host.id);
+            expect_equal(&subject, found, Some(limit.ms()))?;
         }
     }
     Ok(())

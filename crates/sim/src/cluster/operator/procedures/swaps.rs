@@ -6,7 +6,7 @@
 use super::queries::expect_equal;
 use super::setting::Setting;
 use super::settings;
-use crate::cluster::operator::requests::{create_table, ensure};
+use crate::cluster::operator::requests::{create_table, send_until_effective};
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::properties::convergence::eventually;
 use crate::cluster::record::event::Event;
@@ -21,8 +21,8 @@ use serde_json::json;
 use std::sync::Arc;
 
 const PROPERTY: &str = "swaps";
-const NAMES: [&str; 2] = ["blue", "green"];
-/// The key of the item whose value is the position in [`NAMES`] of its table's first name.
+pub(super) const NAMES: [&str; 2] = ["blue", "green"];
+/// The key of the item that identifies a table. Its value is the index in [`NAMES`] of the table's original name.
 const MARKER: &str = "marker";
 
 pub const SWAPPED_TABLES: Workload = Workload {
@@ -34,15 +34,16 @@ pub const SWAPPED_TABLES: Workload = Workload {
 };
 
 async fn set_up(world: Arc<World>) {
-    let (operator, home) = (Session::new(&world, NAMES[0]), world.plan.home);
+    let operator = Session::new(&world, NAMES[0]);
+    let home = world.plan.home;
     let mut client = Client::new(&world, Route::Region(home));
     for (marker, name) in (0..).zip(NAMES) {
         create_table(&operator, tables::create(name)).await;
         let put = json!({"TableName": name, "Item": tables::item(MARKER, marker)});
-        ensure(&operator, &mut client, (Operation::PutItem, put), || false).await;
+        send_until_effective(&operator, &mut client, Operation::PutItem, put, || false).await;
         for setting in Setting::REGIONAL {
-            let request = setting.request(home, name, &setting.value(marker));
-            ensure(&operator, &mut client, request, || false).await;
+            let (operation, body) = setting.request(home, name, &setting.value(marker));
+            send_until_effective(&operator, &mut client, operation, body, || false).await;
         }
     }
     for setting in Setting::SHARED {
@@ -51,16 +52,17 @@ async fn set_up(world: Arc<World>) {
 }
 
 async fn run(world: Arc<World>) -> Checks {
-    let (first, told) = tokio::join!(biased; swap(&world), write(&world));
+    let (first, outcomes) = tokio::join!(biased; swap(&world), write(&world));
     Box::pin(async move {
         let attempts = eventually(&world);
-        while attempts.again(PROPERTY, check(&world, first, &told).await).await {}
+        while attempts.should_retry(PROPERTY, check(&world, first, &outcomes).await).await {}
     })
 }
 
 /// Returns the marker of the table that has the first name, unless the outcome of a swap is unknown.
 async fn swap(world: &Arc<World>) -> Option<u64> {
-    let (mut operator, home) = (Session::new(world, "swaps"), world.plan.home);
+    let mut operator = Session::new(world, "swaps");
+    let home = world.plan.home;
     let mut ids = [world.await_table(NAMES[0]).await.0, world.await_table(NAMES[1]).await.0];
     let mut first = Some(0);
     while operator.next_action(&[Event::TablesSwapped]).await.is_some() {
@@ -68,7 +70,7 @@ async fn swap(world: &Arc<World>) -> Option<u64> {
         let result = operator.call(|host| host.site.region == home, call).await;
         let is_known = match &result {
             Ok(_) => true,
-            Err(why) => matches!(why.error, Some(AdminError::Refused(_))),
+            Err(reason) => matches!(reason.error, Some(AdminError::Refused(_))),
         };
         first = first.filter(|_| is_known && !operator.was_interrupted);
         let Ok(response) = result else { continue };
@@ -86,30 +88,33 @@ async fn swap(world: &Arc<World>) -> Option<u64> {
 
 /// Returns the key of each put whose outcome is known, and whether it was applied. A retry could reach the other table.
 async fn write(world: &Arc<World>) -> Vec<(String, bool)> {
-    let (mut client, mut told) = (Client::new(world, Route::Region(world.plan.home)), Vec::new());
+    let mut client = Client::new(world, Route::Region(world.plan.home));
+    let mut outcomes = Vec::new();
     while client.think(500).await {
-        let (name, value) = (NAMES[client.dice.place(NAMES.len())], world.next_number());
+        let name = NAMES[client.random.index(NAMES.len())];
+        let value = world.next_number();
         let key = format!("w{value}");
         let body = json!({"TableName": name, "Item": tables::item(&key, value)});
         let result = client.attempt(Operation::PutItem, &body).await;
         // Both names exist at every moment.
         client.expect_no_rejection(&format!("PutItem on {name}"), &result);
-        told.extend((result != Err(Failure::Unknown)).then_some((key, result.is_ok())));
+        outcomes.extend((result != Err(Failure::Unknown)).then_some((key, result.is_ok())));
     }
-    told
+    outcomes
 }
 
 async fn check(
     world: &Arc<World>,
     first: Option<u64>,
-    told: &[(String, bool)],
+    outcomes: &[(String, bool)],
 ) -> Result<(), String> {
     let home = world.plan.home;
     for host in world.hosts_of(home) {
-        let (mut client, mut contents) = (Client::new(world, Route::Node(host.id)), Vec::new());
+        let mut client = Client::new(world, Route::Node(host.id));
+        let mut contents = Vec::new();
         for name in NAMES {
             let items = client.scan(name, None).await;
-            contents.push(values(&items.map_err(|why| format!("Scan of {name}: {why:?}"))?));
+            contents.push(values(&items.map_err(|reason| format!("Scan of {name}: {reason:?}"))?));
         }
         let markers = Vec::from_iter(contents.iter().filter_map(|it| it.get(MARKER).copied()));
         let first = first.or(markers.first().copied()).unwrap_or(0);
@@ -118,7 +123,7 @@ async fn check(
             &markers,
             &vec![first, 1 - first],
         )?;
-        for (key, is_applied) in told {
+        for (key, is_applied) in outcomes {
             let count = contents.iter().filter(|items| items.contains_key(key)).count();
             expect_equal(&format!("the tables with {key}"), count, usize::from(*is_applied))?;
         }

@@ -1,45 +1,79 @@
 //! Splits every partition of a table, with the property `table-split`: a split that is reported as completed has
 //! replaced every partition that the table had, and a repeated command reports it again instead of starting another.
+//!
+//! An outcome belongs to its table. If a swap diverts the repetition of a command to the other table, the next command
+//! that reaches the first table receives that outcome instead of splitting it again.
 
+use super::swaps;
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use meridian_admin::backend::AdminCall;
 use meridian_admin::types::{OperationState, TableSplit, TableSplitRequest};
-use meridian_base::PartitionId;
+use meridian_base::{PartitionId, TableId};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const PROPERTY: &str = "table-split";
-/// A table with more is left alone, to keep a run short.
+/// A table with more partitions is not split, to keep a run short.
 const PARTITIONS_MAX: usize = 4;
 
 pub async fn run(world: Arc<World>) {
     let mut operator = Session::new(&world, "table splits");
-    // A split that an earlier command may have begun covers only the partitions of its time.
+    // An earlier command may have begun a split, which applies only to the partitions that existed then.
     let mut is_settled = true;
+    let mut unreported = Unreported::default();
     while operator.next_action(&[Event::TableSplit]).await.is_some() {
-        let is_at_home = operator.dice.chance(600);
+        let is_at_home = operator.random.chance(600);
         let region = match is_at_home {
             true => world.plan.home,
-            false => operator.dice.place(world.plan.regions().len()),
+            false => operator.random.index(world.plan.regions().len()),
         };
         let Some(table) = world.table(region, world.plan.split_table) else { continue };
         if table.partitions.len() <= PARTITIONS_MAX {
-            let before = Vec::from_iter(table.partitions.iter().copied().filter(|_| is_settled));
-            is_settled &= split(&mut operator, region, &before).await.is_some();
+            let starts_anew = is_settled && !unreported.tables.contains(&table.id);
+            let before = Vec::from_iter(table.partitions.iter().copied().filter(|_| starts_anew));
+            is_settled &= split(&mut operator, region, &before, &mut unreported).await.is_some();
         }
     }
 }
 
+/// The swapped tables in which a command may have begun a split whose outcome nobody has acknowledged.
+#[derive(Default)]
+struct Unreported {
+    tables: BTreeSet<TableId>,
+}
+
+impl Unreported {
+    /// Records a command that may have reached either of the swapped tables.
+    fn add_swapped_tables(&mut self, world: &World) {
+        let tables = swaps::NAMES.iter().filter_map(|name| world.table(world.plan.home, name));
+        self.tables.extend(tables.map(|table| table.id));
+    }
+
+    fn acknowledge(&mut self, report: &TableSplit) {
+        self.tables.retain(|id| Some(id.0.to_string()) != report.table_id);
+    }
+}
+
 /// Returns none unless an outcome was acknowledged. A split that outlasts the load must end by itself.
-async fn split(operator: &mut Session, region: usize, before: &[PartitionId]) -> Option<()> {
-    let (world, table) = (Arc::clone(&operator.world), operator.world.plan.split_table);
+async fn split(
+    operator: &mut Session,
+    region: usize,
+    before: &[PartitionId],
+    unreported: &mut Unreported,
+) -> Option<()> {
+    let world = Arc::clone(&operator.world);
+    let table = operator.world.plan.split_table;
     let site = world.hosts_of(region).first()?.site;
     let is_inside = |host: &Host| host.site == site;
     let start = TableSplitRequest { table: table.to_owned(), ..TableSplitRequest::default() };
     let start_call = AdminCall::TableSplit(start.clone());
     let mut report: TableSplit = decode(&operator.call(is_inside, start_call.clone()).await.ok()?);
+    if operator.was_interrupted {
+        unreported.add_swapped_tables(&world);
+    }
     world.journal.event(Event::TableSplit, format_args!("{table} in {site}"));
     let poll = TableSplitRequest {
         number: Some(report.number),
@@ -54,13 +88,15 @@ async fn split(operator: &mut Session, region: usize, before: &[PartitionId]) ->
         }
         match operator.call(is_inside, call(false)).await {
             Ok(response) => report = decode(&response),
-            Err(why) => operator.wait(why).await,
+            Err(reason) => operator.wait(reason).await,
         }
     }
     if report.state == OperationState::Completed {
-        check(operator, is_inside, &report, before, start_call).await;
+        check(operator, is_inside, &report, before, start_call, unreported).await;
     }
-    operator.call(is_inside, call(true)).await.ok().map(drop)
+    operator.call(is_inside, call(true)).await.ok()?;
+    unreported.acknowledge(&report);
+    Some(())
 }
 
 async fn check(
@@ -69,11 +105,13 @@ async fn check(
     report: &TableSplit,
     before: &[PartitionId],
     repetition: AdminCall,
+    unreported: &mut Unreported,
 ) {
     let world = Arc::clone(&operator.world);
     world.journal.count(Event::TableSplitCompleted);
     let nodes = world.hosts_where(is_inside).into_iter().filter_map(|host| host.node());
-    let tables = nodes.filter_map(|node| node.catalog().table(world.plan.split_table).cloned());
+    let tables =
+        nodes.filter_map(|node| node.context.catalog().table(world.plan.split_table).cloned());
     let tables = tables.filter(|table| Some(table.id.0.to_string()) == report.table_id);
     let mut informed = tables.filter(|table| {
         table
@@ -83,17 +121,20 @@ async fn check(
     });
     let routed = informed.next().map(|table| table.partitions.clone()).unwrap_or_default();
     let parents = report.splits.iter().map(|split| PartitionId(split.partition));
-    let is_whole = parents.chain(before.iter().copied()).any(|id| routed.contains(&id));
-    if is_whole || !report.pending.is_empty() {
+    let has_unsplit_partition =
+        parents.chain(before.iter().copied()).any(|id| routed.contains(&id));
+    if has_unsplit_partition || !report.pending.is_empty() {
         let detail = format!("{report:?}, but the partitions were {before:?} and are {routed:?}");
         return world.journal.violation(PROPERTY, detail);
     }
-    // It is not acknowledged yet. After a swap, the repetition is about another table.
-    if let Ok(response) = operator.call(is_inside, repetition).await
-        && let repeated = decode::<TableSplit>(&response)
-        && repeated.table_id == report.table_id
-        && repeated != *report
-    {
-        world.journal.violation(PROPERTY, format!("{report:?} is repeated as {response}"));
+    // The split is not acknowledged yet. After a swap, the repeated command applies to another table.
+    let response = operator.call(is_inside, repetition).await.ok();
+    let repeated = response.as_ref().map(decode::<TableSplit>);
+    let repeated = repeated.filter(|it| it.table_id == report.table_id);
+    if repeated.is_none() || operator.was_interrupted {
+        unreported.add_swapped_tables(&world);
+    }
+    if let Some(repeated) = repeated.filter(|it| it != report) {
+        world.journal.violation(PROPERTY, format!("{report:?} is repeated as {repeated:?}"));
     }
 }

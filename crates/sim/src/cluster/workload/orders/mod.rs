@@ -1,4 +1,4 @@
-//! A regional table with a sort key and a local index, and the property `requests`: every kind of read returns exactly
+//! A table with a sort key and a local index, and the property `requests`: every kind of read returns exactly
 //! what the client was told that it has written.
 //!
 //! Each client has its own item collections and sends one request at a time, so that it can keep a [`Model`].
@@ -8,7 +8,8 @@ mod reads;
 mod writes;
 
 use super::client::{Client, Route};
-use super::{Checks, Workload, results};
+use super::tables::ORDERS;
+use super::{Checks, Workload, join_results};
 use crate::cluster::operator::requests::create_table;
 use crate::cluster::operator::session::Session;
 use crate::cluster::record::event::Event;
@@ -19,7 +20,6 @@ use model::{COLLECTIONS, Key, Model, SORT_KEYS};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-const ORDERS: &str = "orders";
 const BY_RANK: &str = "by-r";
 const CLIENTS: u64 = 2;
 
@@ -43,7 +43,7 @@ async fn set_up(world: Arc<World>) {
         "BillingMode": "PAY_PER_REQUEST",
     });
     if world.plan.enables(Event::ThroughputLimit) {
-        // The clients ask for about twice as much.
+        // The clients request about twice this capacity.
         body["OnDemandThroughput"] = json!({"MaxReadRequestUnits": 6, "MaxWriteRequestUnits": 6});
     }
     create_table(&Session::new(&world, ORDERS), body).await;
@@ -52,26 +52,26 @@ async fn set_up(world: Arc<World>) {
 async fn run(world: Arc<World>) -> Checks {
     let start = |owner| {
         let client = Client::new(&world, Route::Region(world.plan.home));
-        rt::spawn(Customer { client, owner, model: Model::default() }.run())
+        rt::spawn(OrdersClient { client, owner, model: Model::default() }.run())
     };
-    let customers = results((0..CLIENTS).map(start).collect()).await;
+    let orders_clients = join_results((0..CLIENTS).map(start).collect()).await;
     Box::pin(async move {
-        for mut customer in customers {
-            customer.read_everything().await;
+        for mut orders_client in orders_clients {
+            orders_client.read_everything().await;
         }
     })
 }
 
-struct Customer {
+struct OrdersClient {
     client: Client,
     owner: u64,
     model: Model,
 }
 
-impl Customer {
-    async fn run(mut self) -> Customer {
+impl OrdersClient {
+    async fn run(mut self) -> OrdersClient {
         while self.client.think(1_000).await {
-            if self.client.dice.chance(550) { self.write().await } else { self.read().await }
+            if self.client.random.chance(550) { self.write().await } else { self.read().await }
         }
         self
     }
@@ -81,15 +81,15 @@ impl Customer {
     }
 
     fn any_collection(&mut self) -> u64 {
-        self.collections().start + self.client.dice.below(COLLECTIONS)
+        self.collections().start + self.client.random.below(COLLECTIONS)
     }
 
     /// At least one key and at most `count_max`, all different.
     fn some_keys(&mut self, count_max: u64) -> Vec<Key> {
         let mut keys = Vec::new();
-        for _ in 0..self.client.dice.between(1, count_max) {
+        for _ in 0..self.client.random.between(1, count_max) {
             let collection = self.any_collection();
-            let key = Key { collection, sort: self.client.dice.pick(&SORT_KEYS).unwrap_or(0) };
+            let key = Key { collection, sort: self.client.random.pick(&SORT_KEYS).unwrap_or(0) };
             if !keys.contains(&key) {
                 keys.push(key);
             }
@@ -98,8 +98,8 @@ impl Customer {
     }
 
     fn report(&self, request: &Value, checked: Result<(), String>) {
-        if let Err(why) = checked {
-            let detail = format!("{:.600}: {why}", request.to_string());
+        if let Err(reason) = checked {
+            let detail = format!("{:.600}: {reason}", request.to_string());
             self.client.world.journal.violation("requests", detail);
         }
     }

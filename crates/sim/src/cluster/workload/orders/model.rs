@@ -1,11 +1,11 @@
-//! The items of the table, and what a client knows about its own.
+//! The items of the table, and what a client knows about the items that it writes.
 
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The item collections of each client.
 pub const COLLECTIONS: u64 = 3;
-/// Their order as numbers differs from their order as text.
+/// The numeric order of these keys differs from their order as text.
 pub const SORT_KEYS: [i64; 7] = [-20, -3, 0, 1, 9, 10, 200];
 pub const RANKS: u64 = 5;
 /// Four large items exceed a page.
@@ -60,7 +60,8 @@ impl Key {
     }
 
     pub fn item(self, value: u64) -> Value {
-        let (mut item, unit) = (self.entry(value), format!("{value:010}"));
+        let mut item = self.entry(value);
+        let unit = format!("{value:010}");
         let repeats = if value % 2 == 1 { LARGE_BYTES / unit.len() } else { 1 };
         item["filler"] = json!({"S": unit.repeat(repeats)});
         item
@@ -69,15 +70,15 @@ impl Key {
 
 /// What a response says about a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Told {
+pub enum WriteResult {
     Applied,
     NotApplied,
     Unknown,
 }
 
-/// None stands for a missing item.
+/// The possible values of an item. `None` stands for a missing item.
 #[derive(Debug, Default)]
-struct Known {
+struct PossibleValues {
     /// The latest value that was acknowledged or read.
     current: Option<u64>,
     /// The writes with an unknown outcome, each of which can take effect once, at any time.
@@ -85,15 +86,15 @@ struct Known {
 }
 
 #[derive(Default)]
-pub struct Model(BTreeMap<Key, Known>);
+pub struct Model(BTreeMap<Key, PossibleValues>);
 
 impl Model {
-    pub fn wrote(&mut self, key: Key, value: Option<u64>, told: Told) {
-        let known = self.0.entry(key).or_default();
-        match told {
-            Told::Applied => known.current = value,
-            Told::Unknown => known.pending.push(value),
-            Told::NotApplied => {}
+    pub fn record_write(&mut self, key: Key, value: Option<u64>, outcome: WriteResult) {
+        let possible = self.0.entry(key).or_default();
+        match outcome {
+            WriteResult::Applied => possible.current = value,
+            WriteResult::Unknown => possible.pending.push(value),
+            WriteResult::NotApplied => {}
         }
     }
 
@@ -113,18 +114,18 @@ impl Model {
         what: &str,
         fits: impl Fn(Option<u64>) -> bool,
     ) -> Result<(), String> {
-        let known = self.0.entry(key).or_default();
-        if fits(known.current) || known.pending.iter().any(|value| fits(*value)) {
+        let possible = self.0.entry(key).or_default();
+        if fits(possible.current) || possible.pending.iter().any(|value| fits(*value)) {
             return Ok(());
         }
-        Err(format!("{key:?} {what}, but the client knows {known:?}"))
+        Err(format!("{key:?} {what}, but the client knows {possible:?}"))
     }
 
     pub fn read(&mut self, key: Key, value: u64) -> Result<(), String> {
         self.allows(key, &format!("is {value}"), |it| it == Some(value))?;
-        let known = self.0.entry(key).or_default();
-        known.current = Some(value);
-        known.pending.retain(|it| *it != Some(value));
+        let possible = self.0.entry(key).or_default();
+        possible.current = Some(value);
+        possible.pending.retain(|it| *it != Some(value));
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Strongly consistent reads of every kind, each compared with the client's model.
 
 use super::model::{Key, RANKS, SORT_KEYS, number, partition_key, rank};
-use super::{BY_RANK, Customer, ORDERS};
+use super::{BY_RANK, ORDERS, OrdersClient};
 use crate::cluster::workload::client::Failure;
 use crate::cluster::workload::tables::value_of;
 use meridian_runtime as rt;
@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 /// How often a page is requested, so that a long read can succeed despite throttling.
 const PAGE_ATTEMPTS: u32 = 3;
 
-/// What a read asks for.
+/// The items and attributes that a read requests.
 #[derive(Default)]
 struct Selection {
     keys: Vec<Key>,
@@ -33,10 +33,10 @@ fn list(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-impl Customer {
+impl OrdersClient {
     pub(super) async fn read(&mut self) {
-        // A read that fails shows nothing.
-        let _ = match self.client.dice.below(8) {
+        // A failed read has no result to check.
+        let _ = match self.client.random.below(8) {
             0..=3 => self.query().await,
             4 => self.scan(false).await,
             5 => self.scan(true).await,
@@ -49,7 +49,7 @@ impl Customer {
         for is_of_index in [false, true] {
             while let Err(failure) = self.scan(is_of_index).await {
                 self.client.world.journal.set_waiting(ORDERS, Some(format!("Scan: {failure:?}")));
-                rt::sleep(self.client.dice.millis(500, 1_000)).await;
+                rt::sleep(self.client.random.millis(500, 1_000)).await;
             }
         }
         self.client.world.journal.set_waiting(ORDERS, None);
@@ -65,8 +65,10 @@ impl Customer {
 
     /// The items of all pages.
     async fn pages(&mut self, operation: Operation, body: &Value) -> Result<Vec<Value>, Failure> {
-        let (mut body, mut items, mut failures) = (body.clone(), Vec::new(), 0);
-        let limit = self.client.dice.chance(700).then(|| 1 + self.client.dice.place(6));
+        let mut body = body.clone();
+        let mut items = Vec::new();
+        let mut failures = 0;
+        let limit = self.client.random.chance(700).then(|| 1 + self.client.random.index(6));
         if let Some(limit) = limit {
             body["Limit"] = json!(limit);
         }
@@ -80,7 +82,7 @@ impl Customer {
                 Err(failure) if failures + 1 == PAGE_ATTEMPTS => return Err(failure),
                 Err(_) => {
                     failures += 1;
-                    rt::sleep(self.client.dice.millis(300, 700)).await;
+                    rt::sleep(self.client.random.millis(300, 700)).await;
                     continue;
                 }
             };
@@ -99,20 +101,23 @@ impl Customer {
     /// A range of one item collection, in the table or the index, with Query or SELECT.
     async fn query(&mut self) -> Result<(), Failure> {
         let collection = self.any_collection();
-        let dice = &mut self.client.dice;
-        let (is_of_index, is_forward) = (dice.chance(500), dice.chance(500));
+        let random = &mut self.client.random;
+        let is_of_index = random.chance(500);
+        let is_forward = random.chance(500);
         let mut selection =
             Selection { keys: Key::all_of(collection).to_vec(), ..Selection::default() };
         let (sort, low, high) = if is_of_index {
-            let (low, high) = (dice.below(2), RANKS - 1 - dice.below(2));
+            let low = random.below(2);
+            let high = RANKS - 1 - random.below(2);
             (selection.ranks, selection.is_projected) = (Some(low..=high), true);
             ("r", number(low), number(high))
         } else {
-            let (low, high) = (SORT_KEYS[dice.place(3)], SORT_KEYS[4 + dice.place(3)]);
+            let low = SORT_KEYS[random.index(3)];
+            let high = SORT_KEYS[4 + random.index(3)];
             selection.keys.retain(|key| (low..=high).contains(&key.sort));
             ("sk", number(low), number(high))
         };
-        let (operation, body) = if dice.chance(300) {
+        let (operation, body) = if random.chance(300) {
             let index = if is_of_index { format!(".\"{BY_RANK}\"") } else { String::new() };
             let statement = format!(
                 "SELECT * FROM \"{ORDERS}\"{index} WHERE pk = ? AND {sort} BETWEEN ? AND ? ORDER BY {sort} {}",
@@ -133,7 +138,7 @@ impl Customer {
             if is_of_index {
                 body["IndexName"] = json!(BY_RANK);
             }
-            if dice.chance(500) {
+            if random.chance(500) {
                 (body["Select"], selection.is_projected) = (json!("ALL_ATTRIBUTES"), false);
             }
             (Operation::Query, body)
@@ -150,7 +155,7 @@ impl Customer {
 
     /// The segments of a parallel scan together return each item once.
     async fn scan(&mut self, is_of_index: bool) -> Result<(), Failure> {
-        let segments = self.client.dice.between(1, 4);
+        let segments = self.client.random.between(1, 4);
         let mut body =
             json!({"TableName": ORDERS, "ConsistentRead": true, "TotalSegments": segments});
         let keys = self.collections().flat_map(Key::all_of).collect();
@@ -173,11 +178,11 @@ impl Customer {
 
     async fn get_batch(&mut self) -> Result<(), Failure> {
         let mut keys = self.some_keys(8);
-        let asked = Vec::from_iter(keys.iter().map(|key| key.to_json()));
-        let body = json!({"RequestItems": {ORDERS: {"Keys": asked, "ConsistentRead": true}}});
+        let requested = Vec::from_iter(keys.iter().map(|key| key.to_json()));
+        let body = json!({"RequestItems": {ORDERS: {"Keys": requested, "ConsistentRead": true}}});
         let response = self.request(Operation::BatchGetItem, &body).await?;
-        let left = list(&response["UnprocessedKeys"][ORDERS]["Keys"]);
-        keys.retain(|key| !left.contains(&key.to_json()));
+        let unprocessed = list(&response["UnprocessedKeys"][ORDERS]["Keys"]);
+        keys.retain(|key| !unprocessed.contains(&key.to_json()));
         let selection = Selection { keys, ..Selection::default() };
         self.check(&body, &selection, list(&response["Responses"][ORDERS]));
         Ok(())
@@ -185,7 +190,8 @@ impl Customer {
 
     /// A batch or a transaction of SELECT statements, whose responses are in the order of the statements.
     async fn select_keys(&mut self) -> Result<(), Failure> {
-        let (keys, is_batch) = (self.some_keys(4), self.client.dice.chance(500));
+        let keys = self.some_keys(4);
+        let is_batch = self.client.random.chance(500);
         let statements = Vec::from_iter(keys.iter().map(|key| {
             let mut statement = json!({
                 "Statement": format!("SELECT * FROM {ORDERS} WHERE pk = ? AND sk = ?"),
@@ -220,8 +226,9 @@ impl Customer {
         let mut seen = BTreeSet::new();
         for item in items {
             let wrong = |what: &str| format!("{:.200} {what}", item.to_string());
-            let (key, value) =
-                Key::of(item).zip(value_of(item)).ok_or_else(|| wrong("is alien"))?;
+            let (key, value) = Key::of(item)
+                .zip(value_of(item))
+                .ok_or_else(|| wrong("was written by no client"))?;
             if !selection.keys.contains(&key) || !selection.selects(value) {
                 return Err(wrong("was not asked for"));
             }

@@ -1,7 +1,7 @@
 //! Writes in batches and through PartiQL. A write that is throttled, unprocessed or cancelled must have no effect.
 
-use super::model::{self, Key, Told, number, partition_key};
-use super::{Customer, ORDERS};
+use super::model::{self, Key, WriteResult, number, partition_key};
+use super::{ORDERS, OrdersClient};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::Failure;
 use meridian_wire::{ApiError, Operation};
@@ -64,9 +64,9 @@ fn code_of(failure: &Failure, position: usize) -> Code<'static> {
     }
 }
 
-impl Customer {
+impl OrdersClient {
     pub(super) async fn write(&mut self) {
-        let (operation, count_max) = match self.client.dice.below(5) {
+        let (operation, count_max) = match self.client.random.below(5) {
             0 => (Operation::ExecuteStatement, 1),
             1 => (Operation::BatchExecuteStatement, 4),
             2 => (Operation::ExecuteTransaction, 3),
@@ -97,19 +97,19 @@ impl Customer {
             let checked = self.record(write, code, operation != Operation::BatchWriteItem);
             self.report(
                 &body,
-                checked.map_err(|why| format!("{why}; {:?}", result.as_ref().err())),
+                checked.map_err(|reason| format!("{reason}; {:?}", result.as_ref().err())),
             );
         }
     }
 
     fn draw_writes(&mut self, count_max: u64) -> Vec<Write> {
         let is_large =
-            self.client.world.plan.enables(Event::LargeItems) && self.client.dice.chance(60);
+            self.client.world.plan.enables(Event::LargeItems) && self.client.random.chance(60);
         let mut writes = Vec::new();
         for key in self.some_keys(count_max) {
             let value = model::value(self.client.world.next_number(), is_large);
-            let value = self.client.dice.chance(800).then_some(value);
-            let is_update = self.model.probably_exists(key) != self.client.dice.chance(100);
+            let value = self.client.random.chance(800).then_some(value);
+            let is_update = self.model.probably_exists(key) != self.client.random.chance(100);
             writes.push(Write { key, value, is_update });
         }
         writes
@@ -118,26 +118,29 @@ impl Customer {
     /// The outcome of a statement also shows whether its item existed.
     fn record(&mut self, write: Write, code: Code, is_statement: bool) -> Result<(), String> {
         let journal = &self.client.world.journal;
-        let (told, existed) = match code {
+        let (outcome, existed) = match code {
             APPLIED => {
                 journal.count(Event::WriteAcknowledged);
-                (Told::Applied, (is_statement && write.value.is_some()).then_some(write.is_update))
+                (
+                    WriteResult::Applied,
+                    (is_statement && write.value.is_some()).then_some(write.is_update),
+                )
             }
-            UNKNOWN => (Told::Unknown, None),
-            "ConditionalCheckFailed" => (Told::NotApplied, Some(false)),
-            "DuplicateItem" => (Told::NotApplied, Some(true)),
+            UNKNOWN => (WriteResult::Unknown, None),
+            "ConditionalCheckFailed" => (WriteResult::NotApplied, Some(false)),
+            "DuplicateItem" => (WriteResult::NotApplied, Some(true)),
             "ThrottlingError" | "RequestLimitExceeded" => {
                 journal.count(Event::StatementThrottled);
-                (Told::NotApplied, None)
+                (WriteResult::NotApplied, None)
             }
-            NOT_APPLIED | "TransactionConflict" => (Told::NotApplied, None),
+            NOT_APPLIED | "TransactionConflict" => (WriteResult::NotApplied, None),
             _ => return Err(format!("the outcome for {:?} is {code}", write.key)),
         };
         if let Some(existed) = existed {
-            let what = if existed { "existed" } else { "did not exist" };
-            self.model.allows(write.key, what, |value| value.is_some() == existed)?;
+            let existence = if existed { "existed" } else { "did not exist" };
+            self.model.allows(write.key, existence, |value| value.is_some() == existed)?;
         }
-        self.model.wrote(write.key, write.value, told);
+        self.model.record_write(write.key, write.value, outcome);
         Ok(())
     }
 }

@@ -1,0 +1,246 @@
+//! What an evacuation would do, and what would make the cluster refuse it.
+//!
+//! # Invariants
+//!
+//! - A plan changes nothing and permits nothing: the node that evacuates checks every obstacle again.
+//!
+//! Tested below, and by `tests/operations/regions/test_everyday_commands.py`.
+
+use crate::cluster_model::evidence::{Cluster, Evidence, Table};
+use crate::cluster_model::world::World;
+use crate::health::{Command, NextStep};
+use crate::tool_tables::is_application_table;
+use crate::types::{EvacuateRequest, RegionFacts, RegionState, ReplicaState};
+use anyhow::Context;
+use meridian_client::readable::{list, short_list};
+use meridian_control::global::failover;
+use serde::Serialize;
+
+const NAMED_TABLES_MAX: usize = 3;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct EvacuationPlan {
+    pub region: String,
+    pub state: RegionState,
+    /// The region that takes over. `None` if there is none, or if an evacuation in progress has chosen it.
+    pub target: Option<String>,
+    /// The application tables whose requests move to the target.
+    pub tables: Vec<String>,
+    /// Those of them whose write region moves.
+    pub write_regions: Vec<String>,
+    /// The tables that the target lacks. They stay in service in the region, and need `keep_regional`.
+    pub kept_tables: Vec<String>,
+    pub obstacles: Vec<EvacuationObstacle>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct EvacuationObstacle {
+    pub what: String,
+    pub next: NextStep,
+}
+
+/// Fails if the request names a region that does not exist.
+pub fn plan_evacuation(
+    evidence: &Evidence,
+    region: &str,
+    request: &EvacuateRequest,
+) -> anyhow::Result<EvacuationPlan> {
+    let cluster = Cluster::of(evidence).context("no node has reported its tables")?;
+    let world = World::without(&cluster, None);
+    let find = |name: &str| {
+        cluster.region(name).with_context(|| {
+            format!(
+                "there is no region {name}; the cluster has {}",
+                world.region_names().join(", ")
+            )
+        })
+    };
+    let own = find(region)?;
+    let named = request.target.as_deref().map(find).transpose()?;
+    let mut plan = EvacuationPlan {
+        region: region.to_owned(),
+        state: own.state.clone(),
+        ..Default::default()
+    };
+    plan.target = match own.state {
+        RegionState::Evacuated => own.evacuated_to.clone(),
+        RegionState::Draining => request.target.clone(),
+        _ => named.or_else(|| default_target(&world, region)).map(|it| it.name.clone()),
+    };
+    plan.add_tables(&cluster);
+    match own.state {
+        RegionState::Draining => {}
+        RegionState::Evacuated => plan.check_repetition(request),
+        _ if !world.is_up(region) => {
+            plan.refuse(
+                format!("{region} is down, so it cannot hand over its writes"),
+                see_status(),
+            );
+        }
+        RegionState::Active => {
+            plan.check_regions(&world);
+            if plan.obstacles.is_empty() {
+                plan.check_tables(&cluster, request);
+            }
+        }
+        _ => plan.refuse(format!("{region} is out of service already"), see_status()),
+    }
+    Ok(plan)
+}
+
+fn see_status() -> NextStep {
+    NextStep::run("see what the cluster needs", Command::Meridian("status".to_owned()))
+}
+
+/// The oldest Active data region that shares tables with `region`, preferably one that no router has left.
+fn default_target<'e>(world: &World<'e>, region: &str) -> Option<&'e RegionFacts> {
+    let cluster = world.cluster;
+    let shares_tables = |other: &str| {
+        let tables = cluster.tables.values().filter(|table| table.global_in(region).is_some());
+        failover::shares_tables(tables.map(|table| table.global_in(other).is_some()))
+    };
+    let is_abandoned = |other: &str| {
+        let mut routed = cluster.evidence.routers.iter().flat_map(|(_, router)| &router.regions);
+        routed.any(|it| it.name == other && it.abandoned)
+    };
+    let others = cluster.regions().iter().filter(|it| it.name != region && !it.is_witness);
+    let active = others.filter(|it| it.state == RegionState::Active);
+    active.min_by_key(|it| (!shares_tables(&it.name), is_abandoned(&it.name)))
+}
+
+fn is_replicated(table: &Table<'_>, region: &str, target: &str) -> bool {
+    table.global_in(region).is_some() && table.is_complete_in(target)
+}
+
+impl EvacuationPlan {
+    fn refuse(&mut self, what: String, next: NextStep) {
+        self.obstacles.push(EvacuationObstacle { what, next });
+    }
+
+    fn add_tables(&mut self, cluster: &Cluster<'_>) {
+        let region = self.region.as_str();
+        let Some(target) = self.target.as_deref() else { return };
+        for table in cluster.tables.values().filter(|table| table.exists_in(region)) {
+            if !is_replicated(table, region, target) {
+                self.kept_tables.push(table.name.to_owned());
+            } else if is_application_table(table.name) {
+                self.tables.push(table.name.to_owned());
+                if table.global.is_some_and(|it| it.write_region.as_deref() == Some(region)) {
+                    self.write_regions.push(table.name.to_owned());
+                }
+            }
+        }
+    }
+
+    fn check_repetition(&mut self, request: &EvacuateRequest) {
+        let Some(current) = self.target.clone() else { return };
+        if request.target.as_ref().is_some_and(|wanted| *wanted != current) {
+            let what = format!("{} is already evacuated to {current}", self.region);
+            let next = NextStep::run(
+                "to choose another target, first fail back",
+                Command::failback(&self.region),
+            );
+            self.refuse(what, next);
+        }
+    }
+
+    fn check_regions(&mut self, world: &World<'_>) {
+        let region = self.region.clone();
+        let Some(target) = self.target.as_deref().and_then(|it| world.cluster.region(it)) else {
+            return self
+                .refuse(format!("no data region other than {region} is in service"), see_status());
+        };
+        let name = &target.name;
+        if *name == region || target.is_witness {
+            let what = format!("{name} cannot take the traffic of {region}");
+            return self.refuse(what, NextStep::from("name another data region with --to"));
+        }
+        if target.state != RegionState::Active {
+            self.refuse(
+                format!("{name} is {}, so it takes no traffic", target.state),
+                see_status(),
+            );
+        }
+        let others = world.cluster.regions().iter().filter(|it| !it.is_witness);
+        let active = others.filter(|it| it.state == RegionState::Active);
+        let down = Vec::from_iter(active.map(|it| it.name.as_str()).filter(|it| !world.is_up(it)));
+        if !down.is_empty() {
+            let what =
+                format!("the evacuation would wait for {}, where no node responds", list(&down));
+            self.refuse(what, see_status());
+        }
+        if world.cluster.view(&region).is_none() {
+            self.refuse(format!("no node of {region} has reported its tables"), see_status());
+        }
+    }
+
+    fn check_tables(&mut self, cluster: &Cluster<'_>, request: &EvacuateRequest) {
+        let region = self.region.clone();
+        let Some(target) = self.target.clone() else { return };
+        let tables = cluster.tables.values().filter(|table| table.global_in(&region).is_some());
+        let mut filling =
+            tables.filter(|it| it.regions_with(ReplicaState::Creating).contains(&target.as_str()));
+        if let Some(table) = filling.next() {
+            let what = format!("the replica of {} in {target} is still being filled", table.name);
+            return self
+                .refuse(what, NextStep::from("repeat the command when the replica is Active"));
+        }
+        if self.kept_tables.is_empty() || request.keep_regional {
+            return;
+        }
+        let names = short_list(&self.kept_tables, NAMED_TABLES_MAX);
+        let to = request.target.as_ref().map(|it| format!(" --to {it}")).unwrap_or_default();
+        let next = NextStep::run(
+            format!("add a replica with `meridian protect`, or keep serving {names} in {region}"),
+            Command::Meridian(format!("evacuate {region}{to} --keep-regional")),
+        );
+        self.refuse(format!("{target} has no replica of {names}"), next);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster_model::fixtures::Case;
+
+    fn plan(case: &Case, request: &EvacuateRequest) -> EvacuationPlan {
+        plan_evacuation(&case.evidence(), "a", request).unwrap()
+    }
+
+    #[test]
+    fn the_target_is_the_oldest_region_that_has_the_tables() {
+        let mut case = Case::global("ac");
+        case.table().write_region = Some("a".to_owned());
+        let plan = plan(&case, &EvacuateRequest::default());
+        assert_eq!(plan.target.as_deref(), Some("c"));
+        assert_eq!(plan.write_regions, ["t"]);
+        assert!(plan.obstacles.is_empty(), "{plan:?}");
+    }
+
+    #[test]
+    fn a_regional_table_is_an_obstacle_unless_it_is_kept() {
+        let case = Case::regional("a");
+        let refused = plan(&case, &EvacuateRequest::default());
+        let next = refused.obstacles[0].next.to_string();
+        assert!(next.ends_with("meridian evacuate a --keep-regional"), "{next}");
+        let kept = plan(&case, &EvacuateRequest { keep_regional: true, ..Default::default() });
+        assert_eq!(kept.kept_tables, ["t"]);
+        assert!(kept.obstacles.is_empty(), "{kept:?}");
+    }
+
+    #[test]
+    fn any_active_region_that_is_down_is_an_obstacle() {
+        for node in 1..=3 {
+            let mut case = Case::global("abc");
+            case.kill(node);
+            assert_eq!(plan(&case, &EvacuateRequest::default()).obstacles.len(), 1, "{node}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_region_is_refused_with_those_that_exist() {
+        let evidence = Case::empty().evidence();
+        let error = plan_evacuation(&evidence, "x", &EvacuateRequest::default()).unwrap_err();
+        assert_eq!(error.to_string(), "there is no region x; the cluster has a, b, c");
+    }
+}

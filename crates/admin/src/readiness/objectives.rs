@@ -1,0 +1,193 @@
+//! The RPO of a table in a loss, and whether the table would meet its objective.
+//!
+//! # Invariants
+//!
+//! - The RPO is that of the regions which would take the table's writes. A more current third region does not help,
+//!   because the new writes overwrite what it has.
+//! - A run shows that an objective is met only if the table lost a copy in it. A miss counts in every case.
+//! - The time for which a table was down because it could not fail over says nothing about a failover.
+//!
+//! Tested by `readiness/evidence_tests.rs`.
+
+use crate::cluster_model::evidence::Table;
+use crate::cluster_model::loss::Loss;
+use crate::types::{
+    Figure, Measurement, OutageKind, OutageRecords, Outlook, TableOutcome, TableOutlook,
+};
+use meridian_client::readable::milliseconds;
+use meridian_control::global::failover;
+
+/// The writes that only the lost region has.
+#[derive(Default)]
+pub(super) struct WritesAtRisk {
+    pub span_ms: Option<u64>,
+    pub count_max: Option<u64>,
+    /// Why a failover may lose more than the usual lag.
+    pub concern: Option<String>,
+}
+
+/// Whether the region commits writes to the table before another has them.
+pub(super) fn can_lose_writes<'e>(loss: &Loss<'e>, table: &Table<'e>) -> bool {
+    let Some(global) = table.global_in(loss.region) else {
+        return table.exists_in(loss.region);
+    };
+    let is_frozen = global.replicas.iter().any(|it| it.region == loss.region && it.heir.is_some());
+    // While a table is converted or reverted, it has one complete copy.
+    let spans_regions = global.witness.is_some() || table.complete_copies(loss.region).len() > 1;
+    let is_synchronous = global.is_strong && spans_regions;
+    !is_synchronous
+        && !is_frozen
+        && table.is_complete_in(loss.region)
+        && global.write_region.as_deref().is_none_or(|writer| writer == loss.region)
+}
+
+/// The worst case among `targets`, the regions that would take the table's writes.
+pub(super) fn writes_at_risk<'e>(
+    loss: &Loss<'e>,
+    table: &Table<'e>,
+    targets: &[&str],
+) -> WritesAtRisk {
+    let mut risk = WritesAtRisk { span_ms: Some(0), count_max: Some(0), concern: None };
+    if !can_lose_writes(loss, table) {
+        return risk;
+    }
+    if targets.is_empty() {
+        return WritesAtRisk::default();
+    }
+    let lost = loss.region;
+    let worst = |one: Option<u64>, other: Option<u64>| Some(one?.max(other?));
+    for target in targets {
+        let lag_ms = table.lag_ms(lost, target);
+        let changes = unconfirmed_changes(table, lost, target);
+        let is_current = failover::is_current(lag_ms);
+        // A target that receives nothing is behind even if the table is idle, because it would lack the next write.
+        let span_ms = if is_current && changes == Some(0) { Some(0) } else { lag_ms };
+        risk.span_ms = worst(risk.span_ms, span_ms);
+        risk.count_max = worst(risk.count_max, changes);
+        if !is_current {
+            let state =
+                if lag_ms.is_some() { "is far behind" } else { "has an unknown lag behind" };
+            risk.concern = Some(format!(
+                "{target} would take over, but {state} {lost}; see `meridian admin lag`"
+            ));
+        }
+    }
+    risk
+}
+
+fn unconfirmed_changes(table: &Table<'_>, origin: &str, target: &str) -> Option<u64> {
+    let copy = table.copy_in(origin)?;
+    // A node of 0.5.0 reports only the changes that no region has acknowledged.
+    let by_only_peer = if table.replicas().len() == 2 { copy.unconfirmed_changes } else { None };
+    copy.unconfirmed_changes_by.get(target).copied().or(by_only_peer)
+}
+
+/// Whether the table's present copy in the lost region existed during the run, or `None` if that is unknown.
+pub(super) fn had_copy(table: &Table<'_>, measured: &Measurement) -> Option<bool> {
+    if !table.exists_in(&measured.region) {
+        return Some(false);
+    }
+    Some(table.copy_in(&measured.region)?.created_ms? <= measured.at_ms)
+}
+
+/// Whether a run has shown that the table fails over from the lost region within the limit.
+pub(super) fn has_met_rto(table: &Table<'_>, measured: &Measurement, limit_ms: u64) -> bool {
+    had_copy(table, measured) == Some(true)
+        && rto_of(measured).is_some_and(|rto| rto.meets(limit_ms) == Some(true))
+}
+
+fn rto_of(measured: &Measurement) -> Option<Figure> {
+    // A table that could not fail over was down for as long as its region was.
+    let failover_ms = measured.rto_ms.filter(|_| measured.outcome != TableOutcome::Unavailable);
+    failover_ms.map(Figure::measured).or_else(|| measured.rto_bound_ms.clone())
+}
+
+/// The results of the tables that lost a copy in the real outages which the cluster has recorded.
+pub(super) fn measurements_of(outages: OutageRecords) -> Vec<Measurement> {
+    let mut measurements = Vec::new();
+    for record in outages.records {
+        if record.drill.is_some() || record.kind == OutageKind::Evacuation {
+            continue;
+        }
+        for row in record.tables.into_iter().filter(|row| row.had_copy) {
+            let mut measurement = Measurement {
+                region: record.region.clone(),
+                table: row.table,
+                outcome: TableOutcome::Recovered,
+                run: record.id.clone(),
+                at_ms: record.began_ms,
+                ..Measurement::default()
+            };
+            match row.rto_ms {
+                Figure::Unknown { .. } => continue,
+                Figure::Measured { value } => measurement.rto_ms = Some(value),
+                Figure::AtMost { .. } => measurement.rto_bound_ms = Some(row.rto_ms),
+                Figure::AtLeast { .. } | Figure::Unbounded { .. } => {
+                    measurement.outcome = TableOutcome::Unavailable;
+                    measurement.rto_bound_ms = Some(row.rto_ms);
+                }
+            }
+            // Only the loss of a table's only copy leaves its RPO without a bound.
+            if matches!(row.rpo_ms, Figure::Unbounded { .. }) {
+                measurement.outcome = TableOutcome::Unavailable;
+                measurement.rto_bound_ms = None;
+            }
+            measurements.push(measurement);
+        }
+    }
+    measurements
+}
+
+pub(super) fn missed_rpo(row: &TableOutlook) -> Option<String> {
+    let max = row.objective?.rpo_ms_max?;
+    let objective = milliseconds(max as f64);
+    match row.rpo_ms {
+        _ if max == 0 => Some("an RPO of 0 requires a strong table".to_owned()),
+        Some(ms) if ms <= max => None,
+        Some(ms) => Some(format!(
+            "its RPO is up to {} now, and its objective is {objective}",
+            milliseconds(ms as f64)
+        )),
+        None => Some(format!("its RPO is unknown, and its objective is {objective}")),
+    }
+}
+
+/// The table's RTO objective, if the loss would interrupt it.
+pub(super) fn rto_limit_ms(row: &TableOutlook) -> Option<u64> {
+    if row.outlook != Outlook::FailsOver {
+        return None;
+    }
+    row.objective?.rto_ms_max
+}
+
+/// `wait_ms` is how long a router waits before it leaves a silent region.
+pub(super) fn missed_rto(
+    row: &TableOutlook,
+    wait_ms: Option<u64>,
+    measured: Option<&Measurement>,
+) -> Option<String> {
+    let max = rto_limit_ms(row)?;
+    if let Some(ms) = wait_ms.filter(|ms| *ms > max) {
+        let time = time_format(ms, max);
+        return Some(format!(
+            "a router waits {} before it fails over, and its objective is {}",
+            time(ms),
+            time(max)
+        ));
+    }
+    let measured = measured?;
+    if measured.outcome == TableOutcome::NotRecovered {
+        return Some(format!("it did not recover in the run {}", measured.run));
+    }
+    let rto = rto_of(measured).filter(|rto| rto.meets(max) == Some(false))?;
+    let time = time_format(rto.lower_bound(), max);
+    let objective = time(max);
+    let rto = rto.describe(time);
+    Some(format!("its RTO was {rto} in the run {}, and its objective is {objective}", measured.run))
+}
+
+/// Readable units, unless their rounding would hide that a time exceeds its limit.
+fn time_format(time_ms: u64, limit_ms: u64) -> impl Fn(u64) -> String {
+    let looks_equal = milliseconds(time_ms as f64) == milliseconds(limit_ms as f64);
+    move |ms| if looks_equal { format!("{ms} ms") } else { milliseconds(ms as f64) }
+}

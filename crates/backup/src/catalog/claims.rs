@@ -1,0 +1,269 @@
+//! Keeps the expiry of an earlier incarnation from deleting what a restore reads, in whichever region or cluster that
+//! restore runs. Both sides store a *claim*: an empty object in the incarnation's folder, whose name has its end.
+//!
+//! # Invariants
+//!
+//! - Each side stores its claim before it looks for those of the other, so at least one of them yields.
+//! - A claim ends by itself, because its owner may be lost. A running restore renews its claim.
+//! - A restore that cannot store its claim still runs.
+//! - A restore also stores a short claim on its source. Only that one refuses an operator's deletion in another region.
+//!
+//! Tested below and by `tests/operations/backup/test_earlier_expiry.py`.
+
+use crate::archive::Archive;
+use crate::objects::{DELETION_MARKER_TTL_MS, ObjectError, confirm_absence};
+use crate::restore::error::{RestoreError, unavailable_error};
+use crate::store::{Retry, Store};
+use meridian_archive::Subject;
+use meridian_base::boxed;
+use meridian_control::feature_level::Feature;
+use meridian_control::region::{ArchiveOwner, RestoreSource};
+use meridian_runtime as rt;
+use object_store::path::Path;
+use object_store::{ObjectMeta, PutMode};
+use std::time::Duration;
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+/// The purpose of the claim that all restores of one day share.
+const RESTORE: &str = "restore";
+/// A restore's claim covers the current day and this many more, so that it outlasts an outage of its region.
+const RESTORE_CLAIM_DAYS: u64 = 2;
+const MINUTE_MS: u64 = 60_000;
+/// The start of the purpose of a restore's short claim, which continues with its source and its region.
+const READ: &str = "read";
+/// A short claim covers the current minute and this many more.
+const READ_CLAIM_MINUTES: u64 = 4;
+/// A deletion stops after this time, so that it has ended before its claim does.
+const DELETION_TIMEOUT: Duration = Duration::from_millis(DELETION_MARKER_TTL_MS / 3 * 2);
+
+#[derive(Debug, PartialEq, Eq)]
+struct Claim {
+    purpose: String,
+    until_ms: u64,
+}
+
+impl Claim {
+    fn of_restore(now_ms: u64) -> Claim {
+        let until_ms = (now_ms / DAY_MS + 1 + RESTORE_CLAIM_DAYS) * DAY_MS;
+        Claim { purpose: RESTORE.to_owned(), until_ms }
+    }
+
+    fn of_read(subject: Subject, reader: &ArchiveOwner, now_ms: u64) -> Claim {
+        let until_ms = (now_ms / MINUTE_MS + 1 + READ_CLAIM_MINUTES) * MINUTE_MS;
+        let purpose = format!("{}{}-{}", read_of(subject), reader.cluster, reader.region);
+        Claim { purpose, until_ms }
+    }
+
+    /// Whether this is the current claim of a restore from `subject` in another region than `own`.
+    fn is_foreign_read(&self, subject: Subject, own: &ArchiveOwner, now_ms: u64) -> bool {
+        now_ms < self.until_ms
+            && self.purpose.starts_with(&read_of(subject))
+            && self.purpose != Claim::of_read(subject, own, now_ms).purpose
+    }
+
+    fn name(&self) -> String {
+        format!("{}-{:020}", self.purpose, self.until_ms)
+    }
+
+    fn parse(name: &str) -> Option<Claim> {
+        let (purpose, until) = name.rsplit_once('-')?;
+        Some(Claim { purpose: purpose.to_owned(), until_ms: until.parse().ok()? })
+    }
+}
+
+fn name_of(subject: Subject) -> String {
+    match subject {
+        Subject::Table(id) => format!("table-{}", id.0),
+        Subject::Backup(id) => format!("backup-{}", id.0),
+    }
+}
+
+fn deletion_of(subject: Subject) -> String {
+    format!("delete-{}", name_of(subject))
+}
+
+fn read_of(subject: Subject) -> String {
+    format!("{READ}-{}-by-", name_of(subject))
+}
+
+/// The claims on the objects of one incarnation.
+struct Claims {
+    store: Store,
+    folder: String,
+}
+
+impl Claims {
+    fn of(archive: &Archive, owner: &ArchiveOwner) -> Option<Claims> {
+        let (store, _) = archive.store(None)?;
+        Some(Claims { store, folder: format!("{}/{}/claims", owner.cluster, owner.region) })
+    }
+
+    fn path(&self, claim: &Claim) -> Path {
+        Path::from(format!("{}/{}", self.folder, claim.name()))
+    }
+
+    async fn put(&self, claim: &Claim) -> Result<(), ObjectError> {
+        Ok(self.store.put(&self.path(claim), Vec::new(), PutMode::Overwrite, Retry::Once).await?)
+    }
+
+    #[boxed]
+    async fn list(&self) -> Result<Vec<Claim>, ObjectError> {
+        let folder = Path::from(self.folder.as_str());
+        let parse = |object: ObjectMeta| Claim::parse(object.location.filename()?);
+        Ok(confirm_absence(|| self.store.list(&folder, None, parse)).await?)
+    }
+
+    #[boxed]
+    async fn delete_ended_reads(&self, now_ms: u64) -> Result<(), ObjectError> {
+        let mut listed = self.list().await?;
+        listed.retain(|it| it.purpose.starts_with(READ) && it.until_ms <= now_ms);
+        let ended = Vec::from_iter(listed.iter().map(|it| self.path(it)));
+        self.store.delete(ended).await?;
+        Ok(())
+    }
+}
+
+impl Archive {
+    /// Claims the source of a restore that is about to begin. Fails if that source is expiring.
+    #[boxed]
+    pub async fn claim_source(&self, source: &RestoreSource) -> Result<(), RestoreError> {
+        let Some(owner) = &source.owner else { return Ok(()) };
+        let Some(objects) = self.unthrottled_objects_of_source(source) else { return Ok(()) };
+        let Some(claims) = self.claim_for_restore(owner, objects.subject()).await? else {
+            return Ok(());
+        };
+        let deletion = deletion_of(objects.subject());
+        let now_ms = self.node.options.clock.now_ms();
+        let is_expiring =
+            claims.list().await?.iter().any(|it| it.purpose == deletion && now_ms < it.until_ms);
+        // A deletion may also have ended since the source was found.
+        if is_expiring || objects.meta(u64::MAX).await?.is_none() {
+            return Err(unavailable_error(format!(
+                "{} is from before a rebuild, and is being deleted because it has expired",
+                objects.prefix()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Renews the claims of this region's running restores.
+    #[boxed]
+    pub(super) async fn renew_claims(&self) -> Result<(), ObjectError> {
+        let state = self.node.control.region_state();
+        let restores = state.tables().values().filter_map(|table| table.restore.as_ref());
+        let running = Vec::from_iter(restores.filter(|it| !it.pending.is_empty()));
+        for restore in running {
+            let Some(owner) = &restore.source.owner else { continue };
+            let Some(objects) = self.unthrottled_objects_of_source(&restore.source) else {
+                continue;
+            };
+            let Some(claims) = self.claim_for_restore(owner, objects.subject()).await? else {
+                continue;
+            };
+            if let Err(error) = claims.delete_ended_reads(self.node.options.clock.now_ms()).await {
+                tracing::warn!(region = owner.region, %error, "ended claims cannot be deleted");
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether another region restores from a table's or a backup's objects, or did so within the last minutes.
+    #[boxed]
+    pub(crate) async fn is_read_elsewhere(
+        &self,
+        owner: &ArchiveOwner,
+        subject: Subject,
+    ) -> Result<bool, ObjectError> {
+        let Some(claims) = Claims::of(self, owner).filter(|_| owner.vault.is_none()) else {
+            return Ok(false);
+        };
+        let Some(own) = self.own_archive() else { return Ok(false) };
+        let listed = claims.list().await?;
+        let now_ms = self.node.options.clock.now_ms();
+        Ok(listed.iter().any(|it| it.is_foreign_read(subject, &own, now_ms)))
+    }
+
+    /// Returns `None` if nothing expires the objects of `owner`.
+    #[boxed]
+    async fn claim_for_restore(
+        &self,
+        owner: &ArchiveOwner,
+        subject: Subject,
+    ) -> Result<Option<Claims>, ObjectError> {
+        if owner.vault.is_some() || !self.node.feature_level().allows(Feature::EarlierIncarnations)
+        {
+            return Ok(None);
+        }
+        let incarnations = self.incarnations(&owner.in_incarnation(0)).await?;
+        if incarnations.first().is_none_or(|newest| newest == owner) {
+            return Ok(None);
+        }
+        let Some(claims) = Claims::of(self, owner) else { return Ok(None) };
+        let now_ms = self.node.options.clock.now_ms();
+        let mut own = vec![Claim::of_restore(now_ms)];
+        own.extend(self.own_archive().map(|reader| Claim::of_read(subject, &reader, now_ms)));
+        for claim in &own {
+            if let Err(error) = claims.put(claim).await {
+                tracing::warn!(region = owner.region, %error, "a restore cannot keep its source from being deleted");
+            }
+        }
+        Ok(Some(claims))
+    }
+
+    /// Runs the deletion of a table's or a backup's objects, unless a restore has claimed their incarnation.
+    pub(super) async fn delete_unclaimed<T>(
+        &self,
+        owner: &ArchiveOwner,
+        subject: Subject,
+        deletion: impl Future<Output = Result<T, ObjectError>>,
+    ) -> Result<Option<T>, ObjectError> {
+        let Some(claims) = Claims::of(self, owner) else { return Ok(None) };
+        let now_ms = self.node.options.clock.now_ms();
+        let own =
+            Claim { purpose: deletion_of(subject), until_ms: now_ms + DELETION_MARKER_TTL_MS };
+        let claimed = async {
+            claims.put(&own).await?;
+            let mut listed = claims.list().await?;
+            let is_read = listed.iter().any(|it| it.purpose == RESTORE && now_ms < it.until_ms);
+            let result = if is_read {
+                tracing::info!(region = owner.region, "an expiry is postponed for a restore");
+                None
+            } else {
+                Some(deletion.await?)
+            };
+            // After an error the claim stays, because a deletion may still be in flight.
+            listed.retain(|it| it.until_ms <= now_ms);
+            let ended = Vec::from_iter(listed.iter().chain([&own]).map(|it| claims.path(it)));
+            claims.store.delete(ended).await?;
+            Ok::<_, ObjectError>(result)
+        };
+        rt::timeout(DELETION_TIMEOUT, claimed).await.map_err(|_| ObjectError::Unresponsive)?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use meridian_base::BackupId;
+
+    #[test]
+    fn a_short_claim_holds_for_its_source_against_other_regions_for_minutes() {
+        let region =
+            |name: &str| ArchiveOwner { cluster: "c".into(), region: name.into(), vault: None };
+        let source = Subject::Backup(BackupId(1));
+        let claim = Claim::parse(&Claim::of_read(source, &region("eu"), 0).name()).unwrap();
+        assert!(claim.is_foreign_read(source, &region("us"), 5 * MINUTE_MS - 1));
+        assert!(!claim.is_foreign_read(source, &region("us"), 5 * MINUTE_MS));
+        assert!(!claim.is_foreign_read(source, &region("eu"), 0));
+        assert!(!claim.is_foreign_read(Subject::Backup(BackupId(12)), &region("us"), 0));
+    }
+
+    #[test]
+    fn the_restores_of_a_day_share_a_claim_that_lasts_two_more_days() {
+        let claim = Claim::of_restore(DAY_MS);
+        assert_eq!(claim, Claim::of_restore(2 * DAY_MS - 1));
+        assert_eq!(claim.name(), "restore-00000000000345600000");
+        assert_eq!(Claim::parse(&claim.name()), Some(claim));
+        assert_eq!(Claim::parse("delete-backup-3-07").unwrap().purpose, "delete-backup-3");
+    }
+}

@@ -1,0 +1,219 @@
+//! Numbers, durations, times and lists as people read them, for the command line, the console and the reports.
+//!
+//! Tested below.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+/// The number of columns into which the output for people fits.
+pub const COLUMNS_MAX: usize = 100;
+/// The greatest lag of a replica that lacks no write. An idle partition reports its progress only every 500 ms, and a
+/// node measures the lag at its own interval.
+const IDLE_LAG_MS_MAX: f64 = 1_500.0;
+/// The end of the year 9999, after which formatting fails.
+const SECONDS_MAX: u64 = 253_402_300_799;
+
+/// As in `1,234,567`.
+pub fn count(value: f64) -> String {
+    let digits = format!("{value:.0}");
+    let groups = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy);
+    groups.collect::<Vec<_>>().join(",")
+}
+
+/// As in `1 table` and `2,500 tables`.
+pub fn plural(number: usize, noun: &str) -> String {
+    format!("{} {noun}{}", count(number as f64), if number == 1 { "" } else { "s" })
+}
+
+/// Like [`plural`], but without separators in the number, for text that scripts may read.
+pub fn count_of(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+pub fn bytes(value: f64) -> String {
+    let units = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)];
+    match units.into_iter().find(|(_, size)| value >= *size) {
+        Some((unit, size)) => format!("{:.1} {unit}", value / size),
+        None => format!("{value:.0} B"),
+    }
+}
+
+/// A duration in the unit that suits it, from `ms` to `h`.
+pub fn milliseconds(ms: f64) -> String {
+    match ms.abs() {
+        0.0 => "0 ms".to_owned(),
+        ..10.0 => format!("{ms:.1} ms"),
+        ..1_000.0 => format!("{ms:.0} ms"),
+        ..10_000.0 => format!("{:.1} s", ms / 1e3),
+        ..120_000.0 => format!("{:.0} s", ms / 1e3),
+        ..7_200_000.0 => format!("{:.0} min", ms / 60e3),
+        _ => format!("{:.0} h", ms / 3_600e3),
+    }
+}
+
+/// Like [`milliseconds`], but never finer than a second.
+pub fn duration(duration: Duration) -> String {
+    match duration.as_secs() {
+        seconds @ ..120 => format!("{seconds} s"),
+        _ => milliseconds(duration.as_secs_f64() * 1e3),
+    }
+}
+
+/// Whether a replication lag is no greater than that of an idle table.
+pub fn is_caught_up(lag_ms: f64) -> bool {
+    lag_ms <= IDLE_LAG_MS_MAX
+}
+
+/// A replication lag, as `caught up` or `4.5 s behind`.
+pub fn lag(lag_ms: f64) -> String {
+    if is_caught_up(lag_ms) {
+        return "caught up".to_owned();
+    }
+    format!("{} behind", milliseconds(lag_ms))
+}
+
+/// As in `2026-11-28 07:30:59 UTC`. `time_ms` counts from the Unix epoch.
+pub fn time(time_ms: u64) -> String {
+    let time = UNIX_EPOCH + Duration::from_secs((time_ms / 1000).min(SECONDS_MAX));
+    humantime::format_rfc3339_seconds(time).to_string().replace('T', " ").replace('Z', " UTC")
+}
+
+/// As in `07:30:59 UTC (3 min ago)`. A time of another day has its date.
+pub fn past_time(time_ms: u64, now_ms: u64) -> String {
+    let then = time(time_ms);
+    let now = time(now_ms);
+    let shown = match then.split_once(' ') {
+        Some((date, time_of_day)) if now.starts_with(date) => time_of_day,
+        _ => &then,
+    };
+    format!("{shown} ({} ago)", duration(Duration::from_millis(now_ms.saturating_sub(time_ms))))
+}
+
+/// As in `a`, `a and b` and `a, b and c`.
+pub fn list(names: &[impl AsRef<str>]) -> String {
+    short_list(names, usize::MAX)
+}
+
+/// Like [`list`], but names at most `named_max` entries, as in `a, b and 2,498 more`.
+pub fn short_list(names: &[impl AsRef<str>], named_max: usize) -> String {
+    let mut parts = Vec::from_iter(names.iter().take(named_max).map(|it| it.as_ref().to_owned()));
+    if names.len() > named_max {
+        parts.push(format!("{} more", count((names.len() - named_max) as f64)));
+    }
+    let last = parts.pop().unwrap_or_default();
+    if parts.is_empty() { last } else { format!("{} and {last}", parts.join(", ")) }
+}
+
+/// Adds the initial capital and the full stop. Do not use it for a text that may begin with a name.
+pub fn sentence(text: &str) -> String {
+    let mut characters = text.trim_end_matches('.').chars();
+    let first = characters.next().map(|it| it.to_ascii_uppercase());
+    first.into_iter().chain(characters).chain(['.']).collect()
+}
+
+/// Breaks a text into lines of at most `columns` characters. A command in backticks stays on one line if it fits, and
+/// a word is split only if it is longer than a line.
+pub fn wrap(text: &str, columns: usize) -> Vec<String> {
+    let columns = columns.max(1);
+    let mut lines: Vec<String> = Vec::new();
+    for word in unbreakable_parts(text, columns) {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + word.chars().count() < columns => {
+                line.push(' ');
+                line.push_str(&word);
+            }
+            _ => {
+                let characters = Vec::from_iter(word.chars());
+                lines.extend(characters.chunks(columns).map(String::from_iter));
+            }
+        }
+    }
+    lines
+}
+
+fn unbreakable_parts(text: &str, columns: usize) -> Vec<String> {
+    let mut spans: Vec<Vec<&str>> = Vec::new();
+    let mut is_quoted = false;
+    for word in text.split_whitespace() {
+        match spans.last_mut() {
+            Some(span) if is_quoted => span.push(word),
+            _ => spans.push(vec![word]),
+        }
+        is_quoted ^= word.matches('`').count() % 2 == 1;
+    }
+    let mut parts = Vec::new();
+    for span in spans {
+        let whole = span.join(" ");
+        if whole.chars().count() <= columns {
+            parts.push(whole);
+        } else {
+            parts.extend(span.into_iter().map(str::to_owned));
+        }
+    }
+    parts
+}
+
+/// The meaning of a piece of output, which determines its colour on a terminal.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Tone {
+    #[default]
+    Plain,
+    Strong,
+    Dim,
+    Good,
+    Warning,
+    Bad,
+    Command,
+}
+
+impl Tone {
+    /// The text between the escape sequences of this tone.
+    pub fn paint(self, text: &str) -> String {
+        let code = match self {
+            Tone::Plain => return text.to_owned(),
+            Tone::Strong => "1",
+            Tone::Dim => "2",
+            Tone::Good => "32",
+            Tone::Warning => "33",
+            Tone::Bad => "1;31",
+            Tone::Command => "36",
+        };
+        format!("\x1b[{code}m{text}\x1b[0m")
+    }
+}
+
+/// Whether a stream is a terminal, and neither `NO_COLOR` nor `TERM=dumb` forbids colour.
+pub fn has_colour(stream: &impl std::io::IsTerminal) -> bool {
+    stream.is_terminal()
+        && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+        && std::env::var_os("TERM").is_none_or(|value| value != "dumb")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lag_of_an_idle_table_is_caught_up() {
+        assert_eq!([46.0, 1_100.0, 4_500.0].map(lag), ["caught up", "caught up", "4.5 s behind"]);
+    }
+
+    #[test]
+    fn a_past_time_has_its_date_unless_it_is_today() {
+        let time_ms = 1_795_851_059_000;
+        assert_eq!(past_time(time_ms, time_ms + 180_000), "07:30:59 UTC (3 min ago)");
+        assert_eq!(past_time(time_ms, time_ms + 86_400_000), "2026-11-28 07:30:59 UTC (24 h ago)");
+    }
+
+    #[test]
+    fn a_list_counts_the_entries_that_it_does_not_name() {
+        assert_eq!(list(&["a"]), "a");
+        assert_eq!(list(&["a", "b", "c"]), "a, b and c");
+        assert_eq!(short_list(&["a", "b", "c", "d"], 2), "a, b and 2 more");
+    }
+
+    #[test]
+    fn wrapping_keeps_a_command_whole_and_no_line_too_long() {
+        assert_eq!(wrap("then run `a b c`.", 12), ["then run", "`a b c`."]);
+        assert_eq!(wrap("`aaa bbb` cccccc", 4), ["`aaa", "bbb`", "cccc", "cc"]);
+    }
+}

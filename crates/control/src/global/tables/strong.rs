@@ -1,0 +1,340 @@
+//! Applies committed commands to the global state: strong tables.
+//!
+//! # Invariants
+//!
+//! - The record of a strong table stays until every other region has deleted its copy or has been removed, so a
+//!   region that was away always learns that the table left it.
+//!
+//! Tested by `planner/strong_tests.rs`.
+
+use super::apply::shared_definition;
+use crate::feature_level::Feature;
+use crate::global::{CommandResult, Done, GlobalState, GlobalTable, Refusal, Replica};
+use crate::stored;
+use crate::strong::{
+    Phase, REGIONS, STRONG_TABLES_MAX, Strong, StrongPartition, is_much_longer, voters_wanted,
+};
+use crate::table::{GlobalSnapshot, ReplicaStatus, TableDefinition};
+use meridian_base::TableId;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StrongChange {
+    /// Creates the record: of a new conversion, or of one that a replaced global group has forgotten.
+    Record {
+        definition: Box<TableDefinition>,
+        replicas: BTreeMap<String, ReplicaStatus>,
+        strong: Box<Strong>,
+    },
+    /// The home region publishes the partitions that the others are to join.
+    Partitions(Vec<StrongPartition>),
+    /// The region has its voters in every partition.
+    Joined {
+        region: String,
+    },
+    /// The region has another table of that name.
+    Failed {
+        region: String,
+    },
+    /// The conflicting table has been deleted, so the region tries to join again.
+    Retry {
+        region: String,
+    },
+    Advance(Phase),
+    /// Begins a reversal. `together` becomes [`Strong::together`].
+    Revert {
+        keeper: String,
+        #[serde(with = "stored::id_list")]
+        together: Vec<TableId>,
+    },
+    /// Returns a table that is still being converted to its home region.
+    Cancel,
+    /// The keeper's catalog has cancelled a reversal, and begun this round.
+    Resume {
+        round: u32,
+    },
+    /// The longest round trip from the region has changed.
+    RoundTrip {
+        region: String,
+        round_trip_ms: u64,
+    },
+    /// The region has deleted its copy.
+    Left {
+        region: String,
+    },
+}
+
+impl StrongChange {
+    fn feature(&self) -> Feature {
+        match self {
+            StrongChange::Retry { .. }
+            | StrongChange::Cancel
+            | StrongChange::Resume { .. }
+            | StrongChange::RoundTrip { .. } => Feature::ConversionChanges,
+            StrongChange::Revert { .. } => Feature::OrdinaryStrongTables,
+            _ => Feature::StrongTables,
+        }
+    }
+}
+
+impl GlobalState {
+    /// The id of the strong table of this name whose replica `region` is creating.
+    pub fn joining_table(&self, name: &str, region: &str) -> Option<TableId> {
+        let table = self.tables.get(name).filter(|table| table.strong.is_some())?;
+        (table.replicas.get(region)?.status == ReplicaStatus::Creating).then_some(table.table)
+    }
+
+    pub fn strong_tables(&self) -> impl Iterator<Item = (&String, &GlobalTable, &Strong)> {
+        self.tables.iter().filter_map(|(name, table)| Some((name, table, table.strong.as_ref()?)))
+    }
+
+    /// The record of a strong table.
+    pub fn strong_table(&self, id: TableId) -> Option<&GlobalTable> {
+        self.tables.by_id(id).filter(|table| table.strong.is_some())
+    }
+
+    /// The voters that a region should have in each partition of a strong table.
+    pub fn voters_wanted(&self, table: &GlobalSnapshot, region: &str) -> usize {
+        let nodes = |region| self.nodes_of(region).count();
+        let stays = |other: &&str| table.strong.as_ref().is_some_and(|strong| strong.admits(other));
+        let others = table.statuses().map(|(other, _)| other).filter(|other| *other != region);
+        voters_wanted(nodes(region), others.filter(stays).map(nodes))
+    }
+
+    pub(in crate::global) fn change_strong(
+        &mut self,
+        name: &str,
+        id: TableId,
+        since_ms: u64,
+        change: &StrongChange,
+    ) -> CommandResult {
+        if !self.feature_level().allows(change.feature()) {
+            return Err(Refusal::NotFinalized);
+        }
+        let is_target = |table: &&GlobalTable| {
+            table.table == id && table.strong.as_ref().is_some_and(|it| it.since_ms == since_ms)
+        };
+        let Some(mut table) = self.tables.get(name).filter(is_target).cloned() else {
+            let StrongChange::Record { definition, replicas, strong } = change else {
+                return Err(Refusal::TableNotFound);
+            };
+            let replica = |(region, status): (&String, &ReplicaStatus)| {
+                (region.clone(), Replica { status: *status, since_ms })
+            };
+            let table = GlobalTable {
+                write_region: Default::default(),
+                former_write_regions: Vec::new(),
+                read_share: None,
+                table: id,
+                definition: shared_definition(definition),
+                replicas: replicas.iter().map(replica).collect(),
+                former_replicas: BTreeSet::new(),
+                generations: BTreeMap::new(),
+                drained: BTreeSet::new(),
+                unfilled: BTreeSet::new(),
+                activations: Default::default(),
+                version: 0,
+                rpo_limit: None,
+                strong: Some(Strong::clone(strong)),
+            };
+            self.check_new_strong(name, &table)?;
+            return Ok(self.store_strong(name, table));
+        };
+        table.change_strong(change)?;
+        if let StrongChange::Left { region } = change {
+            self.settings_copies.withdraw_offer(id, region, since_ms);
+        }
+        Ok(self.store_strong(name, table))
+    }
+
+    fn check_new_strong(&self, name: &str, table: &GlobalTable) -> Result<(), Refusal> {
+        if let Some(known) = self.tables.get(name).or_else(|| self.tables.by_id(table.table)) {
+            return Err(Refusal::TableExists { table: known.table });
+        }
+        table.definition.check().map_err(Refusal::Definition)?;
+        let snapshot = table.snapshot();
+        let regions: BTreeSet<&str> = snapshot.statuses().map(|(region, _)| region).collect();
+        if !regions.iter().all(|region| self.regions.contains_key(*region)) {
+            return Err(Refusal::RegionNotFound);
+        }
+        table.replicas.keys().try_for_each(|region| self.check_not_witness(region))?;
+        if regions.len() != REGIONS || snapshot.statuses().count() != REGIONS {
+            return Err(Refusal::Strong);
+        }
+        let is_plain = table.definition.ttl.is_none() && table.definition.local_indexes.is_empty();
+        if !is_plain && !self.feature_level().allows(Feature::OrdinaryStrongTables) {
+            return Err(Refusal::NotFinalized);
+        }
+        if self.strong_tables().count() >= STRONG_TABLES_MAX {
+            return Err(Refusal::LimitExceeded);
+        }
+        Ok(())
+    }
+
+    /// Stores a record, or removes it once only the keeper is left. A region without nodes has no copy of the table.
+    /// Such a region is dropped from a table whose conversion was undone, and rejoins any other table if it is rebuilt.
+    fn store_strong(&mut self, name: &str, mut table: GlobalTable) -> Done {
+        table.cancel_reversal_if(|keeper| self.nodes_of(keeper).next().is_none());
+        let snapshot = table.snapshot();
+        let Some(phase) = snapshot.strong.as_ref().map(|strong| &strong.phase) else {
+            return Done::Changed;
+        };
+        for (region, status) in snapshot.statuses() {
+            if self.nodes_of(region).next().is_some() {
+                continue;
+            }
+            if phase.is_ended() {
+                table.drop_region(region);
+            } else if status == ReplicaStatus::Active {
+                table.set_status(region, ReplicaStatus::Creating);
+            }
+        }
+        let has_joined = snapshot.statuses().all(|(_, status)| status == ReplicaStatus::Active);
+        if let Some(strong) = &mut table.strong {
+            strong.is_converting &= !has_joined && self.nodes_of(&strong.home).next().is_some();
+            strong.forget_finished_change();
+        }
+        let is_keeper = |(region, _)| Some(region) == phase.keeper();
+        if phase.is_ended() && table.snapshot().statuses().all(is_keeper) {
+            self.tables.remove(name);
+            return Done::Changed;
+        }
+        if self.tables.get(name) == Some(&table) {
+            return Done::Version(table.version);
+        }
+        let done = table.advance_version();
+        self.tables.insert(name.to_owned(), table);
+        done
+    }
+
+    /// Called when a region has lost a node, which may have been its last.
+    pub(in crate::global) fn update_strong_tables_after_node_removal(&mut self, region: &str) {
+        if self.nodes_of(region).next().is_none() {
+            let all = self.strong_tables().map(|(name, table, _)| (name.clone(), table.clone()));
+            for (name, table) in all.collect::<Vec<_>>() {
+                self.store_strong(&name, table);
+            }
+        }
+    }
+}
+
+impl GlobalTable {
+    /// The status of a region's replica, or of its witness.
+    pub fn status_in(&self, region: &str) -> Option<ReplicaStatus> {
+        let witness = self.strong.as_ref().and_then(|strong| strong.witness.as_ref());
+        let witness = witness.filter(|witness| witness.region == region).map(|it| it.status);
+        witness.or_else(|| Some(self.replicas.get(region)?.status))
+    }
+
+    fn set_status(&mut self, region: &str, status: ReplicaStatus) {
+        let witness = self.strong.as_mut().and_then(|strong| strong.witness.as_mut());
+        if let Some(witness) = witness.filter(|witness| witness.region == region) {
+            witness.status = status;
+        } else if let Some(replica) = self.replicas.get_mut(region) {
+            replica.status = status;
+        }
+    }
+
+    /// Cancels a reversal whose keeper was removed, so that the remaining regions serve again. A Raft group that has
+    /// already left those regions has no majority in them.
+    fn cancel_reversal_if(&mut self, is_removed: impl Fn(&str) -> bool) {
+        let before = self.snapshot();
+        let is_stuck =
+            |it: &&mut Strong| matches!(&it.phase, Phase::Ending { keeper } if is_removed(keeper));
+        let Some(strong) = self.strong.as_mut().filter(is_stuck) else { return };
+        strong.resume();
+        before.statuses().for_each(|(region, _)| self.set_status(region, ReplicaStatus::Creating));
+    }
+
+    fn drop_region(&mut self, region: &str) {
+        self.replicas.remove(region);
+        self.definition.drop_replica(region);
+        if let Some(strong) = &mut self.strong {
+            strong.witness.take_if(|witness| witness.region == region);
+        }
+    }
+
+    fn change_strong(&mut self, change: &StrongChange) -> Result<(), Refusal> {
+        let before = self.snapshot();
+        let strong = self.strong.as_mut().ok_or(Refusal::TableNotFound)?;
+        match change {
+            StrongChange::Record { .. } => {}
+            StrongChange::Partitions(partitions) if strong.partitions.is_empty() => {
+                strong.partitions.clone_from(partitions);
+            }
+            StrongChange::Partitions(_) => {}
+            StrongChange::Joined { region } => self.end_creating(region, ReplicaStatus::Active),
+            StrongChange::Failed { region } => {
+                self.end_creating(region, ReplicaStatus::CreationFailed);
+            }
+            StrongChange::Retry { region } => {
+                if self.status_in(region) == Some(ReplicaStatus::CreationFailed) {
+                    self.set_status(region, ReplicaStatus::Creating);
+                }
+            }
+            StrongChange::Advance(phase) => {
+                let keeper = phase.keeper();
+                let is_valid =
+                    keeper.map_or(*phase == Phase::Abandoned, |it| self.replicas.contains_key(it));
+                if !is_valid || !phase.follows(&strong.phase) {
+                    return Err(Refusal::Strong);
+                }
+                strong.phase = phase.clone();
+                for (region, _) in before.statuses() {
+                    let stays = Some(region) == keeper;
+                    let status =
+                        if stays { ReplicaStatus::Active } else { ReplicaStatus::Deleting };
+                    self.set_status(region, status);
+                }
+            }
+            // The other tables of the conversion would wait for this one to join.
+            StrongChange::Revert { together, .. }
+                if strong.is_converting && strong.together != *together =>
+            {
+                return Err(Refusal::Strong);
+            }
+            StrongChange::Revert { keeper, together } => {
+                if strong.phase == Phase::Shared {
+                    strong.together.clone_from(together);
+                }
+                let keeper = keeper.clone();
+                return self.change_strong(&StrongChange::Advance(Phase::Ending { keeper }));
+            }
+            StrongChange::Cancel if !strong.is_converting => return Err(Refusal::Strong),
+            StrongChange::Cancel if strong.phase == Phase::Shared => {
+                let keeper = strong.home.clone();
+                return self.change_strong(&StrongChange::Advance(Phase::Ending { keeper }));
+            }
+            StrongChange::Resume { round } if *round > strong.round => {
+                self.cancel_reversal_if(|_| true);
+                self.strong.iter_mut().for_each(|strong| strong.round = *round);
+            }
+            StrongChange::Cancel | StrongChange::Resume { .. } => {}
+            StrongChange::RoundTrip { region, round_trip_ms } => {
+                let of = |name: &str| {
+                    if name == region { *round_trip_ms } else { strong.round_trip_ms_from(name) }
+                };
+                let all: BTreeMap<_, _> =
+                    before.statuses().map(|(name, _)| (name.to_owned(), of(name))).collect();
+                let now = strong.round_trip_ms;
+                let longest = all.values().copied().fold(0, u64::max);
+                if is_much_longer(longest, now) || is_much_longer(now, longest) {
+                    strong.round_trip_ms = longest;
+                }
+                strong.round_trips_ms = all;
+            }
+            StrongChange::Left { region } if strong.phase.is_ended() && !strong.admits(region) => {
+                self.drop_region(region);
+            }
+            StrongChange::Left { .. } => return Err(Refusal::Strong),
+        }
+        Ok(())
+    }
+
+    fn end_creating(&mut self, region: &str, status: ReplicaStatus) {
+        if self.status_in(region) == Some(ReplicaStatus::Creating) {
+            self.set_status(region, status);
+        }
+    }
+}

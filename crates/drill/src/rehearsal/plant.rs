@@ -1,0 +1,35 @@
+//! The faults that a test can plant in the mock cluster.
+
+/// What is wrong with the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Plant {
+    Nothing,
+    /// A region that returns has lost its unreplicated writes.
+    ForgetsStranded,
+    /// Stranded writes are merged, but the failback does not list them.
+    ListsNothing,
+    /// Replication occasionally corrupts an item.
+    Corrupts,
+    /// A read occasionally returns the content before the last write.
+    StaleReads,
+    /// The region survives the fault of its node, as a region with several nodes does. `StaleReads` implies this.
+    Redundant,
+    /// A node accepts a fault and continues to serve.
+    IgnoresFaults,
+    /// Nodes and router are of a version without timed faults.
+    OldVersion,
+    /// The nodes have `allow_faults = false`.
+    ForbidsFaults,
+    /// The nodes' configuration does not state `allow_faults`.
+    NoFaultSetting,
+    /// An operator performs a failback and another failover while the drill's fault lasts.
+    Intervention,
+    /// Traffic returns to a region that lacks the latest writes.
+    NoHandover,
+    /// The table `orders` is in both regions, and stays in the first when the router leaves it.
+    StuckTable,
+    /// The table `carts` accepts probes in the second region, but denies the requests of its application there.
+    DeniesApplication,
+    /// The drill's access key is denied this operation.
+    Denies(&'static str),
+}

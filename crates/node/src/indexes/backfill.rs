@@ -1,0 +1,185 @@
+//! Copies the items of one table partition to a new global index.
+//!
+//! # Invariants
+//!
+//! - All pages come from one view, which is opened after the index's consumer has pinned the change log.
+//! - After a failed request, the backfill continues with that request's page.
+//! - Each page holds a permit for background work, which bounds the requests and the memory of a node.
+//! - The partition reports the end of its backfill only after the index has accepted every page.
+//!
+//! Tested by `cluster_tests/tables/indexes.rs`.
+
+use super::index_client::IndexClient;
+use futures_util::future::try_join_all;
+use meridian_backup::restore::rate_limit::RateLimit;
+use meridian_base::{PartitionId, Position};
+use meridian_control::feature_level::Feature;
+use meridian_control::region::Command;
+use meridian_model::GlobalIndex;
+use meridian_partition::{IndexBatch, IndexEntry, PartitionSpec, entry_of_stored, layout};
+use meridian_replica::admission::Chunk;
+use meridian_replica::messages::items::ItemRequest;
+use meridian_runtime as rt;
+use meridian_storage::{Control, Range, View};
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// The largest page of a backfill.
+pub const PAGE: Chunk = Chunk { items: 512, bytes: 512 * 1024 };
+/// The number of index partitions that one permit notifies of the end of a backfill.
+const NOTIFICATIONS_MAX: usize = 64;
+
+/// The progress of a backfill, which outlasts a failed attempt.
+#[derive(Default)]
+pub enum Backfill {
+    #[default]
+    NotStarted,
+    Copying {
+        view: Box<dyn View>,
+        /// The engine key after which the next page starts.
+        after: Option<Vec<u8>>,
+    },
+    /// Below `Feature::SourcePositions`, these index partitions have yet to learn that the copy is complete. A node of
+    /// release 0.5.0 would otherwise accept a late page after the table has split.
+    Notifying(Vec<PartitionId>),
+    Copied,
+}
+
+impl Backfill {
+    /// Continues the backfill, and reports its end to the region group. `cursor` is that of the index's consumer.
+    pub async fn resume(
+        &mut self,
+        client: &IndexClient,
+        restore_limit: Option<&Arc<RateLimit>>,
+        cursor: Position,
+    ) -> Result<(), String> {
+        loop {
+            match self {
+                Backfill::NotStarted => {
+                    let view = client.hosted.engine.view().map_err(|error| error.to_string())?;
+                    *self = Backfill::Copying { view, after: None };
+                }
+                Backfill::Copying { .. } => self.copy_next_page(client, restore_limit).await?,
+                Backfill::Notifying(remaining) => {
+                    notify(client, remaining, cursor).await?;
+                    *self = Backfill::Copied;
+                }
+                Backfill::Copied => return report(client).await,
+            }
+        }
+    }
+
+    /// A page that cannot be read restarts the backfill with a new view, because the replica may be repaired.
+    async fn copy_next_page(
+        &mut self,
+        client: &IndexClient,
+        restore_limit: Option<&Arc<RateLimit>>,
+    ) -> Result<(), String> {
+        let Backfill::Copying { view, after } = std::mem::take(self) else { return Ok(()) };
+        let admission = &client.hosted.admission;
+        let _permit = admission.admit_background(client.hosted.spec.table).await;
+        let chunk = admission.limit_chunk(PAGE);
+        let hosted = Arc::clone(&client.hosted);
+        let index = client.index.clone();
+        let (unchanged, page) = rt::blocking_at(admission.scan_priority(), move || {
+            let page = copy_page(view.as_ref(), &hosted.spec, &index, after.clone(), chunk);
+            (Backfill::Copying { view, after }, page)
+        })
+        .await;
+        let (entries, next) = page?;
+        *self = unchanged;
+        if let Some(limit) = restore_limit.filter(|_| is_being_loaded(client)) {
+            limit.write(entries.iter().map(|entry| entry.bytes).sum()).await;
+        }
+        client.send_copies(entries).await?;
+        match self {
+            Backfill::Copying { after, .. } if next.is_some() => *after = next,
+            _ => *self = Backfill::after_last_page(client)?,
+        }
+        Ok(())
+    }
+
+    fn after_last_page(client: &IndexClient) -> Result<Backfill, String> {
+        if client.node.feature_level().allows(Feature::SourcePositions) {
+            return Ok(Backfill::Copied);
+        }
+        let catalog = client.node.catalog();
+        let index = catalog.table_by_id(client.id).ok_or("the index has no partitions yet")?;
+        Ok(Backfill::Notifying(index.partitions.clone()))
+    }
+}
+
+fn is_being_loaded(client: &IndexClient) -> bool {
+    let state = client.node.control.region_state();
+    let table = state.table_by_id(client.hosted.spec.table);
+    table.is_some_and(|table| table.is_bulk_loaded() && table.is_being_restored())
+}
+
+/// Gives index partitions a position for this source, and removes those that have one from `remaining`.
+async fn notify(
+    client: &IndexClient,
+    remaining: &mut Vec<PartitionId>,
+    upto: Position,
+) -> Result<(), String> {
+    let source = client.hosted.spec.partition;
+    let batch = IndexBatch { source, upto, is_backfill: false, entries: Vec::new() };
+    let request = ItemRequest::IndexBatch(batch);
+    while !remaining.is_empty() {
+        let _permit = client.hosted.admission.admit_background(client.hosted.spec.table).await;
+        let kept = remaining.len().saturating_sub(NOTIFICATIONS_MAX);
+        let mut sent = Vec::new();
+        for partition in remaining.iter().skip(kept) {
+            sent.push(client.node.items.send_to_partition(client.id, *partition, &request));
+        }
+        try_join_all(sent).await.map_err(|error| error.to_string())?;
+        remaining.truncate(kept);
+    }
+    Ok(())
+}
+
+async fn report(client: &IndexClient) -> Result<(), String> {
+    let filled = Command::IndexFilled { index: client.id, partition: client.hosted.spec.partition };
+    let response = client.node.control.region(&filled).await.map_err(|error| error.to_string())?;
+    response.map(drop).map_err(|refusal| refusal.to_string())
+}
+
+/// A page of index entries, and the engine key after which the next page starts (`None` on the last page).
+type CopyPage = (Vec<IndexEntry>, Option<Vec<u8>>);
+
+/// Computes the index entries for one page of a base table partition's items.
+pub fn copy_page(
+    view: &dyn View,
+    spec: &PartitionSpec,
+    index: &GlobalIndex,
+    after: Option<Vec<u8>>,
+    chunk: Chunk,
+) -> Result<CopyPage, String> {
+    let whole = layout::items(spec.table, &spec.range);
+    let range = match after {
+        None => whole,
+        Some(after) => Range { start: Bound::Excluded(after), ..whole },
+    };
+    let mut entries = Vec::new();
+    let mut last = None;
+    let mut read = 0usize;
+    let mut bytes = 0usize;
+    let mut damage = None;
+    let scanned = view.scan(range, &mut |key, value| {
+        match entry_of_stored(&spec.schema, index, layout::encoded_key_of(key), value) {
+            Ok(entry) => entries.extend(entry),
+            Err(error) => {
+                damage = Some(error.to_string());
+                return Control::Break(());
+            }
+        }
+        read += 1;
+        bytes = bytes.saturating_add(value.len());
+        if read < chunk.items && bytes < chunk.bytes {
+            return Control::Continue(());
+        }
+        last = Some(key.to_vec());
+        Control::Break(())
+    });
+    scanned.map_err(|e| e.to_string())?;
+    damage.map_or(Ok((entries, last)), Err)
+}

@@ -1,0 +1,210 @@
+//! Sends a request to a node, and decides how long to wait for it.
+//!
+//! A node that is slow to respond looks like one that hangs. A read therefore keeps waiting for it while the router
+//! also asks another node, and the first response wins.
+//!
+//! # Invariants
+//!
+//! - A write is sent to one node.
+//! - A read is not repeated while its response is arriving, because both would share the link.
+//! - All attempts of one call go to the same region.
+//!
+//! Tested by `tests/long_reads.rs`.
+
+use crate::RoutingState;
+use crate::Shared;
+use crate::nodes::node::Node;
+use bytes::Bytes;
+use futures_util::future::select_all;
+use http::Response;
+use http::request::Parts;
+use meridian_client::http::{NoResponse, Progress};
+use meridian_routing::forwarding::Route;
+use meridian_server::http::target;
+use meridian_server::write_expiry::EXPIRED;
+use std::io::ErrorKind;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+/// How long a read may receive nothing before another node is asked too, in addition to the injected latency.
+const READ_SILENCE_MAX: Duration = Duration::from_millis(1500);
+/// How long the response of a node that fails its probes may pause, in addition to the injected latency.
+const RESPONSE_PAUSE_MAX: Duration = Duration::from_millis(250);
+/// The maximum number of concurrent attempts of one read. A further attempt replaces the newest.
+const READ_ATTEMPTS_MAX: usize = 3;
+/// A write may take at least this long to reach its node, which includes the handshakes of a new connection.
+const WRITE_DELAY_MIN: Duration = Duration::from_secs(1);
+
+/// How an attempt ended.
+pub(super) enum Attempt {
+    Response(Response<Bytes>),
+    NotSent,
+    /// The request was sent, but no response arrived.
+    NoResponse,
+}
+
+/// A request whose region has been chosen.
+pub(super) struct Outgoing<'r> {
+    pub(super) shared: &'r Shared,
+    pub(super) route: Route,
+    pub(super) head: &'r Parts,
+    pub(super) body: &'r Bytes,
+    pub(super) deadline: Instant,
+}
+
+/// An attempt of a read that has not ended.
+struct Pending<'a> {
+    attempt: Pin<Box<dyn Future<Output = Attempt> + Send + 'a>>,
+    progress: Progress,
+}
+
+impl Outgoing<'_> {
+    pub(super) async fn write(&self, node: &Arc<Node>) -> Attempt {
+        self.send(node, None).await
+    }
+
+    /// Sends a read to `node`. While no response arrives, also sends it to other nodes of the region, preferably those
+    /// that are not in `tried`.
+    pub(super) async fn read(&self, node: &Arc<Node>, tried: &[Arc<Node>]) -> Attempt {
+        let current = self.shared.routing_state.borrow().region;
+        let progress = Progress::default();
+        let mut first = pin!(self.send(node, Some(&progress)));
+        // A search is not paginated, and would take as long at the next node.
+        if target(self.head).ends_with(".SearchVectors") {
+            return first.await;
+        }
+        if let Ok(result) = timeout(self.silence_max(), &mut first).await {
+            return result;
+        }
+        let first = Pending { attempt: Box::pin(first), progress: progress.clone() };
+        let asked = tried.iter().chain([node]).cloned().collect();
+        Box::pin(self.continue_read(first, asked, node.region, current)).await
+    }
+
+    /// `current` is the region that took the traffic when the read was sent to `region`.
+    async fn continue_read<'a>(
+        &'a self,
+        first: Pending<'a>,
+        mut asked: Vec<Arc<Node>>,
+        region: usize,
+        current: usize,
+    ) -> Attempt {
+        let mut pending = vec![first];
+        let mut next_attempt = Instant::now();
+        while !pending.is_empty() {
+            if let Some(latest) = pending.iter().filter_map(|it| it.progress.latest()).max() {
+                next_attempt = next_attempt.max(latest + self.silence_max());
+            }
+            if Instant::now() >= next_attempt {
+                let has_moved = self.shared.routing_state.borrow().region != current;
+                if has_moved || Instant::now() >= self.deadline {
+                    break;
+                }
+                let unasked = self.shared.pick(region, &asked);
+                let Some(node) = unasked.or_else(|| self.shared.pick(region, &[])) else { break };
+                asked.push(Arc::clone(&node));
+                pending.truncate(READ_ATTEMPTS_MAX - 1);
+                pending.push(self.begin_read(node));
+                next_attempt = Instant::now() + self.silence_max();
+            }
+            let any = select_all(pending.iter_mut().map(|it| &mut it.attempt));
+            let result =
+                timeout_at(next_attempt, any).await.map(|(result, index, _)| (result, index));
+            match result {
+                Ok((response @ Attempt::Response(_), _)) => return response,
+                Ok((_, index)) => {
+                    pending.remove(index);
+                }
+                Err(_) => {}
+            }
+        }
+        Attempt::NoResponse
+    }
+
+    fn begin_read(&self, node: Arc<Node>) -> Pending<'_> {
+        let progress = Progress::default();
+        let reported = progress.clone();
+        let attempt = Box::pin(async move { self.send(&node, Some(&reported)).await });
+        Pending { attempt, progress }
+    }
+
+    fn silence_max(&self) -> Duration {
+        READ_SILENCE_MAX + self.shared.config.latency
+    }
+
+    /// `progress` is `Some` for a read, and `None` for a write.
+    async fn send(&self, node: &Arc<Node>, progress: Option<&Progress>) -> Attempt {
+        let shared = self.shared;
+        let mut routing_state = shared.routing_state.subscribe();
+        let region_failed =
+            routing_state.wait_for(|c: &RoutingState| c.failed_region == Some(node.region));
+        let may_have_arrived = AtomicBool::new(false);
+        let delay_max = match progress {
+            // A write that is delayed for longer may arrive after a failover.
+            None => shared.config.leave_after.max(WRITE_DELAY_MIN),
+            // A strong read that nobody awaits must not count as proof that a returning region has kept serving.
+            Some(_) => self.deadline.saturating_duration_since(Instant::now()),
+        };
+        let expires = shared.uptime() + delay_max;
+        let sending = node.send(self.head, self.body.clone(), expires, &may_have_arrived, progress);
+        let result = tokio::select! {
+            biased;
+            sent = timeout_at(self.deadline, sending) => match sent {
+                Ok(sent) => self.outcome(node, sent),
+                Err(_) => Attempt::NoResponse,
+            },
+            // `failed_region` stays set after the region has recovered, so it must not abort a pinned request.
+            _ = region_failed, if self.route == Route::Current => Attempt::NoResponse,
+            () = self.await_failure(node, progress) => Attempt::NoResponse,
+        };
+        match result {
+            Attempt::NoResponse if !may_have_arrived.load(Ordering::Relaxed) => Attempt::NotSent,
+            result => result,
+        }
+    }
+
+    fn outcome(&self, node: &Node, sent: Result<Response<Bytes>, NoResponse>) -> Attempt {
+        match sent {
+            Ok(response) if response.headers().contains_key(&EXPIRED) => Attempt::NotSent,
+            Ok(response) => {
+                // An overloaded node can miss its probes while it still serves requests.
+                if response.status().is_success() && !node.is_healthy() {
+                    self.shared.selector().record_response(node.region, self.shared.uptime());
+                }
+                Attempt::Response(response)
+            }
+            Err(NoResponse::NotSent(error)) => {
+                // The node may be healthy but have too many pending connections or handshakes, so the probes decide.
+                if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {
+                    node.fail("cannot connect");
+                }
+                Attempt::NotSent
+            }
+            Err(NoResponse::Unknown(_)) => Attempt::NoResponse,
+        }
+    }
+
+    /// Returns once the node of a read has failed and sends nothing: a large response can itself delay the probes.
+    /// Never returns for a write.
+    async fn await_failure(&self, node: &Node, progress: Option<&Progress>) {
+        let Some(progress) = progress else { return std::future::pending().await };
+        let pause_max = RESPONSE_PAUSE_MAX + self.shared.config.latency;
+        loop {
+            node.node_failed.notified().await;
+            if progress.latest().is_none() {
+                return;
+            }
+            while let Some(latest) = progress.latest()
+                && latest.elapsed() < pause_max
+            {
+                sleep_until(latest + pause_max).await;
+            }
+            if !node.is_healthy() {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Ranks the regions that could serve a table which the serving region lacks, or is still backfilling.
+//!
+//! # Invariants
+//!
+//! - The ranking depends only on the regions' records and health, so routers and nodes agree without a quorum.
+//! - Routers and backfilling replicas use the same ranking, so adding a replica in the serving region moves no traffic.
+
+use meridian_control::table::ReplicaStatus;
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
+/// The rank of a region. The least is the best, and the fields are compared in the order of their declaration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HomeRank {
+    /// The region may lack writes that another has served. Such a region ranks last, so that a return to it loses no
+    /// more than a failover.
+    pub is_stale: bool,
+    /// The region was evacuated to the serving region. It ranks first, because it has the latest writes of the tables
+    /// that it kept.
+    pub was_evacuated_here: bool,
+    /// The region takes traffic, and no router has abandoned it.
+    pub is_in_service: bool,
+    /// The region's number, which is lower for an older region.
+    pub number: Option<u64>,
+}
+
+impl Ord for HomeRank {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let key = |it: &Self| (it.is_stale, !it.was_evacuated_here, !it.is_in_service, it.number);
+        key(self).cmp(&key(other))
+    }
+}
+
+impl PartialOrd for HomeRank {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// A replica that might serve a table while another is being backfilled.
+#[derive(Debug, Clone, Copy)]
+pub struct SourceCandidate<'a> {
+    pub region: &'a str,
+    pub status: ReplicaStatus,
+    pub is_region_lost: bool,
+    pub rank: HomeRank,
+}
+
+/// The regions to which a replica that is being backfilled may forward, the preferred one first.
+///
+/// A replica that is being removed stays the source until it is gone, because it forwards requests only after the next
+/// source has all its writes. Without takeovers there is no source, because no fence would stop the forwarding.
+pub fn backfill_sources<'a>(
+    candidates: impl Iterator<Item = SourceCandidate<'a>>,
+    supports_takeovers: bool,
+) -> Vec<&'a str> {
+    if !supports_takeovers {
+        return Vec::new();
+    }
+    let complete = candidates.filter(|it| {
+        matches!(it.status, ReplicaStatus::Active | ReplicaStatus::Deleting) && !it.is_region_lost
+    });
+    let ranked = BTreeSet::from_iter(complete.map(|it| (it.rank, it.region)));
+    ranked.into_iter().map(|(_, region)| region).collect()
+}

@@ -1,0 +1,176 @@
+"""Measures what a put costs in a table with three regions, a global index and point-in-time recovery, on the
+secured cluster of `support/global_cluster.py`. The programs take turns, and the tables show the medians.
+
+Each program takes about 80 s for each size and round. Use release builds on an otherwise idle machine. The
+saturated phase requires `wrk`. The exit status is 1 if a put fails at a steady rate.
+"""
+
+import argparse
+import collections
+import contextlib
+import os
+import pathlib
+import shutil
+import signal
+import statistics
+import sys
+import tempfile
+import time
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
+
+from support import figure_tables, usage
+from support.global_cluster import REGIONS, GlobalCluster, put_body
+from support.servers import NODES
+
+PHASES = ("300", "30", "idle", "single", "saturated")
+# The longest period of background work, such as storing a cursor. A shorter measurement would miss some.
+PERIOD_S = 10
+LAGS = {"replication": "replication lag", "index": "index lag", "archive": "recovery lag"}
+
+
+class Run:
+    """One program's cluster in one round. Each phase returns its figures by name."""
+
+    def __init__(self, cluster, period_s):
+        self.cluster, self.period_s, self.failed_puts = cluster, period_s, 0
+        self.settle_s = max(1, period_s // 5)
+        time.sleep(self.settle_s)
+        _, self.empty = self.measure(lambda: time.sleep(2 * self.settle_s))
+        cluster.create_table()
+        # This wakes the partitions, and shows the router their leaders.
+        cluster.steady_load(150, 2 * self.settle_s)()
+
+    def cpu_ms(self):
+        return 1000 * sum(usage.precise_cpu_seconds(server.process.pid) for server in self.cluster.servers)
+
+    def counts(self):
+        counts = collections.Counter(entries=sum(self.cluster.log_indexes().values()))
+        for node in self.cluster.nodes:
+            samples = node.samples()
+            counts["messages"] += usage.sent(samples)["messages"]
+            for name, _, value in samples:
+                counts[name] += value if name.endswith(("_seconds_sum", "_seconds_count")) else 0
+        counts["syncs"] = counts["log_sync_seconds_count"]
+        return counts
+
+    def measure(self, work):
+        """The result of `work`, and the growth of the counts. The CPU time excludes reading them."""
+        before = self.counts()
+        before.update(cpu_ms=self.cpu_ms(), seconds=time.monotonic())
+        result = work()
+        after = collections.Counter(cpu_ms=self.cpu_ms(), seconds=time.monotonic())
+        after.update(self.counts())
+        return result, after - before
+
+    def steady(self, rate):
+        self.cluster.steady_load(rate, self.settle_s)()
+        latencies_s, grown = self.measure(self.cluster.steady_load(rate, self.period_s))
+        self.failed_puts += rate * self.period_s - len(latencies_s)
+        percentiles = statistics.quantiles(latencies_s, n=100)
+        latency = {"latency, p50, ms": 1000 * percentiles[49], "latency, p99, ms": 1000 * percentiles[98]}
+        return per_put(grown, len(latencies_s)) | latency
+
+    def idle(self):
+        """The partitions stay awake for a minute after their last request."""
+        self.cluster.steady_load(300, self.settle_s)()
+        time.sleep(self.period_s + 1)
+        _, grown = self.measure(lambda: time.sleep(self.period_s))
+        rate = lambda counts, name: counts[name] / counts["seconds"]
+        names = {"cpu_ms": "CPU ms", "entries": "entries", "messages": "messages"}
+        table = {
+            f"the table's {it}/s": rate(grown, name) - rate(self.empty, name) for name, it in names.items()
+        }
+        return table | {"CPU ms/s without a table": rate(self.empty, "cpu_ms")}
+
+    def single(self):
+        latencies_ms, end = [], time.monotonic() + self.settle_s
+        while (sent := time.monotonic()) < end:
+            self.cluster.client.call("PutItem", put_body())
+            latencies_ms.append(1000 * (time.monotonic() - sent))
+        return {"latency, p50, ms": statistics.median(latencies_ms)}
+
+    def saturated(self):
+        self.cluster.saturate(self.settle_s)
+        puts, grown = self.measure(lambda: self.cluster.saturate(3 * self.settle_s))
+        return {"puts/s": puts / grown["seconds"]} | per_put(grown, max(1, puts))
+
+    def phase(self, name):
+        """The title of a phase, and its figures."""
+        if name.isdigit():
+            return f"{name} puts/s", self.steady(int(name))
+        return {"single": "one client"}.get(name, name), getattr(self, name)()
+
+
+def per_put(grown, puts):
+    """The costs include the idle work. The lags are means, because their histograms are too coarse."""
+    figures = {"CPU ms per put": grown["cpu_ms"] / puts}
+    figures |= {f"{name} per put": grown[name] / puts for name in ("entries", "messages", "syncs")}
+    for name, title in LAGS.items():
+        if count := grown[f"{name}_lag_seconds_count"]:
+            figures[f"mean {title}, ms"] = 1000 * grown[f"{name}_lag_seconds_sum"] / count
+    return figures
+
+
+def print_table(partitions, programs, samples):
+    """A cell of a later program also shows its ratio to the first."""
+
+    def cell(values, first):
+        if not values:
+            return "–"
+        text = figure_tables.median_and_span(values, 0 if max(values) >= 100 else 2)
+        if values is first or not first or statistics.median(first) <= 0:
+            return text
+        return f"{text}, × {statistics.median(values) / statistics.median(first):.2f}"
+
+    rows = [[name, *(cell(values, columns[0]) for values in columns)] for name, columns in samples.items()]
+    print(f"\n{figure_tables.table([f'{partitions} partitions', *programs], rows)}", flush=True)
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("programs", nargs="+", metavar="PROGRAM", help="a meridian binary")
+    parser.add_argument("--partitions", type=int, action="append", help="can be repeated (default: 4 and 64)")
+    parser.add_argument("--rounds", type=int, default=3, help="default: 3")
+    parser.add_argument("--only", action="append", choices=PHASES, help="a phase; can be repeated")
+    parser.add_argument("--quick", action="store_true", help="only check that each phase runs")
+    arguments = parser.parse_args()
+    for program in arguments.programs:
+        if not (os.path.isfile(program) and os.access(program, os.X_OK)):
+            parser.error(f"{program} is not an executable file")
+    if "saturated" in (arguments.only or PHASES) and not shutil.which("wrk"):
+        parser.error("the saturated phase requires wrk; install it, or select other phases with --only")
+    return arguments
+
+
+def main():
+    arguments = parse_arguments()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # As in the playground, the nodes divide the cores among them.
+    workers = max(1, len(os.sched_getaffinity(0)) // (NODES * len(REGIONS)))
+    os.environ.setdefault("TOKIO_WORKER_THREADS", str(workers))
+    programs, failed_puts = arguments.programs, 0
+    phases = [name for name in PHASES if name in (arguments.only or PHASES)]
+    for partitions in arguments.partitions or (4, 64):
+        samples = collections.defaultdict(lambda: [[] for _ in programs])
+        for number in range(1, 2 if arguments.quick else arguments.rounds + 1):
+            for column, program in enumerate(programs):
+                with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as held:
+                    cluster = GlobalCluster(os.path.realpath(program), pathlib.Path(folder), held, partitions)
+                    run = Run(cluster, 1 if arguments.quick else PERIOD_S)
+                    for title, figures in map(run.phase, phases):
+                        shown = "; ".join(f"{name}: {value:.2f}" for name, value in figures.items())
+                        print(
+                            f"{partitions} partitions, round {number}, {program}, {title}: {shown}",
+                            file=sys.stderr,
+                        )
+                        for name, value in figures.items():
+                            samples[f"{title}: {name}"][column].append(value)
+                    failed_puts += run.failed_puts
+        print_table(partitions, programs, samples)
+    if failed_puts:
+        sys.exit(f"{failed_puts} puts failed at a steady rate, so the figures are not valid")
+
+
+if __name__ == "__main__":
+    main()
