@@ -9,6 +9,7 @@
 use meridian_derive::ThreadSafe;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -60,6 +61,7 @@ pub struct Identity {
     info: Arc<watch::Sender<NodeInfo>>,
     pub(crate) incarnations: Arc<Incarnations>,
     pub(crate) starts: Arc<OnceLock<Arc<dyn Starts>>>,
+    is_stopped: Arc<AtomicBool>,
 }
 
 impl Identity {
@@ -68,7 +70,21 @@ impl Identity {
         let region = region.into();
         let protocols = Protocols::SUPPORTED;
         let info = watch::Sender::new(NodeInfo { node, cluster: None, region, protocols });
-        Identity { info: Arc::new(info), incarnations: Arc::default(), starts: Arc::default() }
+        Identity {
+            info: Arc::new(info),
+            incarnations: Arc::default(),
+            starts: Arc::default(),
+            is_stopped: Arc::default(),
+        }
+    }
+
+    /// Prevents further handshakes as a client. Tasks can outlive a stopped node, and must not speak for it.
+    pub fn mark_stopped(&self) {
+        self.is_stopped.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Acquire)
     }
 
     /// Sets the node id once it is known. Existing sessions reconnect with the new id.

@@ -385,6 +385,7 @@ impl Node {
         if let Some(server) = server {
             server.stop(STOP_GRACE).await;
         }
+        self.context.peers.identity().mark_stopped();
         let engine = Arc::clone(&self.context.engine);
         let starts = Arc::clone(&self.membership.guard.starts);
         rt::blocking(move || starts.store()).await;

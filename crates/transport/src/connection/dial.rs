@@ -182,6 +182,9 @@ async fn attempt(
     let socket = timeout(config.timing.connect_max + extra_timeout, connecting)
         .await
         .map_err(|_| unreachable("it does not respond".to_owned()))??;
+    if config.identity.is_stopped() {
+        return Err(unreachable("this node has stopped".to_owned()));
+    }
     // The injected delay applies only to frames, so add one round trip for the lower layers'
     // handshakes.
     sleep(delay * 2).await;

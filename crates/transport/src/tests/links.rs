@@ -39,6 +39,16 @@ async fn a_server_that_comes_back_is_found_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopped_node_starts_no_handshake() {
+    let pair = pair(config(1, "a"), config(2, "a")).await;
+    let address = pair.server.local_addr().to_string();
+    let call = || pair.peers.call_addr(&address, Kind::Item, Bytes::from("ping"), TIMEOUT);
+    assert_eq!(call().await.unwrap(), "ping");
+    pair.peers.identity().mark_stopped();
+    assert_eq!(call().await, Err(CallError::NotSent));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_moves_is_followed_and_its_calls_are_answered() {
     let pair = pair(config(1, "a"), config(2, "a")).await;
     connected(&pair.peers).await;
