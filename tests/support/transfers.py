@@ -1,6 +1,5 @@
 """Clients that transfer money between two tables, and check that each transfer is applied exactly once."""
 
-import contextlib
 import itertools
 import random
 import threading
@@ -14,7 +13,17 @@ TIMEOUT_S = 2
 PAUSE_S = 0.1
 # How long a client repeats one request before the test fails.
 PATIENCE_S = 120
-CONFLICTS = ("TransactionCanceledException", "TransactionInProgressException")
+# The client errors after which an application repeats its request at the same endpoint.
+TEMPORARY = ("TransactionCanceledException", "TransactionInProgressException", "ThrottlingException")
+
+
+def is_temporary(error):
+    return isinstance(error, Failed) and error.status < 500 and any(name in error.body for name in TEMPORARY)
+
+
+def is_refusal(error):
+    """Whether an application would give up."""
+    return isinstance(error, Failed) and error.status < 500 and not is_temporary(error)
 
 
 def transfer_request(account, amount, token):
@@ -59,11 +68,9 @@ class Client:
             try:
                 return call(endpoints[0], operation, body, TIMEOUT_S)
             except (Failed, OSError) as error:
-                is_refused = isinstance(error, Failed) and error.status < 500
-                is_conflict = is_refused and any(name in error.body for name in CONFLICTS)
-                if (is_refused and not is_conflict) or time.monotonic() > deadline:
+                if is_refusal(error) or time.monotonic() > deadline:
                     raise
-                if not is_conflict and self.endpoints is endpoints:
+                if not is_temporary(error) and self.endpoints is endpoints:
                     self.endpoints = [*endpoints[1:], endpoints[0]]
             time.sleep(random.uniform(0, PAUSE_S))
 
@@ -112,7 +119,7 @@ class Transfers:
     def watch(self, task):
         try:
             task()
-        except (AssertionError, Failed, OSError) as fault:
+        except Exception as fault:
             self.faults.append(fault)
 
     def run(self, client):
@@ -127,12 +134,16 @@ class Transfers:
     def audit(self):
         while not self.over.wait(PAUSE_S):
             client = random.choice(self.clients)
-            # A read that meets a transfer is cancelled.
-            with contextlib.suppress(Failed, OSError):
-                request = read_request(client.account)
+            request = read_request(client.account)
+            try:
                 found = balances(call(client.endpoints[0], "TransactGetItems", request, TIMEOUT_S))
-                assert sum(found) == 0, f"a transactional read of {client.account} returns {found}"
-                self.audits += 1
+            except (Failed, OSError) as error:
+                # A read that meets a transfer is cancelled.
+                if is_refusal(error):
+                    raise
+                continue
+            assert sum(found) == 0, f"a transactional read of {client.account} returns {found}"
+            self.audits += 1
 
     def check(self):
         assert not self.faults, self.faults

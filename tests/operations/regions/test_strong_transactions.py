@@ -11,9 +11,9 @@ import pytest
 
 from support.drills.deployment import small_playground
 from support.figures import Figures, median_ms
-from support.meridian import call, create_table, insist, put, until
+from support.meridian import Failed, call, create_table, put, until
 from support.servers import all_items
-from support.transfers import TABLES, Transfers, transfer_request
+from support.transfers import TABLES, TIMEOUT_S, Transfers, read_request, transfer_request
 
 ROUND_TRIP_MS = 60
 # In round trips, in the leaders' region.
@@ -27,6 +27,10 @@ WITNESS = "witness"
 DIRECT_CLIENTS = 4
 # The least time for which a region is away.
 OUTAGE_S = 8
+
+
+def say(text):
+    print(time.strftime("%H:%M:%S"), text, flush=True)
 
 
 def data_regions(cluster):
@@ -47,8 +51,13 @@ def fill(endpoint, table, megabytes):
         filler = lambda: {"S": os.urandom(ITEM_BYTES // 2).hex()}
         items = [{"id": {"S": key}, "v": filler()} for key in keys[start : start + BATCH_ITEMS]]
         left = {table: [{"PutRequest": {"Item": item}} for item in items]}
-        while left:
-            left = insist(endpoint, "BatchWriteItem", {"RequestItems": left}).get("UnprocessedItems")
+
+        def is_written():
+            nonlocal left
+            left = call(endpoint, "BatchWriteItem", {"RequestItems": left}, 30).get("UnprocessedItems")
+            return not left
+
+        until(f"{table} accepts a batch", is_written, 120)
 
     with concurrent.futures.ThreadPoolExecutor(4) as pool:
         list(pool.map(write, range(0, len(keys), BATCH_ITEMS)))
@@ -60,6 +69,20 @@ def convert(cluster):
     witness = ["--witness", WITNESS] if WITNESS in cluster.regions else []
     placement = ["--in", home, "--replicas", ",".join(replicas), *witness]
     cluster.run("admin", "table", "convert", ",".join(TABLES), *placement, "--timeout", "30m")
+    for table in TABLES:
+        described = call(endpoints(cluster, home)[0], "DescribeTable", {"TableName": table})["Table"]
+        assert described["MultiRegionConsistency"] == "STRONG"
+
+
+def split(cluster):
+    """Splits every partition, each table from another region. Returns the number of children."""
+    count = 2 * len(partitions(cluster, cluster.regions[0]))
+    assert count > 0
+    for table, region in zip(TABLES, data_regions(cluster), strict=False):
+        cluster.run("admin", "partition", "split", table, "--in", region, "--yes")
+    for region in data_regions(cluster):
+        until(f"{region} lists the children", lambda it=region: len(partitions(cluster, it)) == count)
+    return count
 
 
 def partitions(cluster, region):
@@ -100,20 +123,53 @@ def cut_off(cluster, region):
     cluster.run("admin", "fault", "stop")
 
 
+def fail_back(cluster, region):
+    def is_back():
+        try:
+            return cluster.admin("region", "failback", region)
+        except OSError as error:
+            say(error)
+            time.sleep(1)
+
+    until(f"{region} is back", is_back, 300)
+    cluster.healthy_state()
+
+
+def check_unavailable(cluster, region):
+    with pytest.raises((Failed, OSError)):
+        call(endpoints(cluster, region)[0], "TransactGetItems", read_request("absent"), TIMEOUT_S)
+
+
 def measure_outage(cluster, transfers, region, fault):
     """Returns the longest time for which any client completed no transfer."""
     if region != WITNESS:
         attract_leaders(cluster, region, transfers.clients[:DIRECT_CLIENTS])
     transfers.go_on(1)
+    began = time.monotonic()
     with fault(cluster, region):
-        began = time.monotonic()
         time.sleep(OUTAGE_S)
         transfers.go_on()
-        rto_s = max(client.longest_gap_s(began) for client in transfers.clients)
-    until(f"{region} is back", lambda: cluster.admin("region", "failback", region), 300)
-    cluster.healthy_state()
-    print(f"{region} {fault.__name__}: RTO {rto_s:.1f} s", flush=True)
-    return rto_s
+        gaps_s = [client.longest_gap_s(began) for client in transfers.clients]
+        shown = ", ".join(f"{gap_s:.1f}" for gap_s in gaps_s)
+        say(f"{region} {fault.__name__}: RTO {max(gaps_s):.1f} s (by client, the router's last: {shown})")
+        if region != WITNESS:
+            check_unavailable(cluster, region)
+    fail_back(cluster, region)
+    say(f"{region} is back")
+    return max(gaps_s)
+
+
+@contextlib.contextmanager
+def step(transfers, what):
+    """Prints how long a step took, and how long it interrupted the transfers."""
+    transfers.go_on()
+    say(f"{what} begins")
+    began = time.monotonic()
+    yield
+    took_s = time.monotonic() - began
+    transfers.go_on()
+    gap_s = max(client.longest_gap_s(began) for client in transfers.clients)
+    say(f"{what} took {took_s:.0f} s; transfers paused for up to {gap_s:.1f} s")
 
 
 @pytest.mark.soak(minutes=12)
@@ -125,41 +181,36 @@ def test_transfers_survive_conversion_splits_and_outages(
     with small_playground(program, folder, nodes_per_region, *options) as cluster, Figures() as figures:
         home = cluster.regions[0]
         endpoint = endpoints(cluster, home)[0]
-        fillers = {}
         for table in TABLES:
             create_table(endpoint, table)
-            fillers[table] = fill(endpoint, table, megabytes)
+        say(f"writing {megabytes} MB to each table")
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            fillers = list(pool.map(lambda table: fill(endpoint, table, megabytes), TABLES))
+        # The load can make the router leave the only region that has the tables.
+        if cluster.router()["region"] != home:
+            fail_back(cluster, home)
         at_home = [endpoints(cluster, home, number)[:1] for number in range(DIRECT_CLIENTS)]
         with Transfers([*at_home, [cluster.layout["router"]]]) as transfers:
-            transfers.go_on()
-            began = time.monotonic()
-            convert(cluster)
-            transfers.go_on()
-            gap_s = max(client.longest_gap_s(began) for client in transfers.clients)
-            print(f"converted in {time.monotonic() - began:.0f} s; transfers paused for up to {gap_s:.1f} s")
-
-            before = len(partitions(cluster, home))
-            for table, region in zip(TABLES, data_regions(cluster), strict=False):
-                cluster.run("admin", "partition", "split", table, "--in", region)
-            for region in data_regions(cluster):
-                is_split = lambda region=region: len(partitions(cluster, region)) == 2 * before
-                until(f"{region} lists the children", is_split)
-            transfers.go_on()
-
+            with step(transfers, "the conversion"):
+                convert(cluster)
+            with step(transfers, "the split"):
+                say(f"the tables have {split(cluster)} partitions")
             rtos_s = []
             for region in cluster.regions:
                 for fault in killed, cut_off:
                     rto_s = measure_outage(cluster, transfers, region, fault)
                     # The witness leads nothing, so its loss would flatter the median.
                     rtos_s += [rto_s] if region != WITNESS else []
-        accounts = {client.account for client in transfers.clients}
-        for table in TABLES:
-            found = all_items(endpoints(cluster, cluster.regions[1])[0], table=table)
-            assert found == fillers[table] | accounts
-            cluster.run("verify", table)
+            figures.check("median RTO of transactions", statistics.median(rtos_s), RTO_S_MAX, "s")
         count = sum(len(client.times) for client in transfers.clients)
-        print(f"{count} transfers and {transfers.audits} audits")
-        figures.check("median RTO of transactions", statistics.median(rtos_s), RTO_S_MAX, "s")
+        say(f"each of {count} transfers was applied once, and {transfers.audits} audits balanced")
+        accounts = {client.account for client in transfers.clients}
+        scan = lambda table: all_items(endpoints(cluster, cluster.regions[1])[0], table=table)
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            for table, keys, found in zip(TABLES, fillers, pool.map(scan, TABLES), strict=True):
+                assert not found ^ (keys | accounts), table
+        for table in TABLES:
+            say(cluster.run("verify", table).strip())
 
 
 @pytest.mark.soak(minutes=2)
