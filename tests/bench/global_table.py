@@ -1,15 +1,20 @@
 """Measures what a put costs in a table with three regions, a global index and point-in-time recovery, on the
 secured cluster of `support/global_cluster.py`. The programs take turns, and the tables show the medians.
 
-Each program takes about 80 s for each size and round. Use release builds on an otherwise idle machine. The
+Each program takes about 100 s for each size and round. Use release builds on an otherwise idle machine. The
 saturated phase requires `wrk`. The exit status is 1 if a put fails at a steady rate.
+
+The median lags are those that a polling client sees. The mean lags come from the nodes' histograms, which
+record the oldest change of each batch, and are too coarse for a median.
 """
 
 import argparse
 import collections
+import concurrent.futures
 import contextlib
 import os
 import pathlib
+import random
 import shutil
 import signal
 import statistics
@@ -21,9 +26,11 @@ sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 
 from support import figure_tables, usage
 from support.global_cluster import REGIONS, GlobalCluster, put_body
+from support.meridian import Failed
 from support.servers import NODES
 
-PHASES = ("300", "30", "idle", "single", "saturated")
+PHASES = ("300", "30", "idle", "single", "lags", "saturated")
+LAG_RATES = (30, 300)
 # The longest period of background work, such as storing a cursor. A shorter measurement would miss some.
 PERIOD_S = 10
 LAGS = {"replication": "replication lag", "index": "index lag", "archive": "recovery lag"}
@@ -90,10 +97,36 @@ class Run:
             latencies_ms.append(1000 * (time.monotonic() - sent))
         return {"latency, p50, ms": statistics.median(latencies_ms)}
 
+    def lags(self):
+        """The polling costs CPU time, so it has a phase of its own."""
+        cluster, lags_s = self.cluster, collections.defaultdict(list)
+        home, other, _ = cluster.region_clients
+        probes = {
+            "replication": lambda: cluster.visibility_lag_s("GetItem", other),
+            "index": lambda: cluster.visibility_lag_s("Query", home),
+            "archive": cluster.recovery_lag_s,
+        }
+        for rate in LAG_RATES:
+            with concurrent.futures.ThreadPoolExecutor() as pool:
+                load = pool.submit(cluster.steady_load(rate, self.period_s))
+                time.sleep(self.period_s / 10)
+                while not load.done():
+                    for name, probe in probes.items():
+                        # Without a random pause, the probes would keep step with the ticks of the nodes.
+                        time.sleep(random.uniform(0, 0.06))
+                        try:
+                            if (lag_s := probe()) is not None:
+                                lags_s[f"median {LAGS[name]} at {rate} puts/s, ms"].append(lag_s)
+                        except (Failed, OSError) as error:
+                            print(f"a probe of the {LAGS[name]} failed: {error}", file=sys.stderr)
+                self.failed_puts += rate * self.period_s - len(load.result())
+        return {name: 1000 * statistics.median(values) for name, values in lags_s.items()}
+
     def saturated(self):
         self.cluster.saturate(self.settle_s)
-        puts, grown = self.measure(lambda: self.cluster.saturate(3 * self.settle_s))
-        return {"puts/s": puts / grown["seconds"]} | per_put(grown, max(1, puts))
+        seconds = 3 * self.settle_s
+        puts, grown = self.measure(lambda: self.cluster.saturate(seconds))
+        return {"puts/s": puts / seconds} | per_put(grown, max(1, puts))
 
     def phase(self, name):
         """The title of a phase, and its figures."""
@@ -103,7 +136,7 @@ class Run:
 
 
 def per_put(grown, puts):
-    """The costs include the idle work. The lags are means, because their histograms are too coarse."""
+    """The costs include the idle work."""
     figures = {"CPU ms per put": grown["cpu_ms"] / puts}
     figures |= {f"{name} per put": grown[name] / puts for name in ("entries", "messages", "syncs")}
     for name, title in LAGS.items():

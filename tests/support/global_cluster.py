@@ -25,6 +25,9 @@ STEADY_CONNECTIONS_MAX = 64
 SATURATING_CONNECTIONS = 128
 # The puts that `wrk` repeats. A put that changed nothing would cost less, so each key needs several values.
 REPLAYED_PUTS = 6 * KEYS
+# The resolution and the limit of a measured lag.
+POLL_INTERVAL_S = 0.002
+LAG_S_MAX = 5
 POLICY = {
     "Version": "2012-10-17",
     "Statement": {
@@ -80,13 +83,16 @@ class GlobalCluster:
             held.callback(server.process.wait)
             held.callback(server.process.kill)
         admins = [server.admin.replace("http:", "https:") for server in self.servers]
-        *self.nodes, router = (NodeReader(admin, signed.CLUSTER_SECRET, self.tls) for admin in admins)
+        *self.nodes, self.router = (NodeReader(admin, signed.CLUSTER_SECRET, self.tls) for admin in admins)
         init = [program, "admin", "cluster", "init", "--nodes", str(len(self.nodes)), "--endpoint", admins[0]]
         init += ["--ca", folder / "ca.crt", "--cluster-secret-file", secret_file]
         until("the cluster is initialized", lambda: subprocess.run(init, capture_output=True).returncode == 0)
-        for reader in [*self.nodes, router]:
+        for reader in [*self.nodes, self.router]:
             until(f"{reader.admin} is ready", lambda reader=reader: reader.page("/health/ready"), 120)
         self.client = self.client_of(self.url)
+        regions = json.loads((folder / "cluster.json").read_text())["regions"]
+        # A client of one node in each region.
+        self.region_clients = [self.client_of(region["endpoints"][0]) for region in regions]
 
     def write(self, name, text):
         path = self.folder / name
@@ -104,6 +110,7 @@ class GlobalCluster:
         return 'tls.mode = "required"\n' + "".join(lines)
 
     def settings(self):
+        (self.folder / "archive").mkdir()
         self.write("policy.json", json.dumps(POLICY))
         key = f'access_key_id = "{signed.KEY}"\nsecret_access_key = "{signed.SECRET}"\n'
         credentials = f'[[credential]]\n{key}policy_files = ["policy.json"]\n'
@@ -121,14 +128,44 @@ archive_key_file = "{self.write("archive.key", "ab" * 32)}"
 
     def create_table(self):
         """Creates `TABLE` in every region, with a global index and point-in-time recovery."""
-        self.client.create_table(TABLE, list(REGIONS[1:]), INDEX)
+        self.region_clients[0].create_table(TABLE, list(REGIONS[1:]), INDEX)
         enabled = {
             "TableName": TABLE,
             "PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True},
         }
-        for region in json.loads((self.folder / "cluster.json").read_text())["regions"]:
-            client = self.client_of(region["endpoints"][0])
+        for client in self.region_clients:
             until("recovery is enabled", lambda it=client: it.call("UpdateContinuousBackups", enabled))
+        # While the nodes start, the router can briefly prefer another region.
+        until("the router uses the first region", self.is_routed_home)
+
+    def is_routed_home(self):
+        return json.loads(self.router.page("/admin/router/status"))["region"] == REGIONS[0]
+
+    def visibility_lag_s(self, operation, client):
+        """The time from the response to a put until a `GetItem`, or a `Query` of the index, shows it."""
+        key = {"S": f"k-{os.urandom(8).hex()}"}
+        read = {"Key": {"id": key}, "ConsistentRead": True}
+        if operation == "Query":
+            read = {
+                "IndexName": INDEX["GlobalSecondaryIndexes"][0]["IndexName"],
+                "KeyConditionExpression": "writer = :key",
+                "ExpressionAttributeValues": {":key": key},
+            }
+        self.client.call("PutItem", {"TableName": TABLE, "Item": {"id": key, "writer": key}})
+        written = time.monotonic()
+        while time.monotonic() - written < LAG_S_MAX:
+            found = client.call(operation, {"TableName": TABLE} | read)
+            if found.get("Item") or found.get("Items"):
+                break
+            time.sleep(POLL_INTERVAL_S)
+        return time.monotonic() - written
+
+    def recovery_lag_s(self):
+        """The age of the latest restorable time, or None if there is none yet."""
+        found = self.client.call("DescribeContinuousBackups", {"TableName": TABLE})
+        recovery = found["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"]
+        latest = recovery.get("LatestRestorableDateTime")
+        return time.time() - latest if latest else None
 
     def log_indexes(self):
         """The applied log index of every partition of every region."""
