@@ -3,13 +3,14 @@
 //! # Invariants
 //!
 //! - All pages come from one view, which is opened after the index's consumer has pinned the change log.
-//! - After a failed request, the backfill continues with that request's page.
-//! - Each page holds a permit for background work, which bounds the requests and the memory of a node.
+//! - After a failed request, the backfill continues with that request's [run](super::runs) of pages.
+//! - Reading a page and sending a chunk of a run each hold a permit for background work.
 //! - The partition reports the end of its backfill only after the index has accepted every page.
 //!
 //! Tested by `cluster_tests/tables/indexes.rs`.
 
 use super::index_client::IndexClient;
+use super::runs::{Run, pages_per_run};
 use futures_util::future::try_join_all;
 use meridian_backup::restore::rate_limit::RateLimit;
 use meridian_base::{PartitionId, Position};
@@ -36,7 +37,7 @@ pub enum Backfill {
     NotStarted,
     Copying {
         view: Box<dyn View>,
-        /// The engine key after which the next page starts.
+        /// The engine key after which the next run starts.
         after: Option<Vec<u8>>,
     },
     /// Below `Feature::SourcePositions`, these index partitions have yet to learn that the copy is complete. A node of
@@ -59,7 +60,7 @@ impl Backfill {
                     let view = client.hosted.engine.view().map_err(|error| error.to_string())?;
                     *self = Backfill::Copying { view, after: None };
                 }
-                Backfill::Copying { .. } => self.copy_next_page(client, restore_limit).await?,
+                Backfill::Copying { .. } => self.copy_next_run(client, restore_limit).await?,
                 Backfill::Notifying(remaining) => {
                     notify(client, remaining, cursor).await?;
                     *self = Backfill::Copied;
@@ -70,28 +71,16 @@ impl Backfill {
     }
 
     /// A page that cannot be read restarts the backfill with a new view, because the replica may be repaired.
-    async fn copy_next_page(
+    async fn copy_next_run(
         &mut self,
         client: &IndexClient,
         restore_limit: Option<&Arc<RateLimit>>,
     ) -> Result<(), String> {
         let Backfill::Copying { view, after } = std::mem::take(self) else { return Ok(()) };
-        let admission = &client.hosted.admission;
-        let _permit = admission.admit_background(client.hosted.spec.table).await;
-        let chunk = admission.limit_chunk(PAGE);
-        let hosted = Arc::clone(&client.hosted);
-        let index = client.index.clone();
-        let (unchanged, page) = rt::blocking_at(admission.scan_priority(), move || {
-            let page = copy_page(view.as_ref(), &hosted.spec, &index, after.clone(), chunk);
-            (Backfill::Copying { view, after }, page)
-        })
-        .await;
-        let (entries, next) = page?;
-        *self = unchanged;
-        if let Some(limit) = restore_limit.filter(|_| is_being_loaded(client)) {
-            limit.write(entries.iter().map(|entry| entry.bytes).sum()).await;
-        }
-        client.send_copies(entries).await?;
+        let _permit = client.run_permits.acquire().await.expect("the semaphore is never closed");
+        let (view, (entries, next)) = read_run(client, view, after.clone()).await?;
+        *self = Backfill::Copying { view, after };
+        send_run(client, Run::new(entries), restore_limit).await?;
         match self {
             Backfill::Copying { after, .. } if next.is_some() => *after = next,
             _ => *self = Backfill::after_last_page(client)?,
@@ -107,6 +96,53 @@ impl Backfill {
         let index = catalog.table_by_id(client.id).ok_or("the index has no partitions yet")?;
         Ok(Backfill::Notifying(index.partitions.clone()))
     }
+}
+
+/// Reads the pages of one run, and returns the view with them.
+async fn read_run(
+    client: &IndexClient,
+    mut view: Box<dyn View>,
+    mut after: Option<Vec<u8>>,
+) -> Result<(Box<dyn View>, CopyPage), String> {
+    let partitions =
+        client.node.catalog().table_by_id(client.id).map_or(0, |it| it.partitions.len());
+    let admission = &client.hosted.admission;
+    let mut entries = Vec::new();
+    for _ in 0..pages_per_run(partitions) {
+        let _permit = admission.admit_background(client.hosted.spec.table).await;
+        let chunk = admission.limit_chunk(PAGE);
+        let hosted = Arc::clone(&client.hosted);
+        let index = client.index.clone();
+        let (returned, page) = rt::blocking_at(admission.scan_priority(), move || {
+            let page = copy_page(view.as_ref(), &hosted.spec, &index, after, chunk);
+            (view, page)
+        })
+        .await;
+        let (found, next) = page?;
+        entries.extend(found);
+        view = returned;
+        after = next;
+        if after.is_none() {
+            break;
+        }
+    }
+    Ok((view, (entries, after)))
+}
+
+async fn send_run(
+    client: &IndexClient,
+    mut run: Run,
+    restore_limit: Option<&Arc<RateLimit>>,
+) -> Result<(), String> {
+    let admission = &client.hosted.admission;
+    while let Some(entries) = run.take_chunk(admission.limit_chunk(PAGE)) {
+        if let Some(limit) = restore_limit.filter(|_| is_being_loaded(client)) {
+            limit.write(entries.iter().map(|entry| entry.bytes).sum()).await;
+        }
+        let _permit = admission.admit_background(client.hosted.spec.table).await;
+        client.send_copies(entries).await?;
+    }
+    Ok(())
 }
 
 fn is_being_loaded(client: &IndexClient) -> bool {

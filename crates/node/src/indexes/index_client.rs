@@ -7,6 +7,7 @@ use meridian_replica::context::NodeContext;
 use meridian_replica::messages::items::ItemRequest;
 use meridian_replica::partitions::hosting::HostedPartition;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 pub struct IndexClient {
     pub node: Arc<NodeContext>,
@@ -15,10 +16,12 @@ pub struct IndexClient {
     /// The hidden table that stores the index's entries.
     pub id: TableId,
     pub index: GlobalIndex,
+    /// One for each [run](super::runs) of the index that this node may hold.
+    pub run_permits: Arc<Semaphore>,
 }
 
 impl IndexClient {
-    /// Sends the entries of a page of the backfill.
+    /// Sends entries of the backfill.
     pub async fn send_copies(&self, entries: Vec<IndexEntry>) -> Result<(), String> {
         self.send(entries, Position(0), true).await
     }

@@ -16,12 +16,12 @@
 mod backfill;
 mod index_client;
 mod reads;
+mod runs;
 mod updater;
 
 use async_trait::async_trait;
 pub use backfill::{PAGE, copy_page};
 use index_client::IndexClient;
-use meridian_backup::archive::Archive;
 use meridian_backup::restore::rate_limit::RateLimit;
 use meridian_base::TableId;
 use meridian_control::region::RegionState;
@@ -33,6 +33,7 @@ use meridian_replica::partitions::pipeline::{InternalRequest, TableSettings};
 use meridian_replica::tasks::leader_tasks::{LeaderTask, NextTick};
 use meridian_replica::tasks::task::Task;
 pub use reads::await_writes;
+use runs::RunPermits;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,10 +42,22 @@ use updater::IndexUpdater;
 /// The delay before a failed attempt to drop a change log reader is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The leader task that runs an updater for each global index of a partition.
-pub struct Indexing {
+/// What the index updaters of a node share.
+pub struct Indexes {
     node: Arc<NodeContext>,
     restore_limit: Option<Arc<RateLimit>>,
+    run_permits: RunPermits,
+}
+
+impl Indexes {
+    pub fn new(node: Arc<NodeContext>, restore_limit: Option<Arc<RateLimit>>) -> Self {
+        Indexes { node, restore_limit, run_permits: RunPermits::default() }
+    }
+}
+
+/// The leader task that runs an updater for each global index of a partition.
+pub struct Indexing {
+    indexes: Arc<Indexes>,
     hosted: Arc<HostedPartition>,
     /// The term in which the updaters were started.
     term: Option<u64>,
@@ -52,11 +65,10 @@ pub struct Indexing {
 }
 
 impl Indexing {
-    pub fn new(archive: &Arc<Archive>, hosted: &Arc<HostedPartition>) -> Self {
-        let node = Arc::clone(&archive.node);
+    pub fn new(indexes: &Arc<Indexes>, hosted: &Arc<HostedPartition>) -> Self {
+        let indexes = Arc::clone(indexes);
         let hosted = Arc::clone(hosted);
-        let restore_limit = archive.rate_limit.clone();
-        Indexing { node, restore_limit, hosted, term: None, updaters: BTreeMap::new() }
+        Indexing { indexes, hosted, term: None, updaters: BTreeMap::new() }
     }
 
     /// Starts and stops updaters so that exactly these indexes have one.
@@ -64,10 +76,11 @@ impl Indexing {
         self.updaters.retain(|id, _| indexes.iter().any(|(wanted, _)| wanted == id));
         for (id, index) in indexes {
             self.updaters.entry(id).or_insert_with(|| {
-                let node = Arc::clone(&self.node);
+                let node = Arc::clone(&self.indexes.node);
                 let hosted = Arc::clone(&self.hosted);
-                let restore_limit = self.restore_limit.clone();
-                let client = IndexClient { node, hosted, id, index };
+                let restore_limit = self.indexes.restore_limit.clone();
+                let run_permits = self.indexes.run_permits.of_index(id);
+                let client = IndexClient { node, hosted, id, index, run_permits };
                 Task::start(IndexUpdater { client, restore_limit }.run())
             });
         }
@@ -98,7 +111,7 @@ impl LeaderTask for Indexing {
     }
 
     async fn tick(&mut self, term: Option<u64>) -> Result<NextTick, String> {
-        let state = self.node.control.region_state();
+        let state = self.indexes.node.control.region_state();
         let table = state.table_by_id(self.hosted.spec.table);
         let settings = table.map(TableSettings::of).unwrap_or_default();
         // Followers need the settings too, because any replica may become the leader and evaluate writes.

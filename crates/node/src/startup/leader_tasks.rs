@@ -1,7 +1,7 @@
 //! Chooses the leader tasks of each replica.
 
 use crate::expiry::Expiry;
-use crate::indexes::Indexing;
+use crate::indexes::{Indexes, Indexing};
 use crate::streams::retention::StreamConsumer;
 use meridian_backup::archive::Archive;
 use meridian_backup::supervisor::ArchiveSupervisor;
@@ -19,13 +19,14 @@ use std::sync::Arc;
 pub(super) struct LeaderTasks {
     pub replication: Arc<Replication>,
     pub archive: Arc<Archive>,
+    pub indexes: Arc<Indexes>,
     pub delivery: Arc<Delivery>,
 }
 
 impl LeaderTasks {
     pub(super) fn start(&self, hosted: &Arc<HostedPartition>) {
         let node = &self.replication.node;
-        let indexes = factory(&self.archive, Indexing::new);
+        let indexes = factory(&self.indexes, Indexing::new);
         let stream = factory(node, StreamConsumer::new);
         let archive = factory(&self.archive, ArchiveSupervisor::new);
         let triggers = factory(&self.delivery, DeliverySupervisor::new);

@@ -12,6 +12,7 @@ use crate::backup_regions::BackupRegions;
 use crate::encryption::data_keys::NodeKeys;
 use crate::faults::Faults;
 use crate::handler;
+use crate::indexes::Indexes;
 use crate::item_access::ItemAccess;
 use crate::node::Node;
 use crate::router_heartbeats::RouterHeartbeats;
@@ -232,6 +233,7 @@ impl Node {
         let tasks = LeaderTasks {
             replication: replication.clone(),
             archive: archive.clone(),
+            indexes: Arc::new(Indexes::new(context.clone(), archive.rate_limit.clone())),
             delivery: delivery.clone(),
         };
         let start_tasks = Box::new(move |hosted: &_| tasks.start(hosted));

@@ -10,7 +10,7 @@ use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{IndexChange, TableSettings};
 use meridian_control::table::{GlobalIndexDefinition, IndexStatus, OnDemandMaximum};
 use meridian_model::{
-    AttributeValue, GlobalIndex, IndexProjection, Item, KeyAttribute, KeyAttributes, KeyKind,
+    AttributeValue, GlobalIndex, IndexProjection, Item, Key, KeyAttribute, KeyAttributes, KeyKind,
 };
 use meridian_node::Node;
 use meridian_partition::{Action, Marks, PageRequest, layout};
@@ -227,26 +227,31 @@ async fn the_end_of_a_backfill_is_sent_to_every_index_partition_only_below_level
     assert_eq!(positions_after_an_empty_backfill(FeatureLevel::LATEST).await, [0, 0]);
 }
 
-/// Every second page fails, so a backfill that began again after a failure would never end.
+/// Puts an item of which two fill a page of a backfill.
+async fn put_half_page(node: &Node, key: &str) {
+    let attributes = [("pk", key.to_owned()), ("v", key.to_owned()), ("w", "w".repeat(300_000))];
+    let item = attributes.map(|(name, value)| (name.to_owned(), AttributeValue::S(value)));
+    write_with_retries(node, "t", key, &Action::Put(Item::from(item))).await;
+}
+
+/// Every second page is refused, so a backfill that began again after a failure would never end.
 #[tokio::test]
 async fn a_backfill_continues_with_the_page_that_failed() {
     let cluster = Cluster::start_with(1, |options| options.options.partitions = 1).await;
     cluster.make_table().await;
     let node = cluster.node(1);
     for key in ["a", "b", "c"] {
-        let attributes =
-            [("pk", key.to_owned()), ("v", key.to_owned()), ("w", "w".repeat(300_000))];
-        let item = attributes.map(|(name, value)| (name.to_owned(), AttributeValue::S(value)));
-        write_with_retries(node, "t", key, &Action::Put(Item::from(item))).await;
+        put_half_page(node, key).await;
     }
     let disk = Arc::clone(&node.context.disk_space);
-    let mut fails = true;
+    let mut permits = 0;
     rt::set_interceptor(Box::new(move |point| {
         if matches!(point, rt::Point::Progress(file) if file.ends_with("indexes/backfill.rs")) {
-            fails = !fails;
+            // A page takes one permit to be read, and another to be sent.
+            permits += 1;
             disk.record_free_bytes(0, 1 << 20);
             disk.start_refusing_writes();
-            if !fails {
+            if permits % 4 != 0 {
                 disk.record_free_bytes(1 << 30, 1 << 20);
             }
         }
@@ -256,5 +261,30 @@ async fn a_backfill_continues_with_the_page_that_failed() {
     is_active(node, "by-v").await;
     rt::set_interceptor(Box::new(|_| None));
     equals_the_table(node, "by-v", 3).await;
+    cluster.stop().await;
+}
+
+/// With 65 partitions, a run has two pages. The five items of one partition thus need two runs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backfill_of_a_large_index_sends_every_page_of_its_runs() {
+    let cluster = Cluster::start_with(1, |options| options.options.partitions = 65).await;
+    cluster.make_table().await;
+    let node = cluster.node(1);
+    let table = node.table("t").unwrap().id;
+    let partition_of = |key: &str| {
+        let key = Key { partition: AttributeValue::S(key.to_owned()), sort: None };
+        node.context.catalog().partition_at(table, key.encode().as_bytes()).unwrap().id
+    };
+    let keys = (0..10_000).map(|n| format!("k{n}"));
+    for key in keys.filter(|key| partition_of(key) == partition_of("k0")).take(5) {
+        put_half_page(node, &key).await;
+    }
+    update(node, &added("by-v")).await;
+    is_active(node, "by-v").await;
+    eventually("the index has all items", async || {
+        let size = node.table_size(&node.table("t").unwrap()).await;
+        size.indexes.get("by-v").is_some_and(|index| index.items == 5)
+    })
+    .await;
     cluster.stop().await;
 }
