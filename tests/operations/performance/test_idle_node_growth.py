@@ -58,11 +58,16 @@ def measure(program, folder, size, seconds):
     folder = folder / str(size)
     folder.mkdir()
     with contextlib.ExitStack() as held:
-        servers = Cluster.start(program, folder, held, size=size).servers[:-1]
+        cluster = Cluster.start(program, folder, held, size=size)
+        # Stopping the nodes one by one would make the remaining ones hand over and elect repeatedly.
+        for server in cluster.servers:
+            held.callback(server.process.kill)
+        servers = cluster.servers[:-1]
         nodes = [usage.NodeReader(server.admin) for server in servers]
         has_table = lambda: any(node.total("partitions") for node in nodes)
-        until("the table sleeps", lambda: has_table() and all(map(is_asleep, nodes)) or time.sleep(2), 300)
+        until("the table sleeps", lambda: has_table() and all(map(is_asleep, nodes)) or time.sleep(1), 300)
         # A request for the status makes a node call its peers, so none is sent while the calls are counted.
+        began = time.monotonic()
         entries_before = [entries(node) for node in nodes]
         before = [counts(node) for node in nodes]
         for server in servers:
@@ -71,11 +76,15 @@ def measure(program, folder, size, seconds):
         memory = [usage.peak_memory_mb(server.process.pid) for server in servers]
         grown = [counts(node) - first for node, first in zip(nodes, before, strict=True)]
         applied = [entries(node) - first for node, first in zip(nodes, entries_before, strict=True)]
-        for server in servers:
-            server.process.kill()
+        entries_s = time.monotonic() - began
     rates = {name: [it[name] / it["seconds"] for it in grown] for name in (CALLS, SYNCS)}
     rates[ROUND_TRIP] = 1000 * sum(it["sum"] for it in grown) / sum(it["count"] for it in grown)
-    return rates | {ENTRIES: [count / seconds for count in applied], MEMORY: memory}
+    rates |= {ENTRIES: [count / entries_s for count in applied], MEMORY: memory}
+    print(f"{size} nodes, {ROUND_TRIP}: {rates[ROUND_TRIP]:.1f} ms")
+    for name in FLOORS:
+        figures = ", ".join(f"{node} {select(rates[name]):.1f}" for node, select, _ in NODES)
+        print(f"{size} nodes, {name}: {figures}", flush=True)
+    return rates
 
 
 @pytest.mark.soak(minutes=3)
@@ -85,11 +94,9 @@ def test_an_idle_node_grows_with_its_region(program, folder, small=3, large=30, 
     with Figures() as figures:
         for name, floor in FLOORS.items():
             for node, select, excess_max in NODES:
-                few, many = select(before[name]), select(after[name])
-                print(f"{name} of the {node} node: {few:.1f} with {small} nodes, {many:.1f} with {large}")
                 if name == CALLS and is_overloaded:
                     continue
-                growth = many / max(few, floor)
+                growth = select(after[name]) / max(select(before[name]), floor)
                 figures.check(f"growth of {name}, {node} node", growth, excess_max * large / small, "times")
     if is_overloaded:
         pytest.skip(f"the calls were not checked, because a round trip took {after[ROUND_TRIP]:.0f} ms")
