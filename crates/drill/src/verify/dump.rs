@@ -41,9 +41,10 @@ pub async fn dump_region(
     let mut dump = RegionDump { region: region.to_owned(), items: BTreeMap::new() };
     for partition in partitions {
         let id = partition.partition;
-        let pages = pages(cluster, partition, |query| calls::dump(table, query)).await;
-        let pages = pages.with_context(|| format!("cannot dump table {table} in {region}"))?;
-        dump.items.extend(pages.iter().filter_map(|item| stored_item(item, id)));
+        let reduce = |item| stored_item(&item, id);
+        let items = pages(cluster, partition, |query| calls::dump(table, query), reduce).await;
+        let items = items.with_context(|| format!("cannot dump table {table} in {region}"))?;
+        dump.items.extend(items.into_iter().flatten());
     }
     Ok(dump)
 }
@@ -72,19 +73,20 @@ impl Page for EntryPage {
     }
 }
 
-/// Reads all pages of a call for one partition, from its leader or else from a replica.
-pub(super) async fn pages<P: Page>(
+/// Reads all pages of a call for one partition, from its leader or else from a replica. Only what `reduce` returns
+/// for each entry is kept, because a partition can hold gigabytes.
+pub(super) async fn pages<P: Page, T>(
     cluster: &Cluster,
     partition: &PartitionView,
-
     call: impl Fn(&PageQuery) -> Call<P>,
-) -> anyhow::Result<Vec<P::Entry>> {
+    reduce: impl Fn(P::Entry) -> T,
+) -> anyhow::Result<Vec<T>> {
     let mut last = anyhow::anyhow!("partition {} has no replica", partition.partition);
     // The leader of a strong table may be in another region.
     let leader = partition.leader.iter().filter(|node| partition.replicas.contains(node));
     for node in leader.chain(&partition.replicas) {
         let admin = Admin::of_node(cluster, *node)?;
-        match pages_of(&admin, partition.partition, &call).await {
+        match pages_of(&admin, partition.partition, &call, &reduce).await {
             Ok(found) => return Ok(found),
             Err(error) => last = error,
         }
@@ -92,17 +94,17 @@ pub(super) async fn pages<P: Page>(
     Err(last)
 }
 
-pub(super) async fn pages_of<P: Page>(
+pub(super) async fn pages_of<P: Page, T>(
     admin: &Admin,
-
     partition: u64,
     call: impl Fn(&PageQuery) -> Call<P>,
-) -> anyhow::Result<Vec<P::Entry>> {
+    reduce: impl Fn(P::Entry) -> T,
+) -> anyhow::Result<Vec<T>> {
     let mut found = Vec::new();
     let mut query = PageQuery { partition, after: None };
     loop {
         let (listed, next) = admin.send(&call(&query)).await?.into_parts();
-        found.extend(listed);
+        found.extend(listed.into_iter().map(&reduce));
         if next.is_none() || next == query.after {
             return Ok(found);
         }

@@ -65,7 +65,12 @@ async fn entries(
     index: &str,
 ) -> anyhow::Result<Entries> {
     let found = read_all(partitions, |partition| {
-        pages(cluster, partition, move |query| calls::entries(table, index, query))
+        pages(
+            cluster,
+            partition,
+            move |query| calls::entries(table, index, query),
+            std::convert::identity,
+        )
     });
     Ok(found.await?.into_iter().flatten().map(|entry| (entry.key, entry.hash)).collect())
 }

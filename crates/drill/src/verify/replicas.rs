@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use meridian_admin::calls;
-use meridian_admin::types::{self, DigestQuery, IndexDifference};
+use meridian_admin::types::{self, DigestQuery, IndexDifference, PageQuery};
 use meridian_client::cluster_file::Cluster;
 
 use super::dump::pages_of;
@@ -103,11 +103,13 @@ async fn content(
     let name = &partition.table;
     let id = partition.partition;
     if let Some((table, index)) = name.split_once('/') {
-        let entries = pages_of(&admin, id, |query| calls::entries(table, index, query)).await?;
-        return Ok(entries.into_iter().map(|entry| (entry.key, entry.hash)).collect());
+        let call = |query: &PageQuery| calls::entries(table, index, query);
+        let entries = pages_of(&admin, id, call, |entry| (entry.key, entry.hash)).await?;
+        return Ok(entries.into_iter().collect());
     }
-    let items = pages_of(&admin, id, |query| calls::dump(name, query)).await?;
-    Ok(items.into_iter().map(|item| (item.key.to_string(), item.version)).collect())
+    let call = |query: &PageQuery| calls::dump(name, query);
+    let items = pages_of(&admin, id, call, |item| (item.key.to_string(), item.version)).await?;
+    Ok(items.into_iter().collect())
 }
 
 fn differences(first: u64, reference: &Content, node: u64, compared: &Content) -> Vec<String> {

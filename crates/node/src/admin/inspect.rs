@@ -32,6 +32,9 @@ use std::sync::atomic::Ordering;
 const ALIVE_MS_MAX: u64 = 2_000;
 /// The most items in a page of a dump.
 const DUMP_ITEMS: usize = 1_000;
+/// A page of a dump ends once its stored items reach this size. Their JSON can be many times larger, and clients limit
+/// the size of a response.
+const DUMP_BYTES: usize = 2 << 20;
 
 pub(super) fn read_error(error: impl ToString) -> AdminError {
     AdminError::Unavailable(error.to_string())
@@ -337,7 +340,9 @@ fn dump_page(
     let mut items = Vec::new();
     let mut next = None;
     let mut damage = None;
+    let mut bytes = 0;
     let scanned = view.scan(range, &mut |key, value| {
+        bytes += value.len();
         let encoded = layout::encoded_key_of(key);
         match entry(hosted, encoded, value) {
             Ok(entry) => items.push(entry),
@@ -346,7 +351,7 @@ fn dump_page(
                 return Control::Break(());
             }
         }
-        if items.len() < DUMP_ITEMS {
+        if items.len() < DUMP_ITEMS && bytes < DUMP_BYTES {
             return Control::Continue(());
         }
         next = Some(hex::encode(encoded));

@@ -1,10 +1,13 @@
-//! Eventually consistent reads of a region of three nodes.
+//! Eventually consistent reads and dumps in a region of three nodes.
 
 use crate::cluster_tests::backup::jobs::{begin_import, import_of};
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{answered, eventually, get, put};
 use futures_util::future::join_all;
+use meridian_admin::Body;
+use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_admin::types::ItemPage;
 use meridian_api::backend::{Backend, Consistency};
 use meridian_backup::buckets::{BucketStorage, Buckets};
 use meridian_control::region::{ImportCompression, ImportRequest};
@@ -172,4 +175,37 @@ async fn read_all(node: &Node, table: &str, keys: &[String]) -> Vec<Option<bool>
         Some(read.ok()?.ok()?.item.is_some())
     }))
     .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dump_of_large_items_has_small_pages() {
+    let region = Region::start(EngineKind::Lsm).await;
+    let node = region.node(1);
+    let table = node.table("t").unwrap();
+    let partition = table.partitions[0];
+    let is_inside = |key: &String| {
+        let key = Key { partition: AttributeValue::S(key.clone()), sort: None };
+        let catalog = node.context.catalog();
+        catalog.partition_at(table.id, &key.encode().into_bytes()).unwrap().id == partition
+    };
+    for key in (0..).map(|n| format!("k{n}")).filter(is_inside).take(8) {
+        put(node, &key, &"x".repeat(390_000)).await;
+    }
+    let page_sizes = async || {
+        let (mut sizes, mut after) = (Vec::new(), None);
+        loop {
+            let call = AdminCall::Dump { table: "t".into(), partition: partition.0, after };
+            let page = ItemPage::from_json(&node.call(call).await.unwrap());
+            let page = page.unwrap();
+            sizes.push(page.items.len());
+            after = page.next;
+            if after.is_none() {
+                return sizes;
+            }
+        }
+    };
+    let has_all = async || page_sizes().await.iter().sum::<usize>() == 8;
+    eventually("the replica has every item", has_all).await;
+    assert_eq!(page_sizes().await, [6, 2]);
+    region.stop().await;
 }
