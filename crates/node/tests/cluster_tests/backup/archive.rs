@@ -3,8 +3,8 @@
 use crate::cluster_tests::harness::faulty_store::FaultyStore;
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
-    answered, change, definition, delete, eventually, make_table, put, set_recovery, strong_get,
-    within,
+    answered, awake, change, definition, delete, eventually, make_table, put, set_recovery,
+    strong_get, within,
 };
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use futures_util::TryStreamExt;
@@ -87,6 +87,11 @@ pub(crate) async fn latest_ms(node: &Node) -> u64 {
     let table = node.table("t").unwrap();
     let range = node.archive.restorable_window(&table).await.unwrap();
     range.map_or(0, |range| range.latest_ms)
+}
+
+/// A time that no commit so far exceeds. The clocks of the nodes can differ by some milliseconds.
+pub(crate) fn latest_clock_ms(region: &Region) -> u64 {
+    region.nodes.values().map(|node| node.now_ms()).max().unwrap()
 }
 
 /// The objects of the table `t`.
@@ -188,6 +193,7 @@ async fn turning_recovery_off_lets_the_change_log_go() {
         let hosted = region.nodes.values().flat_map(|node| node.context.hosting.partitions());
         hosted.filter(|one| one.replica.marks().keeps_changes()).count()
     };
+    eventually("node 2 knows the table", async || region.node(2).table("t").is_some()).await;
     set_recovery(region.node(1), Some(1)).await;
     eventually("the archive has begun", async || latest_ms(region.node(2)).await > 0).await;
     assert!(readers() > 0);
@@ -204,6 +210,13 @@ async fn idle_partitions_upload_no_watermarks_of_their_own() {
         Region::start_with(EngineKind::Memory, Arc::clone(&store) as _, READBACK_INTERVAL).await;
     let node = region.node(1);
     set_recovery(node, Some(1)).await;
+    // An unused partition would fall asleep once its base backup has been read back.
+    let mut keepers = Vec::new();
+    for partition in &node.table("t").unwrap().partitions {
+        for member in region.nodes.values() {
+            keepers.push(awake(member, *partition).await.sleep_state.keep_awake());
+        }
+    }
     put(node, "k", "idle").await;
     let mut at_ms = 0;
     // A new leader uploads its own once.

@@ -1,6 +1,6 @@
 //! Archives read from the object store alone: by another cluster, by a comparison, with all settings.
 
-use crate::cluster_tests::backup::archive::{Content, content, latest_ms};
+use crate::cluster_tests::backup::archive::{Content, content, latest_clock_ms, latest_ms};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
     answered, change, delete, eventually, make_table, put, set_recovery, write_with_retries,
@@ -68,7 +68,7 @@ pub(crate) async fn archived(region: &Region) -> (Content, u64) {
         put(node, &format!("k{n}"), "one").await;
         now.insert(format!("k{n}"), "one".to_owned());
     }
-    let at_ms = node.now_ms();
+    let at_ms = latest_clock_ms(region);
     eventually("it is archived", async || latest_ms(node).await > at_ms).await;
     (now, at_ms)
 }

@@ -1,5 +1,6 @@
 //! Exports and imports of a whole region, over leaders that stop.
 
+use crate::cluster_tests::backup::archive::latest_clock_ms;
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
@@ -178,7 +179,13 @@ async fn an_export_is_imported_into_an_equal_table_over_leaders() {
     delete(region.node(1), "k50").await;
     expected.remove("k50");
     let full = export_of(ExportScope::Full { at_ms: None }, "full");
+    let await_clocks = async |ms: u64| {
+        let has_passed = async || region.nodes.values().all(|node| node.now_ms() > ms);
+        eventually("every clock has passed that time", has_passed).await;
+    };
+    await_clocks(latest_clock_ms(&region)).await;
     let export = begin_export(region.node(2), full).await;
+    await_clocks(export.at_ms).await;
     // What comes later is not in it.
     put(region.node(1), "later", "x").await;
     let stopped = leader(&region);

@@ -22,7 +22,8 @@ use meridian_node::admin::operations::Kind;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-const DEADLINE: Duration = Duration::from_secs(5);
+/// A stall is shown after 3 s, and a late check counts for up to 3 s. Some check must fall before the deadline.
+const DEADLINE: Duration = Duration::from_secs(8);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_operations_are_reported_and_given_up_by_a_later_leader() {
@@ -37,13 +38,11 @@ async fn stalled_operations_are_reported_and_given_up_by_a_later_leader() {
     stage.archive.set(Fault::Rejects("watermark"));
     let backup = begin_backup(node, "stalled").await;
     restore_missing_objects(node).await;
-    stage.bucket.set(Fault::Hangs);
-    let export = begin_export(node, export_of(ExportScope::Full { at_ms: None }, "out")).await;
-    let import = begin_import(node, import_of("new", "in")).await;
-    stage.bucket.set(Fault::None);
     // Its first chunk waits for minutes.
     let bulk_put = start_bulk_put(&stage, 1).await;
     stage.bucket.set(Fault::Hangs);
+    let export = begin_export(node, export_of(ExportScope::Full { at_ms: None }, "out")).await;
+    let import = begin_import(node, import_of("new", "in")).await;
     change_leader(&stage.nodes(), super::REGION).await;
     eventually("a stall is shown before the deadline", async || {
         let stalled = status(node).await.stalled_operations;
@@ -57,7 +56,7 @@ async fn stalled_operations_are_reported_and_given_up_by_a_later_leader() {
         let failed =
             listed(node, |it| it.id.starts_with(kind.verb()) && it.state == OperationState::Failed)
                 .await;
-        assert!(failed.progress.contains("made no progress for 5 s"), "{failed:?}");
+        assert!(failed.progress.contains("made no progress for 8 s"), "{failed:?}");
     }
     let Some((_, ExportOutcome::Failed(failure))) = exported(node, export).await.ended else {
         panic!()

@@ -3,7 +3,7 @@
 use super::await_state;
 use super::stage::Stage;
 use crate::cluster_tests::backup::archive::begin_restore;
-use crate::cluster_tests::harness::testing::{answered, change, definition, eventually};
+use crate::cluster_tests::harness::testing::{answered, awake, change, definition, eventually};
 use meridian_admin::types::{OperationState, RestoreJobRequest, RestorePurpose, TableSplitRequest};
 use meridian_api::backend::Backend;
 use meridian_backup::restore::jobs as restore_jobs;
@@ -72,8 +72,8 @@ async fn check_split(stage: &Stage) {
     // The claims keep every replica from concluding the split.
     let mut claims = Vec::new();
     for member in stage.nodes() {
-        let claim = || Splitter::claim(&member.splits, &member.context.hosting.partition(parent)?);
-        claims.push(answered(async || claim().ok_or("not hosted")).await);
+        let claim = async || Splitter::claim(&member.splits, &awake(&member, parent).await);
+        claims.push(answered(async || claim().await.ok_or("it is claimed")).await);
     }
     let is_splitting = || node.table("t").unwrap().has_split_in_progress();
     eventually("the split has begun", async || {

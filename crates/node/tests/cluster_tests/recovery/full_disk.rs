@@ -1,7 +1,7 @@
 //! Nodes that are short of disk.
 
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
-use crate::cluster_tests::harness::testing::{TIMEOUT, answered, eventually, get, put};
+use crate::cluster_tests::harness::testing::{TIMEOUT, answered, eventually, get, put, strong_get};
 use meridian_admin::Body;
 use meridian_api::backend::{Backend, BackendError};
 use meridian_model::{AttributeValue, Item, Key};
@@ -107,8 +107,8 @@ async fn deletes_are_accepted_while_half_of_the_reserve_is_left() {
     shrink(FREE_MIN / 2 - 1, |node| node.context.disk_space.refuses_deletes()).await;
     let refused = try_write(region.node(2), "second", Action::Delete).await;
     assert_eq!(refused, Err(BackendError::ShortOfDisk));
-    assert_eq!(get(region.node(1), "first").await, None);
-    assert_eq!(get(region.node(1), "second").await.as_deref(), Some("v"));
+    assert_eq!(strong_get(region.node(1), "t", "first").await, None);
+    assert_eq!(strong_get(region.node(1), "t", "second").await.as_deref(), Some("v"));
     region.stop().await;
 }
 

@@ -28,6 +28,8 @@ async fn the_log_and_the_items_of_a_replica_that_is_gone_go() {
     let partition = gone.partitions[0];
     let node = region.node(3);
     let group = GroupId::Partition(partition).to_u64();
+    // The removal deletes the log last, and would take the one below with it.
+    eventually("the replica is removed", async || !node.context.log.has_group(group)).await;
     let vote = LogRecord::Vote { group, bytes: vec![1] };
     let entry = LogRecord::Entry { group, index: 1, term: 1, payload: vec![1] };
     node.context.log.write_durably(vec![vote, entry]).await.unwrap();
@@ -63,6 +65,7 @@ async fn the_log_and_the_items_of_a_replica_that_is_gone_go() {
 async fn a_replica_that_was_given_back_keeps_its_data() {
     let region = Region::start(EngineKind::Lsm).await;
     let node = region.node(3);
+    eventually("the node knows the table", async || node.table("t").is_some()).await;
     let partition = node.table("t").unwrap().partitions[0];
     let has_data = || node.context.engine.get(&layout::header_key(partition)).unwrap().is_some();
     eventually("the replica has applied an entry", async || has_data()).await;

@@ -108,10 +108,18 @@ async fn each_of_two_voters_survives_the_loss_of_the_other_with_every_write() {
         fleet.start_auto(lost, &[survivor]).await;
         fleet.is_ready().await;
         eventually("both vote again", async || {
-            let groups = fleet.node(lost).context.hosting.groups();
-            let mut statuses = groups.iter().map(|group| group.status());
-            statuses
-                .all(|it| it.is_membership_applied && it.configs.len() == 1 && it.voters.len() == 2)
+            let node = &fleet.node(lost).context;
+            // A node is ready before it has been given its partitions.
+            let has_partitions = node
+                .control
+                .region_state()
+                .partitions()
+                .values()
+                .all(|it| it.replicas.voters.len() == 2 && node.hosting.has_replica(it.id));
+            has_partitions
+                && node.hosting.groups().iter().map(|group| group.status()).all(|it| {
+                    it.is_membership_applied && it.configs.len() == 1 && it.voters.len() == 2
+                })
         })
         .await;
     }

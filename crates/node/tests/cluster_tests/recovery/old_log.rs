@@ -27,7 +27,7 @@ async fn a_group_that_writes_little_does_not_hold_the_log() {
     }
     for id in 1..=3 {
         let node = region.node(id);
-        assert!(node.context.log.usage().bytes > BYTES, "{}", node.context.log.usage().bytes);
+        eventually("its log has the writes", async || node.context.log.usage().bytes > BYTES).await;
         eventually("its old segments go", async || {
             // A segment goes with the next write.
             put(node, "last", "v").await;
