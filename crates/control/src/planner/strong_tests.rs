@@ -368,6 +368,37 @@ fn a_conversion_can_be_cancelled_until_every_region_has_joined() {
 }
 
 #[test]
+fn the_tables_of_a_conversion_pass_its_point_of_no_return_together() {
+    let ledger = TableId(ORDERS.0 + 1);
+    let of_ledger = |change| global::Command::Strong {
+        name: "ledger".to_owned(),
+        table: ledger,
+        since_ms: 1,
+        change,
+    };
+    for joined in 0..=REGIONS.len() {
+        let mut global = cluster(FeatureLevel::LATEST);
+        let mut record = record();
+        if let StrongChange::Record { strong, .. } = &mut record {
+            strong.is_converting = true;
+            strong.together = vec![ORDERS, ledger];
+        }
+        global.done(command(record.clone()));
+        global.done(of_ledger(record));
+        for region in &REGIONS[..joined] {
+            global.done(command(StrongChange::Joined { region: (*region).to_owned() }));
+        }
+        if joined == REGIONS.len() {
+            assert_eq!(global.refused(of_ledger(StrongChange::Cancel)), global::Refusal::Strong);
+            continue;
+        }
+        global.done(of_ledger(StrongChange::Cancel));
+        let keepers = global.state.strong_tables().map(|(_, _, strong)| strong.phase.keeper());
+        assert_eq!(Vec::from_iter(keepers), [Some(REGIONS[0]); 2]);
+    }
+}
+
+#[test]
 fn the_keeper_decides_between_the_end_and_the_cancellation_of_a_reversal() {
     let mut joiner = Joiner::new();
     let proof = ReadyReplicas { regional: [ORDERS].into(), ..ReadyReplicas::default() };
@@ -443,18 +474,14 @@ fn tables_are_shared_and_resumed_all_together_or_not_at_all() {
     strong.together.clone_from(&tables);
     let snapshot =
         crate::table::GlobalSnapshot { replicas, strong: Some(strong), ..Default::default() };
-    for table in tables.iter().copied() {
-        region.done(region::Command::ShareDecided {
-            table,
-            attempt: 1,
-            global: Some(snapshot.clone()),
-        });
-    }
-    region.done(region::Command::Strong(StrongCommand::Resume {
-        table: tables[1],
-        since_ms: 1,
-        round: 0,
-    }));
+    let decide =
+        |table| region::Command::ShareDecided { table, attempt: 1, global: Some(snapshot.clone()) };
+    let resume =
+        region::Command::Strong(StrongCommand::Resume { table: tables[1], since_ms: 1, round: 0 });
+    region.done(decide(tables[1]));
+    assert_eq!(region.refused(resume.clone()), Refusal::Replicated);
+    region.done(decide(tables[0]));
+    region.done(resume);
     for id in tables {
         let strong = region.state.table_by_id(id).unwrap().strong().unwrap();
         assert!(strong.phase == Phase::Shared && strong.round == 1 && strong.together.is_empty());

@@ -4,7 +4,8 @@
 //!
 //! - A table stops being strong only in the region that keeps it, by the phase `Ended`. A global state that lacks the
 //!   conversion changes nothing.
-//! - The keeper's log decides between the end of a reversal and its cancellation.
+//! - The keeper's log decides between the end of a reversal and its cancellation, which applies to all tables of the
+//!   reversal or to none.
 //!
 //! Tested by `planner/strong_tests.rs`.
 
@@ -114,6 +115,14 @@ impl RegionState {
         self.strong_of(partition).is_some()
     }
 
+    /// The table, followed by this catalog's other tables that are converted or reverted together with it.
+    pub fn changing_together<'s>(&'s self, table: &'s TableRecord) -> Vec<&'s TableRecord> {
+        let strong = table.global.as_ref().and_then(|global| global.strong.as_ref());
+        let ids = strong.into_iter().flat_map(|strong| &strong.together);
+        let others = ids.filter(|id| **id != table.id).filter_map(|id| self.table_by_id(*id));
+        std::iter::once(table).chain(others).collect()
+    }
+
     pub(super) fn change_strong(&mut self, command: &StrongCommand) -> CommandResult {
         match command {
             StrongCommand::Join { name, table, definition, global, created_ms, map } => {
@@ -145,19 +154,24 @@ impl RegionState {
             }
             StrongCommand::Resume { table: id, since_ms, round } => {
                 let ending = Phase::Ending { keeper: self.name().to_owned() };
-                let global = self.table_mut(*id)?.global.as_mut();
-                let strong = global.and_then(|global| global.strong.as_mut());
-                let strong = strong
-                    .filter(|it| (it.since_ms, it.round, &it.phase) == (*since_ms, *round, &ending))
-                    .ok_or(Refusal::Replicated)?;
-                let together = strong.together.clone();
-                strong.resume();
-                for other in &together {
-                    let global = self.table_mut(*other).ok().and_then(|it| it.global.as_mut());
-                    if let Some(strong) = global.and_then(|global| global.strong.as_mut())
-                        && strong.phase == ending
-                        && strong.together == together
-                    {
+                let table = self.table_by_id(*id).ok_or(Refusal::TableNotFound)?;
+                let strong = table.strong().ok_or(Refusal::Replicated)?;
+                // The catalog learns of a reversal, and ends it, table by table.
+                let is_returning = |member: &TableRecord| {
+                    member
+                        .strong()
+                        .is_some_and(|it| it.phase == ending && it.together == strong.together)
+                };
+                let members = self.changing_together(table);
+                if strong.since_ms != *since_ms
+                    || strong.round != *round
+                    || !members.iter().copied().all(is_returning)
+                {
+                    return Err(Refusal::Replicated);
+                }
+                for member in Vec::from_iter(members.iter().map(|member| member.id)) {
+                    let global = self.table_mut(member)?.global.as_mut();
+                    if let Some(strong) = global.and_then(|global| global.strong.as_mut()) {
                         strong.resume();
                     }
                 }

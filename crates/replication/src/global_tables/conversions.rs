@@ -20,7 +20,6 @@ use meridian_control::strong::{Phase, Strong};
 use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
 use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replica::health::observe::{Scope, observe_region};
-use std::collections::BTreeSet;
 
 const IS_STRONG: &str = "the table is strongly consistent; UpdateTable returns it to one region";
 const HAS_LEFT: &str =
@@ -73,9 +72,8 @@ impl Conversion {
             }
             (Phase::Abandoned, _) => ("the table is being deleted".to_owned(), false),
         };
-        let others = strong.together.iter().filter(|id| **id != table.id);
-        let others =
-            Vec::from_iter(others.filter_map(|id| Some(state.table_by_id(*id)?.name.as_str())));
+        let others = state.changing_together(table).into_iter().skip(1);
+        let others = Vec::from_iter(others.map(|other| other.name.as_str()));
         if others.is_empty() {
             return Some(Conversion { progress, is_cancellable });
         }
@@ -116,25 +114,14 @@ impl Replication {
         if strong.phase != Phase::Shared {
             return self.cancel_reversal(table, strong).await;
         }
-        let mut commands = vec![command(table, strong, StrongChange::Cancel)];
-        for (name, record, other) in self.node.control.global_state().strong_tables() {
-            if record.table != table.id && other.together.contains(&table.id) {
-                commands.push(global::Command::Strong {
-                    name: name.clone(),
-                    table: record.table,
-                    since_ms: other.since_ms,
-                    change: StrongChange::Cancel,
-                });
-            }
-        }
-        match self.node.control.global(&atomically(commands)).await {
+        match self.node.control.global(&command(table, strong, StrongChange::Cancel)).await {
             Ok(Err(global::Refusal::Strong)) => Err(too_late_error(IS_STRONG)),
             done => admin_result(done).map(drop),
         }
     }
 
-    /// Whether the catalog's voters of a table may be reported as joined. A reversal removes voters from the groups
-    /// but not from the catalogs, which lag after its cancellation.
+    /// Whether the catalog's voters of a table, and of those converted together with it, may be reported as joined. A
+    /// reversal removes voters from the groups but not from the catalogs, which lag after its cancellation.
     pub(super) async fn confirms_voters(
         &self,
         global: &GlobalState,
@@ -149,9 +136,13 @@ impl Replication {
         if !has_all_regions || table.strong().is_none_or(|strong| strong.round == 0) {
             return true;
         }
-        let scope = Scope::Some(table.strong_partitions().map(GroupId::Partition).collect());
+        let mut partitions = Vec::new();
+        for member in state.changing_together(table) {
+            partitions.extend(member.strong_partitions());
+        }
+        let scope = Scope::Some(partitions.iter().copied().map(GroupId::Partition).collect());
         let seen = observe_region(&self.node, &scope).await;
-        table.strong_partitions().all(|id| {
+        partitions.into_iter().all(|id| {
             let both = state.partitions().get(&id).zip(seen.groups.get(&GroupId::Partition(id)));
             both.is_some_and(|(record, (_, observed))| {
                 observed.configs.len() == 1 && observed.voters().iter().eq(&record.replicas.voters)
@@ -167,9 +158,10 @@ impl Replication {
         let global = self.confirmed_state_with(Feature::ConversionChanges).await?;
         // A group that shrinks after this check grows again, as in a conversion.
         let state = self.node.control.region_state();
-        let mut partitions = BTreeSet::from_iter(table.partitions.iter().copied());
-        for other in strong.together.iter().filter_map(|id| state.table_by_id(*id)) {
-            partitions.extend(&other.partitions);
+        let members = state.changing_together(table);
+        let mut partitions = Vec::new();
+        for member in &members {
+            partitions.extend(member.partitions.iter().copied());
         }
         for id in partitions {
             if id.is_cluster_wide() && self.is_regional(&state, id).await {
@@ -188,9 +180,14 @@ impl Replication {
             }
             done => admin_result(done)?,
         };
-        // If this fails, the region's leader proposes the same change.
-        let change = StrongChange::Resume { round: round.saturating_add(1) };
-        let _ = self.node.control.global(&command(table, strong, change)).await;
+        let mut commands = Vec::new();
+        for member in members {
+            let Some(strong) = member.strong() else { continue };
+            let change = StrongChange::Resume { round: strong.round.saturating_add(1) };
+            commands.push(command(member, strong, change));
+        }
+        // If this fails, the region's leader proposes the same changes.
+        let _ = self.node.control.global(&atomically(commands)).await;
         Ok(())
     }
 }

@@ -4,6 +4,7 @@
 //!
 //! - The record of a strong table stays until every other region has deleted its copy or has been removed, so a
 //!   region that was away always learns that the table left it.
+//! - The tables of one conversion end it in the same entry, and are cancelled or reverted only as a whole until then.
 //!
 //! Tested by `planner/strong_tests.rs`.
 
@@ -29,7 +30,7 @@ pub enum StrongChange {
     },
     /// The home region publishes the partitions that the others are to join.
     Partitions(Vec<StrongPartition>),
-    /// The region has its voters in every partition.
+    /// The region has its voters in every partition of all tables of the conversion.
     Joined {
         region: String,
     },
@@ -48,7 +49,7 @@ pub enum StrongChange {
         #[serde(with = "stored::id_list")]
         together: Vec<TableId>,
     },
-    /// Returns a table that is still being converted to its home region.
+    /// Returns all tables of an unfinished conversion to their home region.
     Cancel,
     /// The keeper's catalog has cancelled a reversal, and begun this round.
     Resume {
@@ -141,11 +142,32 @@ impl GlobalState {
             self.check_new_strong(name, &table)?;
             return Ok(self.store_strong(name, table));
         };
+        let mut others = BTreeMap::new();
+        if matches!(change, StrongChange::Joined { .. } | StrongChange::Cancel) {
+            others = self.unfinished_conversion(&table);
+            others.remove(name);
+        }
         table.change_strong(change)?;
+        others.values_mut().try_for_each(|other| other.change_strong(change))?;
+        for (name, other) in others {
+            self.store_strong(&name, other);
+        }
         if let StrongChange::Left { region } = change {
             self.settings_copies.withdraw_offer(id, region, since_ms);
         }
         Ok(self.store_strong(name, table))
+    }
+
+    /// All records of the table's conversion, by name; none once that has ended.
+    fn unfinished_conversion(&self, table: &GlobalTable) -> BTreeMap<String, GlobalTable> {
+        let Some(own) = table.strong.as_ref().filter(|strong| strong.is_converting) else {
+            return BTreeMap::new();
+        };
+        let members = self.strong_tables().filter(|(_, other, strong)| {
+            strong.since_ms == own.since_ms
+                && (other.table == table.table || own.together.contains(&other.table))
+        });
+        members.map(|(name, other, _)| (name.clone(), other.clone())).collect()
     }
 
     fn check_new_strong(&self, name: &str, table: &GlobalTable) -> Result<(), Refusal> {

@@ -82,9 +82,10 @@ async fn a_conversion_of_several_tables_claims_nothing_early_and_is_cancelled_as
         change: meridian_control::global::StrongChange::Joined { region: region(2) },
     };
     answered(async || home.context.change_globally(&joined).await).await;
-    eventually("the home region knows that", async || {
+    eventually("the report applies to both tables", async || {
         let global = home.context.control.global_state();
-        global.tables()["t"].status_in(&region(2)) == Some(ReplicaStatus::Active)
+        let status = |name: &str| global.tables()[name].status_in(&region(2));
+        TABLES.map(status) == [Some(ReplicaStatus::Active); 2]
     })
     .await;
     for facts in meridian_monitors::readiness::view(&home.context).global_tables {
