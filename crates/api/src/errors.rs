@@ -345,6 +345,9 @@ fn global_refusal_error(refusal: global::Refusal, table: &str) -> ApiError {
             "The change is not possible for global tables with MultiRegionConsistency set to STRONG. \
              Table: {table}"
         )),
+        Refusal::UnfinishedConversion { .. } => {
+            resource_in_use_error(&format!("Table {table} cannot return to one region: {refusal}."))
+        }
         Refusal::LastReplica => invalid_parameter_error("The last replica cannot be deleted"),
         Refusal::LimitExceeded => too_many_tables_error(),
         Refusal::Definition(_)

@@ -422,6 +422,14 @@ pub enum Refusal {
     Partial,
     #[error("{region} is a witness, which has no tables and takes no traffic")]
     Witness { region: String },
+    /// A reversal has only some tables of an unfinished conversion, or has others too.
+    #[error(
+        "the conversion of {} has not finished, and can be reverted only as a whole and without other tables; wait for \
+         it, or run `meridian admin table revert {} --in {keeper}`",
+        tables.join(", "),
+        tables.join(",")
+    )]
+    UnfinishedConversion { tables: Vec<String>, keeper: String },
 }
 
 pub type CommandResult = Result<Done, Refusal>;

@@ -174,10 +174,13 @@ pub(super) async fn revert(
     match node.replication.make_regional(&shared).await {
         Ok(()) => Ok(StrongConversion::default()),
         Err(ChangeError::Global(Refusal::Strong)) => Err(AdminError::Refused(
-            "nothing was reverted, because one of the tables is being converted together with others, or has begun \
-             to leave this region; see `meridian admin operations`"
+            "nothing was reverted, because one of the tables has begun to leave this region; see \
+             `meridian admin operations`"
                 .to_owned(),
         )),
+        Err(ChangeError::Global(refusal @ Refusal::UnfinishedConversion { .. })) => {
+            Err(AdminError::Refused(format!("nothing was reverted, because {refusal}")))
+        }
         Err(error) => Err(change_error(error)),
     }
 }

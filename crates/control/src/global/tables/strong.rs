@@ -142,6 +142,9 @@ impl GlobalState {
             self.check_new_strong(name, &table)?;
             return Ok(self.store_strong(name, table));
         };
+        if let StrongChange::Revert { keeper, together } = change {
+            self.check_reversal(&table, keeper, together)?;
+        }
         let mut others = BTreeMap::new();
         if matches!(change, StrongChange::Joined { .. } | StrongChange::Cancel) {
             others = self.unfinished_conversion(&table);
@@ -156,6 +159,22 @@ impl GlobalState {
             self.settings_copies.withdraw_offer(id, region, since_ms);
         }
         Ok(self.store_strong(name, table))
+    }
+
+    /// Refuses a reversal of a table that is still being converted, unless it has exactly the tables of that conversion.
+    fn check_reversal(
+        &self,
+        table: &GlobalTable,
+        keeper: &str,
+        together: &[TableId],
+    ) -> Result<(), Refusal> {
+        let differs =
+            |it: &Strong| it.is_converting && it.phase == Phase::Shared && it.together != together;
+        if !table.strong.as_ref().is_some_and(differs) {
+            return Ok(());
+        }
+        let tables = self.unfinished_conversion(table).into_keys().collect();
+        Err(Refusal::UnfinishedConversion { tables, keeper: keeper.to_owned() })
     }
 
     /// All records of the table's conversion, by name; none once that has ended.
@@ -309,12 +328,6 @@ impl GlobalTable {
                         if stays { ReplicaStatus::Active } else { ReplicaStatus::Deleting };
                     self.set_status(region, status);
                 }
-            }
-            // The other tables of the conversion would wait for this one to join.
-            StrongChange::Revert { together, .. }
-                if strong.is_converting && strong.together != *together =>
-            {
-                return Err(Refusal::Strong);
             }
             StrongChange::Revert { keeper, together } => {
                 if strong.phase == Phase::Shared {

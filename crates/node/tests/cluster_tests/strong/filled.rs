@@ -100,6 +100,13 @@ async fn a_conversion_of_several_tables_claims_nothing_early_and_is_cancelled_as
     })
     .await;
 
+    let refusal = answered(async || match home.make_regional("t").await {
+        Err(ChangeError::Global(refusal)) => Ok(refusal.to_string()),
+        other => Err(other.map(drop)),
+    })
+    .await;
+    assert!(refusal.ends_with("`meridian admin table revert t,u --in region-1`"), "{refusal}");
+
     let is_cancelled =
         || home.table("t").unwrap().strong().is_none_or(|it| it.phase.keeper().is_some());
     change(async || cancel_operation(home, "convert/region-1/t").await, is_cancelled).await;
