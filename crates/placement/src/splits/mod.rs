@@ -10,6 +10,7 @@ mod overdue;
 mod policy;
 pub mod procedure;
 mod strong;
+mod throughput;
 pub mod whole_table;
 
 use crate::splits::procedure::Splits;

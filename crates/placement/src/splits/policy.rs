@@ -1,10 +1,9 @@
 //! Decides which partitions are due to split.
 
 use super::procedure::{Cause, obstacle};
+use super::throughput::is_too_wide;
 use meridian_base::PartitionId;
-use meridian_control::partition_count::for_throughput;
-use meridian_control::region::{IndexRecord, PartitionRecord, RegionState};
-use meridian_model::KeyRange;
+use meridian_control::region::{PartitionRecord, RegionState};
 use meridian_partition::split::boundary;
 use meridian_replica::context::NodeContext;
 use meridian_replica::partitions::hosting::HostedPartition;
@@ -68,7 +67,7 @@ impl Policy {
     ) -> Option<Cause> {
         let is_large = hosted.replica.header().item_bytes >= node.options.splits.bytes;
         let is_hot = self.0.get(&record.id).is_some_and(|rate| rate.hot_windows >= WINDOWS);
-        let is_wide = is_too_wide(node, state, record);
+        let is_wide = is_too_wide(node, state, record, 1);
         let strong = state.table_by_id(record.table).and_then(|table| table.strong());
         let is_converted = !record.id.is_cluster_wide()
             && strong.is_some_and(|strong| strong.phase.keeper().is_none());
@@ -92,19 +91,4 @@ impl Policy {
         let key = boundary::by_requests(&hosted.spec, &sample)?;
         record.range.split_at(&key).map(|_| Cause::Load(key))
     }
-}
-
-/// Whether the table has fewer partitions than its provisioned throughput needs, and this partition covers more than its
-/// share of the hash range.
-fn is_too_wide(node: &NodeContext, state: &RegionState, record: &PartitionRecord) -> bool {
-    let Some(table) = state.table_by_id(record.table) else { return false };
-    let Some(base) = state.base_table(table) else { return false };
-    let index = base.indexes.iter().find(|index| index.id == table.id).map(IndexRecord::name);
-    let needed = for_throughput(
-        &base.in_region(&node.options.region).definition,
-        index,
-        state.nodes().len(),
-    );
-    table.partitions.len() < needed as usize
-        && record.range.hash_width() * u128::from(needed) > KeyRange::full().hash_width()
 }

@@ -9,7 +9,7 @@
 //! - A strong partition is sealed only after every catalog of its table has recorded the children.
 
 use super::errors::{Obstacle, StepError};
-use super::strong;
+use super::{strong, throughput};
 use meridian_base::{GroupId, Incarnation, NodeId, PartitionId};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{
@@ -304,8 +304,10 @@ impl Splitter {
         let parent = record.id;
         let expected_epoch = record.epoch;
         let leader = self.splits.node.id();
-        let begin =
-            SplitCommand::Begin { parent, expected_epoch, key, leader, is_intermediate: false };
+        let node = &self.splits.node;
+        let is_intermediate =
+            throughput::is_intermediate(node, &node.control.region_state(), record);
+        let begin = SplitCommand::Begin { parent, expected_epoch, key, leader, is_intermediate };
         let begun = self.splits.propose(begin).await?;
         let state = self.splits.node.control.region_state();
         let record =

@@ -125,7 +125,7 @@ pub enum SplitCommand {
         key: Vec<u8>,
         #[serde(with = "stored::id")]
         leader: NodeId,
-        /// In a table that is becoming strong: the children keep regional ids. Only releases up to 0.5.0 set it.
+        /// In a table that is becoming strong: the children keep regional ids. Set only below `Feature::StrongSplits`.
         #[serde(default, skip_serializing_if = "stored::is_default")]
         is_intermediate: bool,
     },

@@ -133,7 +133,17 @@ async fn a_table_that_is_regional_again_splits_sleeps_and_can_be_converted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_conversion_gives_a_table_the_partitions_for_its_warm_throughput() {
-    let cluster = start(&[1, 2, 3], |_| ()).await;
+    convert_with_warm_throughput(start(&[1, 2, 3], |_| ()).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_conversion_splits_for_warm_throughput_before_the_upgrade_is_finalized() {
+    let cluster = Cluster::start_at(FeatureLevel(4), 3, |it| it.options.partitions = 1).await;
+    cluster.make_table().await;
+    convert_with_warm_throughput(cluster).await;
+}
+
+async fn convert_with_warm_throughput(cluster: Cluster) {
     let home = cluster.node(1);
     let warm = Some(Throughput { read_units: 12_000, write_units: 8_000 });
     let raise = async || home.update_table("t", TableSettings { warm, ..Default::default() }).await;
