@@ -129,8 +129,13 @@ impl RegionState {
                 if global.strong.as_ref().is_none_or(|strong| strong.partitions.is_empty()) {
                     return Err(Refusal::StalePlacement);
                 }
+                let mut definition = TableDefinition::clone(definition);
+                if definition.ttl.is_none() {
+                    // The partitions may not have stopped their expiry yet.
+                    definition.ttl = map.as_ref().and_then(|map| map.ttl.clone());
+                }
                 let new = NewTable {
-                    definition,
+                    definition: &definition,
                     partitions: &[],
                     forced: Some(*table),
                     global: Some(global),

@@ -53,6 +53,9 @@ pub struct PartitionMap {
     pub records: BTreeMap<PartitionId, PartitionRecord>,
     #[serde(with = "stored::id_map")]
     pub splits: BTreeMap<PartitionId, Split>,
+    /// The time to live attribute, which the catalog keeps for as long as a partition may expire items.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<String>,
 }
 
 impl PartitionMap {
@@ -95,6 +98,7 @@ impl RegionState {
             routed: table.partitions.clone(),
             records: records.map(|record| (record.id, PartitionRecord::clone(record))).collect(),
             splits: table.strong_splits().map(|(parent, split)| (parent, split.clone())).collect(),
+            ttl: table.definition.ttl.clone(),
         })
     }
 

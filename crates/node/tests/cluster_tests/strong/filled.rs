@@ -185,6 +185,38 @@ async fn items_expire_in_every_region_until_a_catalog_shows_time_to_live_as_disa
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_joining_region_shows_time_to_live_as_disabled_only_once_expiry_has_stopped() {
+    let cluster = start(&[1, 2, 3], |_| ()).await;
+    let home = cluster.node(1);
+    let joiner = cluster.node(2);
+    let all_have = |node: &Node, attribute: Option<&str>| {
+        let settings = settings(node);
+        settings.iter().flatten().filter(|it| it.attribute.as_deref() == attribute).count() == 2
+    };
+    enable(home).await;
+    joiner.context.tasks.set_suspended("global tables", true);
+    let convert = async || home.make_strong("t", vec![region(2), region(3)], None).await;
+    change(convert, || home.table("t").unwrap().strong().is_some()).await;
+    eventually("the published partitions expire items", async || {
+        home.table("t").unwrap().strong().is_some_and(|it| !it.partitions.is_empty())
+            && all_have(home, Some("at"))
+    })
+    .await;
+
+    let disable = TableSettings { ttl: Setting::Unset, ..TableSettings::default() };
+    let is_requested =
+        || joiner.context.control.global_state().tables()["t"].definition.ttl.is_none();
+    change(async || home.update_table("t", disable.clone()).await, is_requested).await;
+    joiner.context.tasks.set_suspended("global tables", false);
+    eventually("it is shown as disabled", async || {
+        joiner.table("t").is_some_and(|it| it.definition.ttl.is_none())
+    })
+    .await;
+    assert!(cluster.nodes.iter().any(|node| node.table("t").is_some() && all_have(node, None)));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn time_to_live_follows_a_global_record_whose_versions_have_begun_again() {
     let cluster = three_replicas().await;
     let home = cluster.node(1);
