@@ -171,8 +171,9 @@ impl Drain {
             }
         }
         for (ancestor, descendants) in &descendants {
-            self.copy_decisions(node, *ancestor, descendants).await?;
-            self.copy_token_records(node, *ancestor, descendants).await?;
+            self.copy(node, *ancestor, descendants, Transact::ListDecisions(None)).await?;
+            // A table has token records if it was replicated asynchronously until recently.
+            self.copy(node, *ancestor, descendants, Transact::ListTokenRecords(None)).await?;
         }
         Ok(())
     }
@@ -198,46 +199,36 @@ impl Drain {
         }
     }
 
-    /// A decision names no key, so every descendant gets a copy.
-    async fn copy_decisions(
+    /// Copies an ancestor's decisions or token records to its descendants. `list` requests the first page.
+    async fn copy(
         &self,
         node: &NodeContext,
         ancestor: PartitionId,
         descendants: &[&PartitionRecord],
+        mut list: Transact,
     ) -> Result<(), DrainError> {
-        let mut after = None;
         loop {
-            let response = self.send(node, ancestor, Transact::ListDecisions(after)).await?;
-            let TransactResponse::Decisions(page) = response else {
-                return Err(DrainError::UnexpectedResponse(ancestor));
+            let mut stores = Vec::new();
+            list = match self.send(node, ancestor, list).await? {
+                TransactResponse::Decisions(page) => {
+                    let Some(last) = page.last() else { return Ok(()) };
+                    // A decision names no key, so every descendant gets a copy.
+                    stores.resize(descendants.len(), Transact::StoreDecisions(page.clone()));
+                    Transact::ListDecisions(Some(last.id))
+                }
+                TransactResponse::Records(page) => {
+                    let Some(last) = page.last() else { return Ok(()) };
+                    for descendant in descendants {
+                        let mut records = page.clone();
+                        records.retain(|record| descendant.range.contains(&record.key));
+                        stores.push(Transact::StoreTokenRecords(records));
+                    }
+                    Transact::ListTokenRecords(Some(last.clone()))
+                }
+                _ => return Err(DrainError::UnexpectedResponse(ancestor)),
             };
-            let Some(last) = page.last() else { return Ok(()) };
-            after = Some(last.id);
-            for descendant in descendants {
-                self.send(node, descendant.id, Transact::StoreDecisions(page.clone())).await?;
-            }
-        }
-    }
-
-    /// A table has token records if it was replicated asynchronously until recently.
-    async fn copy_token_records(
-        &self,
-        node: &NodeContext,
-        ancestor: PartitionId,
-        descendants: &[&PartitionRecord],
-    ) -> Result<(), DrainError> {
-        let mut after = None;
-        loop {
-            let response = self.send(node, ancestor, Transact::ListTokenRecords(after)).await?;
-            let TransactResponse::Records(page) = response else {
-                return Err(DrainError::UnexpectedResponse(ancestor));
-            };
-            let Some(last) = page.last() else { return Ok(()) };
-            after = Some(last.clone());
-            for descendant in descendants {
-                let mut records = page.clone();
-                records.retain(|record| descendant.range.contains(&record.key));
-                self.send(node, descendant.id, Transact::StoreTokenRecords(records)).await?;
+            for (descendant, store) in descendants.iter().zip(stores) {
+                self.send(node, descendant.id, store).await?;
             }
         }
     }

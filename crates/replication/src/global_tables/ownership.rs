@@ -45,47 +45,81 @@ impl Replication {
         Ok(self.node.control.global_state())
     }
 
-    /// Transfers a regional table to the global group, which creates its record with these commands.
+    /// Transfers all of these regional tables to the global group, or none. The group creates their records with
+    /// the commands. Several tables require `Feature::OrdinaryStrongTables`.
     pub(super) async fn make_global(
         &self,
-        table: &TableRecord,
-        commands: Vec<GlobalCommand>,
+        tables: &[&TableRecord],
+        commands_of: impl Fn(&TableRecord) -> Vec<GlobalCommand>,
     ) -> Result<(), ChangeError> {
-        let commands = self.with_inheritance(table, commands);
-        // If the table were shared without a quorum, it could not be deleted until the quorum returns.
+        let mut commands = Vec::new();
+        for table in tables {
+            commands.extend(self.with_inheritance(table, commands_of(table)));
+        }
+        // If a table were shared without a quorum, it could not be deleted until the quorum returns.
         let global = self.await_global_quorum().await?;
-        if record_of(&global, table).is_some() {
+        if let [table] = tables
+            && record_of(&global, table).is_some()
+        {
             return self.change_record(table, commands).await;
         }
         // Without fencing the commands commit one by one, and a refusal would leave a record without other replicas.
         global.dry_run(&commands)?;
-        if !global.has_conditional_commands() {
+        if let [table] = tables
+            && !global.has_conditional_commands()
+        {
             return self.change_record(table, commands).await;
         }
-        self.await_release(table, &global).await?;
-        let decided = global.last_decided_share(&self.node.options.region);
-        let share = Command::Share { table: table.id, decided, commands: commands.clone() };
-        let is_first = match self.node.change(&share.only_for(table)).await {
-            Err(ChangeError::Region(Refusal::InUse { .. }))
-                if self.node.record(&table.name)?.is_shared() =>
-            {
-                false
-            }
-            done => done.map(|_| true)?,
-        };
-        self.await_table(table, |it| it.sharing.request.is_none()).await?;
-        if is_first && self.node.record(&table.name)?.global.is_some() {
-            // The client's next request must find the record on this node.
+        let is_first = self.share(tables, &global, commands.clone()).await?;
+        let mut is_granted = is_first;
+        for table in tables {
+            self.await_table(table, |it| it.sharing.request.is_none()).await?;
+            is_granted &= self.node.record(&table.name)?.global.is_some();
+        }
+        if is_granted {
+            // The client's next request must find the records on this node.
             self.confirm_global().await;
             return Ok(());
         }
         let global = self.await_global_quorum().await?;
         global.dry_run(&commands)?;
-        match record_of(&global, table) {
+        match tables {
             // A concurrent request has shared the table.
-            Some(_) if !is_first => self.change_record(table, commands).await,
+            [table] if !is_first && record_of(&global, table).is_some() => {
+                self.change_record(table, commands).await
+            }
             _ => Err(unavailable_error(false)),
         }
+    }
+
+    /// Makes the region give up the tables. Returns false if a concurrent request has already shared one of them.
+    async fn share(
+        &self,
+        tables: &[&TableRecord],
+        global: &GlobalState,
+        commands: Vec<GlobalCommand>,
+    ) -> Result<bool, ChangeError> {
+        let decided = global.last_decided_share(&self.node.options.region);
+        let mut share = match tables {
+            [table] => Command::Share { table: table.id, decided, commands },
+            _ => {
+                let tables = tables.iter().map(|table| table.id).collect();
+                Command::ShareTogether { tables, decided, commands }
+            }
+        };
+        for table in tables {
+            self.await_release(table, global).await?;
+            share = share.only_for(table);
+        }
+        let result = self.node.change(&share).await;
+        if matches!(result, Err(ChangeError::Region(Refusal::InUse { .. }))) {
+            for table in tables {
+                if self.node.record(&table.name)?.is_shared() {
+                    return Ok(false);
+                }
+            }
+        }
+        result.map(|_| true)
     }
 
     /// Adds the commands by which a table inherits the settings and consumers of its predecessor.
@@ -105,36 +139,6 @@ impl Replication {
         }
         commands.extend(ProgressInheritance::of(table).map(GlobalCommand::InheritProgress));
         commands
-    }
-
-    /// As [`Self::make_global`], for all of these tables or none. Requires `Feature::OrdinaryStrongTables`.
-    pub(super) async fn make_global_together(
-        &self,
-        tables: &[Arc<TableRecord>],
-        commands_of: impl Fn(&TableRecord) -> Vec<GlobalCommand>,
-    ) -> Result<(), ChangeError> {
-        let mut commands = Vec::new();
-        for table in tables {
-            commands.extend(self.with_inheritance(table, commands_of(table)));
-        }
-        let global = self.await_global_quorum().await?;
-        global.dry_run(&commands)?;
-        let decided = global.last_decided_share(&self.node.options.region);
-        let ids = tables.iter().map(|table| table.id).collect();
-        let mut share = Command::ShareTogether { tables: ids, decided, commands: commands.clone() };
-        for table in tables {
-            share = share.only_for(table);
-        }
-        self.node.change(&share).await?;
-        for table in tables {
-            self.await_table(table, |it| it.sharing.request.is_none()).await?;
-        }
-        let global = self.await_global_quorum().await?;
-        if tables.iter().all(|table| record_of(&global, table).is_some()) {
-            return Ok(());
-        }
-        global.dry_run(&commands)?;
-        Err(unavailable_error(false))
     }
 
     /// Applies a client's commands to the global record of a table, and copies the result to the catalog.

@@ -114,10 +114,8 @@ impl Replication {
             commands.push(command(table, &strong, change));
             commands
         };
-        match tables {
-            [table] => self.make_global(table, commands_of(table)).await,
-            _ => self.make_global_together(tables, commands_of).await,
-        }
+        let tables = Vec::from_iter(tables.iter().map(Arc::as_ref));
+        self.make_global(&tables, commands_of).await
     }
 
     /// Refuses a conversion that would fill the disks of a region. A witness is often small.

@@ -119,7 +119,7 @@ impl Replication {
             }
         }));
         if is_first {
-            self.make_global(table, commands).await
+            self.make_global(&[table], |_| commands.clone()).await
         } else {
             self.change_record(table, commands).await
         }
