@@ -24,6 +24,17 @@ use serde_json::json;
 use std::cell::Cell;
 use std::time::Duration;
 
+/// Returns once the table serves on every node. A coordinator that still sees it as Creating ignores a request to
+/// compare it.
+async fn start_region() -> Region {
+    let region = Region::start(EngineKind::Lsm).await;
+    for node in region.nodes.values() {
+        eventually("the table serves", async || node.table("t").is_some_and(|it| it.serves()))
+            .await;
+    }
+    region
+}
+
 /// The only table of a node, which may be a witness.
 fn table_id(node: &Node) -> TableId {
     node.context.catalog().partitions().next().unwrap().table
@@ -125,7 +136,7 @@ async fn under_load<T>(nodes: &[&Node], work: impl Future<Output = T>) -> T {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_differs_is_reported_and_replaced_under_load() {
-    let region = Region::start(EngineKind::Lsm).await;
+    let region = start_region().await;
     let node = region.node(1);
     // Hashing takes several steps.
     for n in 0..12 {
@@ -156,7 +167,7 @@ async fn a_leader_that_differs_is_reported_and_replaced_under_load() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_that_would_lose_the_majority_is_refused() {
-    let mut region = Region::start(EngineKind::Lsm).await;
+    let mut region = start_region().await;
     put(region.node(1), "lost", "v").await;
     let id = partition_of(region.node(1), "lost");
     let coordinator = id.0 % 3 + 1;
@@ -180,7 +191,7 @@ async fn a_replacement_that_would_lose_the_majority_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_difference_is_shown_while_its_coordinator_is_down_and_after_a_split() {
-    let mut region = Region::start(EngineKind::Lsm).await;
+    let mut region = start_region().await;
     put(region.node(1), "lost", "v").await;
     let id = partition_of(region.node(1), "lost");
     let coordinator = id.0 % 3 + 1;
@@ -205,7 +216,7 @@ async fn a_difference_is_shown_while_its_coordinator_is_down_and_after_a_split()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_comparison_ends_a_difference_that_only_other_nodes_know() {
-    let mut region = Region::start(EngineKind::Lsm).await;
+    let mut region = start_region().await;
     put(region.node(1), "a", "v").await;
     put(region.node(1), "b", "w").await;
     let id = partition_of(region.node(1), "a");
@@ -231,7 +242,7 @@ async fn a_comparison_ends_a_difference_that_only_other_nodes_know() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sleeping_replicas_are_compared_asleep_and_the_result_survives_a_restart() {
-    let mut region = Region::start(EngineKind::Lsm).await;
+    let mut region = start_region().await;
     put(region.node(1), "lost", "v").await;
     let id = partition_of(region.node(1), "lost");
     fall_asleep(region.nodes.values()).await;

@@ -2,6 +2,7 @@
 
 use crate::cluster_tests::harness::accounts::{TABLES, add, balance, create, send, succeeds};
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
+use crate::cluster_tests::regions::rpo_limit::set_limit;
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall, RewindCall};
@@ -197,9 +198,7 @@ async fn an_abort_is_refused_while_forwarded_writes_are_parked() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_rpo_limit_refuses_writes_that_would_be_parked_for_longer() {
     let stepped = Stepped::start(FeatureLevel::LATEST, 2).await;
-    stepped
-        .admin(1, AdminCall::TableSetRpo { table: TABLE.into(), limit: Some(RpoLimit::MIN) })
-        .await;
+    set_limit(&stepped.cluster, Some(RpoLimit::MIN)).await;
     stepped.clock_error(HOUR_MS).await;
     let deposit = (Operation::UpdateItem, add(TABLE, "a"));
     send(&stepped.cluster, 1, &deposit).await.unwrap_err();

@@ -2,7 +2,7 @@
 
 use crate::cluster_tests::harness::hung_disk::HungDisk;
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
-use crate::cluster_tests::harness::testing::{Cluster, eventually, put, strong_get};
+use crate::cluster_tests::harness::testing::{Cluster, answered, eventually, put, strong_get};
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use meridian_admin::Body;
 use meridian_admin::notice::Notice;
@@ -91,9 +91,17 @@ async fn a_slow_engine_volume_beside_a_fast_log_gets_a_verdict() {
 async fn partitions_sleep_through_an_eviction_and_wake_under_another_leader() {
     let region = Region::start(EngineKind::Lsm).await;
     put(region.node(1), "k", "before").await;
-    fall_asleep(region.nodes.values()).await;
-    let last_leader =
-        region.node(1).context.hosting.sleeping_partitions()[0].status.leader.unwrap();
+    // If one node led both partitions, the planner would wake one to balance the leaders.
+    let last_leader = answered(async || {
+        fall_asleep(region.nodes.values()).await;
+        let sleeping = region.node(1).context.hosting.sleeping_partitions();
+        let leaders = Vec::from_iter(sleeping.iter().map(|it| it.status.leader));
+        match leaders[..] {
+            [Some(first), Some(second)] if first != second => Ok(first),
+            _ => Err(leaders),
+        }
+    })
+    .await;
     let slow = region.node(last_leader.0);
     let other = region.node(last_leader.0 % 3 + 1);
     let disk = HungDisk::of(slow);

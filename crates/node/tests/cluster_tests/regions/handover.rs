@@ -439,6 +439,11 @@ async fn a_recovered_region_refuses_a_router_that_missed_its_evacuation() {
     admin(&cluster, evacuate(false, false)).await;
     admin(&cluster, fail_back(&cluster, false)).await;
     assert_eq!(held(&cluster, 1, &token(0), &increment()).await, Some(Hold::Fence));
+    // Until then, its frozen partitions add the fenced token to every request.
+    eventually("the region knows that it is back", async || {
+        cluster.node(1).context.control.global_state().regions()[TARGET].status.is_active()
+    })
+    .await;
     assert_eq!(
         held(&cluster, 1, &token(record(&cluster).handover.epoch), &increment()).await,
         None

@@ -108,6 +108,8 @@ async fn a_queued_write_to_a_global_table_is_refused_under_a_notice() {
     change(create, || node.table("regional").is_some()).await;
     let update = |table, key| (Operation::UpdateItem, add(table, key));
     answered(async || send_queued(&cluster, &update(TABLE, "before")).await).await;
+    // An unused partition falls asleep within seconds, and then has no queue to fill.
+    assert_eq!(balance(&cluster, 1, TABLE, "a").await, None);
 
     post_notice(&cluster).await;
     for request in [update(TABLE, "a"), deposit("one partition", &["a"])] {

@@ -1,7 +1,7 @@
 //! Operations on regions whose command or executor stops.
 
 use super::handover::deliver_deletion;
-use super::region_members::empty_node;
+use super::region_members::{await_takeover, empty_node};
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, definition, eventually, get, pause_replication,
 };
@@ -134,6 +134,7 @@ async fn an_interrupted_rebuild_restores_exactly_the_former_tables() {
     let rebuild = async || node.regions.region_add_and_fill(REGION, true, Selection::Former).await;
     interrupt(&node, Kind::Add, rebuild).await;
     await_state(&node, "rebuild/region-1", OperationState::Completed).await;
+    await_takeover(&new).await;
     assert_eq!(get(&new, "k").await.as_deref(), Some("kept"));
     assert_eq!(new.table_names(None, 9), ["t"]);
     assert!(node.context.control.global_state().has_completed_rebuild(REGION));

@@ -7,6 +7,7 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
+use meridian_control::table::ReplicaStatus;
 use meridian_membership::bootstrap::record;
 use meridian_node::Node;
 use meridian_node::NodeOptions;
@@ -64,6 +65,15 @@ pub(super) async fn filled(node: &Node, region: &str) {
     .await;
 }
 
+/// Waits until a node's region serves the table `t` itself, which is some time after it is [`filled`].
+pub(super) async fn await_takeover(node: &Node) {
+    eventually("the replica has taken over", async || {
+        let status = node.table("t").and_then(|it| it.replica_status(&node.context.options.region));
+        status == Some(ReplicaStatus::Active)
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_without_disks_is_rebuilt_and_another_is_added() {
     let mut cluster = Cluster::global_table(3).await;
@@ -72,8 +82,9 @@ async fn a_region_without_disks_is_rebuilt_and_another_is_added() {
     }
     cluster.put(1, "gone", "before").await;
     for reader in [2, 3] {
-        cluster.shows(reader, "k29", "before").await;
-        cluster.shows(reader, "gone", "before").await;
+        for key in ["k0", "k29", "gone"] {
+            cluster.shows(reader, key, "before").await;
+        }
     }
     let lost = cluster.nodes.remove(0);
     lost.context.options.switch.set(true);
@@ -97,6 +108,7 @@ async fn a_region_without_disks_is_rebuilt_and_another_is_added() {
     assert_eq!(rebuilt["nodes"], serde_json::json!([11]));
     filled(&survivor, "region-1").await;
     eventually("the new node is ready", async || new.ready().is_ok()).await;
+    await_takeover(&new).await;
     for (key, value) in [("k0", "before"), ("k29", "before"), ("meanwhile", "in 2")] {
         assert_eq!(
             crate::cluster_tests::harness::testing::get(&new, key).await.as_deref(),
@@ -123,6 +135,7 @@ async fn a_region_without_disks_is_rebuilt_and_another_is_added() {
     let add = AdminCall::RegionAdd { region: "region-4".to_owned(), rebuild: false };
     assert_eq!(call_with_retries(&survivor, add).await["nodes"], serde_json::json!([12]));
     filled(&survivor, "region-4").await;
+    await_takeover(&fourth).await;
     assert_eq!(
         crate::cluster_tests::harness::testing::get(&fourth, "after").await.as_deref(),
         Some("in the new 1")

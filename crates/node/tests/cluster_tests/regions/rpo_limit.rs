@@ -40,7 +40,7 @@ fn open_partitions(cluster: &Cluster, table: &str) -> Vec<Arc<HostedPartition>> 
 }
 
 /// Sets the limit, and waits until the first region enforces it.
-async fn set_limit(cluster: &Cluster, limit: Option<RpoLimit>) {
+pub(crate) async fn set_limit(cluster: &Cluster, limit: Option<RpoLimit>) {
     let node = cluster.node(1);
     answered(async || node.call(set_rpo(BOUNDED, limit)).await).await;
     eventually("the region has the limit", async || {

@@ -1,10 +1,12 @@
 //! What the replicas of a rebuilt region inherit, and what their triggers receive.
 
-use super::region_members::{call_with_retries, empty_node_with, filled};
+use super::region_members::{await_takeover, call_with_retries, empty_node_with, filled};
 use crate::cluster_tests::delivery::{create, shows};
 use crate::cluster_tests::harness::accounts::{self, TABLES, send_to};
 use crate::cluster_tests::harness::handler::Handlers;
-use crate::cluster_tests::harness::testing::{Cluster, answered, delete, eventually, get, put};
+use crate::cluster_tests::harness::testing::{
+    Cluster, after_closed_timestamps, answered, delete, eventually, get, put,
+};
 use crate::cluster_tests::tables::streams::turn_on_everywhere;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::types::WaiveRequest;
@@ -172,7 +174,7 @@ async fn a_trigger_receives_what_it_missed_and_not_the_rest_of_the_backfill() {
     for key in ["old", "deleted", "updated"] {
         cluster.put(2, key, "1").await;
     }
-    let written_ms = cluster.node(2).now_ms() + 1;
+    let written_ms = after_closed_timestamps(cluster.node(2)).await;
     let progress = || {
         let global = cluster.node(2).context.control.global_state();
         global.deliveries().map(|(_, it)| it.clone()).next().unwrap_or_default()
@@ -191,6 +193,7 @@ async fn a_trigger_receives_what_it_missed_and_not_the_rest_of_the_backfill() {
     put(cluster.node(2), "updated", "2").await;
 
     rebuild(&mut cluster, &later, None).await;
+    await_takeover(cluster.node(1)).await;
     assert_eq!(get(cluster.node(1), "old").await.unwrap(), "1");
     eventually("the missed writes arrive", async || events(&later).len() >= 3).await;
     shows(cluster.node(1), |it| it.discarded == 1 && it.backlog == 0).await;

@@ -1,7 +1,8 @@
 //! What a lost region had sent to one of the others only.
 
 use crate::cluster_tests::harness::testing::{
-    Cluster, answered, change, delete, eventually, pause_replication, region_fault,
+    Cluster, after_closed_timestamps, answered, change, delete, eventually, pause_replication,
+    region_fault,
 };
 use crate::cluster_tests::list;
 use meridian_admin::backend::{AdminBackend, AdminCall};
@@ -34,6 +35,7 @@ async fn survivors_have_what_either_had_of_a_lost_region() {
     cluster.shows(2, "newer", "from 1").await;
     eventually("the delete arrives in 2", async || cluster.get(2, "gone").await.is_none()).await;
     cluster.node(1).context.options.switch.set(true);
+    after_closed_timestamps(cluster.node(3)).await;
     cluster.put(3, "newer", "from 3").await;
     cluster.shows(2, "newer", "from 3").await;
     assert_eq!(cluster.get(3, "k0").await, None);
@@ -50,7 +52,8 @@ async fn survivors_have_what_either_had_of_a_lost_region() {
         without_majority: false,
         force: false,
     };
-    assert_eq!(cluster.node(2).call(fail).await.unwrap()["state"], "Lost");
+    // The global group may be electing a leader.
+    assert_eq!(answered(async || cluster.node(2).call(fail.clone()).await).await["state"], "Lost");
     eventually("the survivors say that they are equal", async || {
         let regions = cluster.node(3).call(AdminCall::Regions { survivors: true }).await.unwrap();
         list(&regions, "regions")[0]["survivors_equal"] == true

@@ -5,7 +5,7 @@ use crate::cluster_tests::harness::region::closed;
 use crate::cluster_tests::harness::testing::new_cluster_id;
 use crate::cluster_tests::harness::testing::{
     Cluster, change, definition, eventually, get, listen_again, make_table, options,
-    pause_replication, put,
+    pause_replication, put, strong_get,
 };
 use crate::cluster_tests::list;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
@@ -174,7 +174,9 @@ async fn the_region_without_the_majority_goes_on_alone_and_takes_the_other_back(
         group,
         "given again, it changes nothing"
     );
-    survivor.create_table("later", definition(), Vec::new()).await.unwrap();
+    // The region group may still be electing a leader after the restart of node 4.
+    let create = async || survivor.create_table("later", definition(), Vec::new()).await;
+    change(create, || survivor.table("later").is_some()).await;
     is_over.store(true, Ordering::Relaxed);
     let acknowledged = load.await.unwrap();
 
@@ -200,7 +202,10 @@ async fn the_region_without_the_majority_goes_on_alone_and_takes_the_other_back(
         })
         .await;
         for n in 0..acknowledged {
-            assert!(shows(&format!("during-{n}")).await, "an acknowledged write is lost: {n}");
+            let key = format!("during-{n}");
+            // This node's replica of the other partition may lag behind its leader.
+            let is_present = shows(&key).await || strong_get(node, "t", &key).await.is_some();
+            assert!(is_present, "an acknowledged write is lost: {n}");
         }
     }
     eventually("the votes are spread again", async || global_voters(&survivor.context).1).await;
