@@ -24,7 +24,6 @@ use meridian_partition::transact::{
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::items::ItemRequest;
 use meridian_replica::partitions::hosting::HostedPartition;
-use meridian_replica::partitions::strong::abandoned_after;
 use meridian_replica::refused::ItemError;
 use meridian_replica::tasks::leader_tasks::{LeaderTask, NextTick};
 use meridian_runtime as rt;
@@ -36,8 +35,10 @@ use tokio::sync::watch;
 
 /// Polling interval.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// Polling interval while a strong partition has an unfinished transaction. It adds to the RTO after a region's loss.
+const STRONG_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a coordinator has before other nodes finish its work, in ms. This exceeds its timeout
-/// for preparing the items. Strong tables use [`abandoned_after`].
+/// for preparing the items. Strong tables use `StrongReplica::abandoned_after`.
 const COORDINATOR_TIMEOUT_MS: u64 = 3_500;
 /// How long a coordinator has to resolve a committed transaction, in ms. This is shorter than
 /// `COORDINATOR_TIMEOUT_MS`, because recovery can no longer change the outcome.
@@ -87,6 +88,12 @@ impl Recovery {
         }
     }
 
+    fn coordinator_timeout_ms(&self) -> u64 {
+        let Some(strong) = &self.hosted.strong else { return COORDINATOR_TIMEOUT_MS };
+        let timeout = strong.abandoned_after(&self.node.control.global_state());
+        u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)
+    }
+
     /// Completes overdue transactions and removes expired records. Returns whether any transaction was unfinished.
     async fn finish_all(&mut self) -> Result<bool, RecoveryError> {
         let now_ms = self.node.options.clock.now_ms();
@@ -94,21 +101,16 @@ impl Recovery {
         let abandoned = self.hosted.abandoned_transactions(u64::MAX).await?;
         let has_unfinished = !abandoned.unfinished.is_empty() || !abandoned.held.is_empty();
         // The deletion of a table waits for its committed transactions, including those dated in the future.
-        let table = self.node.catalog().table_by_id(self.hosted.spec.table).cloned();
-        let is_closing = table.as_ref().is_some_and(|it| it.is_closing);
+        let table = self.hosted.spec.table;
+        let is_closing = self.node.catalog().table_by_id(table).is_some_and(|it| it.is_closing);
+        let timeout_ms = self.coordinator_timeout_ms();
+        let committed_timeout_ms = COMMITTED_TIMEOUT_MS.min(timeout_ms);
         let before =
-            if is_closing { u64::MAX } else { now_ms.saturating_sub(COMMITTED_TIMEOUT_MS) };
+            if is_closing { u64::MAX } else { now_ms.saturating_sub(committed_timeout_ms) };
         let mut attempts = Vec::new();
         for unfinished in abandoned.unfinished.iter().filter(|one| one.at_ms < before) {
             attempts.push(self.finish(unfinished).boxed());
         }
-        let timeout_ms = match table.as_ref().and_then(|table| table.strong()) {
-            Some(strong) => {
-                let timeout = abandoned_after(Duration::from_millis(strong.round_trip_ms));
-                u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)
-            }
-            None => COORDINATOR_TIMEOUT_MS,
-        };
         let before = now_ms.saturating_sub(timeout_ms);
         for transaction in abandoned.held.iter().filter(|transaction| transaction.began_ms < before)
         {
@@ -275,6 +277,9 @@ impl LeaderTask for Recovery {
             return Ok(None);
         }
         let has_unfinished = self.finish_all().await.map_err(|error| error.to_string())?;
+        if has_unfinished && self.hosted.strong.is_some() {
+            return Ok(Some(STRONG_INTERVAL));
+        }
         let is_busy = has_unfinished || rt::now() < self.busy_until;
         Ok(if is_busy {
             Some(INTERVAL)

@@ -10,7 +10,6 @@ use crate::messages::timing::{Envelope, encode_phases};
 use crate::partitions::guard::Guard;
 use crate::partitions::hosting::HostedPartition;
 use crate::partitions::rpo_gate;
-use crate::partitions::strong::abandoned_after;
 use crate::refused::{ItemError, Refused};
 use bytes::Bytes;
 use meridian_api::timing;
@@ -242,7 +241,8 @@ impl Items {
         hosted: &HostedPartition,
         used: &TokenUse,
     ) -> Result<TokenResponse, Refused> {
-        let has_claims = self.control.global_state().feature_level().allows(Feature::DurableTokens);
+        let global = self.control.global_state();
+        let has_claims = global.feature_level().allows(Feature::DurableTokens);
         if has_claims
             && used.phase == TokenPhase::Begins
             && hosted.is_token_reused(&used.token, self.clock.now_ms()).await?
@@ -250,7 +250,7 @@ impl Items {
             return Ok(TokenResponse::ParameterMismatch);
         }
         let in_progress_max =
-            hosted.strong.as_ref().map_or(IN_PROGRESS_MAX, |it| abandoned_after(it.round_trip));
+            hosted.strong.as_ref().map_or(IN_PROGRESS_MAX, |it| it.abandoned_after(&global));
         Ok(self.idempotency_tokens.note(hosted.spec.partition, used, in_progress_max))
     }
 

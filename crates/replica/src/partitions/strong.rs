@@ -4,6 +4,7 @@
 //! Tested by `cluster_tests/strong` of `meridian-node`.
 
 use meridian_base::{LogIndex, NodeId};
+use meridian_control::global::GlobalState;
 use meridian_control::strong::Strong;
 use meridian_partition::transact::Placement;
 use meridian_raft::{Group, GroupStatus};
@@ -58,9 +59,16 @@ pub fn placement_of(strong: &Strong) -> Placement {
 }
 
 /// The age at which an undecided transaction on strong tables counts as abandoned. From a region without leaders, its
-/// prepare and its commit take two round trips each. This bounds the RTO after the loss of its coordinator's region.
-pub fn abandoned_after(round_trip: Duration) -> Duration {
-    TIMEOUT + 4 * round_trip
+/// prepare and its commit take two round trips each.
+///
+/// This bounds the RTO after the loss of its coordinator's region. It is therefore shorter while a region that has been
+/// silent for `region_silence` can have left transactions that are below the usual age.
+fn abandoned_after(round_trip: Duration, region_silence: Option<Duration>) -> Duration {
+    let usual = TIMEOUT + 4 * round_trip;
+    match region_silence {
+        Some(silence) if silence <= usual + SILENCE => SILENCE + 4 * round_trip,
+        Some(_) | None => usual,
+    }
 }
 
 impl StrongReplica {
@@ -86,6 +94,21 @@ impl StrongReplica {
             let link = self.peers.link(node);
             link.connected && link.silent.is_some_and(|silent| silent <= SILENCE + self.round_trip)
         }
+    }
+
+    /// For how long a region has been silent; `None` if one of its nodes is responsive, or none ever was.
+    fn region_silence(&self, global: &GlobalState, region: &str) -> Option<Duration> {
+        if global.nodes_of(region).any(|(id, _)| self.is_responsive(id)) {
+            return None;
+        }
+        global.nodes_of(region).filter_map(|(id, _)| self.peers.link(id).silent).min()
+    }
+
+    /// The age at which an undecided transaction now counts as abandoned.
+    pub fn abandoned_after(&self, global: &GlobalState) -> Duration {
+        let regions = global.regions().keys();
+        let silence = regions.filter_map(|region| self.region_silence(global, region)).min();
+        abandoned_after(self.round_trip, silence)
     }
 
     pub fn reaches_quorum(&self) -> bool {
@@ -157,5 +180,23 @@ impl StrongReplica {
             stewards.insert(region, (node, rt::now()));
         }
         is_free
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transactions_are_abandoned_sooner_only_just_after_the_loss_of_a_region() {
+        let after_ms = |silence_ms: Option<u64>| {
+            let silence = silence_ms.map(Duration::from_millis);
+            abandoned_after(Duration::from_millis(60), silence).as_millis()
+        };
+        assert_eq!(after_ms(None), 2_240);
+        assert_eq!(after_ms(Some(1_100)), 1_240);
+        // The region can have begun a transaction one keepalive interval after its last message.
+        assert_eq!(after_ms(Some(2_240 + 500)), 1_240);
+        assert_eq!(after_ms(Some(4_000)), 2_240);
     }
 }

@@ -281,3 +281,23 @@ async fn a_leader_whose_region_lacks_the_home_recovers_a_committed_transaction()
     late.context.tasks.set_suspended("global tables", false);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_other_regions_release_the_intents_of_a_region_that_is_cut_off() {
+    let cluster = start(FeatureLevel::LATEST, &TABLES).await;
+    let node = cluster.node(1);
+    begin_conversion(&cluster, &TABLES).await;
+    await_strong(&cluster, &TABLES).await;
+    let home = participant(node, TABLES[0]);
+    let head = TransactRef { id: TransactId(1), home, began_ms: node.now_ms() };
+    for table in TABLES {
+        prepare(node, table, head).await;
+    }
+
+    isolate(&cluster, Some(1));
+    succeeds(&cluster, 2, &deposit("after", TABLES, "k")).await;
+    for table in TABLES {
+        assert_eq!(balance(&cluster, 2, table, "k").await, Some(100), "{table}");
+    }
+    cluster.stop().await;
+}
