@@ -464,6 +464,15 @@ async fn stale_reads_are_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_strong_table_gets_transactions_once_the_cluster_supports_them() {
+    for (plant, is_supported) in [(Plant::Nothing, true), (Plant::NotFinalized, false)] {
+        let site = Site::new(plant).await;
+        let (report, _) = site.drill("evacuate --consistency strong --witness third").await;
+        assert_eq!(site.world.lock().unwrap().transactions > 0, is_supported, "{report}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn asynchronous_replication_does_not_pass_for_strong() {
     let line = "evacuate --consistency strong --witness third";
     let (report, page, passed) = run_drill(Plant::Nothing, line).await;

@@ -87,6 +87,7 @@ pub struct RouterView {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StatusView {
     pub cluster_id: Option<String>,
+    pub feature_level: Option<u32>,
     /// The node that responded.
     pub node: Option<u64>,
     pub nodes: Vec<MemberView>,
@@ -411,6 +412,7 @@ fn status_view(status: ClusterStatus) -> StatusView {
     StatusView {
         health: status.health.into_iter().flatten().flat_map(|region| region.nodes).collect(),
         cluster_id: status.cluster_id,
+        feature_level: status.feature_level,
         node: Some(status.node),
         nodes: status.nodes.into_iter().filter(NodeStatus::is_member).map(member_view).collect(),
         regions: status.regions,

@@ -18,6 +18,8 @@ pub(super) enum Plant {
     IgnoresFaults,
     /// Nodes and router are of a version without timed faults.
     OldVersion,
+    /// The cluster is at feature level 4.
+    NotFinalized,
     /// The nodes have `allow_faults = false`.
     ForbidsFaults,
     /// The nodes' configuration does not state `allow_faults`.

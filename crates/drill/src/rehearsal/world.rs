@@ -1,5 +1,7 @@
 //! An in-memory cluster of two regions, which behaves as the drills expect unless a bug is planted.
 //!
+//! Size: its nodes and its router share one state.
+//!
 //! Each region has one node, one partition, and one register for each key. Writes reach the other region after a delay,
 //! and the later version wins. The router fails over from an unresponsive region after a delay.
 
@@ -72,6 +74,7 @@ pub(super) struct World {
     has_table: bool,
     /// The table is described as strong, although it replicates asynchronously, and so slowly that clients must notice.
     claims_strong: bool,
+    pub(super) transactions: u64,
     /// When the router failed over.
     moved_at: Option<Instant>,
 }
@@ -111,6 +114,7 @@ impl World {
             table: String::new(),
             has_table: false,
             claims_strong: false,
+            transactions: 0,
             moved_at: None,
         };
         let world = Arc::new(Mutex::new(world));
@@ -169,6 +173,7 @@ impl World {
             "PutItem" => self.put(at, body),
             "UpdateItem" => self.increment(body),
             "TransactWriteItems" => {
+                self.transactions += 1;
                 for item in body["TransactItems"].as_array().unwrap() {
                     self.increment(&item["Update"]);
                 }
@@ -324,6 +329,7 @@ impl World {
         });
         ClusterStatus {
             cluster_id: Some("world".into()),
+            feature_level: Some(if self.plant == Plant::NotFinalized { 4 } else { 5 }),
             node: node as u64,
             nodes: nodes.collect(),
             regions: regions.collect(),

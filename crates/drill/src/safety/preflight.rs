@@ -15,6 +15,7 @@ use meridian_admin::client::CallError;
 use meridian_admin::fault::Location;
 use meridian_admin::types::{RegionState, Verdict};
 use meridian_client::cluster_file::{Cluster, Node};
+use meridian_control::feature_level::FeatureLevel;
 
 use crate::cli::progress::Progress;
 use crate::cluster::admin::{self, Admin, StatusView};
@@ -29,6 +30,8 @@ const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(11 * 60);
 #[derive(Debug, Clone, Default)]
 pub struct Survey {
     pub cluster_id: Option<String>,
+    /// The lowest level that a node reports.
+    pub feature_level: FeatureLevel,
     /// In the order of the cluster file.
     pub nodes: Vec<Location>,
     pub epochs: BTreeMap<String, u64>,
@@ -116,6 +119,8 @@ async fn survey_once(cluster: &Cluster) -> anyhow::Result<Survey> {
     let statuses =
         try_join_all(cluster.nodes().map(|(region, node)| healthy_status(cluster, region, node)))
             .await?;
+    let lowest = statuses.iter().map(|status| status.feature_level).min().flatten();
+    survey.feature_level = lowest.map_or(FeatureLevel::BASELINE, FeatureLevel);
     for ((_, node), status) in cluster.nodes().zip(statuses) {
         let own = status.nodes.iter().find(|member| member.location.node == node.id);
         survey.nodes.push(

@@ -17,6 +17,7 @@ use crate::workload::load::retry;
 use crate::workload::record::CallStatus;
 use crate::workload::table::client_of;
 use meridian_client::dynamo::Client;
+use meridian_control::feature_level::Feature;
 
 /// Longest wait for the regions to agree on a counter.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +32,8 @@ pub fn start(
         client: Client::new(&context.cluster()?.router)?,
         table: context.table.clone(),
         periods: timeline.periods.clone(),
-        has_transactions: !context.args.consistency.is_strong(),
+        has_transactions: !context.args.consistency.is_strong()
+            || context.survey.feature_level.allows(Feature::StrongTransactions),
     };
     let rate = context.load.update_rate;
     Ok((rate > 0.0).then(|| CounterLoad::start(updater, rate)))

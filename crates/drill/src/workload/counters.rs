@@ -111,7 +111,7 @@ pub struct Updater {
     pub client: Client,
     pub table: String,
     pub periods: Periods,
-    /// False for a strong table, whose transactions need feature level 5.
+    /// False for a strong table below feature level 5. An increment then replaces each transaction.
     pub has_transactions: bool,
 }
 
