@@ -458,6 +458,64 @@ fn a_strong_replica_moves_to_a_new_node_only_while_all_voters_respond() {
 }
 
 #[test]
+fn settled_strong_leaders_are_spread_over_the_nodes_of_their_region() {
+    let mut change = record();
+    let StrongChange::Record { strong, .. } = &mut change else { panic!("not a record") };
+    let ranges = (40..).zip(KeyRange::full().split_evenly(4));
+    let id = |counter| PartitionId::cluster_wide(RegionId::new(1), counter);
+    strong.partitions =
+        ranges.map(|(counter, range)| StrongPartition { id: id(counter), range }).collect();
+    let mut joiner =
+        Joiner { global: cluster(FeatureLevel::LATEST), region: Region::with_nodes(3) };
+    joiner.global.done(command(change));
+    joiner.run(&ReadyReplicas::default());
+    for region in REGIONS {
+        joiner.global.done(command(StrongChange::Joined { region: region.to_owned() }));
+    }
+    joiner.run(&ReadyReplicas::default());
+    let partitions = joiner.local().partitions.clone();
+    let mut model = model::Model::with_nodes(3);
+    model.region = joiner.region;
+    let voters = [1, 2, 3].map(NodeId);
+    for partition in partitions.iter().copied() {
+        let replicas = region::Replicas { voters: voters.into(), learners: Vec::new() };
+        model.region.done(Command::PartitionReplicas { partition, expected_epoch: 1, replicas });
+    }
+    model.region.done(Command::TableActive { table: ORDERS });
+    let foreign_voters = BTreeSet::from([6, 7, 8, 9].map(NodeId));
+    let all_led_by = |leader, requests_per_s| {
+        let observed = Observed {
+            leader: NodeId(leader),
+            configs: vec![voters.into()],
+            caught_up: voters.into(),
+            requests_per_s,
+            span: Some(Span { foreign_voters: foreign_voters.clone(), voters_wanted: 3 }),
+            ..Observed::default()
+        };
+        let mut view = model.view();
+        view.silent_ms.extend(foreign_voters.iter().map(|node| (*node, model::LIVE)));
+        view.groups = partitions.iter().map(|id| (*id, observed.clone())).collect();
+        view
+    };
+    assert_eq!(plan(&all_led_by(6, Some(0))), [], "another region leads");
+    assert_eq!(plan(&all_led_by(1, None)), [], "the leaders may be about to leave the region");
+    let mut electing = all_led_by(1, Some(0));
+    electing.groups.pop_first();
+    assert_eq!(plan(&electing), []);
+
+    let mut view = all_led_by(1, Some(0));
+    for successor in [2, 3].map(NodeId) {
+        let steps = plan(&view);
+        let [Step::TransferLeader { group: GroupId::Partition(id), from, to }] = steps[..] else {
+            panic!("{steps:?}")
+        };
+        assert_eq!([from, to], [NodeId(1), successor]);
+        view.groups.get_mut(&id).unwrap().leader = to;
+    }
+    assert_eq!(plan(&view), []);
+}
+
+#[test]
 fn tables_are_shared_and_resumed_all_together_or_not_at_all() {
     let mut region = Region::with_nodes(3);
     let tables = vec![region.active_table("a"), region.active_table("b")];

@@ -2,7 +2,7 @@
 
 use super::conversion::undo;
 use super::{
-    admin, await_joined, await_voters, convert, fail, is_led_from, isolate, region, start,
+    admin, await_joined, await_voters, convert, fail, is_led_from, isolate, leaders, region, start,
     three_replicas,
 };
 use crate::cluster_tests::harness::fleet::Fleet;
@@ -89,6 +89,33 @@ async fn a_region_is_evacuated_removed_and_rebuilt() {
     cluster.nodes.remove(0).stop().await;
     assert_eq!(strong_get(&new, "t", "k").await.as_deref(), Some("before"));
     assert_eq!(strong_get(&new, "t", "meanwhile").await.as_deref(), Some("in 2"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leaders_that_an_election_has_put_on_one_node_are_spread_over_its_region() {
+    let _permit = super::admit_large_cluster().await;
+    let cluster = start(&[1, 1, 2, 2, 3], |_| ()).await;
+    convert(&cluster, cluster.node(1), &[2], Some(3)).await;
+    await_voters(&cluster.nodes, [2, 2, 1]).await;
+    let crowded = NodeId(3);
+    eventually("one node leads both partitions", async || {
+        let Some(led) = leaders(&cluster.nodes) else { return false };
+        for hosted in led.iter().flat_map(|(node, _)| node.context.hosting.partitions()) {
+            if hosted.strong.is_some()
+                && hosted.group.leader() != Some(crowded)
+                && hosted.group.leader_term().is_some()
+            {
+                hosted.group.hand_over(crowded).await.unwrap();
+            }
+        }
+        led.iter().all(|(node, _)| node.context.id() == crowded)
+    })
+    .await;
+    eventually("two nodes lead", async || {
+        leaders(&cluster.nodes).is_some_and(|led| !Arc::ptr_eq(led[0].0, led[1].0))
+    })
+    .await;
     cluster.stop().await;
 }
 
