@@ -19,11 +19,14 @@ use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 use meridian_transport::{Delays, Switch};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::net::{TcpListener, TcpSocket};
 
 /// How long anything may take on a loaded machine.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
@@ -91,23 +94,38 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
     }
 }
 
+/// Listens on a new port, and returns the address too.
+///
+/// The port stays reserved until the test ends. Otherwise another test could be given the port of a stopped node. That
+/// node could not restart, and its peers would dial a node of the other test.
+pub async fn listen() -> (TcpListener, String) {
+    thread_local! {
+        /// Every test has its own thread.
+        static RESERVATIONS: RefCell<Vec<TcpSocket>> = const { RefCell::new(Vec::new()) };
+    }
+    let reservation = TcpSocket::new_v4().unwrap();
+    reservation.set_reuseaddr(true).unwrap();
+    reservation.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    let address = reservation.local_addr().unwrap();
+    // Linux never assigns a bound port, but lets a listener share it with a socket that does not listen.
+    if cfg!(target_os = "linux") {
+        RESERVATIONS.with_borrow_mut(|all| all.push(reservation));
+    } else {
+        drop(reservation);
+    }
+    (TcpListener::bind(address).await.unwrap(), address.to_string())
+}
+
 /// Listens for the peers of a node, where it did before if it was started before; gives the address too.
-pub async fn listen_again(
-    addresses: &mut BTreeMap<u64, String>,
-    id: u64,
-) -> (tokio::net::TcpListener, String) {
-    let address = addresses.get(&id).map_or("127.0.0.1:0", String::as_str);
-    let mut bound = None;
-    // Another test's connection may have the port for a moment.
-    eventually("the port is free", async || {
-        bound = tokio::net::TcpListener::bind(address).await.ok();
-        bound.is_some()
-    })
-    .await;
-    let listener = bound.unwrap();
-    let peer = listener.local_addr().unwrap().to_string();
-    addresses.insert(id, peer.clone());
-    (listener, peer)
+pub async fn listen_again(addresses: &mut BTreeMap<u64, String>, id: u64) -> (TcpListener, String) {
+    let Some(address) = addresses.get(&id) else {
+        let (listener, address) = listen().await;
+        addresses.insert(id, address.clone());
+        return (listener, address);
+    };
+    // The previous listener may not be closed yet.
+    let listener = answered(async || TcpListener::bind(address.as_str()).await).await;
+    (listener, address.clone())
 }
 
 impl Cluster {
@@ -129,8 +147,7 @@ impl Cluster {
     ) -> Cluster {
         let mut nodes = Vec::new();
         for id in 1..=regions {
-            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let peer = listener.local_addr().unwrap().to_string();
+            let (listener, peer) = listen().await;
             let mut options = options(id, peer);
             change(&mut options);
             nodes.push(Node::start(options, listener).await.unwrap());
@@ -350,8 +367,7 @@ pub async fn change<T, E: Debug>(
     .await;
 }
 
-/// The nodes of one test keep dialling the ports of its stopped nodes, which another test may be given. With different
-/// ids, the two clusters refuse each other.
+/// Clusters with different ids refuse each other, should a node ever dial a port that another test has been given.
 pub fn new_cluster_id() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1000);
     NEXT.fetch_add(1, Ordering::Relaxed)
