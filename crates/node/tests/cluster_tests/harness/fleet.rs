@@ -1,7 +1,9 @@
 //! Nodes on disk that are started, bootstrapped, added and removed with the operator's commands.
 
 use crate::cluster_tests::harness::region::closed;
-use crate::cluster_tests::harness::testing::{answered, eventually, listen_again, options};
+use crate::cluster_tests::harness::testing::{
+    answered, await_formed, eventually, listen_again, options,
+};
 use futures_util::future::join_all;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::GroupId;
@@ -40,7 +42,7 @@ impl Fleet {
         }
         answered(async || fleet.node(ids[0]).membership.cluster_init(Some(ids.len() as u64)).await)
             .await;
-        fleet.is_ready().await;
+        await_formed(fleet.nodes.values()).await;
         fleet
     }
 

@@ -1,8 +1,9 @@
 //! A region of three nodes with their data on disk, each of which can be stopped and started.
 
 use crate::cluster_tests::harness::testing::{
-    answered, eventually, listen_again, make_table, options,
+    answered, await_formed, eventually, listen_again, make_table, options,
 };
+use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::buckets::Buckets;
@@ -89,6 +90,8 @@ impl Region {
     pub async fn start_archiving(engine: EngineKind, archive: ArchiveOptions) -> Region {
         let region = Region::found(engine, 7, archive).await;
         make_table(region.node(1)).await;
+        let serves = |node: &Arc<Node>| node.table("t").is_some_and(|table| table.serves());
+        eventually("every node serves the table", async || region.nodes.values().all(serves)).await;
         region
     }
 
@@ -139,7 +142,7 @@ impl Region {
         for node in region.nodes.values() {
             node.membership.groups.store_bootstrap_and_open(&founded).await.unwrap();
         }
-        region.is_ready().await;
+        await_formed(region.nodes.values()).await;
         region
     }
 

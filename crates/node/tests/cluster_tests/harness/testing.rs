@@ -158,11 +158,8 @@ impl Cluster {
         for node in &nodes {
             node.membership.groups.store_bootstrap_and_open(&founded).await.unwrap();
         }
-        let cluster = Cluster { nodes };
-        for node in &cluster.nodes {
-            eventually("a node is ready", async || node.ready().is_ok()).await;
-        }
-        cluster
+        await_formed(&nodes).await;
+        Cluster { nodes }
     }
 
     /// The node of a region.
@@ -240,6 +237,21 @@ impl Cluster {
     }
 }
 
+/// Waits until the nodes of a new cluster are ready, and each knows and reaches all others. Readiness alone requires
+/// only a node's own registration and a majority of its region.
+pub async fn await_formed(nodes: impl IntoIterator<Item = &Arc<Node>>) {
+    let nodes = Vec::from_iter(nodes);
+    for node in &nodes {
+        answered(async || node.ready()).await;
+        eventually("a node knows and reaches all others", async || {
+            let global = node.context.control.global_state();
+            let mut ids = nodes.iter().map(|other| other.context.id());
+            ids.all(|id| global.nodes().contains_key(&id) && node.context.is_alive(id))
+        })
+        .await;
+    }
+}
+
 /// A fault that is aimed at a region.
 pub fn region_fault(kind: FaultKind, region: u64) -> Fault {
     Fault { id: "f1".into(), kind, target: Target::Region { region: format!("region-{region}") } }
@@ -271,8 +283,15 @@ pub async fn delete(node: &Node, key: &str) {
 
 /// Writes, again where a leader went: what was written already is not written twice.
 pub async fn write_with_retries(node: &Node, table: &str, key: &str, action: &Action) {
-    let table = node.table(table).unwrap();
     let deadline = rt::now() + TIMEOUT;
+    // `answered` would keep callers from spawning this future.
+    let table = loop {
+        if let Some(table) = node.table(table) {
+            break table;
+        }
+        assert!(rt::now() < deadline, "the node does not know the table {table}");
+        rt::sleep(Duration::from_millis(10)).await;
+    };
     loop {
         let write = Write {
             key: Key { partition: AttributeValue::S(key.to_owned()), sort: None },

@@ -278,10 +278,6 @@ async fn a_majority_of_empty_disks_neither_rejoins_nor_bootstraps() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_disk_that_a_partition_needs_is_not_superseded() {
     let mut fleet = Fleet::bootstrap(&[1, 2, 3, 4, 5]).await;
-    for node in fleet.nodes.values() {
-        eventually("it reaches all", async || (1..=5).all(|id| node.context.is_alive(NodeId(id))))
-            .await;
-    }
     make_table(fleet.node(1)).await;
     fleet.nodes.values().for_each(|node| suspend_planner(node, true));
     let state = fleet.node(1).context.control.region_state();
