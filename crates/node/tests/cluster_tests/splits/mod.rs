@@ -11,8 +11,15 @@ use meridian_base::PartitionId;
 use meridian_node::Node;
 use std::sync::Arc;
 
+/// Waits until the node's catalog shows the splits that other nodes have completed.
+async fn confirm_catalog(node: &Node) {
+    eventually("the catalog is current", async || node.context.control.confirm_catalog().await)
+        .await;
+}
+
 /// Splits a partition, and waits until the node routes to its children.
 pub(crate) async fn split(node: &Arc<Node>, id: PartitionId) {
+    confirm_catalog(node).await;
     let is_routed = || {
         node.context.catalog().state().tables().values().any(|table| table.partitions.contains(&id))
     };
@@ -25,9 +32,9 @@ pub(crate) async fn split(node: &Arc<Node>, id: PartitionId) {
 
 /// Splits each partition of a table once.
 pub(crate) async fn split_all(node: &Arc<Node>, table: &str) {
-    let state =
-        answered(async || node.context.confirmed_region_state().await.ok_or("no leader")).await;
-    for id in state.tables().get(table).unwrap().partitions.clone() {
+    confirm_catalog(node).await;
+    let partitions = node.context.catalog().state().tables().get(table).unwrap().partitions.clone();
+    for id in partitions {
         split(node, id).await;
     }
 }

@@ -56,8 +56,9 @@ async fn convert(cluster: &Cluster, node: &Node, replicas: &[u64], witness: Opti
 async fn await_joined(nodes: &[Arc<Node>]) {
     eventually("every region has joined", async || {
         nodes.iter().all(|node| {
-            let state = node.context.control.region_state();
-            let mut tables = state.tables().values().filter(|table| table.strong().is_some());
+            let catalog = node.context.catalog();
+            let mut tables =
+                catalog.state().tables().values().filter(|table| table.strong().is_some());
             tables
                 .any(|table| table.global.as_ref().is_some_and(|it| !it.is_changing_consistency()))
         })
