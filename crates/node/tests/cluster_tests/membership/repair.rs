@@ -5,7 +5,7 @@ use crate::cluster_tests::harness::testing::suspend_planner;
 use crate::cluster_tests::harness::testing::{answered, awake, eventually, put};
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
-use meridian_base::{GroupId, NodeId};
+use meridian_base::{GroupId, NodeId, PartitionId};
 use meridian_control::planner::Step;
 use meridian_control::region::{Command, Learner, Replicas};
 use meridian_placement::planner::confirm::has_voters;
@@ -16,7 +16,17 @@ use meridian_placement::sleep::{Idle, sleep_idle_partitions};
 use meridian_replica::messages::control::{ControlResponse, GroupChange, GroupStep};
 use meridian_storage::EngineKind;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
+
+/// Keeps a partition awake until the result is dropped. Changes of its members do not count as a use.
+async fn keep_awake(region: &Region, id: PartitionId) -> Vec<Arc<()>> {
+    let mut tokens = Vec::new();
+    for node in region.nodes.values() {
+        tokens.push(awake(node, id).await.sleep_state.keep_awake());
+    }
+    tokens
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_partition_keeps_its_log_for_a_member_that_is_away() {
@@ -140,6 +150,7 @@ async fn a_withdrawn_learner_cannot_be_promoted() {
     region.is_whole().await;
     region.nodes.values().for_each(|node| suspend_planner(node, true));
     let partition = region.node(1).table("t").unwrap().partitions[0];
+    let _awake = keep_awake(&region, partition).await;
     let group = GroupId::Partition(partition);
     let voters = BTreeSet::from([NodeId(1), NodeId(2)]);
     let leader_of = async |group| {
@@ -221,7 +232,9 @@ async fn a_leader_that_has_removed_itself_accepts_no_change_of_members() {
     let region = Region::start(EngineKind::Memory).await;
     region.is_whole().await;
     region.nodes.values().for_each(|node| suspend_planner(node, true));
-    let id = GroupId::Partition(region.node(1).table("t").unwrap().partitions[0]);
+    let partition = region.node(1).table("t").unwrap().partitions[0];
+    let _awake = keep_awake(&region, partition).await;
+    let id = GroupId::Partition(partition);
     let node = region.node(1);
     let removed = NodeId(1);
     let group = node.context.hosting.wake_group(id).await.unwrap();
