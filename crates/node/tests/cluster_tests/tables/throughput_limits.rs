@@ -137,7 +137,10 @@ async fn a_limit_holds_for_the_region_and_not_for_each_node() {
     assert!(limit.resource.ends_with(":table/t"), "{limit:?}");
 
     let reasons = cancelled(region.node(1)).await;
-    assert!(matches!(reasons.as_slice(), [.., Some(CancelReason::Exceeded(_))]), "{reasons:?}");
+    // Each action is admitted separately, and the bucket may refill between two of them.
+    let causes = Vec::from_iter(reasons.iter().flatten());
+    assert!(!causes.is_empty(), "{reasons:?}");
+    assert!(causes.iter().all(|cause| matches!(cause, CancelReason::Exceeded(_))), "{reasons:?}");
 
     set(&region, Setting::Unset).await;
     for number in 0..2 * RATE {
