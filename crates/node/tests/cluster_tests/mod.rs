@@ -16,7 +16,7 @@ mod strong;
 mod tables;
 mod tasks;
 
-use harness::testing::{Cluster, eventually, options};
+use harness::testing::{Cluster, eventually, listen, options};
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_node::Node;
@@ -198,8 +198,7 @@ async fn nodes_that_have_one_seed_in_common_found_a_cluster() {
     let mut nodes = Vec::new();
     let mut seeds = Vec::new();
     for id in 1..=4 {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let peer = listener.local_addr().unwrap().to_string();
+        let (listener, peer) = listen().await;
         let mut options = options(id, peer.clone());
         seeds.push(peer);
         options.options.seeds = seeds[..1].to_vec();

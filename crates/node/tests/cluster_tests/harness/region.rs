@@ -200,6 +200,8 @@ impl Region {
         options.options.region = "region-1".into();
         options.options.data = DataDir::Path(self.data(id));
         options.options.engine = self.engine;
+        // On a busy machine, peers can take longer than the default, and a rollback would go undetected.
+        options.options.rollback_check_timeout = Duration::from_secs(5);
         options.options.seeds = self.seeds.clone();
         let own = Arc::clone(self.own_ahead_ms.entry(id).or_default());
         options.options.clock = Arc::new(Ahead(Arc::clone(&self.ahead_ms), own));

@@ -1,7 +1,7 @@
 //! What one of three nodes keeps is damaged.
 
 use crate::cluster_tests::harness::region::{Region, closed};
-use crate::cluster_tests::harness::testing::{eventually, get, make_table, options, put};
+use crate::cluster_tests::harness::testing::{eventually, get, listen, make_table, options, put};
 use meridian_base::NodeId;
 use meridian_membership::recovery::start_counter::StartCounter;
 use meridian_node::Node;
@@ -200,8 +200,8 @@ async fn the_interrupted_quarantine_of_a_readable_log_is_resumed() {
 async fn a_node_without_peers_keeps_its_damaged_log() {
     let folder = tempfile::tempdir().unwrap();
     let start = async || {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut options = options(1, listener.local_addr().unwrap().to_string());
+        let (listener, peer) = listen().await;
+        let mut options = options(1, peer);
         options.options.data = DataDir::Path(folder.path().to_owned());
         options.options.engine = EngineKind::Lsm;
         options.options.alone = true;

@@ -1,7 +1,7 @@
 //! Regions that are rebuilt after their disks were lost, and regions that are new.
 
 use crate::cluster_tests::harness::testing::{
-    Cluster, answered, change, delete, eventually, options, put,
+    Cluster, answered, change, delete, eventually, listen, options, put,
 };
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
@@ -26,8 +26,7 @@ pub(super) async fn empty_node_with(
     seed: &Node,
     change: impl Fn(&mut NodeOptions),
 ) -> Arc<Node> {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let peer = listener.local_addr().unwrap().to_string();
+    let (listener, peer) = listen().await;
     let mut options = options(id, peer);
     options.options.region = region.to_owned();
     options.options.seeds = vec![seed.context.options.addresses.peer.clone()];

@@ -4,7 +4,7 @@ use crate::cluster_tests::harness::fleet::{FAR, Fleet};
 use crate::cluster_tests::harness::region::closed;
 use crate::cluster_tests::harness::testing::new_cluster_id;
 use crate::cluster_tests::harness::testing::{
-    Cluster, change, definition, eventually, get, listen_again, make_table, options,
+    Cluster, await_formed, change, definition, eventually, get, listen_again, make_table, options,
     pause_replication, put, strong_get,
 };
 use crate::cluster_tests::list;
@@ -55,9 +55,7 @@ impl Two {
         for node in two.nodes.values() {
             node.membership.groups.store_bootstrap_and_open(&founded).await.unwrap();
         }
-        for node in two.nodes.values() {
-            eventually("a node is ready", async || node.ready().is_ok()).await;
-        }
+        await_formed(two.nodes.values()).await;
         make_table(two.node(1)).await;
         let create = vec![ReplicaChange::Create("region-2".to_owned())];
         let is_there = || two.node(3).table("t").is_some();
