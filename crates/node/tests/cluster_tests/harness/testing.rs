@@ -94,15 +94,16 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
     }
 }
 
+thread_local! {
+    /// The sockets that reserve the ports of a test. Every test has its own thread.
+    pub static RESERVATIONS: RefCell<Vec<TcpSocket>> = const { RefCell::new(Vec::new()) };
+}
+
 /// Listens on a new port, and returns the address too.
 ///
 /// The port stays reserved until the test ends. Otherwise another test could be given the port of a stopped node. That
 /// node could not restart, and its peers would dial a node of the other test.
 pub async fn listen() -> (TcpListener, String) {
-    thread_local! {
-        /// Every test has its own thread.
-        static RESERVATIONS: RefCell<Vec<TcpSocket>> = const { RefCell::new(Vec::new()) };
-    }
     let reservation = TcpSocket::new_v4().unwrap();
     reservation.set_reuseaddr(true).unwrap();
     reservation.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();

@@ -1,7 +1,7 @@
 //! The file descriptors of the nodes that tests start and stop.
 
 use crate::cluster_tests::harness::region::Region;
-use crate::cluster_tests::harness::testing::{Cluster, answered, put};
+use crate::cluster_tests::harness::testing::{Cluster, RESERVATIONS, answered, put};
 use meridian_storage::EngineKind;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::path::PathBuf;
@@ -46,6 +46,7 @@ async fn nodes_start_under_a_low_soft_limit_and_release_their_files_when_they_st
     assert!(open_files().len() as u64 > SOFT_LIMIT);
     region.stop().await;
     cluster.stop().await;
+    RESERVATIONS.take();
 
     answered(async || {
         let mut leaked = open_files();
