@@ -7,7 +7,7 @@ use crate::cluster::plan::Plan;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Failure};
 use crate::cluster::workload::tables::{self, ACCOUNTS, LEDGER, key_of};
-use crate::cluster::world::{CONVERSION_PREFIX, World};
+use crate::cluster::world::World;
 use meridian_runtime as rt;
 use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
@@ -110,8 +110,10 @@ async fn transfer(client: &mut Client, committed: &mut Vec<Value>) -> Receipt {
         }
         Err(Failure::Unknown) => 0..=1,
         Err(Failure::Rejected(ApiError::TransactionCanceled(_))) => 0..=0,
-        // A reversal has taken a table from the region.
-        Err(Failure::Rejected(ApiError::ResourceNotFound(_))) if changes_mode(&client.world) => {
+        // A reversal has taken a table from the region, or the region is still joining one.
+        Err(Failure::Rejected(ApiError::ResourceNotFound(_)))
+            if changes_mode(&client.world) || found_region_joining(client) =>
+        {
             0..=0
         }
         Err(Failure::Rejected(ApiError::Validation(_))) if may_be_mixed(&client.world) => {
@@ -130,11 +132,13 @@ fn changes_mode(world: &World) -> bool {
     world.plan.is_placed(LEDGER) && world.plan.strong.is_some_and(|plan| plan.changes_mode)
 }
 
-/// Whether the tables may have different placements. Cancelling a reversal resumes only those that have not ended yet.
+fn found_region_joining(client: &Client) -> bool {
+    tables(&client.world.plan).iter().any(|table| client.found_region_joining(table))
+}
+
+/// Whether the tables may have different placements.
 fn may_be_mixed(world: &World) -> bool {
-    changes_mode(world)
-        && (world.plan.enables(Event::SeparateConversions)
-            || world.was_cancellation_requested(CONVERSION_PREFIX))
+    changes_mode(world) && world.plan.enables(Event::SeparateConversions)
 }
 
 async fn audit(client: &mut Client) {

@@ -10,6 +10,7 @@ use crate::cluster::world::World;
 use crate::random::Random;
 use meridian_api::RequestContext;
 use meridian_base::NodeId;
+use meridian_control::region::Catalog;
 use meridian_runtime as rt;
 use meridian_wire::{ApiError, Operation, Retry};
 use serde_json::{Value, json};
@@ -55,12 +56,21 @@ pub struct Client {
     pub kill_after: Option<Duration>,
     /// How long the next request is in flight after its node has been chosen.
     pub delay: Option<Duration>,
+    /// If the last direct request went to a rebuilt region, the catalog that its node had when it was chosen.
+    rebuilt_catalog: Option<Arc<Catalog>>,
 }
 
 impl Client {
     pub fn new(world: &Arc<World>, route: Route) -> Client {
         let random = world.random("client");
-        Client { world: Arc::clone(world), random, route, kill_after: None, delay: None }
+        Client {
+            world: Arc::clone(world),
+            random,
+            route,
+            kill_after: None,
+            delay: None,
+            rebuilt_catalog: None,
+        }
     }
 
     /// A client of a table that is in the home region, unless the plan places it.
@@ -80,6 +90,13 @@ impl Client {
     pub fn is_region_destroyed(&self) -> bool {
         let Route::Region(region) = self.route else { return false };
         self.world.changes.is_destroyed(Site { region, generation: 0 })
+    }
+
+    /// Whether the last request went to a rebuilt region that was still joining a table, and so described it as creating.
+    pub fn found_region_joining(&self, table: &str) -> bool {
+        self.rebuilt_catalog
+            .as_ref()
+            .is_some_and(|catalog| catalog.table(table).is_none_or(|table| !table.serves()))
     }
 
     /// Waits for up to `ms_max` between two requests. Returns false once the load has ended.
@@ -107,6 +124,8 @@ impl Client {
             }
         };
         let host = self.random.pick(&hosts).ok_or(Failure::NotApplied)?;
+        self.rebuilt_catalog =
+            host.node().filter(|_| host.site.generation > 0).map(|node| node.context.catalog());
         if let Some(delay) = self.delay.take() {
             rt::sleep(delay).await;
         }
