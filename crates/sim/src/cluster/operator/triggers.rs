@@ -13,7 +13,7 @@ use crate::cluster::world::World;
 use crate::violation::Violation;
 use meridian_admin::backend::{AdminCall, TriggerCall};
 use meridian_admin::types::{CreateTriggerRequest, TriggerOptions, UpdateTriggerRequest};
-use meridian_control::feature_level::FeatureLevel;
+use meridian_control::feature_level::Feature;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -181,7 +181,7 @@ fn expected_deliveries(
         let before = latest.insert(&change.key, change.value).flatten();
         let is_inherited = site.generation > 0
             && !change.is_local
-            && world.feature_level() == FeatureLevel::LATEST;
+            && world.feature_level().allows(Feature::Succession);
         // The replica that follows a cancelled one starts empty.
         let before = before.filter(|_| !is_inherited || change.has_old_image);
         let is_delivered_by_either = || {
@@ -199,7 +199,7 @@ fn expected_deliveries(
                 && (is_obsolete(change)
                     || is_delivered_by_either()
                     || trigger.region.is_none() && keeps_foreign_value(change)
-                    || world.plan.feature_level < FeatureLevel::LATEST);
+                    || !world.plan.feature_level.allows(Feature::Succession));
             values
                 .entry(change.key.clone())
                 .or_default()
