@@ -12,7 +12,7 @@
 //! - The log is purged only up to an entry that every member is known to have, so an absent member
 //!   needs no snapshot.
 //! - No request fails because a group fell asleep. A request that arrives too late is rejected and
-//!   retried.
+//!   retried. A leader that receives one does not wait for a slow member to close its replica.
 //! - A group sleeps only while its leader has no pending work ([`duties`], `closed_replicas::can_sleep`),
 //!   and wakes when work is due.
 //!
@@ -40,6 +40,7 @@ use meridian_replica::sleep::closed_replicas::{SleepingPartition, can_sleep};
 use meridian_runtime as rt;
 use meridian_transport::{Kind, SLEEPING_PARTITIONS};
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -58,6 +59,8 @@ const IDLE_UNUSED: Duration = Duration::from_secs(5);
 const BATCH_GROUPS_MAX: usize = 256;
 /// How long a member may take to close its replicas, which includes a flush of its engine.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a leader that waits for its members checks whether it has received a request.
+const USE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of replicas that are opened concurrently.
 const WAKING_MAX: usize = 32;
 
@@ -180,9 +183,15 @@ async fn sleep_together(replicas: &Arc<LocalReplicas>, led: &[Arc<HostedPartitio
         ready.push((hosted, point, others));
     }
     let responses = asked.into_iter().map(|(other, groups)| ask(&replicas.node, other, groups));
-    let asleep: BTreeMap<NodeId, BTreeSet<u64>> = join_all(responses).await.into_iter().collect();
+    let waiting = ready.iter().map(|(hosted, ..)| Arc::clone(hosted)).collect();
+    let asleep: BTreeMap<NodeId, BTreeSet<u64>> = tokio::select! {
+        biased;
+        responses = join_all(responses) => responses.into_iter().collect(),
+        never = stay_awake_if_used(waiting) => match never {},
+    };
     let closed = ready.into_iter().map(|(hosted, point, others)| {
-        let is_agreed = others.iter().all(|other| asleep[other].contains(&point.group));
+        let is_agreed = hosted.sleep_state.is_falling_asleep()
+            && others.iter().all(|other| asleep[other].contains(&point.group));
         let replicas = Arc::clone(replicas);
         let hosted = Arc::clone(hosted);
         // This runs in its own task, because the caller may be cancelled.
@@ -193,6 +202,18 @@ async fn sleep_together(replicas: &Arc<LocalReplicas>, led: &[Arc<HostedPartitio
         })
     });
     join_all(closed).await;
+}
+
+/// Resumes the heartbeats of each leader that receives a request. Without them its lease expires, and it refuses writes.
+async fn stay_awake_if_used(waiting: Vec<Arc<HostedPartition>>) -> Infallible {
+    let uses = |hosted: &HostedPartition| hosted.uses.load(Ordering::Relaxed);
+    let mut unused: Vec<_> = waiting.iter().map(|hosted| (hosted, uses(hosted))).collect();
+    loop {
+        rt::sleep(USE_CHECK_INTERVAL).await;
+        for (hosted, _) in unused.extract_if(.., |(hosted, before)| uses(hosted) != *before) {
+            stay_awake(hosted);
+        }
+    }
 }
 
 fn stay_awake(hosted: &HostedPartition) {
@@ -379,7 +400,8 @@ impl LocalReplicas {
         let status = hosted.group.status();
         let is_same = (status.leader, status.term) == (Some(leader), point.term)
             && (status.last, status.applied) == (last, last);
-        if !is_same || hosted.may_lack_initial_load() {
+        // A former leader cannot purge its log beyond a snapshot that it has recently sent.
+        if !is_same || !status.receiving_snapshot.is_empty() || hosted.may_lack_initial_load() {
             return false;
         }
         hosted.group.suspend_timers(true);

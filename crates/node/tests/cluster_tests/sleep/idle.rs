@@ -1,5 +1,6 @@
 //! Partitions that nobody uses sleep, and whoever asks for one finds it as it was.
 
+use crate::cluster_tests::harness::hung_disk::HungDisk;
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
     answered, change, eventually, get, put, strong_get, write_with_retries,
@@ -7,7 +8,7 @@ use crate::cluster_tests::harness::testing::{
 use crate::cluster_tests::recovery::damage::quarantined_at;
 use crate::cluster_tests::tables::{indexes, streams};
 use meridian_api::backend::Backend;
-use meridian_base::GroupId;
+use meridian_base::{GroupId, Position};
 use meridian_control::region::{STREAM_KEPT_MS, Setting, TableSettings};
 use meridian_model::{AttributeValue, Item, Number};
 use meridian_node::Node;
@@ -16,6 +17,7 @@ use meridian_placement::replicas::local::ReplicaGuard;
 use meridian_placement::replicas::partitions::{StartState, open};
 use meridian_placement::sleep::{Duties, Idle, sleep_idle_partitions};
 use meridian_replica::items::written::CATCH_UP_TIMEOUT;
+use meridian_replica::messages::control::SleepPoint;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_runtime as rt;
 use meridian_storage::EngineKind;
@@ -140,6 +142,98 @@ async fn no_write_is_lost_or_refused_while_partitions_fall_asleep() {
         assert_eq!(shown, Some(n.to_string()));
     }
     region.is_whole().await;
+    region.stop().await;
+}
+
+/// Waits for an open replica that satisfies a condition, and returns it with its node.
+async fn find_replica(
+    region: &Region,
+    condition: impl Fn(&HostedPartition) -> bool,
+) -> (u64, Arc<HostedPartition>) {
+    answered(async || {
+        let found = region.nodes.iter().find_map(|(id, node)| {
+            let mut open = node.context.hosting.partitions().into_iter();
+            Some((*id, open.find(|one| condition(one))?))
+        });
+        found.ok_or("no replica satisfies the condition")
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_does_not_wait_for_a_member_that_is_slow_to_fall_asleep() {
+    const LEASE_EXPIRY: Duration = Duration::from_secs(2);
+    let region = Region::start(EngineKind::Lsm).await;
+    put(region.node(1), "a", "old").await;
+    let (id, hosted) = find_replica(&region, |one| {
+        one.group.leader_term().is_some() && one.replica.end() > Position(0)
+    })
+    .await;
+    let leader = region.node(id);
+    let prompt = region.node(id % 3 + 1);
+    let disk = HungDisk::at(&region.data((id + 1) % 3 + 1).join("engine"));
+    put(leader, "a", "not flushed").await;
+    let mut scan = answered(async || {
+        let replicas = Arc::clone(&leader.replicas);
+        let mut scan = Box::pin(async move {
+            sleep_idle_partitions(&replicas, &mut Idle::default(), Duration::ZERO).await;
+        });
+        let waits = async {
+            eventually("the other member sleeps", async || {
+                hosted.sleep_state.is_falling_asleep()
+                    && prompt.context.hosting.sleeping_partition(hosted.spec.partition).is_some()
+            })
+            .await;
+            rt::sleep(LEASE_EXPIRY).await;
+        };
+        tokio::select! {
+            () = &mut scan => Err("the partition is not ready to sleep"),
+            () = waits => Ok(scan),
+        }
+    })
+    .await;
+    let write = async {
+        put(leader, "a", "new").await;
+        hosted.sleep_state.awake().await;
+    };
+    tokio::select! {
+        () = &mut scan => panic!("the leader waited for the slow member"),
+        () = write => {}
+    }
+    drop(disk);
+    scan.await;
+    assert_eq!(strong_get(prompt, "t", "a").await.as_deref(), Some("new"));
+    drop(hosted);
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_leader_that_has_sent_a_snapshot_does_not_delay_its_successor() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    region.stop_node(3).await;
+    for key in ["a", "b", "c", "d"] {
+        put(region.node(1), key, "v").await;
+    }
+    region.release(1).await;
+    region.release(2).await;
+    region.start_node(3).await;
+    let (id, sender) =
+        find_replica(&region, |one| !one.group.status().receiving_snapshot.is_empty()).await;
+    region.is_whole().await;
+    let sent = sender.group.status().last;
+    let (leader, point) = answered(async || {
+        sender.group.step_down(Duration::from_secs(1)).await;
+        let status = sender.group.status();
+        let follows = status.leader_term.is_none() && status.applied == status.last;
+        let last = status.last.filter(|_| follows && status.last > sent).ok_or("it is behind")?;
+        let group = sender.group.id().to_u64();
+        let point = SleepPoint { group, term: status.term, last: last.0 };
+        status.leader.map(|leader| (leader, point)).ok_or("it knows no leader")
+    })
+    .await;
+    let response = region.node(id).replicas.sleep_here(leader, vec![point]);
+    assert!(rt::timeout(Duration::from_secs(10), response).await.is_ok());
+    drop(sender);
     region.stop().await;
 }
 
