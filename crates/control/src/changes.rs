@@ -3,7 +3,7 @@
 //! Tested below.
 
 use crate::global::GlobalState;
-use crate::region::{RegionState, TableRecord};
+use crate::region::{BackupRecord, RegionState, TableRecord};
 use meridian_base::TableId;
 use std::collections::BTreeSet;
 
@@ -30,22 +30,44 @@ fn related(table: &TableRecord) -> impl Iterator<Item = TableId> + '_ {
         .chain(table.indexes.iter().map(|index| index.id))
 }
 
-/// Whether two records of a table differ at most in the partitions that have backfilled its indexes. Each partition
-/// reports that separately, so notifying all the others would be quadratic.
-fn differ_only_in_backfills(one: &TableRecord, other: &TableRecord) -> bool {
-    if one.indexes == other.indexes {
+/// Whether two records of a table differ at most in the progress of its restore and of its indexes' backfills.
+fn tables_differ_only_in_progress(one: &TableRecord, other: &TableRecord) -> bool {
+    if one.indexes == other.indexes && one.restore == other.restore {
         return one == other;
     }
     let mut aligned = one.clone();
     for (index, known) in aligned.indexes.iter_mut().zip(&other.indexes) {
         index.unfilled.clone_from(&known.unfilled);
     }
+    if let Some((restore, known)) = aligned.restore.as_mut().zip(other.restore.as_ref()) {
+        restore.progress.clone_from(&known.progress);
+        // A leader that proposes the items must stop as soon as its predecessor's report is applied.
+        if restore.is_bulk {
+            restore.pending.clone_from(&known.pending);
+        }
+    }
+    aligned == *other
+}
+
+/// Whether two records of a backup differ at most in the progress of the same partitions.
+fn backups_differ_only_in_progress(one: &BackupRecord, other: &BackupRecord) -> bool {
+    if !one.parts.keys().eq(other.parts.keys())
+        || one.point_in_time_ms() != other.point_in_time_ms()
+    {
+        return false;
+    }
+    let mut aligned = BackupRecord { at_ms: other.at_ms, ..one.clone() };
+    aligned.parts.clone_from(&other.parts);
+    if let Some((manifest, known)) = aligned.manifest.as_mut().zip(other.manifest.as_ref()) {
+        manifest.verified.clone_from(&known.verified);
+    }
     aligned == *other
 }
 
 impl RegionState {
-    /// The tables that may be affected by the changes since `before`. The progress of an index's backfill affects none
-    /// until it changes the index's status.
+    /// The tables that may be affected by the changes since `before`. The progress of a backfill, a restore or a backup
+    /// affects none until it completes a phase. Each partition reports its progress separately, so notifying all the
+    /// others would be quadratic.
     pub fn changed_since(&self, before: &RegionState) -> Changed {
         let is_same = self.region == before.region
             && self.nodes == before.nodes
@@ -55,13 +77,17 @@ impl RegionState {
             return Changed::All;
         }
         let is_relevant = |id: TableId| match self.table_by_id(id).zip(before.table_by_id(id)) {
-            Some((new, old)) => !differ_only_in_backfills(new, old),
+            Some((new, old)) => !tables_differ_only_in_progress(new, old),
             None => true,
         };
         let tables = self.tables.differing(&before.tables).filter(|table| is_relevant(table.id));
         let tables = tables.flat_map(|table| related(table));
         let partitions = self.partitions.differing(&before.partitions).map(|one| one.table);
-        let backups = self.backups.differing(&before.backups).map(|one| one.table);
+        let backups = self.backups.differing(&before.backups).filter(|backup| {
+            let both = self.backups.get(&backup.id).zip(before.backups.get(&backup.id));
+            both.is_none_or(|(new, old)| !backups_differ_only_in_progress(new, old))
+        });
+        let backups = backups.map(|one| one.table);
         Changed::Tables(tables.chain(partitions).chain(backups).collect())
     }
 }

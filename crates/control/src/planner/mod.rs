@@ -344,6 +344,16 @@ pub fn plan_tables(view: &View<'_>) -> Vec<Step> {
     steps
 }
 
+/// The partitions whose reports [`plan_tables`] needs.
+///
+/// A table that is being filled is omitted, because it cannot become active yet. Each of its partitions reports its
+/// progress, and each report starts a pass, so the surveys would be quadratic.
+pub fn unsettled_partitions(state: &RegionState) -> impl Iterator<Item = PartitionId> {
+    let tables = state.tables().values();
+    let tables = tables.filter(|table| table.has_pending_change() && !table.is_being_filled());
+    tables.flat_map(|table| table.partitions.iter().copied())
+}
+
 /// Creates the global indexes that a table's definition lists and that do not exist yet.
 fn missing_indexes(view: &View<'_>) -> Vec<Step> {
     let mut steps = Vec::new();

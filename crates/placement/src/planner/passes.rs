@@ -17,6 +17,7 @@ use meridian_control::planner::plan_joins;
 use meridian_control::planner::{
     Limits, Observed, Stalls, Step, Usage, UsageHistory, View, global_members,
     leaderless_partitions_to_repair, member_step, plan, plan_tables, region_members,
+    unsettled_partitions,
 };
 use meridian_control::region::{Command as RegionCommand, RegionNode, RegionState};
 use meridian_replica::context::NodeContext;
@@ -173,8 +174,7 @@ fn is_pending(state: &RegionState) -> bool {
 
 /// The groups of the tables that are being created or changed, and the region group.
 fn unsettled_scope(state: &RegionState) -> Scope {
-    let tables = state.tables().values().filter(|table| table.has_pending_change());
-    let partitions = tables.flat_map(|table| table.partitions.iter().copied());
+    let partitions = unsettled_partitions(state);
     Scope::Some(partitions.map(GroupId::Partition).chain([GroupId::Region]).collect())
 }
 

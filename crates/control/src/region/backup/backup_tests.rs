@@ -49,6 +49,21 @@ fn covered(region: &mut Region, backup: BackupId, partition: PartitionId, covere
 }
 
 #[test]
+fn only_the_last_report_of_each_phase_concerns_the_partitions_of_the_table() {
+    let (mut region, table, backup) = with_backup();
+    for (command, is_last) in [
+        (BackupCommand::Based { backup, partition: FIRST, based_ms: 11 }, false),
+        (BackupCommand::Based { backup, partition: SECOND, based_ms: 12 }, true),
+        (BackupCommand::Covered { backup, partition: FIRST, covered_ms: 12 }, false),
+        (BackupCommand::Covered { backup, partition: SECOND, covered_ms: 12 }, true),
+    ] {
+        let before = region.state.clone();
+        region.done(Command::Backup(command));
+        assert_eq!(region.state.changed_since(&before).concerns(table), is_last);
+    }
+}
+
+#[test]
 fn a_backup_is_available_when_all_of_it_is_there_as_of_one_moment() {
     let (mut region, _, backup) = with_backup();
     let moment = |region: &Region| region.state.all_backups()[&backup].point_in_time_ms();

@@ -1,5 +1,6 @@
 //! Tests of point-in-time recovery and of tables that are restored.
 
+use crate::planner::unsettled_partitions;
 use crate::region::tests::{FIRST, Region, SECOND, create, delete, placed, restore_source};
 use crate::region::*;
 
@@ -37,6 +38,36 @@ fn a_restored_table_knows_which_partitions_are_still_to_be_filled() {
     region.done(Command::TableGone { table });
     let late = Command::PartitionRestored { table, partition: SECOND, at_ms: 8 };
     assert_eq!(region.refused(late), Refusal::TableNotFound);
+}
+
+#[test]
+fn only_the_last_report_of_a_bulk_load_concerns_the_partitions_of_the_table() {
+    for is_bulk in [false, true] {
+        let mut region = Region::with_nodes(3);
+        let table = restoring(&mut region, 2);
+        region.state.table_mut(table).unwrap().restore.as_mut().unwrap().is_bulk = is_bulk;
+        let restored = Restored { items: 1, bytes: 1, bytes_total: 2 };
+        for (command, is_relevant) in [
+            (Command::RestoreProgress { table, partition: FIRST, restored }, false),
+            (Command::PartitionRestored { table, partition: FIRST, at_ms: 5 }, !is_bulk),
+            (Command::PartitionRestored { table, partition: SECOND, at_ms: 6 }, true),
+        ] {
+            let before = region.state.clone();
+            region.done(command);
+            assert_eq!(region.state.changed_since(&before).concerns(table), is_relevant);
+        }
+    }
+}
+
+#[test]
+fn the_planner_surveys_a_restored_table_only_once_it_is_filled() {
+    let mut region = Region::with_nodes(3);
+    let table = restoring(&mut region, 2);
+    for partition in [FIRST, SECOND] {
+        assert_eq!(unsettled_partitions(&region.state).count(), 0);
+        region.done(Command::PartitionRestored { table, partition, at_ms: 5 });
+    }
+    assert!(unsettled_partitions(&region.state).eq([FIRST, SECOND]));
 }
 
 #[test]
