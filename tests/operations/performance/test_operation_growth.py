@@ -5,7 +5,7 @@ compares counts, not times. It also subtracts the background work of the operati
 that follows the operation, because that work would grow with the slowness of the machine.
 
 Each result is printed as soon as it is measured. After a failure, the steps that do not need the failed one
-still run.
+still run. `--set only=restore,comparison` runs only the named steps and those that they need.
 """
 
 import collections
@@ -52,6 +52,7 @@ class Table:
         self.background_s = BACKGROUND_S
         # The regions that serve the table's items.
         self.serving = set()
+        self.has_copy = False
 
     def wait(self, what, holds):
         """Polls slowly, because a description costs work too. Fails at once if a node has exited."""
@@ -67,6 +68,8 @@ class Table:
         """Otherwise only the large table, whose steps take longer, would fall asleep between them."""
         for region in self.serving:
             assert len(all_items(self.urls[region])) == ITEMS_PER_PARTITION * self.partitions
+        if self.has_copy:
+            assert len(all_items(self.url, table=COPY)) == ITEMS_PER_PARTITION * self.partitions
 
     def admin(self, *words):
         done = self.cluster.run(*words, "--timeout", f"{TIMEOUT_S}s")
@@ -111,8 +114,10 @@ class Table:
         request = {"TargetTableName": COPY, "BackupArn": self.backup_arn}
         insist_on_table(self.url, "RestoreTableFromBackup", request)
         self.await_active(COPY)
+        self.has_copy = True
 
     def delete(self):
+        self.has_copy = False
         insist(self.url, "DeleteTable", {"TableName": COPY})
         # A description would ask the other nodes for each replica that is already closed.
         self.wait("the table is gone", lambda: COPY not in call(self.url, "ListTables", {})["TableNames"])
@@ -192,6 +197,17 @@ STEPS = [
 ]
 
 
+def select_steps(only):
+    """The steps that a comma-separated list names, and those that they need. An empty list selects all."""
+    names = set(only.split(",")) if only else {step.name for step in STEPS}
+    assert names <= {step.name for step in STEPS}, f"unknown step in {only!r}"
+    selected = []
+    for step in reversed(STEPS):
+        if step.name in names or any(later.needs is step.run for later in selected):
+            selected.insert(0, step)
+    return selected
+
+
 def count(table, work):
     """By how much the counts of all nodes grow during `work`, and the seconds that it takes."""
     log_indexes = lambda: table.nodes[0].log_indexes() + table.nodes[3].log_indexes()
@@ -227,7 +243,7 @@ def measure(table, operation):
     return Result(cost | {MEMORY: memory_mb}, background)
 
 
-def measure_all(program, folder, partitions, failures):
+def measure_all(program, folder, partitions, steps, failures):
     """Yields the name and the result of each operation that succeeds, and adds the others to `failures`."""
     key = folder / "archive.key"
     key.write_text("ab" * 32)
@@ -237,7 +253,7 @@ def measure_all(program, folder, partitions, failures):
         held.callback(cluster.kill)
         table = Table(cluster, partitions)
         succeeded = {None}
-        for step in STEPS:
+        for step in steps:
             if step.needs not in succeeded:
                 continue
             title = f"{partitions} partitions, {step.name}"
@@ -259,14 +275,14 @@ def row(*cells):
 
 
 @pytest.mark.soak(minutes=10)
-def test_operations_grow_with_their_table(program, folder, small=64, large=640):
-    failures, before = [], {}
-    for name, result in measure_all(program, folder, small, failures):
+def test_operations_grow_with_their_table(program, folder, small=64, large=640, only=""):
+    steps, failures, before = select_steps(only), [], {}
+    for name, result in measure_all(program, folder, small, steps, failures):
         before[name] = result
         print(row(name, *(f"{result.cost[column]:,.0f}" for column in COLUMNS)), flush=True)
     rows = [row("operation", *COLUMNS.values()), row(*["---"] * (len(COLUMNS) + 1))]
     with Figures() as figures:
-        for name, result in measure_all(program, folder, large, failures):
+        for name, result in measure_all(program, folder, large, steps, failures):
             cells = []
             for column, label in COLUMNS.items():
                 grown = result.cost[column]
