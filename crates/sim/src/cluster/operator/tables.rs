@@ -13,7 +13,7 @@ use crate::cluster::world::World;
 use meridian_admin::backend::{AdminCall, ArchivedSource, RestoreKind};
 use meridian_admin::types::RestoreStarted;
 use meridian_base::{Clock, TableId};
-use meridian_control::feature_level::FeatureLevel;
+use meridian_control::feature_level::Feature;
 use meridian_control::region::ArchiveOwner;
 use meridian_wire::Operation;
 use serde_json::json;
@@ -36,9 +36,9 @@ pub async fn change(world: Arc<World>) {
     ];
     let mut ever_added = BTreeSet::new();
     while let Some(action) = operator.next_action(&actions).await {
-        let is_finalized = world.feature_level() == FeatureLevel::LATEST;
+        let has_fencing = world.feature_level().allows(Feature::Fencing);
         let action = match action {
-            Event::ReplicaReadded | Event::DeletionRaced if is_finalized => {
+            Event::ReplicaReadded | Event::DeletionRaced if has_fencing => {
                 table_races::run(&mut operator, action).await;
                 continue;
             }
