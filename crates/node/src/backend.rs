@@ -71,6 +71,32 @@ impl Node {
         let _ = rt::timeout(ACTIVE_TIMEOUT, active).await;
     }
 
+    /// Whether the global group owns the table's definition. The planner would then undo a change in the catalog.
+    async fn has_global_definition(&self, table: &TableRecord) -> Result<bool, ChangeError> {
+        // The name may belong to a global table of other regions.
+        let is_replica = |state: &global::GlobalState| {
+            state.tables().get(&table.name).is_some_and(|global| {
+                global.table == table.id && global.status_in(&self.context.options.region).is_some()
+            })
+        };
+        if is_replica(&self.context.control.global_state()) {
+            return Ok(true);
+        }
+        if !table.is_shared() {
+            return Ok(false);
+        }
+        // This node's global state may be older than its catalog.
+        let confirmed = self.replication.await_global_quorum().await?;
+        if is_replica(&confirmed) {
+            return Ok(true);
+        }
+        // An undecided request to share the table already contains its definition.
+        match table.sharing.request {
+            Some(_) => Err(Refusal::InUse { status: TableStatus::Updating }.into()),
+            None => Ok(false),
+        }
+    }
+
     /// Changes the settings that all replicas of a global table share, and waits until this region has applied them.
     async fn change_definition_globally(
         &self,
@@ -79,7 +105,8 @@ impl Node {
     ) -> Result<(), ChangeError> {
         for _ in 0..STALE_ATTEMPTS {
             let global = self.context.control.global_state();
-            let Some(table) = global.tables().get(name) else { return Ok(()) };
+            // If the table has become regional meanwhile, the client's retry changes it in the catalog.
+            let Some(table) = global.tables().get(name) else { break };
             let definition = settings.applied_to(&table.definition);
             let command = GlobalCommand::UpdateTableDefinition {
                 name: name.to_owned(),
@@ -205,14 +232,13 @@ impl Backend for Node {
         }
         let at_ms = self.context.options.clock.now_ms();
         let table = self.context.record(name)?;
-        // The name may belong to a global table of other regions.
-        let is_global =
-            self.context.control.global_state().tables().get(name).is_some_and(|global| {
-                global.table == table.id && global.status_in(&self.context.options.region).is_some()
-            });
         let keeps_table_active = settings.keeps_table_active();
-        let (regional, shared) =
-            if is_global { settings.into_regional_and_shared() } else { (settings, None) };
+        let (regional, shared) = settings.clone().into_regional_and_shared();
+        let (regional, shared) = if shared.is_some() && self.has_global_definition(&table).await? {
+            (regional, shared)
+        } else {
+            (settings, None)
+        };
         if !regional.is_empty() {
             let name = name.to_owned();
             let update = Command::UpdateTable { name, settings: Box::new(regional), at_ms };

@@ -4,15 +4,18 @@ use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, eventually, pause_replication, write_with_retries,
 };
 use crate::cluster_tests::tables::streams;
+use futures_util::FutureExt;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
-use meridian_base::{Cause, Position};
+use meridian_base::{Cause, GroupId, Position};
 use meridian_control::region::{Setting, TableSettings};
 use meridian_model::{AttributeValue, Item, Number};
 use meridian_node::Node;
 use meridian_partition::{Action, ReadLimits, read_changes};
 use meridian_runtime as rt;
+use std::cell::Cell;
 use std::time::Duration;
+use tokio::sync::watch;
 
 pub(crate) async fn put_until(node: &Node, key: &str, due_s: u64) {
     let text = |text: &str| AttributeValue::S(text.to_owned());
@@ -135,4 +138,49 @@ async fn expiry_does_not_wait_for_a_lost_or_evacuated_region() {
         eventually("the item expires", async || cluster.get(1, "k").await.is_none()).await;
         cluster.stop().await;
     }
+}
+
+#[tokio::test]
+async fn a_node_that_lacks_the_global_record_does_not_lose_an_acknowledged_setting() {
+    let cluster = Cluster::start(2).await;
+    cluster.make_table().await;
+    let node = cluster.node(1);
+    // The global states stand still from the region's request to share the table.
+    let is_stalled = watch::Sender::new(false);
+    let stall = is_stalled.clone();
+    let has_begun = Cell::new(false);
+    rt::set_interceptor(Box::new(move |point| match point {
+        rt::Point::Proposal(bytes) => {
+            if String::from_utf8_lossy(bytes).contains("\"Share\"") && !has_begun.replace(true) {
+                stall.send_replace(true);
+            }
+            None
+        }
+        rt::Point::Apply(GroupId::Global(_)) => {
+            let mut stall = stall.subscribe();
+            Some(async move { drop(stall.wait_for(|is_stalled| !is_stalled).await) }.boxed())
+        }
+        _ => None,
+    }));
+    let update = async {
+        eventually("the table is shared", async || node.table("t").unwrap().is_shared()).await;
+        assert!(node.context.control.global_state().tables().get("t").is_none());
+        let settings =
+            TableSettings { ttl: Setting::Set("at".to_owned()), ..TableSettings::default() };
+        let resume = async {
+            // A change in the catalog alone would be acknowledged within this time.
+            rt::sleep(Duration::from_millis(500)).await;
+            is_stalled.send_replace(false);
+        };
+        tokio::join!(biased; node.update_table("t", settings), resume).0
+    };
+    let ((), result) = tokio::join!(cluster.add_replica(2), update);
+    if result.is_err() {
+        enable(node).await;
+    }
+    eventually("the setting is everywhere", async || {
+        cluster.nodes.iter().all(|node| node.table("t").unwrap().definition.ttl.is_some())
+    })
+    .await;
+    cluster.stop().await;
 }
