@@ -192,7 +192,8 @@ async fn a_dump_of_large_items_has_small_pages() {
         put(node, &key, &"x".repeat(390_000)).await;
     }
     let page_sizes = async || {
-        let (mut sizes, mut after) = (Vec::new(), None);
+        let mut sizes = Vec::new();
+        let mut after = None;
         loop {
             let call = AdminCall::Dump { table: "t".into(), partition: partition.0, after };
             let page = ItemPage::from_json(&node.call(call).await.unwrap());
