@@ -113,15 +113,23 @@ impl RegionTask for Jobs {
         let state = self.archive.node.control.region_state();
         let exports = &state.jobs().exports;
         let imports = &state.jobs().imports;
+        let abandoned = exports.values().filter(|job| job.files.are_abandoned).map(|job| job.id);
+        self.abandoned_exports.reconcile(abandoned, |id| {
+            // An exporter that was still running could upload a file after the deletion.
+            let exporter_end = self.exports.remove(id).map(Task::cancel);
+            let clean = abandoned::clean(Arc::clone(archive), term, exports[id].clone());
+            Task::start_background(async move {
+                if let Some(exporter_end) = exporter_end {
+                    exporter_end.await;
+                }
+                clean.await;
+            })
+        });
         let unfinished = exports.values().filter(|job| job.ended.is_none()).map(|job| job.id);
         self.exports.reconcile(jobs_to_run(unfinished, &self.exports), |id| {
             let export = exports[id].clone();
             let steps = self.steps.begin(*id);
             Exporter { archive: Arc::clone(archive), term, export, steps }.start()
-        });
-        let abandoned = exports.values().filter(|job| job.files.are_abandoned).map(|job| job.id);
-        self.abandoned_exports.reconcile(abandoned, |id| {
-            Task::start_background(abandoned::clean(Arc::clone(archive), term, exports[id].clone()))
         });
         let start = |id: &JobId| {
             let archive = Arc::clone(archive);

@@ -19,6 +19,10 @@ impl<K: Ord + Clone> Subtasks<K> {
         self.running.contains_key(key)
     }
 
+    pub fn remove(&mut self, key: &K) -> Option<Task> {
+        self.running.remove(key)
+    }
+
     /// Cancels the tasks that are not wanted, and then acts as [`Subtasks::start_missing`].
     pub fn reconcile(
         &mut self,
