@@ -35,8 +35,8 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           packages: >-
-            buildah crun default-jdk-headless fish golang-github-aws-aws-sdk-go-v2-dev lintian man-db
-            openssh-server prometheus sudo systemd zsh
+            buildah crun default-jdk-headless fish golang-github-aws-aws-sdk-go-v2-dev haproxy lintian
+            man-db openssh-server prometheus sudo systemd zsh
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
