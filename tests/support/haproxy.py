@@ -26,7 +26,7 @@ listen meridian
 
 
 class Backend(NamedTuple):
-    """A node or router. The health check goes to `check_url` if there is one, such as a router's admin URL."""
+    """A node or router. The health check goes to `check_url` if given, such as a router's admin URL."""
 
     name: str
     url: str
@@ -47,7 +47,7 @@ class Backend(NamedTuple):
 
 
 class HAProxy:
-    """A context manager whose `url` leads to the healthy primary backends, or else to the first healthy backup.
+    """A context manager whose `url` leads to the healthy primaries, or else to the first healthy backup.
 
     `path` is the health check: `/health/region` for nodes, and `/health/ready` on the admin port for routers.
     With `ca_file`, TLS passes through, and the checks use TLS. The backends' certificates must then be valid
