@@ -2,7 +2,7 @@
 secured cluster of `support/global_cluster.py`. The programs take turns, and the tables show the medians.
 
 Each program takes about 100 s for each size and round. Use release builds on an otherwise idle machine. The
-saturated phase requires `wrk`. The exit status is 1 if a put fails at a steady rate.
+saturated phase requires `wrk`. The exit status is 1 if a request fails at a steady rate.
 
 The median lags are those that a polling client sees. The mean lags come from the nodes' histograms, which
 record the oldest change of each batch, and are too coarse for a median.
@@ -30,6 +30,9 @@ from support.meridian import Failed
 from support.servers import NODES
 
 PHASES = ("300", "30", "idle", "single", "lags", "saturated")
+# This phase runs only on request. It measures the table of `docs/operations/sizing.md`.
+SIZING = "sizing"
+SIZING_RATES = {"PutItem": (30, 300, 1000), "GetItem": (300, 3000)}
 LAG_RATES = (30, 300)
 # The longest period of background work, such as storing a cursor. A shorter measurement would miss some.
 PERIOD_S = 10
@@ -40,16 +43,13 @@ class Run:
     """One program's cluster in one round. Each phase returns its figures by name."""
 
     def __init__(self, cluster, period_s):
-        self.cluster, self.period_s, self.failed_puts = cluster, period_s, 0
+        self.cluster, self.period_s, self.failed_requests = cluster, period_s, 0
         self.settle_s = max(1, period_s // 5)
         time.sleep(self.settle_s)
         _, self.empty = self.measure(lambda: time.sleep(2 * self.settle_s))
         cluster.create_table()
         # This wakes the partitions, and shows the router their leaders.
         cluster.steady_load(150, 2 * self.settle_s)()
-
-    def cpu_ms(self):
-        return 1000 * sum(usage.precise_cpu_seconds(server.process.pid) for server in self.cluster.servers)
 
     def counts(self):
         counts = collections.Counter(entries=sum(self.cluster.log_indexes().values()))
@@ -64,16 +64,16 @@ class Run:
     def measure(self, work):
         """The result of `work`, and the growth of the counts. The CPU time excludes reading them."""
         before = self.counts()
-        before.update(cpu_ms=self.cpu_ms(), seconds=time.monotonic())
+        before.update(cpu_ms=cpu_ms(self.cluster.servers), seconds=time.monotonic())
         result = work()
-        after = collections.Counter(cpu_ms=self.cpu_ms(), seconds=time.monotonic())
+        after = collections.Counter(cpu_ms=cpu_ms(self.cluster.servers), seconds=time.monotonic())
         after.update(self.counts())
         return result, after - before
 
     def steady(self, rate):
         self.cluster.steady_load(rate, self.settle_s)()
         latencies_s, grown = self.measure(self.cluster.steady_load(rate, self.period_s))
-        self.failed_puts += rate * self.period_s - len(latencies_s)
+        self.failed_requests += rate * self.period_s - len(latencies_s)
         percentiles = statistics.quantiles(latencies_s, n=100)
         latency = {"latency, p50, ms": 1000 * percentiles[49], "latency, p99, ms": 1000 * percentiles[98]}
         return per_put(grown, len(latencies_s)) | latency
@@ -119,7 +119,7 @@ class Run:
                                 lags_s[f"median {LAGS[name]} at {rate} puts/s, ms"].append(lag_s)
                         except (Failed, OSError) as error:
                             print(f"a probe of the {LAGS[name]} failed: {error}", file=sys.stderr)
-                self.failed_puts += rate * self.period_s - len(load.result())
+                self.failed_requests += rate * self.period_s - len(load.result())
         return {name: 1000 * statistics.median(values) for name, values in lags_s.items()}
 
     def saturated(self):
@@ -128,11 +128,31 @@ class Run:
         puts, grown = self.measure(lambda: self.cluster.saturate(seconds))
         return {"puts/s": puts / seconds} | per_put(grown, max(1, puts))
 
+    def sizing(self):
+        """The CPU time of the region that receives the requests, and of the router."""
+        servers = {"region": self.cluster.servers[:NODES], "router": self.cluster.servers[-1:]}
+        figures = {}
+        for operation, rates in SIZING_RATES.items():
+            for rate in rates:
+                self.cluster.steady_load(rate, self.settle_s, operation)()
+                load = self.cluster.steady_load(rate, self.period_s, operation)
+                before = {name: cpu_ms(group) for name, group in servers.items()}
+                served = len(load())
+                self.failed_requests += rate * self.period_s - served
+                for name, group in servers.items():
+                    title = f"CPU ms of the {name} per {operation} at {rate}/s"
+                    figures[title] = (cpu_ms(group) - before[name]) / served
+        return figures
+
     def phase(self, name):
         """The title of a phase, and its figures."""
         if name.isdigit():
             return f"{name} puts/s", self.steady(int(name))
         return {"single": "one client"}.get(name, name), getattr(self, name)()
+
+
+def cpu_ms(servers):
+    return 1000 * sum(usage.precise_cpu_seconds(server.process.pid) for server in servers)
 
 
 def per_put(grown, puts):
@@ -165,7 +185,7 @@ def parse_arguments():
     parser.add_argument("programs", nargs="+", metavar="PROGRAM", help="a meridian binary")
     parser.add_argument("--partitions", type=int, action="append", help="can be repeated (default: 4 and 64)")
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
-    parser.add_argument("--only", action="append", choices=PHASES, help="a phase; can be repeated")
+    parser.add_argument("--only", action="append", choices=[*PHASES, SIZING], help="a phase; can be repeated")
     parser.add_argument("--quick", action="store_true", help="only check that each phase runs")
     arguments = parser.parse_args()
     for program in arguments.programs:
@@ -182,8 +202,8 @@ def main():
     # As in the playground, the nodes divide the cores among them.
     workers = max(1, len(os.sched_getaffinity(0)) // (NODES * len(REGIONS)))
     os.environ.setdefault("TOKIO_WORKER_THREADS", str(workers))
-    programs, failed_puts = arguments.programs, 0
-    phases = [name for name in PHASES if name in (arguments.only or PHASES)]
+    programs, failed_requests = arguments.programs, 0
+    phases = [name for name in (*PHASES, SIZING) if name in (arguments.only or PHASES)]
     for partitions in arguments.partitions or (4, 64):
         samples = collections.defaultdict(lambda: [[] for _ in programs])
         for number in range(1, 2 if arguments.quick else arguments.rounds + 1):
@@ -199,10 +219,10 @@ def main():
                         )
                         for name, value in figures.items():
                             samples[f"{title}: {name}"][column].append(value)
-                    failed_puts += run.failed_puts
+                    failed_requests += run.failed_requests
         print_table(partitions, programs, samples)
-    if failed_puts:
-        sys.exit(f"{failed_puts} puts failed at a steady rate, so the figures are not valid")
+    if failed_requests:
+        sys.exit(f"{failed_requests} requests failed at a steady rate, so the figures are not valid")
 
 
 if __name__ == "__main__":

@@ -58,9 +58,14 @@ def put_body():
     return {"TableName": TABLE, "Item": item}
 
 
-def signed_puts(count):
-    bodies = (json.dumps(put_body()).encode() for _ in range(count))
-    return [signed.request("PutItem", body, signed.SECRET, region=REGIONS[0]) for body in bodies]
+def get_body():
+    return {"TableName": TABLE, "Key": {"id": {"S": f"k{random.randrange(KEYS)}"}}, "ConsistentRead": True}
+
+
+def signed_requests(operation, count):
+    make_body = {"PutItem": put_body, "GetItem": get_body}[operation]
+    bodies = (json.dumps(make_body()).encode() for _ in range(count))
+    return [signed.request(operation, body, signed.SECRET, region=REGIONS[0]) for body in bodies]
 
 
 class GlobalCluster:
@@ -171,9 +176,9 @@ archive_key_file = "{self.write("archive.key", "ab" * 32)}"
         """The applied log index of every partition of every region."""
         return dict(itertools.chain(*(node.log_indexes().items() for node in self.nodes[::NODES])))
 
-    def steady_load(self, rate, seconds):
-        """Returns a function that sends puts at random times, and returns the latencies of the successes."""
-        requests = signed_puts(round(rate * seconds))
+    def steady_load(self, rate, seconds, operation="PutItem"):
+        """Returns a function that sends requests at random times, and returns the successes' latencies."""
+        requests = signed_requests(operation, round(rate * seconds))
         return lambda: asyncio.run(self.send_steadily(requests, seconds))
 
     async def send_steadily(self, requests, seconds):
@@ -205,7 +210,7 @@ archive_key_file = "{self.write("archive.key", "ab" * 32)}"
         """Sends puts as fast as they are answered, and returns the number of successes. Requires `wrk`."""
         requests, script = self.folder / "requests", self.write("replay.lua", REPLAY_SCRIPT)
         if not requests.exists():
-            requests.write_bytes(b"|".join(signed_puts(REPLAYED_PUTS)))
+            requests.write_bytes(b"|".join(signed_requests("PutItem", REPLAYED_PUTS)))
         options = ["-t1", f"-c{SATURATING_CONNECTIONS}", f"-d{seconds}s", "--timeout", "10s", "-s", script]
         command = ["wrk", *options, self.url, "--", requests, str(self.replayed)]
         report = subprocess.check_output(command, text=True)
