@@ -24,6 +24,7 @@ pub mod proxy;
 pub mod readable;
 mod route;
 mod secret;
+pub mod signals;
 pub mod stderr;
 pub mod tcp;
 pub mod tls;

@@ -72,12 +72,15 @@ fn initialize(cli: &Cli) -> anyhow::Result<tokio::runtime::Runtime> {
         .on_thread_park(meridian_server::listener::record_idle_thread)
         .enable_all()
         .build()?;
+    // A signal handler can be installed only inside the runtime.
+    runtime.block_on(async {
+        meridian_client::signals::exit_on_termination_as_process_one()?;
+        meridian_server::process::ignore_file_size_signal()
+    })?;
     let certificate = cli.cert.as_deref().zip(cli.key.as_deref());
     if cli.ca.is_some() || certificate.is_some() {
         Trust::install(cli.ca.as_deref(), certificate).map_err(anyhow::Error::msg)?;
     }
-    // A signal handler can be installed only inside the runtime.
-    runtime.block_on(async { meridian_server::process::ignore_file_size_signal() })?;
     Ok(runtime)
 }
 

@@ -9,9 +9,11 @@ pub struct Interrupts(Vec<Signal>);
 
 impl Interrupts {
     pub fn install() -> anyhow::Result<Interrupts> {
-        let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
-        kinds.extend(is_ended_by_hangup().then(SignalKind::hangup));
-        Ok(Interrupts(kinds.into_iter().map(signal).collect::<Result<_, _>>()?))
+        let mut streams = Vec::from(meridian_client::signals::handle_termination()?);
+        if is_ended_by_hangup() {
+            streams.push(signal(SignalKind::hangup())?);
+        }
+        Ok(Interrupts(streams))
     }
 
     pub async fn next(&mut self) {

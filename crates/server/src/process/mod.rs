@@ -58,8 +58,7 @@ pub fn ignore_file_size_signal() -> io::Result<()> {
 
 /// Waits for SIGINT or SIGTERM.
 pub async fn termination_signal() -> io::Result<&'static str> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+    let [mut interrupt, mut terminate] = meridian_client::signals::handle_termination()?;
     tokio::select! {
         _ = interrupt.recv() => Ok("SIGINT"),
         _ = terminate.recv() => Ok("SIGTERM"),
