@@ -64,16 +64,23 @@ impl Location {
             return Ok(());
         }
         let Some(relative) = ClusterExtras::read(&self.cluster)?.ca else { return Ok(()) };
-        let authority = self.cluster.with_file_name("").join(relative);
-        // A cluster file that was copied without the certificate remains usable.
+        let authority = self.cluster.with_file_name("").join(&relative);
+        if authority.exists() {
+            self.ca = Some(authority);
+            return Ok(());
+        }
+        // A cluster file that was copied without its directory remains usable, as on a host in /etc/meridian.
+        if std::env::var_os("AWS_CA_BUNDLE").is_some_and(|it| !it.is_empty()) {
+            return Ok(());
+        }
+        let beside = self.cluster.with_file_name(relative.file_name().unwrap_or_default());
         ensure!(
-            authority.exists()
-                || std::env::var_os("AWS_CA_BUNDLE").is_some_and(|it| !it.is_empty()),
+            relative.is_relative() && beside.is_file(),
             "{} names the certificate authority {}, which does not exist; copy it there, or give --ca FILE",
             self.cluster.display(),
             authority.display()
         );
-        self.ca = authority.exists().then_some(authority);
+        self.ca = Some(beside);
         Ok(())
     }
 

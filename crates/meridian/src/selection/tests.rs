@@ -120,6 +120,17 @@ fn a_secret_goes_only_to_its_own_cluster() {
 }
 
 #[test]
+fn a_copied_cluster_file_uses_the_authority_beside_it() {
+    let home = Home::new();
+    let host = home.rendered("host");
+    fs::rename(host.join("secrets/ca.crt"), host.join("ca.crt")).unwrap();
+    let mut location = Location::of(&host.join("cluster.json")).unwrap();
+    location.complete_authority(None).unwrap();
+    let has_bundle = std::env::var_os("AWS_CA_BUNDLE").is_some_and(|it| !it.is_empty());
+    assert_eq!(location.ca, if has_bundle { None } else { Some(host.join("ca.crt")) });
+}
+
+#[test]
 fn only_live_records_in_a_private_directory_count() {
     let home = Home::new();
     let directory = home.sources.running_directory.clone().unwrap();
