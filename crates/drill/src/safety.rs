@@ -15,3 +15,4 @@ pub mod recorder;
 mod regions;
 mod routes;
 pub mod session;
+mod stop_condition;

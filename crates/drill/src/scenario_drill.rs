@@ -18,8 +18,8 @@ use meridian_client::cluster_file::Cluster;
 
 use crate::cli::args::{LoadArgs, LoadSettings, ScenarioArgs};
 use crate::cli::progress::Progress;
-use crate::cluster::admin;
 use crate::cluster::playground::PlaygroundConfig;
+use crate::cluster::{admin, process};
 use crate::driver::Driver;
 use crate::driver::calibration::{self, Calibration};
 use crate::driver::trials::{Trials, run_trials};
@@ -56,6 +56,10 @@ pub async fn run(
         cluster_file.is_some() || !args.schedule.unattended,
         "--unattended needs --cluster FILE; drills ignore MERIDIAN_CLUSTER"
     );
+    ensure_shell_for_commands(&args).await?;
+    // An application's regional table would otherwise prevent every scheduled evacuation. `Impact::admit` checks that
+    // such a table would be served.
+    args.keep_regional |= args.schedule.unattended;
     // Clients measure true time, and an RPO limit applies to the clocks of the nodes.
     if args.consistency.is_strong() || scenario.chaos.is_none() && !scenario.has_clock_fault() {
         let stated = scenario.objectives.rpo_max.into_iter();
@@ -78,7 +82,8 @@ pub async fn run(
         },
         ..Report::default()
     };
-    let follows_router = home.is_none() && !scenario.is_preset;
+    let is_node_preset = scenario.is_preset && scenario.workload != Workload::Writes;
+    let follows_router = home.is_none() && !is_node_preset;
     let access = args.access.clone();
     let regions =
         driver.prepare(&access, regions(&scenario, home, &mut args, cluster_file)).await?;
@@ -138,6 +143,19 @@ pub async fn run(
     driver.record_run().await;
     // A trial that was cancelled has terminated its workload, but has not waited for it.
     command.ended().await.map(drop)
+}
+
+async fn ensure_shell_for_commands(args: &ScenarioArgs) -> anyhow::Result<()> {
+    for (flag, command) in [
+        ("--workload", &args.workload),
+        ("--stop-node", &args.stop_node),
+        ("--start-node", &args.access.start_node),
+    ] {
+        if command.is_some() {
+            process::ensure_shell(flag, "omit it, or run the drill on a host with a shell").await?;
+        }
+    }
+    Ok(())
 }
 
 /// The data regions of the cluster or of the playground, with the drill's default region first. A playground's router

@@ -18,7 +18,12 @@ use anyhow::Context as _;
 use futures_util::future::join_all;
 use meridian_admin::drill_claims::explains;
 use meridian_admin::fault::FaultKind;
-use meridian_admin::types::{Consistency, Outlook, Readiness, RegionState, Table, TableRoute};
+use meridian_admin::readiness::{
+    Evidence, Sources, gather_for_prediction, plan_evacuation, predict,
+};
+use meridian_admin::types::{
+    Consistency, EvacuateRequest, Outlook, Readiness, RegionState, Table, TableRoute,
+};
 use meridian_control::drills::lease::belongs_to;
 use meridian_control::table_selector::TableSelector;
 
@@ -26,7 +31,6 @@ use crate::cli::progress::Progress;
 use crate::cli::schedule::ScheduleArgs;
 use crate::cluster::admin::{self, Admin};
 use crate::faults::inject::Injection;
-use crate::faults::plan::evacuation_obstacle;
 use crate::measure::probes::application_tables;
 use crate::report::Ending;
 use crate::safety::session::{EarlyEnding, Session};
@@ -39,6 +43,9 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 const CHECKS_TO_ABORT: u32 = 3;
 /// The maximum number of tables listed in the reason for a skipped run.
 const LISTED_MAX: usize = 10;
+
+/// The tables that an evacuation leaves in their region, each with the reason why routers would not serve it, if any.
+type KeptTables = BTreeMap<String, Option<String>>;
 
 /// The regions that a scenario affects.
 #[derive(Debug, Default)]
@@ -87,14 +94,13 @@ impl Impact {
 
     /// Skips the drill unless the cluster is ready for it, and every table that it would take down is allowed.
     pub async fn admit(&self, context: &TrialContext) -> anyhow::Result<()> {
-        for region in &self.evacuated {
-            // An error is ignored here, because the readiness check below reports a region that does not respond.
-            if let Ok(Some(obstacle)) = evacuation_obstacle(context, region).await {
-                return Err(EarlyEnding(Ending::Skipped(obstacle)).into());
-            }
-        }
-        let obstacle = match meridian_admin::readiness::gather(&context.cluster()?).await {
-            Ok(readiness) => self.obstacle(&readiness, &context.args.schedule.allow_unavailable),
+        let sources = Sources::of(&context.cluster()?);
+        let allowed = &context.args.schedule.allow_unavailable;
+        let obstacle = match gather_for_prediction(sources).await {
+            Ok(evidence) => match self.plan_evacuations(&evidence) {
+                Ok(kept) => self.obstacle(&predict(&evidence), &kept, allowed),
+                Err(error) => Some(format!("{error:#}")),
+            },
             Err(error) => Some(format!("the readiness of the cluster is unknown: {error:#}")),
         };
         let obstacle = match obstacle {
@@ -104,6 +110,20 @@ impl Impact {
             }),
         };
         obstacle.map_or(Ok(()), |reason| Err(EarlyEnding(Ending::Skipped(reason)).into()))
+    }
+
+    /// Fails if the cluster would refuse an evacuation.
+    fn plan_evacuations(&self, evidence: &Evidence) -> anyhow::Result<KeptTables> {
+        let request = EvacuateRequest { keep_regional: true, ..EvacuateRequest::default() };
+        let mut kept = KeptTables::new();
+        for region in &self.evacuated {
+            let plan = plan_evacuation(evidence, region, &request)?;
+            if let Some(obstacle) = plan.obstacles.first() {
+                anyhow::bail!("{region} cannot be evacuated: {}", obstacle.what);
+            }
+            kept.extend(plan.routing_of_kept_tables(evidence));
+        }
+        Ok(kept)
     }
 
     async fn lost_updates_obstacle(
@@ -148,7 +168,12 @@ impl Impact {
         }
     }
 
-    fn obstacle(&self, readiness: &Readiness, allowed: &[String]) -> Option<String> {
+    fn obstacle(
+        &self,
+        readiness: &Readiness,
+        kept: &KeptTables,
+        allowed: &[String],
+    ) -> Option<String> {
         // Readiness predicts the loss of one region at a time.
         let is_predictable = (&self.down | &self.evacuated).len() <= 1;
         let mut tables = BTreeSet::new();
@@ -167,18 +192,30 @@ impl Impact {
             if !is_down && !self.evacuated.contains(name) {
                 continue;
             }
-            let unserved = region.tables.iter().filter(|table| match table.outlook {
-                Outlook::Unaffected | Outlook::FailsOver => !is_predictable,
-                // An evacuation moves the write region first.
-                Outlook::NeedsOperator => is_down || !is_predictable,
-                _ => true,
+            // Unlike a loss, an evacuation leaves the region's nodes running.
+            let is_only_evacuated = !is_down && is_predictable;
+            let unserved = region.tables.iter().filter(|table| match kept.get(&table.table) {
+                Some(obstacle) if is_only_evacuated => obstacle.is_some(),
+                _ => match table.outlook {
+                    Outlook::Unaffected | Outlook::FailsOver => !is_predictable,
+                    // An evacuation moves the write region first.
+                    Outlook::NeedsOperator => !is_only_evacuated,
+                    _ => true,
+                },
             });
             tables.extend(unserved.map(|table| table.table.as_str()));
         }
+        let mut refused = tables.iter().filter(|table| !is_allowed(table, allowed));
+        let explained = refused.find_map(|table| Some((*table, kept.get(*table)?.as_ref()?)));
+        let advice = match explained {
+            Some((table, obstacle)) => {
+                format!("{table} cannot stay in service, because {obstacle}")
+            }
+            None => "see `meridian admin readiness`".to_owned(),
+        };
         list_unless_allowed(tables, allowed).map(|listed| {
             format!(
-                "the scenario could take down tables that --allow-unavailable does not name: {listed}; see \
-                 `meridian admin readiness`"
+                "the scenario could take down tables that --allow-unavailable does not name: {listed}; {advice}"
             )
         })
     }
@@ -265,13 +302,16 @@ async fn failures(session: &Session) -> anyhow::Result<Vec<String>> {
     found.extend(
         join_all(undisrupted.map(|(_, node)| is_unready(node.id))).await.into_iter().flatten(),
     );
-    if let Some(router) = admin::router_admin(&cluster)? {
-        match router.router_status().await {
+    let router_status =
+        async |url: &String| Admin::new(url, cluster.secret.as_ref())?.router_status().await;
+    let routers = cluster.all_router_admins();
+    for (url, status) in routers.iter().zip(join_all(routers.iter().map(router_status)).await) {
+        match status {
             Ok(status) => {
                 let left = status.abandoned.into_iter().filter(|region| is_undisrupted(region));
-                found.extend(left.map(|region| format!("the router has left {region}")));
+                found.extend(left.map(|region| format!("the router at {url} has left {region}")));
             }
-            Err(_) => found.push("the router does not respond".to_owned()),
+            Err(_) => found.push(format!("the router at {url} does not respond")),
         }
     }
     Ok(found)
@@ -332,6 +372,28 @@ mod tests {
     }
 
     #[test]
+    fn a_table_that_an_evacuation_keeps_in_service_needs_no_permission() {
+        let evacuation = || Impact {
+            affected: ["a".to_owned()].into(),
+            evacuated: ["a".to_owned()].into(),
+            ..Impact::default()
+        };
+        let obstacle = |impact: Impact, reason: Option<&str>, allowed: &str| {
+            let kept = KeptTables::from([("local".to_owned(), reason.map(str::to_owned))]);
+            let allowed = Vec::from_iter(allowed.split(',').map(str::to_owned));
+            impact.obstacle(&readiness(), &kept, &allowed)
+        };
+        assert_eq!(obstacle(evacuation(), None, "unknown"), None);
+        let refused = obstacle(evacuation(), Some("it has a namesake"), "unknown").unwrap();
+        assert!(
+            refused.ends_with("local; local cannot stay in service, because it has a namesake")
+        );
+        assert_eq!(obstacle(evacuation(), Some("it has a namesake"), "unknown,local"), None);
+        let with_loss = Impact { down: ["a".to_owned()].into(), ..evacuation() };
+        assert!(obstacle(with_loss, None, "unknown,pinned").unwrap().contains("name: local;"));
+    }
+
+    #[test]
     fn a_drill_begins_only_if_every_table_that_it_takes_down_is_allowed() {
         let set = |names: &str| BTreeSet::from_iter(names.chars().map(String::from));
         for (affected, down, evacuated, allowed, expected) in [
@@ -348,7 +410,7 @@ mod tests {
             let evacuated = set(evacuated);
             let impact = Impact { affected, down, evacuated, ..Impact::default() };
             let allowed = Vec::from_iter(allowed.split(',').map(str::to_owned));
-            match (impact.obstacle(&readiness(), &allowed), expected) {
+            match (impact.obstacle(&readiness(), &KeptTables::new(), &allowed), expected) {
                 (None, None) => {}
                 (Some(obstacle), Some(expected)) if obstacle.contains(expected) => {}
                 (obstacle, _) => panic!("{impact:?} with {allowed:?}: {obstacle:?}"),

@@ -201,13 +201,3 @@ def test_cleanup_needs_no_state_directory_and_a_new_drill_no_expiry(program, fol
         with Drill(cluster, "evacuate", *LENIENT) as drill:
             drill.finish("passed")
         assert [run["verdict"] for run in runs(cluster)] == ["undone", "undone", "passed"]
-
-
-@pytest.mark.soak(minutes=1)
-def test_an_evacuation_is_skipped_while_a_table_cannot_move(program, folder):
-    with small_playground(program, folder) as cluster:
-        cluster.client().create_table("scratch", [])
-        cluster.healthy_state()
-        for allowed in [], ["--allow-unavailable", "scratch"]:
-            with begun(cluster, ["evacuate", *allowed]) as drill:
-                assert drill.finish("skipped")["error"].endswith("replica in another region: scratch")

@@ -15,6 +15,7 @@ use anyhow::Context;
 use meridian_client::readable::{list, short_list};
 use meridian_control::global::failover;
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 const NAMED_TABLES_MAX: usize = 3;
 
@@ -112,7 +113,34 @@ fn is_replicated(table: &Table<'_>, region: &str, target: &str) -> bool {
     table.global_in(region).is_some() && table.is_complete_in(target)
 }
 
+/// Why the routers would stop sending the requests for a kept table to `region`.
+fn routing_obstacle(cluster: &Cluster<'_>, table: &Table<'_>, region: &str) -> Option<String> {
+    let id = table.id_in(region);
+    let has_namesake =
+        |other: &&RegionFacts| table.exists_in(&other.name) && table.id_in(&other.name) != id;
+    if let Some(other) = cluster.regions().iter().find(has_namesake) {
+        return Some(format!(
+            "an unrelated table of its name in {} could take its requests",
+            other.name
+        ));
+    }
+    let (url, _) = cluster.evidence.routers.iter().find(|(_, router)| {
+        router.regions.iter().any(|it| it.name == region && it.knows_tables == Some(false))
+    })?;
+    Some(format!(
+        "the router at {url} does not know the tables of {region}; check its `admin_endpoints`"
+    ))
+}
+
 impl EvacuationPlan {
+    /// Each of the kept tables, with the reason why routers would not serve it, if there is one.
+    pub fn routing_of_kept_tables(&self, evidence: &Evidence) -> BTreeMap<String, Option<String>> {
+        let Some(cluster) = Cluster::of(evidence) else { return BTreeMap::new() };
+        let kept = self.kept_tables.iter().filter_map(|name| cluster.tables.get(name.as_str()));
+        kept.map(|table| (table.name.to_owned(), routing_obstacle(&cluster, table, &self.region)))
+            .collect()
+    }
+
     fn refuse(&mut self, what: String, next: NextStep) {
         self.obstacles.push(EvacuationObstacle { what, next });
     }
@@ -226,6 +254,21 @@ mod tests {
         let kept = plan(&case, &EvacuateRequest { keep_regional: true, ..Default::default() });
         assert_eq!(kept.kept_tables, ["t"]);
         assert!(kept.obstacles.is_empty(), "{kept:?}");
+    }
+
+    #[test]
+    fn a_kept_table_is_served_unless_it_has_a_namesake_or_a_router_does_not_know_it() {
+        let request = EvacuateRequest { keep_regional: true, ..Default::default() };
+        let obstacle = |case: &Case| {
+            plan(case, &request).routing_of_kept_tables(&case.evidence()).remove("t").unwrap()
+        };
+        assert_eq!(obstacle(&Case::regional("a")), None);
+        let mut namesake = Case::regional("a");
+        namesake.add_copy("b", 8);
+        assert!(obstacle(&namesake).unwrap().contains("an unrelated table of its name in b"));
+        let mut unlisted = Case::regional("a");
+        unlisted.evidence.routers[0].1.regions[0].knows_tables = Some(false);
+        assert!(obstacle(&unlisted).unwrap().contains("does not know the tables of a"));
     }
 
     #[test]

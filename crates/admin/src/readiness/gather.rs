@@ -39,7 +39,8 @@ pub struct Sources {
 }
 
 impl Sources {
-    fn of(cluster: &Cluster) -> Sources {
+    /// The nodes and the routers of a cluster file, with its secret or the process's access key.
+    pub fn of(cluster: &Cluster) -> Sources {
         let client = |url: &str| {
             let client = AdminClient::new(url, cluster.secret.clone(), TIMEOUT);
             match operator_key::get() {

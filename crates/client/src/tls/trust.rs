@@ -4,7 +4,7 @@
 //! # Invariants
 //!
 //! - The authorities come from one file (`--ca`, or else `AWS_CA_BUNDLE` as in AWS's tools), or
-//!   from the system store if no file is given.
+//!   from the system store if no file is given. Only [`Trust::of_system_and_process`] combines them.
 //!
 //! Tested by `tests.rs`.
 
@@ -45,22 +45,28 @@ impl Trust {
         authority: Option<&Path>,
         certificate: Option<(&Path, &Path)>,
     ) -> Result<Trust, String> {
-        let mut roots = RootCertStore::empty();
-        match authority {
-            None => {
-                // Unreadable certificates are skipped. A connection that needs one of them fails with an unknown
-                // issuer.
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            }
-            Some(file) => {
-                let with_file_name = |text: String| format!("{} {text}", file.display());
-                for root in files::certificates(file).map_err(with_file_name)? {
-                    roots
-                        .add(root)
-                        .map_err(|error| with_file_name(format!("cannot be used: {error}")))?;
-                }
-            }
+        let roots = match authority {
+            None => system_roots(),
+            Some(file) => add_roots(RootCertStore::empty(), file)?,
+        };
+        let trust = Trust::of_roots(roots, certificate)?;
+        Ok(Trust { authority: authority.map(Path::to_owned), ..trust })
+    }
+
+    /// For a server that may or may not belong to the cluster: trusts the authorities of the system as well as those
+    /// of the process, and presents no certificate.
+    pub fn of_system_and_process() -> Result<Trust, String> {
+        let mut roots = system_roots();
+        if let Some(file) = Trust::of_process().map_err(|error| error.to_string())?.authority {
+            roots = add_roots(roots, &file)?;
         }
+        Trust::of_roots(roots, None)
+    }
+
+    fn of_roots(
+        roots: RootCertStore,
+        certificate: Option<(&Path, &Path)>,
+    ) -> Result<Trust, String> {
         let builder = ClientConfig::builder_with_provider(Arc::new(provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
@@ -78,7 +84,7 @@ impl Trust {
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
             }
         };
-        Ok(Trust { config: Arc::new(config), name: None, authority: authority.map(Path::to_owned) })
+        Ok(Trust { config: Arc::new(config), name: None, authority: None })
     }
 
     /// Trusts the nodes of a cluster at any address, and presents the certificate of this process. Returns `None` if
@@ -136,6 +142,21 @@ impl Trust {
         let encrypted = connect(stream, self.config.clone(), name).await;
         encrypted.map_err(|error| io::Error::new(error.kind(), explain(&error)))
     }
+}
+
+/// Unreadable certificates are skipped. A connection that needs one of them fails with an unknown issuer.
+fn system_roots() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
+}
+
+fn add_roots(mut roots: RootCertStore, file: &Path) -> Result<RootCertStore, String> {
+    let with_file_name = |text: String| format!("{} {text}", file.display());
+    for root in files::certificates(file).map_err(with_file_name)? {
+        roots.add(root).map_err(|error| with_file_name(format!("cannot be used: {error}")))?;
+    }
+    Ok(roots)
 }
 
 /// The name that the certificate of the server at `host:port` must have.

@@ -116,7 +116,7 @@ pub struct RegionLossArgs {
     /// How the region is lost.
     #[arg(long, value_enum, default_value_t = RegionFault::Kill)]
     pub fault: RegionFault,
-    /// The region that is lost; by default the first one.
+    /// The region that is lost; by default the one that the router uses, or else the first one.
     #[arg(long, value_name = "REGION")]
     pub lose: Option<String>,
     /// Everything else.
@@ -127,7 +127,7 @@ pub struct RegionLossArgs {
 /// Arguments of `meridian drill evacuate`.
 #[derive(Debug, Clone, Args)]
 pub struct EvacuateArgs {
-    /// The region to evacuate; by default the first one.
+    /// The region to evacuate; by default the one that the router uses, or else the first one.
     #[arg(long, value_name = "REGION")]
     pub lose: Option<String>,
     /// Everything else.
@@ -261,8 +261,9 @@ pub struct LimitArgs {
     /// Exit with status 3 if the RPO of a trial, or of a table that should fail over, is longer.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub rpo_max: Option<Duration>,
-    /// Shell command that runs every second; when it fails, the drill stops and undoes its changes.
-    #[arg(long, value_name = "COMMAND")]
+    /// A URL that must return a status of 2xx, or a shell command that must succeed. It is checked every second; when
+    /// it fails, the drill stops and undoes its changes.
+    #[arg(long, value_name = "URL|COMMAND")]
     pub abort_unless: Option<String>,
 }
 
@@ -288,7 +289,8 @@ pub struct ScenarioArgs {
     pub consistency: ConsistencyArgs,
     #[command(flatten)]
     pub mode: ModeArgs,
-    /// In an evacuation, leave the tables without a replica in service in their region, instead of refusing.
+    /// In an evacuation, leave the tables without a replica in service in their region, instead of refusing. An
+    /// unattended drill always does.
     #[arg(long)]
     pub keep_regional: bool,
     #[command(flatten)]

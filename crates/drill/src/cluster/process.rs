@@ -167,6 +167,18 @@ pub enum ProcessGroup {
     Separate,
 }
 
+/// Fails if this host cannot run the shell command that `flag` gives, as in the container image.
+pub async fn ensure_shell(flag: &str, advice: &str) -> anyhow::Result<()> {
+    let mut shell = command_without_cluster("sh");
+    if let Err(error) = shell.args(["-c", ":"]).stdin(Stdio::null()).status().await {
+        anyhow::bail!(
+            "the drill changed nothing: the command of {flag} needs a shell, but `sh` cannot be started ({error}); \
+             {advice}"
+        );
+    }
+    Ok(())
+}
+
 /// Runs an operator's shell command with the node's id in `NODE_ID`.
 pub async fn shell(
     command: &str,

@@ -82,12 +82,22 @@ pub async fn check(context: &TrialContext) -> anyhow::Result<Plan> {
         };
         plan.steps.push(format!("At {:.0} s: {description}.", step.at.as_secs_f64()));
     }
-    for region in unavailable.iter().filter(|_| stops_regional_tables) {
+    for region in &unavailable {
         let tables = unreplicated_tables(context, region).await?;
-        if !tables.is_empty() {
-            let list_names = list_names(&tables);
-            plan.warnings.push(format!("these tables are not replicated to every other region, and are unavailable while {region} is down: {list_names}"));
+        if tables.is_empty() {
+            continue;
         }
+        let list_names = list_names(&tables);
+        plan.warnings.push(if stops_regional_tables {
+            format!("these tables are not replicated to every other region, and are unavailable while {region} is down: {list_names}")
+        } else {
+            format!(
+                "these tables are not replicated to every other region: {list_names}. Those that the target lacks stay \
+                 in service in {region}, so the drill does not test their move, and a batch or a transaction that \
+                 combines them with a moved table is refused meanwhile. To include them, add replicas with \
+                 `meridian protect`"
+            )
+        });
     }
     plan.warnings.extend(write_region_warnings(context, &unavailable).await?);
     let hits = |region: &String| {
@@ -135,7 +145,7 @@ async fn check_injections<'a>(
 
 /// Returns the reason why the cluster would refuse to evacuate a region, which is a table without a replica
 /// elsewhere. A chaos run tolerates a refusal, so it is not checked.
-pub async fn evacuation_obstacle(
+async fn evacuation_obstacle(
     context: &TrialContext,
     region: &str,
 ) -> anyhow::Result<Option<String>> {

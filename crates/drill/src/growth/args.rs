@@ -43,8 +43,9 @@ pub struct GrowthArgs {
     /// Timeout for the next split, for balance, for a consumer to catch up, and for a restore.
     #[arg(long, default_value = "5m", value_parser = parse_duration)]
     pub recovery_timeout: Duration,
-    /// Shell command that runs every second; when it fails, the drill stops and undoes its changes.
-    #[arg(long, value_name = "COMMAND")]
+    /// A URL that must return a status of 2xx, or a shell command that must succeed. It is checked every second; when
+    /// it fails, the drill stops and undoes its changes.
+    #[arg(long, value_name = "URL|COMMAND")]
     pub abort_unless: Option<String>,
     /// Print each phase and event on stderr when it begins.
     #[arg(long)]

@@ -75,6 +75,8 @@ pub struct Operator {
     pub journal: Journal,
     /// Where the responses of failbacks are saved.
     pub(super) output: PathBuf,
+    /// Whether stranded writes are also printed, because the log of a scheduled drill can outlive its files.
+    pub(super) logs_stranded_writes: bool,
     pub(super) departures: RefCell<Departures>,
     /// Warnings that the undo reports.
     pub(super) notices: RefCell<BTreeSet<String>>,
@@ -110,6 +112,7 @@ impl Operator {
             access,
             journal,
             output,
+            logs_stranded_writes: false,
             departures: RefCell::default(),
             notices: RefCell::default(),
             stopping: Arc::default(),

@@ -19,6 +19,7 @@ use super::departures::Departure;
 use super::lease::Revoked;
 use super::operator::Operator;
 use crate::cluster::admin::{self, StrandedWrite};
+use crate::errln;
 use crate::scenario::Operation;
 use crate::workload::load::retry;
 
@@ -139,9 +140,18 @@ impl Operator {
     /// Saves a failback's response if it concerns the user's tables: no later command lists these writes again.
     fn save_failback(&self, region: &str, response: &Failback) {
         let own = self.journal.changes().tables;
-        let has_stranded = response.stranded.iter().any(|write| !own.contains(&write.table));
-        if !has_stranded && response.made_meanwhile.is_empty() {
+        let stranded =
+            Vec::from_iter(response.stranded.iter().filter(|write| !own.contains(&write.table)));
+        if stranded.is_empty() && response.made_meanwhile.is_empty() {
             return;
+        }
+        if self.logs_stranded_writes {
+            for write in stranded {
+                errln!("stranded write of {region}: {}", serde_json::json!(write));
+            }
+            for table in &response.made_meanwhile {
+                errln!("table created while {region} was away: {table}");
+            }
         }
         let file = self.output.join(format!("failback-{region}-{}.json", response.epoch));
         let response = response.to_json();

@@ -26,20 +26,17 @@ use super::lease::{self, Releaser, Revoked};
 use super::operator::{Access, Operator};
 use super::preflight::{self, Survey};
 use super::recorder::Recorder;
+use super::stop_condition::StopCondition;
 use crate::cli::args::{AccessArgs, ModeArgs};
 use crate::cli::interrupts::Interrupts;
 use crate::cli::progress::Progress;
 use crate::cli::schedule::ScheduleArgs;
+use crate::cluster::admin;
 use crate::cluster::playground::TargetCluster;
-use crate::cluster::{admin, process};
 use crate::report::{Effect, Ending, Environment, Report};
 use crate::workload::load::retry;
 use crate::workload::table::{KeyRefused, check_key};
 
-/// Time between two runs of the stop condition.
-const CONDITION_INTERVAL: Duration = Duration::from_secs(1);
-/// A stop condition that runs for longer has failed.
-const CONDITION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for a cluster to become healthy, as it does soon after a start or a failback.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(20);
 const CLEANUP_HINT: &str = "run `meridian drill cleanup` with the same --cluster and --state-dir";
@@ -87,7 +84,7 @@ pub fn ending_of(error: &anyhow::Error) -> Ending {
 pub struct SessionOptions<'a> {
     pub access: &'a AccessArgs,
     pub schedule: &'a ScheduleArgs,
-    /// The shell command of `--abort-unless`.
+    /// The URL or shell command of `--abort-unless`.
     pub abort_unless: Option<&'a str>,
     pub mode: ModeArgs,
 }
@@ -283,7 +280,9 @@ async fn new_operator(
     let cluster_id = admin::cluster_id(&cluster).await;
     let changes = Changes { cluster_id, router: cluster.router, ..Changes::default() };
     let journal = Journal::create(directory.as_deref(), name, changes)?;
-    Ok(Operator::new(access, journal, report_directory.to_owned()))
+    let mut operator = Operator::new(access, journal, report_directory.to_owned());
+    operator.logs_stranded_writes = options.schedule.unattended;
+    Ok(operator)
 }
 
 /// Takes the cluster's lease. An attended drill runs without a lease if the cluster does not support leases.
@@ -336,15 +335,19 @@ fn lease_taken_error(schedule: &ScheduleArgs, holder: Option<LeaseHolder>) -> an
     not_ready_error(schedule, anyhow::anyhow!("{reason}; see `meridian admin operations`"))
 }
 
-/// Runs `work`. It is not begun, or is cancelled, when the shell command `abort_unless` fails.
+/// Runs `work`. It is not begun, or is cancelled, when the stop condition `abort_unless` fails.
 pub async fn supervise(
     work: impl Future<Output = anyhow::Result<()>>,
     abort_unless: Option<&str>,
     interrupts: &mut Interrupts,
 ) -> Ending {
     let guarded = async {
-        if let Err(reason) = check_stop_condition(abort_unless).await {
-            return Ending::Aborted(reason);
+        let condition = match StopCondition::new(abort_unless).await {
+            Ok(condition) => condition,
+            Err(error) => return ending_of(&error),
+        };
+        if let Err(error) = condition.check().await {
+            return Ending::Aborted(format!("{error:#}"));
         }
         tokio::select! {
             ended = AssertUnwindSafe(work).catch_unwind() => match ended {
@@ -352,7 +355,7 @@ pub async fn supervise(
                 Ok(Err(error)) => ending_of(&error),
                 Err(_) => Ending::Error("the drill panicked".to_owned()),
             },
-            reason = await_stop_condition(abort_unless) => Ending::Aborted(reason),
+            error = condition.await_failure() => Ending::Aborted(format!("{error:#}")),
         }
     };
     tokio::select! {
@@ -360,23 +363,6 @@ pub async fn supervise(
         biased;
         () = interrupts.next() => Ending::Interrupted,
         ending = guarded => ending,
-    }
-}
-
-async fn check_stop_condition(condition: Option<&str>) -> Result<(), String> {
-    let Some(command) = condition else { return Ok(()) };
-    process::shell(command, None, CONDITION_TIMEOUT, process::ProcessGroup::Inherited)
-        .await
-        .map_err(|error| format!("{error:#}"))
-}
-
-/// Runs the stop condition repeatedly, and returns its error once it fails.
-async fn await_stop_condition(condition: Option<&str>) -> String {
-    loop {
-        tokio::time::sleep(CONDITION_INTERVAL).await;
-        if let Err(reason) = check_stop_condition(condition).await {
-            return reason;
-        }
     }
 }
 
