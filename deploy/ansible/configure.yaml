@@ -42,3 +42,7 @@
   tasks:
     - name: Check the cluster's health
       ansible.builtin.import_role: {name: meridian, tasks_from: wait_healthy.yaml}
+
+# The drill's cluster file must list the current nodes.
+- name: Schedule the drill
+  ansible.builtin.import_playbook: schedule-drill.yaml

@@ -117,8 +117,14 @@ drill:
   enabled: false
   # In UTC.
   schedule: "0 10 * * 2"
-  # The text of a scenario file. Without one, the drill evacuates this region. Faults need node.settings.allow_faults.
+  # The text of a scenario file. Without one, the drill evacuates the region that this release's routers use. Faults need
+  # node.settings.allow_faults.
   scenario: ""
+  # A URL that must return a status of 2xx every second, or else the drill stops and undoes its changes.
+  abortUnless: ""
+  # An existing PersistentVolumeClaim that keeps the reports and the lists of stranded writes. Without one, only the
+  # log of the Job lists those writes.
+  claimName: ""
   # More options of `meridian drill`, such as --rto-max=5s or --allow-unavailable=scratch-*. A scenario that takes a
   # region down also needs --allow-lost-updates.
   options: []

@@ -32,6 +32,8 @@ REFUSED = [
     ({"drill.enabled": True}, "set drill.keySecretName"),
     (DRILL | {"router.count": 0}, "a drill needs a router"),
     (DRILL | {"otherRegions": []}, "with one region, set drill.scenario"),
+    (DRILL | {"otherRegions": [EU | {"witness": True}]}, "needs a data region in otherRegions"),
+    (DRILL | {"drill.abortUnless": "curl https://shop.example"}, "abortUnless"),
     ({"router.settings.tls.mode": "off"}, "router.settings.tls cannot be set"),
 ]
 
@@ -102,6 +104,8 @@ def test_a_drill_is_scheduled_only_on_request():
     manifest = template(DRILL | scenario, only).stdout
     assert re.search(r"- run\s+- /etc/meridian/drill/scenario.toml\s+- --unattended\n", manifest)
     assert "- --rto-max=5s\n" in manifest and '    fault = "crash"' in manifest
+    manifest = template(DRILL | {"drill.claimName": "reports"}, only).stdout
+    assert 'claimName: "reports"' in manifest and "emptyDir" not in manifest
 
 
 def test_the_cluster_file_restricts_the_order_of_removals():

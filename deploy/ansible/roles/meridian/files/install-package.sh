@@ -56,6 +56,8 @@ case $package in
   for unit in meridian.service meridian-router.service meridian-router.socket; do
     install -D -m 644 "$(find "$unpacked" -name "$unit" | head -n 1)" "/usr/local/lib/systemd/system/$unit"
   done
+  # Releases before 0.5.0 have no scheduled drill.
+  find "$unpacked" -name 'meridian-drill.*' -type f -exec install -m 644 {} /usr/local/lib/systemd/system/ \;
   install -D -m 755 "$program" /usr/local/bin/.meridian.new
   mv /usr/local/bin/.meridian.new /usr/local/bin/meridian
   systemctl daemon-reload

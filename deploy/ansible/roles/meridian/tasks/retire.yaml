@@ -25,3 +25,18 @@
         enabled: false
         state: stopped
       loop: "{{ ['meridian.service'] if meridian_role == 'meridian_nodes' else ['meridian-router.socket', 'meridian-router.service'] }}"
+
+    - name: Look for the drill's timer
+      ansible.builtin.stat:
+        path: /etc/systemd/system/timers.target.wants/meridian-drill.timer
+      register: meridian_timer
+
+    - name: Disable the drill's timer on a host that has no role left
+      when:
+        - meridian_timer.stat.exists | default(false)
+        - meridian_secret.stat.checksum | default('none') == (inventory_dir ~ '/secrets/cluster.secret') | meridian_file_digest
+        - meridian_host.machine not in (groups.meridian_nodes + groups.meridian_routers) | map('extract', hostvars, ['meridian_host', 'machine'])
+      ansible.builtin.systemd_service:
+        name: meridian-drill.timer
+        enabled: false
+        state: stopped

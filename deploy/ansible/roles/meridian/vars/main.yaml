@@ -11,6 +11,8 @@ meridian_cluster_id_file: "{{ inventory_dir }}/cluster.id"
 # A relative path starts at the directory in which `ansible-playbook` was run.
 meridian_package_path: "{{ meridian_package | expanduser | realpath }}"
 meridian_package_digest: "{{ meridian_package_path | meridian_file_digest }}"
+meridian_drill_key_path: "{{ meridian_drill_key_file | expanduser | realpath }}"
+meridian_is_drill_host: "{{ meridian_drill_enabled | bool and inventory_hostname == meridian_drill_host }}"
 
 meridian_admin: >-
   {{ [meridian_program, 'admin', '--cluster-secret-file', inventory_dir ~ '/secrets/cluster.secret']

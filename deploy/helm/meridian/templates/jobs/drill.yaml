@@ -1,6 +1,7 @@
 {{- /*
-An unattended drill. The cluster keeps its journal and its result, so the pod needs no volume that outlasts it.
-An upgrade with --reuse-values from a release before 0.5.0 has no value `drill`.
+An unattended drill. The cluster keeps its journal and its result, and its log lists the writes that it stranded. The
+chart creates no claim for its files, because `helm --wait` would wait for a claim that is bound only by its first pod.
+An upgrade with --reuse-values lacks the values that are newer than the previous release.
 */}}
 {{- if (.Values.drill).enabled }}
 {{- $drill := .Values.drill }}
@@ -11,8 +12,12 @@ An upgrade with --reuse-values from a release before 0.5.0 has no value `drill`.
 {{- if not .Values.router.count }}
   {{- fail "a drill needs a router; enable it in a release whose router.count is at least 1" }}
 {{- end }}
-{{- if not (or $drill.scenario .Values.otherRegions) }}
-  {{- fail "the default drill evacuates this region, so it needs otherRegions; with one region, set drill.scenario" }}
+{{- $hasTarget := false }}
+{{- range .Values.otherRegions }}
+  {{- $hasTarget = or $hasTarget (not .witness) }}
+{{- end }}
+{{- if not (or $drill.scenario $hasTarget) }}
+  {{- fail "the default drill evacuates a region, so it needs a data region in otherRegions; with one region, set drill.scenario" }}
 {{- end }}
 apiVersion: v1
 kind: ConfigMap
@@ -36,6 +41,9 @@ spec:
   concurrencyPolicy: Forbid
   # A missed drill must not begin at an unplanned time.
   startingDeadlineSeconds: 600
+  # The logs of these Jobs can be the only record of stranded writes.
+  successfulJobsHistoryLimit: 10
+  failedJobsHistoryLimit: 10
   jobTemplate:
     spec:
       backoffLimit: 0
@@ -64,6 +72,9 @@ spec:
                 - --cluster-secret-file=/etc/meridian/secrets/cluster.secret
                 - --state-dir=/var/lib/meridian/journals
                 - --report=/var/lib/meridian/report
+                {{- with $drill.abortUnless }}
+                - {{ print "--abort-unless=" . | quote }}
+                {{- end }}
                 {{- with $drill.options }}
                 {{- toYaml . | nindent 16 }}
                 {{- end }}
@@ -90,5 +101,10 @@ spec:
                 items:
                   - {key: ca.crt, path: ca.crt}
             - name: state
+              {{- with $drill.claimName }}
+              persistentVolumeClaim:
+                claimName: {{ quote . }}
+              {{- else }}
               emptyDir: {}
+              {{- end }}
 {{- end }}
