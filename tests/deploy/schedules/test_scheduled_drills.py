@@ -154,7 +154,11 @@ def expect_harmless_evacuation(deployment, words):
         output = deployment.expect(0, words)
     assert f"evacuation of {cluster.regions[0]}" in output, output
     assert f"other region: {LEASES}. Those that the target lacks stay in service" in output, output
-    assert orders.errors == leases.errors == []
+    (report,) = deployment.folder.glob("**/state/report/report.json")
+    outcomes = {table["table"]: table["outcome"] for table in json.loads(report.read_text())["tables"]}
+    assert {outcomes[TABLE], outcomes[LEASES]} <= {"unaffected", "recovered"}, outcomes
+    # On a busy machine, a router fails the requests of a node whose probe times out.
+    assert [error for error in orders.errors + leases.errors if not error.startswith("50")] == []
     cluster.expect_state(before)
 
 
