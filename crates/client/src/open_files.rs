@@ -23,13 +23,21 @@ pub const HTTP_CONNECTIONS_MAX: usize = 10_000;
 /// Most connections from peers.
 const PEER_CONNECTIONS_MAX: usize = 1000;
 
-/// Raises the soft limit to the hard limit. If the kernel refuses, the [`Budget`] follows the lower limit.
+/// Raises the soft limit to the hard limit, or as far as the kernel allows. The [`Budget`] follows the result.
 pub fn raise_limit() {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.map_or(SOFT_LIMIT_MAX, |hard| hard.min(SOFT_LIMIT_MAX));
-    if current.is_some_and(|soft| soft < wanted) {
-        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum });
+    let Rlimit { current: Some(soft), maximum } = getrlimit(Resource::Nofile) else { return };
+    for limit in limits_to_try(soft, maximum) {
+        if setrlimit(Resource::Nofile, Rlimit { current: Some(limit), maximum }).is_ok() {
+            return;
+        }
     }
+}
+
+/// Ever lower limits above `soft`. macOS reports no hard limit, but may refuse more than `kern.maxfilesperproc`.
+fn limits_to_try(soft: u64, hard: Option<u64>) -> impl Iterator<Item = u64> {
+    let highest = hard.map_or(SOFT_LIMIT_MAX, |hard| hard.min(SOFT_LIMIT_MAX));
+    let halves = std::iter::successors(Some(highest), |limit| Some(limit / 2));
+    halves.take_while(move |limit| *limit > soft)
 }
 
 /// How many connections each listener accepts at a time, and how many files the engine keeps open.
@@ -66,6 +74,13 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refused_limit_is_halved_but_never_lowered() {
+        assert_eq!(limits_to_try(256, None).find(|limit| *limit <= 10_240), Some(8192));
+        assert_eq!(Vec::from_iter(limits_to_try(256, Some(1500))), [1500, 750, 375]);
+        assert_eq!(limits_to_try(4096, Some(4096)).next(), None);
+    }
 
     #[test]
     fn listeners_leave_a_reserve_under_every_limit() {

@@ -33,7 +33,9 @@ pub async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     }
 }
 
+// Only Linux lets a backlog of 0 hold exactly one connection.
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
     use tokio::net::{TcpListener, TcpSocket};

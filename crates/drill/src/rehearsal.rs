@@ -36,7 +36,7 @@ async fn run_drill(plant: Plant, line: &str) -> (Value, String, bool) {
     loop {
         attempts += 1;
         let watch = tokio::spawn(await_machine_pause());
-        let mut site = Site::new(plant).await;
+        let site = Site::new(plant).await;
         let (report, page) = site.drill(line).await;
         assert!(site.bystander.is_unharmed());
         if !watch.is_finished() || attempts == DRILLS_MAX {

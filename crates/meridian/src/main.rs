@@ -32,14 +32,15 @@ use cli::{Cli, Command, environment, help};
 use meridian_client::tls::Trust;
 use meridian_drill::cli::output;
 use meridian_drill::{GlobalOptions, errln};
+use meridian_runtime::os;
 use meridian_server::panics::FailFast;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     allocator::configure();
-    meridian_server::process::disable_huge_pages();
-    if let Err(error) = meridian_server::process::exit_with_parent() {
+    os::prepare_process();
+    if let Err(error) = os::exit_with_parent() {
         errln!("error: {error}");
         return ExitCode::FAILURE;
     }

@@ -1,6 +1,6 @@
 //! `meridian admin fault` against real `meridian serve` processes, outside a playground.
 //!
-//! The nodes listen on a loopback address of their own, so that no other test takes a crashed node's ports.
+//! On Linux, the nodes listen on a loopback address of their own, so that no other test takes a crashed node's ports.
 
 #![cfg(test)]
 
@@ -60,7 +60,8 @@ impl Region {
     fn start() -> Region {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("secret"), "the-secret-of-this-test\n").unwrap();
-        let host = Ipv4Addr::new(127, 77, rand::random(), 1);
+        let own_host = Ipv4Addr::new(127, 77, rand::random(), 1);
+        let host = if cfg!(target_os = "linux") { own_host } else { Ipv4Addr::LOCALHOST };
         let listeners = [(); 9].map(|()| TcpListener::bind((host, 0)).unwrap());
         let addresses = listeners.map(|listener| listener.local_addr().unwrap());
         let seeds: Vec<String> = addresses.chunks(3).map(|own| own[2].to_string()).collect();
@@ -150,8 +151,10 @@ fn a_crashed_node_serves_only_its_faults_and_returns_by_itself() {
     std::fs::rename(&moved, config).unwrap();
     let id = region.admin_as(&operator, crash).unwrap()["id"].as_str().unwrap().to_owned();
     eventually("its ports are closed", || region.nodes[0].is_down() && region.kinds() == ["crash"]);
-    let name = std::fs::read_to_string(format!("/proc/{}/comm", region.nodes[0].process.id()));
-    assert_eq!(name.unwrap(), "meridian\n");
+    if cfg!(target_os = "linux") {
+        let name = std::fs::read_to_string(format!("/proc/{}/comm", region.nodes[0].process.id()));
+        assert_eq!(name.unwrap(), "meridian\n");
+    }
     assert!(region.admin("tables").unwrap_err().contains(&id));
     let status = region.admin("status").unwrap();
     assert_eq!((&status["healthy"], &status["faults"][0]["id"]), (&json!(false), &json!(id)));

@@ -20,6 +20,7 @@ use meridian_replica::context::NodeContext;
 use meridian_replica::health::observe::silent_ms;
 use meridian_replica::options::DataDir;
 use meridian_runtime as rt;
+use meridian_runtime::os::IoCounters;
 use meters::Meters;
 use region::RegionMonitor;
 use std::sync::Arc;
@@ -44,7 +45,7 @@ pub async fn watch(node: Arc<NodeContext>) {
         exchange: Exchange::new(&node),
         region: RegionMonitor::new(),
         meters: Meters::default(),
-        io: IoCounters::read(&node),
+        io: read_io(&node),
         node,
     };
     loop {
@@ -63,7 +64,7 @@ struct Monitor {
     exchange: Exchange,
     region: RegionMonitor,
     meters: Meters,
-    io: IoCounters,
+    io: Option<IoCounters>,
 }
 
 impl Monitor {
@@ -79,13 +80,15 @@ impl Monitor {
         let mut members = collect_members(node, &peers, &silent);
 
         let (last_sync, pending_sync) = self.probe_disks();
-        let io = IoCounters::read(node);
+        let io = read_io(node);
+        let earlier_io = std::mem::replace(&mut self.io, io);
         let spare_bytes = node.disk_space.spare_bytes();
         let sample = Sample {
             elapsed_ms: millis(elapsed),
             last_sync_ms: millis(last_sync),
             pending_sync_ms: pending_sync.map_or(0, millis),
-            io_bytes: io.bytes_since(std::mem::replace(&mut self.io, io)),
+            // An unknown load does not excuse a slow disk.
+            io_bytes: disk_bytes_between(earlier_io, io).unwrap_or(0),
             round_trips_ms: self
                 .exchange
                 .round_trips(&peers)
@@ -145,42 +148,19 @@ fn needs_probe(node: &NodeContext, syncs: SyncTimes) -> bool {
         && node.control.global_state().nodes().len() > 1
 }
 
-/// The kernel's I/O counters of this process, in bytes; 0 where the system has none.
-#[derive(Debug, Clone, Copy, Default)]
-struct IoCounters {
-    /// Read from storage devices.
-    read: u64,
-    /// Page cache that was made dirty.
-    dirtied: u64,
-    /// Passed to write calls, including those on sockets.
-    written: u64,
+fn read_io(node: &NodeContext) -> Option<IoCounters> {
+    let DataDir::Path(_) = node.options.data else { return None };
+    rt::os::io_counters()
 }
 
-impl IoCounters {
-    fn read(node: &NodeContext) -> IoCounters {
-        let DataDir::Path(_) = node.options.data else { return IoCounters::default() };
-        // The kernel produces this file from memory.
-        IoCounters::parse(&std::fs::read_to_string("/proc/self/io").unwrap_or_default())
-    }
-
-    fn parse(text: &str) -> IoCounters {
-        let counter = |name: &str| {
-            text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).unwrap_or(0)
-        };
-        IoCounters {
-            read: counter("read_bytes: "),
-            dirtied: counter("write_bytes: "),
-            written: counter("wchar: "),
-        }
-    }
-
-    /// The disk I/O since `earlier`. Both write counters are upper bounds: the kernel charges a whole folio, which
-    /// can be 2 MiB, for each small append that follows a sync.
-    fn bytes_since(self, earlier: IoCounters) -> u64 {
-        let dirtied = self.dirtied.saturating_sub(earlier.dirtied);
-        let written = self.written.saturating_sub(earlier.written);
-        self.read.saturating_sub(earlier.read) + dirtied.min(written)
-    }
+/// The disk I/O between two readings. Both write counters are upper bounds: the kernel charges a whole folio, which
+/// can be 2 MiB, for each small append that follows a sync.
+fn disk_bytes_between(earlier: Option<IoCounters>, later: Option<IoCounters>) -> Option<u64> {
+    let earlier = earlier?;
+    let later = later?;
+    let dirtied = later.dirtied.saturating_sub(earlier.dirtied);
+    let written = later.written.saturating_sub(earlier.written);
+    Some(later.read.saturating_sub(earlier.read) + dirtied.min(written))
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -193,16 +173,12 @@ mod tests {
 
     #[test]
     fn neither_large_folios_nor_sockets_count_as_disk_writes() {
-        let counters = |written: u64, read: u64, dirtied: u64| {
-            IoCounters::parse(&format!(
-                "rchar: 5\nwchar: {written}\nread_bytes: {read}\nwrite_bytes: {dirtied}\n\
-                 cancelled_write_bytes: 7\n"
-            ))
-        };
-        let start = counters(1_000, 100, 4_000);
-        assert_eq!(counters(371_000, 100, 63_004_000).bytes_since(start), 370_000);
-        assert_eq!(counters(9_001_000, 100, 12_192).bytes_since(start), 8_192);
-        assert_eq!(counters(1_000, 4_196, 4_000).bytes_since(start), 4_096);
+        let counters = |written, read, dirtied| Some(IoCounters { read, dirtied, written });
+        let since_start = |later| disk_bytes_between(counters(1_000, 100, 4_000), later);
+        assert_eq!(since_start(counters(371_000, 100, 63_004_000)), Some(370_000));
+        assert_eq!(since_start(counters(9_001_000, 100, 12_192)), Some(8_192));
+        assert_eq!(since_start(counters(1_000, 4_196, 4_000)), Some(4_096));
+        assert_eq!(since_start(None), None);
     }
 
     #[test]

@@ -28,8 +28,6 @@ const GAUGES_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// The period over which the CPU time is averaged, and the shortest time between its samples.
 const CPU_WINDOW: Duration = Duration::from_secs(60);
 const CPU_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The unit of the times in `/proc`, which Linux keeps constant.
-const TICKS_PER_S: f64 = 100.0;
 
 /// The evidence of this node, with default values for its readiness, its load and its view of the region.
 pub fn node_evidence(node: &NodeContext) -> NodeEvidence {
@@ -181,7 +179,7 @@ struct GaugeInputs {
 #[derive(Default)]
 pub(crate) struct ReadinessMonitor {
     published: Option<(rt::Instant, GaugeInputs)>,
-    cpu_ticks: VecDeque<(rt::Instant, u64)>,
+    cpu_times: VecDeque<(rt::Instant, Duration)>,
 }
 
 impl ReadinessMonitor {
@@ -204,28 +202,18 @@ impl ReadinessMonitor {
     }
 
     fn sample_cpu(&mut self, node: &NodeContext) {
-        let is_due = self.cpu_ticks.back().is_none_or(|(at, _)| at.elapsed() >= CPU_INTERVAL_MIN);
+        let is_due = self.cpu_times.back().is_none_or(|(at, _)| at.elapsed() >= CPU_INTERVAL_MIN);
         if !is_due || !matches!(node.options.data, DataDir::Path(_)) {
             return;
         }
-        // The kernel produces this file from memory.
-        let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-        let Some(ticks) = cpu_ticks(&stat) else { return };
-        if let Some((at, earlier)) = self.cpu_ticks.front() {
-            let used_s = ticks.saturating_sub(*earlier) as f64 / TICKS_PER_S;
-            node.performance.record_cores_used(used_s / at.elapsed().as_secs_f64());
+        let cpu_time = rt::os::cpu_time();
+        if let Some((at, earlier)) = self.cpu_times.front() {
+            let used = cpu_time.saturating_sub(*earlier);
+            node.performance.record_cores_used(used.div_duration_f64(at.elapsed()));
         }
-        self.cpu_ticks.retain(|(at, _)| at.elapsed() < CPU_WINDOW);
-        self.cpu_ticks.push_back((rt::now(), ticks));
+        self.cpu_times.retain(|(at, _)| at.elapsed() < CPU_WINDOW);
+        self.cpu_times.push_back((rt::now(), cpu_time));
     }
-}
-
-/// The user and system time in `/proc/self/stat`. The name of the program, in parentheses, can contain spaces.
-fn cpu_ticks(stat: &str) -> Option<u64> {
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let user = fields.next()?.parse::<u64>().ok()?;
-    let system = fields.next()?.parse::<u64>().ok()?;
-    Some(user.saturating_add(system))
 }
 
 /// Exports the predicted readiness. It depends only on the outlooks of tables, because a node knows neither the routers
@@ -246,16 +234,5 @@ fn update_gauges(evidence: &Evidence) {
             let labels = [("lost_region", row.region.clone()), ("outlook", outlook.to_string())];
             metrics::gauge!("meridian_readiness_tables", &labels).set(count as f64);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_cpu_time_follows_the_name_of_the_program() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194304 90 0 3 0 120 34 5 6 20 0 9";
-        assert_eq!((cpu_ticks(stat), cpu_ticks("")), (Some(154), None));
     }
 }

@@ -1,4 +1,4 @@
-//! Separate runtimes for work that would block the serving threads. The kernel runs the threads of the background
+//! Separate runtimes for work that would block the serving threads. Linux runs the threads of the background
 //! runtime when the serving threads leave a core idle, and otherwise gives them a tenth of a core.
 
 use std::sync::OnceLock;
@@ -47,13 +47,12 @@ pub(super) fn run_on_new_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     }
 }
 
-/// Lowers the priority of this thread. If the kernel rejects the change, the thread keeps its normal priority.
 fn lower_priority() {
-    // On Linux, `None` selects the calling thread; see setpriority(2).
-    let _ = rustix::process::setpriority_process(None, NICENESS);
+    crate::os::lower_thread_priority(NICENESS);
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::super::{Priority, blocking, blocking_at, spawn, spawn_background, spawn_isolated};
 

@@ -6,12 +6,15 @@
 //! which of the ready tasks runs, and every random number comes from it. Virtual time is tokio's
 //! paused clock.
 //!
+//! [`os`] holds everything that differs between operating systems.
+//!
 //! Tested by the simulation's replay test, which checks that a seed always produces the same history.
 
 mod background;
 mod interception;
 mod knobs;
 pub mod long_work;
+pub mod os;
 mod process_clock;
 mod simulation;
 mod task_group;
@@ -28,7 +31,6 @@ pub use tick::{next_tick, tick};
 
 use long_work::Priority;
 use rand::Rng;
-use rustix::time::ClockId;
 use simulation::Gated;
 use std::future::Future;
 use std::pin::Pin;
@@ -179,14 +181,7 @@ pub fn now() -> Instant {
 /// Reads a monotonic clock that also counts the time during which the machine was suspended. In a simulation, each
 /// process has its own, and their rates differ.
 pub fn uptime() -> Duration {
-    #[cfg(target_os = "linux")]
-    const CLOCK: ClockId = ClockId::Boottime;
-    #[cfg(not(target_os = "linux"))]
-    const CLOCK: ClockId = ClockId::Monotonic;
-    simulation::uptime().unwrap_or_else(|| {
-        let time = rustix::time::clock_gettime(CLOCK);
-        Duration::try_from(time).expect("a monotonic clock is not negative")
-    })
+    simulation::uptime().unwrap_or_else(os::uptime)
 }
 
 /// Lets other tasks run.

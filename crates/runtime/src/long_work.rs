@@ -104,6 +104,7 @@ mod tests {
         assert!(release.send(()).is_ok(), "the probe did not wait for the work");
     }
 
+    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn only_low_priority_work_is_nicer_than_its_caller() {
         let nice = || rustix::process::getpriority_process(None).unwrap();

@@ -12,9 +12,9 @@
 //!
 //! Tested below and by `http/tests.rs`.
 
-use crate::process;
 use bytes::Bytes;
 use meridian_config::REQUEST_MEMORY_BYTES_MIN;
+use meridian_runtime::os;
 use metrics::{Counter, counter};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -51,9 +51,10 @@ struct MemoryUsage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryExhausted;
 
-/// The default limit in bytes: an eighth of the machine's memory.
+/// The default limit in bytes: an eighth of the machine's memory, or the minimum if that is unknown.
 pub fn default_limit() -> usize {
-    let eighth = usize::try_from(process::memory_bytes() / 8).unwrap_or(usize::MAX);
+    let Some(machine_bytes) = os::memory_bytes() else { return REQUEST_MEMORY_BYTES_MIN };
+    let eighth = usize::try_from(machine_bytes / 8).unwrap_or(usize::MAX);
     eighth.clamp(REQUEST_MEMORY_BYTES_MIN, DEFAULT_BYTES_MAX)
 }
 

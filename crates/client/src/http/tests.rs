@@ -2,7 +2,7 @@
 
 use super::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 
 const TIME: Duration = Duration::from_secs(20);
 
@@ -49,9 +49,10 @@ async fn a_kept_connection_that_was_closed_is_replaced() {
     assert_eq!(endpoint.call(Request::default(), TIME).await.unwrap().body(), "{}");
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn who_does_not_take_the_connection_got_no_request() {
-    let socket = TcpSocket::new_v4().unwrap();
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     // Has room for one connection, which nobody accepts.
     let silent = socket.listen(0).unwrap();

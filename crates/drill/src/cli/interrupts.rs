@@ -24,9 +24,5 @@ impl Interrupts {
 /// Whether to handle SIGHUP. A handler would defeat `nohup`, so the result is false if the signal is ignored, or if
 /// the system does not report whether it is.
 fn is_ended_by_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    ignored
-        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .is_some_and(|mask| mask & 1 == 0)
+    meridian_runtime::os::ignores_hangup() == Some(false)
 }

@@ -6,11 +6,9 @@
 //!   accepted a connection that the drill made to the node's admin address. A pid alone proves nothing, because it
 //!   may be from another host or have been reused.
 //!
-//! Tested below.
+//! Tested below, and by the tests of `runtime::os`.
 
 use std::ffi::OsStr;
-use std::fs;
-use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -19,6 +17,8 @@ use anyhow::Context as _;
 use meridian_client::cluster_file::Node;
 use meridian_client::http::{address, authority};
 use meridian_client::tls::Trust;
+pub use meridian_runtime::os::PARENT_VARIABLE;
+use meridian_runtime::{blocking, os};
 pub use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
@@ -31,8 +31,6 @@ pub const CLUSTER_VARIABLE: &str = "MERIDIAN_CLUSTER";
 pub const SECRET_FILE_VARIABLE: &str = "MERIDIAN_ADMIN_SECRET_FILE";
 /// If it is set, a command ignores `meridian use` and running servers, and `dev` and `playground` cannot be found.
 pub const EXPLICIT_VARIABLE: &str = "MERIDIAN_EXPLICIT_CLUSTER";
-/// Names the parent process. The child exits when the parent does, for whatever reason.
-pub const PARENT_VARIABLE: &str = "MERIDIAN_PARENT_PID";
 
 /// Longest wait for a node to accept a connection.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -41,30 +39,28 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     pub pid: u32,
-    /// Clock ticks since boot, which distinguish it from a later process with the same pid. Absent without `/proc`.
+    /// Distinguishes it from a later process with the same pid. An older journal may lack it.
     start_time: Option<u64>,
 }
 
 impl Process {
     /// The process that the cluster file names for a node, if it is that node and may be signalled.
     pub async fn verify(node: &Node) -> Option<Process> {
-        Process::find_by_connection(node, vec![node.pid?]).await
+        Process::find_by_connection(node, Some(node.pid?)).await
     }
 
     /// The process of a node on this host, even if it was restarted since the cluster file was written.
     pub async fn find(node: &Node) -> Option<Process> {
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let all = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        Process::find_by_connection(node, node.pid.into_iter().chain(all).collect()).await
+        Process::find_by_connection(node, None).await
     }
 
-    async fn find_by_connection(node: &Node, mut pids: Vec<u32>) -> Option<Process> {
+    async fn find_by_connection(node: &Node, only: Option<u32>) -> Option<Process> {
         let admin = authority(&node.admin).ok()?;
-        if !Path::new("/proc/self/net/tcp").exists() {
-            return Process::verify_by_listener(address(&admin), pids.first().copied()?).await;
-        }
-        pids.retain(|pid| is_node(*pid));
+        let candidates = blocking(move || os::command_lines(only)).await;
+        let mut pids = Vec::from_iter(candidates.iter().filter(|it| is_node(it)).map(|it| it.pid));
         pids.first()?;
+        // Listing a process's sockets is slow, so the likely one comes first.
+        pids.sort_by_key(|pid| Some(*pid) != node.pid);
         let connection = tokio::time::timeout(ACCEPT_TIMEOUT, TcpStream::connect(address(&admin)))
             .await
             .ok()?
@@ -73,24 +69,17 @@ impl Process {
         let own_address = connection.local_addr().ok()?;
         let mut found = None;
         eventually(ACCEPT_TIMEOUT, async || {
-            found = pids.iter().copied().find(|pid| has_socket(*pid, node_address, own_address));
+            let pids = pids.clone();
+            found = blocking(move || os::socket_owner(&pids, node_address, own_address)).await;
             found.is_some()
         })
         .await;
-        found.map(|pid| Process { pid, start_time: start_time(pid) })
-    }
-
-    /// Verifies a process without `/proc`, by checking that it listens on the node's loopback admin address.
-    async fn verify_by_listener(address: &str, pid: u32) -> Option<Process> {
-        let address: SocketAddr =
-            address.parse().ok().filter(|address: &SocketAddr| address.ip().is_loopback())?;
-        let arguments = ["-a", "-p", &pid.to_string(), &format!("-iTCP@{address}"), "-sTCP:LISTEN"];
-        let listed = tokio::process::Command::new("lsof").args(arguments).output().await.ok()?;
-        listed.status.success().then_some(Process { pid, start_time: None })
+        let pid = found?;
+        Some(Process { pid, start_time: Some(os::start_time(pid)?) })
     }
 
     pub fn is_running(&self) -> bool {
-        start_time(self.pid) == self.start_time
+        self.start_time.is_some() && os::start_time(self.pid) == self.start_time
     }
 
     pub fn signal(&self, number: Signal) -> anyhow::Result<()> {
@@ -99,44 +88,9 @@ impl Process {
     }
 }
 
-fn start_time(pid: u32) -> Option<u64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // Field 22; the second field is the name, which may contain spaces and parentheses.
-    stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()
-}
-
 /// Whether the process runs a node, and not a proxy such as `ssh -L` that accepts connections to a node's address.
-fn is_node(pid: u32) -> bool {
-    let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    arguments.split(|byte| *byte == 0).skip(1).any(|word| word == b"serve" || word == b"dev")
-}
-
-/// Whether the process has a TCP socket with this local and remote address.
-fn has_socket(pid: u32, local: SocketAddr, remote: SocketAddr) -> bool {
-    // The kernel prints an address as native 32-bit words; an IPv4 address is also the end of its IPv6 form.
-    let printed = |address: SocketAddr| {
-        let bytes = match address.ip() {
-            IpAddr::V4(ip) => ip.octets().to_vec(),
-            IpAddr::V6(ip) => ip.octets().to_vec(),
-        };
-        let words =
-            bytes.as_chunks().0.iter().map(|word| format!("{:08X}", u32::from_ne_bytes(*word)));
-        format!("{}:{:04X}", words.collect::<String>(), address.port())
-    };
-    let local = printed(local);
-    let remote = printed(remote);
-    let tables = ["tcp", "tcp6"]
-        .map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default());
-    let socket = tables.iter().flat_map(|table| table.lines()).find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let is_match = fields.get(1)?.ends_with(&local) && fields.get(2)?.ends_with(&remote);
-        fields.get(9).filter(|_| is_match).map(|inode| format!("socket:[{inode}]"))
-    });
-    let Some(socket) = socket else { return false };
-    let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    files.any(|file| {
-        fs::read_link(file.path()).is_ok_and(|link| link.as_os_str() == socket.as_str())
-    })
+fn is_node(process: &os::CommandLine) -> bool {
+    process.arguments.iter().any(|word| word == "serve" || word == "dev")
 }
 
 /// Sends a signal to one process.
@@ -223,29 +177,15 @@ pub async fn run_meridian(cluster: &Path, words: &[&str]) -> anyhow::Result<serd
     Ok(serde_json::from_slice(&output.stdout).unwrap_or(serde_json::Value::Null))
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test]
-    async fn only_the_process_that_accepted_the_connection_has_its_socket() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let local = client.peer_addr().unwrap();
-        let remote = client.local_addr().unwrap();
-        assert!(!has_socket(std::process::id(), local, remote), "not accepted yet");
-        let bystander =
-            tokio::process::Command::new("sleep").arg("60").kill_on_drop(true).spawn().unwrap();
-        let _accepted = listener.accept().await.unwrap();
-        assert!(has_socket(std::process::id(), local, remote));
-        assert!(!has_socket(bystander.id().unwrap(), local, remote));
-    }
 
     #[test]
     fn a_reused_pid_is_not_signalled() {
         let pid = std::process::id();
-        let earlier = Process { pid, start_time: start_time(pid).map(|ticks| ticks + 1) };
+        let earlier = Process { pid, start_time: os::start_time(pid).map(|time| time ^ 1) };
         assert!(earlier.signal(Signal::CONT).is_err());
-        assert!(Process { pid, start_time: start_time(pid) }.signal(Signal::CONT).is_ok());
+        assert!(Process { pid, start_time: os::start_time(pid) }.signal(Signal::CONT).is_ok());
     }
 }

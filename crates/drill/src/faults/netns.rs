@@ -11,15 +11,16 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use meridian_runtime::os;
 
 /// The nftables table that holds the rules.
 const TABLE: &str = "inet meridian_drill";
 
 /// Refuses a process that shares the drill's own network, or whose packets the drill cannot filter.
 pub async fn check(pid: u32) -> anyhow::Result<()> {
-    let own =
-        std::fs::read_link("/proc/self/ns/net").context("this host has no network namespaces")?;
-    let theirs = std::fs::read_link(format!("/proc/{pid}/ns/net")).with_context(|| {
+    let own = os::network_namespace(None)
+        .context("blackhole-net needs network namespaces; --fault blackhole works without")?;
+    let theirs = os::network_namespace(Some(pid)).with_context(|| {
         format!("cannot read the network namespace of process {pid}; run the drill as root")
     })?;
     anyhow::ensure!(
@@ -99,6 +100,6 @@ mod tests {
     #[tokio::test]
     async fn the_drills_own_network_is_never_touched() {
         let error = check(std::process::id()).await.unwrap_err().to_string();
-        assert!(error.contains("shares the network"), "{error}");
+        assert!(error.ends_with("--fault blackhole works without"), "{error}");
     }
 }

@@ -198,8 +198,9 @@ fn a_region_that_only_stalls_does_not_hide_the_loss_of_another() {
 
 #[tokio::test]
 async fn a_request_that_one_router_refuses_goes_to_the_next() {
-    let closed = tokio::net::TcpSocket::new_v4().unwrap();
-    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    // Nothing listens on the port of a client, and no other test can take it.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let closed = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let dead = format!("http://{}", closed.local_addr().unwrap());
     let cluster: Cluster =
         serde_json::from_value(json!({"router": dead, "router_admin": dead, "regions": []}))

@@ -2,6 +2,8 @@
 
 use std::process::{Child, Command};
 
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+
 /// An unrelated process whose pid is in the cluster file; killed when dropped.
 pub(super) struct Bystander(Child);
 
@@ -15,10 +17,10 @@ impl Bystander {
     }
 
     /// Whether it is neither ended nor stopped.
-    pub(super) fn is_unharmed(&mut self) -> bool {
-        let stat =
-            std::fs::read_to_string(format!("/proc/{}/stat", self.0.id())).unwrap_or_default();
-        self.0.try_wait().unwrap().is_none() && !stat.contains(") T")
+    pub(super) fn is_unharmed(&self) -> bool {
+        let changes = WaitIdOptions::EXITED | WaitIdOptions::STOPPED;
+        let options = changes | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(Pid::from_child(&self.0)), options).unwrap().is_none()
     }
 }
 

@@ -10,9 +10,9 @@ use meridian_config::{EngineChoice, FailurePolicy, NodeConfig, StaleRegionPolicy
 use meridian_control::NodeAddresses;
 use meridian_node::{ClientService, Node, NodeOptions};
 use meridian_replica::options::{DataDir, Options, SystemClock, system_resolver};
+use meridian_runtime::os;
 use meridian_server::ApiHandler;
 use meridian_server::http::RequestHandler;
-use meridian_server::process;
 use meridian_storage::EngineKind;
 use meridian_transport::{Delays, Switch};
 use std::collections::BTreeMap;
@@ -73,7 +73,8 @@ pub async fn options(
     let rehearses = is_playground();
     let memory = match kind {
         Kind::Cluster if rehearses => EngineMemory::for_machine(0),
-        Kind::Cluster => EngineMemory::for_machine(process::memory_bytes()),
+        // A machine of unknown size gets the minimum.
+        Kind::Cluster => EngineMemory::for_machine(os::memory_bytes().unwrap_or(0)),
         Kind::Dev => DEV_MEMORY,
     }
     .with_overrides(config);
@@ -173,7 +174,7 @@ fn client_service(config: &NodeConfig) -> ClientService {
     let mut service = ClientService {
         requires_keys: config.require_access_keys,
         file_key_ids: None,
-        cpu_quota_cores: process::cpu_quota_cores(),
+        cpu_quota_cores: os::cpu_quota_cores(),
     };
     if let Some(credentials) = config.credentials.clone() {
         service.file_key_ids = Some(Arc::new(move || credentials.ids()));

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - A child exits when this process does, for any reason. The child requests a parent-death signal from the kernel
-//!   when it starts, and the thread that spawned the child lives until the child exits.
+//! - A child exits when this process does, for any reason. On Linux, that depends on the thread that spawned
+//!   the child, which therefore lives until the child exits.
 //! - A signal is sent only to a child that has not been reaped, so it never reaches an unrelated
 //!   process.
 //!
@@ -14,15 +14,17 @@ mod tests;
 
 use anyhow::Context;
 use meridian_config::NODE_FIELDS;
-use meridian_server::process::PARENT_VARIABLE;
+use meridian_runtime::os::PARENT_VARIABLE;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, ExitStatus};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 /// The stack size of the thread that waits for a child.
 const THREAD_STACK_BYTES: usize = 128 * 1024;
+const STOPPED_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A child process that is running or has exited.
 #[derive(Debug, Clone)]
@@ -104,15 +106,27 @@ fn supervise(
     };
     let pid = Pid::from_child(&child);
     let _ = started.send(Ok(pid));
-    // Wait without reaping the child, so that the kernel cannot reuse its pid while a signal is being sent.
-    let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-    while waitid(WaitId::Pid(pid), options).is_err_and(|e| e == rustix::io::Errno::INTR) {}
+    wait_without_reaping(pid);
     let status = {
         let mut alive = lock(alive);
         *alive = false;
         reap(&mut child)
     };
     exit_sender.send_replace(Some(status));
+}
+
+/// Waits until the child has exited. The kernel cannot reuse its pid yet, so a signal may still be sent.
+fn wait_without_reaping(pid: Pid) {
+    loop {
+        match waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT) {
+            Err(rustix::io::Errno::INTR) => {}
+            // macOS may also report a child that a drill has stopped.
+            Ok(Some(status)) if status.stopped() || status.continued() => {
+                std::thread::sleep(STOPPED_POLL_INTERVAL);
+            }
+            _ => return,
+        }
+    }
 }
 
 fn reap(child: &mut Child) -> String {

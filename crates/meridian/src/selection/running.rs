@@ -6,6 +6,7 @@
 //!   ended, and is deleted by whoever finds it.
 //! - Records are written and believed only in a directory that belongs to the user and that nobody else can use.
 
+use meridian_runtime::os;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
@@ -97,7 +98,7 @@ fn is_private(directory: &Path) -> bool {
 /// Identifies this process's loopback interface. Hosts and containers that share a home directory have their own, on
 /// which the same port belongs to another server.
 fn network() -> String {
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    let namespace = fs::read_link("/proc/self/ns/net").unwrap_or_default();
-    format!("{} {}", boot.trim(), namespace.display())
+    let boot = os::boot_id().unwrap_or_default();
+    let namespace = os::network_namespace(None).unwrap_or_default();
+    format!("{boot} {}", namespace.display())
 }

@@ -95,6 +95,7 @@ async fn a_renamed_file_is_followed_by_a_new_one() {
     assert_eq!(log.content("audit.log"), ["3"]);
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn what_a_full_disk_does_not_take_is_counted() {
     let log = Log::new(0, 1);

@@ -9,6 +9,7 @@
 //! Tested below and by `tests.rs`.
 
 use meridian_admin::fault::{DURATION_MS_MAX, Fault, Member};
+use meridian_runtime::os;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::Path;
@@ -17,8 +18,8 @@ use tokio::time::Instant;
 
 const FILE: &str = "faults.json";
 const FORMAT: u32 = 1;
-/// The resolution of `/proc/uptime`.
-const UPTIME_RESOLUTION_MS: u64 = 10;
+/// The resolution of a stored uptime.
+const UPTIME_RESOLUTION_MS: u64 = 1;
 
 /// A fault with a deadline.
 pub(super) struct TimedFault {
@@ -66,16 +67,11 @@ struct BootTimestamp {
 
 impl BootTimestamp {
     fn now() -> io::Result<BootTimestamp> {
-        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
-        let uptime = std::fs::read_to_string("/proc/uptime")?;
-        let seconds = uptime.split(' ').next().and_then(|seconds| seconds.parse().ok());
-        let uptime = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-        let uptime = uptime.ok_or_else(|| io::Error::other("/proc/uptime is not a duration"))?;
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         Ok(BootTimestamp {
-            boot_id: boot_id.trim().to_owned(),
-            uptime_ms: ms(uptime),
+            boot_id: os::boot_id()?,
+            uptime_ms: ms(os::uptime()),
             wall_ms: ms(wall),
         })
     }
@@ -155,8 +151,8 @@ mod tests {
             let restored = decode(FORMAT_1.as_bytes(), &moment, now).unwrap();
             (restored.faults[0].deadline - now).as_millis()
         };
-        assert_eq!(remaining_ms("b", 60_000, 9_010_000), 19_990);
-        assert_eq!(remaining_ms("b", 60_000, 1_000), 19_990, "the wall clock was set back");
+        assert_eq!(remaining_ms("b", 60_000, 9_010_000), 19_999);
+        assert_eq!(remaining_ms("b", 60_000, 1_000), 19_999, "the wall clock was set back");
         assert_eq!(remaining_ms("b", 80_000, 1_000), 0);
         assert_eq!(remaining_ms("c", 60_000, 9_010_000), 0, "a reboot");
         assert_eq!(remaining_ms("b", 40_000, 9_010_000), 0, "a container's uptime restarted");

@@ -143,6 +143,11 @@ fn check_data_dir(kind: &FaultKind, options: &FaultOptions) -> Result<(), AdminE
 /// Checks that the node would start again after a fault that may re-execute its process.
 fn check_restart(kind: &FaultKind, options: &FaultOptions) -> Result<(), AdminError> {
     check_data_dir(kind, options)?;
+    if let Err(error) = meridian_runtime::os::own_program() {
+        return Err(AdminError::Refused(format!(
+            "the node could not restart after {kind}, because {error}; restart the node first"
+        )));
+    }
     options.check_config.as_ref().map_or(Ok(()), |check| check()).map_err(|error| {
         AdminError::Refused(format!(
             "the node could not restart after {kind}; correct its configuration first: {error}"

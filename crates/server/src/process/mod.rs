@@ -1,17 +1,12 @@
-//! Operating system support for a process: memory, signals, atomic file replacement, listeners and
-//! the parent process.
+//! Operating system support for a process: usage metrics, signals, atomic file replacement and listeners.
 
-mod control_groups;
-mod cpu_limit;
-mod memory_limit;
 mod usage;
 
-pub use cpu_limit::cpu_quota_cores;
-pub use memory_limit::memory_bytes;
 pub use usage::record_usage;
 
-use rustix::net::sockopt::{Timeout, set_socket_timeout, socket_acceptconn};
-use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use meridian_runtime::os;
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
+use rustix::process::Signal;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
@@ -24,31 +19,6 @@ const BLOCKED_ACCEPT_TIMEOUT: Duration = Duration::from_millis(10);
 /// Connections that the kernel queues until they are accepted; `net.core.somaxconn` may lower it. After a failover all
 /// clients connect simultaneously, and a connection that does not fit is delayed by at least a second.
 const LISTEN_BACKLOG: u32 = 4096;
-
-/// The environment variable in which a parent passes its process id, so that the child exits with it.
-pub const PARENT_VARIABLE: &str = "MERIDIAN_PARENT_PID";
-
-/// Makes this process exit with its parent, however the parent ends, if it was started with [`PARENT_VARIABLE`]. Call
-/// this first at startup.
-///
-/// Fails if the parent has already exited, or if the kernel refuses.
-pub fn exit_with_parent() -> io::Result<()> {
-    let Some(parent) = std::env::var_os(PARENT_VARIABLE) else { return Ok(()) };
-    set_parent_process_death_signal(Some(Signal::KILL))?;
-    // The parent may have exited before the signal was set.
-    let expected = parent.to_str().and_then(|p| p.parse().ok()).and_then(Pid::from_raw);
-    if getppid() == expected {
-        return Ok(());
-    }
-    Err(io::Error::other("the parent process has exited"))
-}
-
-/// Disables transparent huge pages, with which a process that needs a few MB would hold tens of MB.
-///
-/// This only saves memory, so an error from the kernel is ignored.
-pub fn disable_huge_pages() {
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
-}
 
 /// Makes a write beyond the limit on file sizes (`ulimit -f`) fail instead of ending the process: stderr may be a file.
 pub fn ignore_file_size_signal() -> io::Result<()> {
@@ -85,7 +55,7 @@ pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 /// `StandardInput=socket`. Connections queue in the socket while no process accepts them.
 pub fn inherited_listener() -> io::Result<Option<TcpListener>> {
     let input = io::stdin();
-    if !socket_acceptconn(&input).unwrap_or(false) {
+    if !os::is_activated_listener(input.as_fd()) {
         return Ok(None);
     }
     let listener = std::net::TcpListener::from(input.as_fd().try_clone_to_owned()?);
@@ -136,6 +106,7 @@ mod tests {
         assert!(error.to_string().contains(&address.to_string()), "{error}");
     }
 
+    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn a_burst_of_connections_waits_in_the_backlog() {
         let listener = bind("127.0.0.1:0".parse().unwrap()).await.unwrap();

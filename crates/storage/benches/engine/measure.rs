@@ -35,11 +35,14 @@ fn value(n: u64, bytes: usize) -> Vec<u8> {
     value
 }
 
-/// Bytes that this process gave to the disk.
-fn written() -> u64 {
+/// Bytes that this process gave to the disk; NaN where the system does not count them.
+fn written() -> f64 {
+    if !cfg!(target_os = "linux") {
+        return f64::NAN;
+    }
     let text = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("write_bytes: "));
-    line.and_then(|bytes| bytes.parse().ok()).unwrap_or(0)
+    line.and_then(|bytes| bytes.parse().ok()).unwrap_or(f64::NAN)
 }
 
 fn write(engine: &dyn Engine, numbers: impl Iterator<Item = u64>, bytes: usize, salt: u64) {
@@ -79,7 +82,7 @@ fn measure(open: Open, items: u64, bytes: usize) {
         let before = written();
         work();
         let seconds = began.elapsed().as_secs_f64();
-        let written = (written() - before) as f64;
+        let written = written() - before;
         let rate = count as f64 / seconds;
         println!(
             "  {what:<14}{rate:>12.0} items/s{seconds:>9.1} s{:>7.2} written",

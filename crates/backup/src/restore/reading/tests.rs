@@ -13,7 +13,7 @@ use meridian_model::KeyRange;
 use meridian_replica::options::SystemClock;
 use object_store::memory::InMemory;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -104,13 +104,6 @@ async fn read_all(reader: Result<PartitionReader<'_>, ObjectError>) -> Vec<KeyHi
     all
 }
 
-/// The descriptors of this process for files in a folder, with or without a name.
-fn open_files(folder: &Path) -> Vec<PathBuf> {
-    let folder = folder.canonicalize().unwrap();
-    let all = std::fs::read_dir("/proc/self/fd").unwrap().flatten().map(|entry| entry.path());
-    all.filter(|fd| fd.read_link().is_ok_and(|file| file.starts_with(&folder))).collect()
-}
-
 #[tokio::test]
 async fn states_and_differences_are_the_same_with_and_without_spilling() {
     let folder = tempfile::tempdir().unwrap();
@@ -161,8 +154,16 @@ async fn readers_that_divide_a_partition_skip_chunks_and_the_first_checks_all() 
     assert!(first.next_batch().await.is_err());
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_spill_file_is_encrypted_and_has_no_name() {
+    /// The descriptors of this process for files in a folder, with or without a name.
+    fn open_files(folder: &Path) -> Vec<std::path::PathBuf> {
+        let folder = folder.canonicalize().unwrap();
+        let all = std::fs::read_dir("/proc/self/fd").unwrap().flatten().map(|entry| entry.path());
+        all.filter(|fd| fd.read_link().is_ok_and(|file| file.starts_with(&folder))).collect()
+    }
+
     let folder = tempfile::tempdir().unwrap();
     let objects = archive(SMALL_MEMORY_BYTES, folder.path(), u64::MAX).await;
     let reader = PartitionReader::at(&objects, &part(), LAST_MS).await.unwrap();
@@ -172,7 +173,7 @@ async fn a_spill_file_is_encrypted_and_has_no_name() {
     assert!(!bytes.windows(SECRET.len()).any(|part| part == SECRET.as_bytes()));
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "a crash would leave it");
     drop(reader);
-    assert_eq!(open_files(folder.path()), Vec::<PathBuf>::new());
+    assert!(open_files(folder.path()).is_empty());
 }
 
 #[tokio::test]

@@ -3,16 +3,15 @@
 //! # Invariants
 //!
 //! - The pid, the command line and the process name stay the same.
-//! - The same binary runs afterwards, even if its file was replaced or deleted: a fault is never an upgrade.
+//! - Only the same binary runs afterwards, even if its file was replaced: a fault is never an upgrade.
 //!
 //! Tested by `tests/faults.rs`.
 
 use meridian_control::identities::Identities;
 use meridian_control::shared::Shared;
-use rustix::fs::{MemfdFlags, memfd_create};
+use meridian_runtime::os;
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
-use std::ffi::CString;
 use std::io::{self, Seek, Write};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -20,7 +19,7 @@ use std::process::Command;
 /// The environment variable that holds the process name. If it is set, standard input contains a [`Handover`].
 const RESTARTED_VARIABLE: &str = "MERIDIAN_RESTARTED";
 
-/// The state that a process passes to its successor. It stays in memory, because the data directory may be encrypted.
+/// The state that a process passes to its successor. It bypasses the data directory, which may be encrypted.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Handover {
     /// Authenticates admin requests until the node runs again. The secrets in it are encrypted.
@@ -33,24 +32,21 @@ pub(super) struct Handover {
 
 /// Returns only if the process could not be replaced.
 pub(super) fn exec(handover: &Handover) -> io::Result<Infallible> {
-    let mut input = std::fs::File::from(memfd_create("handover", MemfdFlags::CLOEXEC)?);
+    let mut input = os::unnamed_file()?;
     input.write_all(&serde_json::to_vec(handover)?)?;
     input.rewind()?;
-    let name = std::fs::read_to_string("/proc/self/comm")?;
+    let name = os::process_name()?;
     let mut args = std::env::args_os();
-    let mut command = Command::new("/proc/self/exe");
+    let mut command = Command::new(os::own_program()?);
     command.arg0(args.next().unwrap_or_default()).args(args);
     meridian_client::stderr::flush();
-    Err(command.env(RESTARTED_VARIABLE, name.trim_end()).stdin(input).exec())
+    Err(command.env(RESTARTED_VARIABLE, name).stdin(input).exec())
 }
 
-/// Restores the process name, which the kernel has set to `exe`. Call it on the main thread before others start.
+/// Call it on the main thread before others start.
 pub fn restore_process_name() {
-    if let Some(name) =
-        std::env::var(RESTARTED_VARIABLE).ok().and_then(|name| CString::new(name).ok())
-    {
-        // A failure is harmless, because the name is only informational.
-        let _ = rustix::thread::set_name(&name);
+    if let Ok(name) = std::env::var(RESTARTED_VARIABLE) {
+        os::set_process_name(&name);
     }
 }
 

@@ -182,9 +182,9 @@ async fn start_with_name(fleet: &mut Fleet, ids: &[u64], addresses: &Arc<Mutex<V
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_name_of_all_nodes_is_enough_as_a_seed() {
-    // Bound but not listening.
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    // Nothing listens on the port of a client, and no other test can take it.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let socket = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let dead = socket.local_addr().unwrap();
     let mut fleet = Fleet::new();
     let addresses = Arc::new(Mutex::new(vec![dead]));

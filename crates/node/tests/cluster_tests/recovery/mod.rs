@@ -5,7 +5,6 @@ pub(crate) mod full_disk;
 pub(crate) mod leftovers;
 pub(crate) mod offline;
 pub(crate) mod old_log;
-#[cfg(target_os = "linux")]
 mod open_files;
 pub(crate) mod readiness;
 pub(crate) mod rollback;

@@ -1,5 +1,7 @@
 //! The file descriptors of the nodes that tests start and stop.
 
+#![cfg(target_os = "linux")]
+
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{Cluster, RESERVATIONS, answered, put};
 use meridian_storage::EngineKind;
