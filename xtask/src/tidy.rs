@@ -12,6 +12,7 @@ mod documents;
 mod features;
 mod file_names;
 mod layers;
+mod portability;
 mod sources;
 mod tuples;
 
@@ -52,6 +53,7 @@ pub fn run() -> Result<bool> {
         let text = std::fs::read_to_string(&path)?;
         sources::check(&shown(&root, &path), &text, &mut findings);
         determinism::check(&shown(&root, &path), &text, &mut findings);
+        portability::check(&shown(&root, &path), &text, &mut findings);
         tuples::check(&shown(&root, &path), &text, &mut findings);
         modules.add(&shown(&root, &path), &text);
     }
