@@ -27,3 +27,46 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/setup
       - run: .ci/run
+
+  # The two commands of the README, as a user who is not root and has the default limit of macOS on open files.
+  platforms:
+    strategy:
+      fail-fast: false
+      matrix:
+        # Both runners are ARM64.
+        runner: [macos-15, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - name: Run the tests
+        run: |
+          ulimit -Sn 256
+          cargo xtask test
+      - name: Start one node
+        run: |
+          ulimit -Sn 256
+          cargo build
+          cargo run -- dev &
+          trap 'kill $!' EXIT
+          curl --fail --silent --show-error --retry 30 --retry-delay 1 --retry-all-errors http://127.0.0.1:8000/
+      - name: Run a drill on a playground
+        run: |
+          ulimit -Sn 256
+          cargo run -- drill region-loss --trials 1 --rate 20
+
+  minimum-rust:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Check the workspace with the version that Cargo.toml states
+        run: |
+          version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
+          rustup toolchain install "$version" --profile minimal
+          cargo "+$version" check --workspace --all-targets --locked

@@ -16,7 +16,7 @@ runs:
         git config --system --add safe.directory "$GITHUB_WORKSPACE"
         rustup component add clippy rustfmt
         apt-get update -qq
-        xargs apt-get install -yqq --no-install-recommends iproute2 nftables python3-venv strace <<<"$PACKAGES"
+        xargs apt-get install -yqq --no-install-recommends iproute2 lsof nftables python3-venv strace <<<"$PACKAGES"
     - uses: actions/setup-node@v5
       with:
         node-version: 20
