@@ -1,4 +1,5 @@
-//! Generates the files of a cluster from a topology file, for `meridian deploy render`.
+//! Generates the files of a cluster from a topology file, for `meridian deploy render`, and holds the reference
+//! layouts that `meridian deploy init` writes.
 //!
 //! # Invariants
 //!
@@ -14,6 +15,7 @@ mod checks;
 mod directory;
 mod endpoints;
 mod inventory;
+mod layout;
 mod render;
 mod report;
 mod secrets;
@@ -26,4 +28,5 @@ mod tests;
 mod topology;
 mod validation;
 
+pub use layout::{Layout, LayoutRegion};
 pub use render::{Summary, render};

@@ -64,9 +64,18 @@ pub fn render(
     report.check(file.display())?;
 
     let Secrets { used: secrets, created, .. } = secrets;
+    // A cluster that this release creates never runs release 0.2.0, but an adopted one may.
+    let is_adopted =
+        previous.nodes.is_empty() && !created.iter().any(|name| name == CLUSTER_SECRET);
+    let may_run_0_2_0 = is_adopted || directory.path(HOSTS_0_2_0).exists();
     let mut files = Files::new();
     for (process, needed) in processes.iter().zip(needed) {
         add_host_files(process, needed, &secrets, &mut files)?;
+        if may_run_0_2_0 {
+            let host = process.host.address.host_name();
+            let name = format!("{HOSTS_0_2_0}/{host}/{}.toml", process.role());
+            files.insert(name, process.config_file_for_0_2_0()?.into_bytes());
+        }
     }
     if let Some(authority) = authority {
         let issuer = Issuer { authority, topology: &topology, directory: &directory, renews_all };
@@ -117,7 +126,7 @@ fn read_state(directory: &Directory) -> anyhow::Result<State> {
         let advice = || format!("cannot read the node ids from {}", path.display());
         return State::parse(&bytes).with_context(advice);
     }
-    let outputs = [HOSTS, HOSTS_0_2_0, CLUSTER_FILE, INVENTORY].map(|name| directory.path(name));
+    let outputs = [HOSTS, CLUSTER_FILE, INVENTORY].map(|name| directory.path(name));
     if let Some(existing) = outputs.iter().find(|output| output.exists()) {
         bail!(
             "{} exists, but {}, which records the node ids, is missing. Restore it from a backup, or \
@@ -164,8 +173,6 @@ fn add_host_files(
     }
     let name = format!("{}.toml", process.role());
     files.insert(host_file(address, &name), process.config_file()?.into_bytes());
-    let variant = format!("{HOSTS_0_2_0}/{}/{name}", address.host_name());
-    files.insert(variant, process.config_file_for_0_2_0()?.into_bytes());
     Ok(())
 }
 
@@ -196,7 +203,7 @@ fn write(
     for (name, contents) in files {
         write(name, contents)?;
     }
-    for name in [HOSTS, HOSTS_0_2_0] {
+    for name in [HOSTS, HOSTS_0_2_0].into_iter().filter(|name| directory.path(name).exists()) {
         let pruned = directory.prune(name, files, &mut summary.deleted);
         pruned.with_context(|| format!("cannot clean up {}", directory.path(name).display()))?;
     }

@@ -1,6 +1,8 @@
 //! Validates `deploy/`: every file there is parsed as the tool that uses it would parse it.
 
+use crate::Layout;
 use crate::tests::Site;
+use clap::ValueEnum as _;
 use meridian_client::cluster_file::Cluster;
 use meridian_config::{Address, NodeConfig, RouterConfig};
 use serde_yaml_ng::Value;
@@ -40,6 +42,42 @@ fn the_configuration_files_are_the_output_of_the_topology() {
         assert_eq!(shipped, site.read(&source), "{name} is stale; set MERIDIAN_REWRITE=1");
     }
     assert_eq!(std::fs::read_dir(config).unwrap().count(), 11);
+}
+
+#[test]
+fn every_layout_has_a_router_in_each_data_region_and_one_group_of_routers() {
+    for layout in Layout::value_variants() {
+        assert_eq!(layout.to_possible_value().unwrap().get_name(), layout.name());
+        let site = Site::new();
+        let summary = site.render(layout.topology());
+        let inherent: &[&str] = match layout {
+            Layout::ThreeRegions | Layout::Witness => &[],
+            Layout::Standby => &["eu-west-1 has fewer than 3 nodes", "two regions and no witness"],
+        };
+        assert_eq!(summary.warnings.len(), inherent.len(), "{:?}", summary.warnings);
+        assert!(summary.warnings.iter().zip(inherent).all(|(text, part)| text.contains(part)));
+
+        let mut regions = layout.regions();
+        assert_eq!(regions.iter().map(|it| it.node_count).sum::<usize>(), summary.nodes.len());
+        regions.retain(|region| !region.is_witness);
+        assert_eq!(summary.routers.len(), regions.len());
+        for number in 1..=regions.len() {
+            assert_eq!(site.node(&format!("10.{number}.0.11")).region, regions[number - 1].name);
+            let router = site.router(&format!("10.{number}.0.10"));
+            assert!(router.regions.iter().map(|it| &it.name).eq(regions.iter().map(|it| &it.name)));
+            assert!(router.follow_routers);
+        }
+    }
+}
+
+#[test]
+fn a_layout_never_overwrites_a_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("topology.toml");
+    Layout::Witness.write(&file).unwrap();
+    let error = Layout::Standby.write(&file).unwrap_err().to_string();
+    assert!(error.contains("already exists"), "{error}");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), Layout::Witness.topology());
 }
 
 #[test]

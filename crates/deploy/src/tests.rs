@@ -49,7 +49,7 @@ impl Site {
         render(&file, &self.folder.path().join("out"), renews_all, &Stores)
     }
 
-    fn render(&self, topology: &str) -> Summary {
+    pub fn render(&self, topology: &str) -> Summary {
         self.run(topology, false).unwrap()
     }
 
@@ -154,7 +154,7 @@ fn adding_and_reordering_hosts_leaves_the_other_nodes_alone() {
 fn a_removed_id_is_listed_and_never_reused() {
     let site = Site::shipped();
     assert_eq!(site.render(&SHIPPED.replace(SECOND, "")).removed_nodes, [2]);
-    assert!(!site.path("hosts/10.1.0.12").exists() && !site.path("hosts-0.2.0/10.1.0.12").exists());
+    assert!(!site.path("hosts/10.1.0.12").exists());
     assert_eq!(site.group("meridian_removed_nodes")["removed-node-2"]["ansible_host"], "10.1.0.12");
     assert!(!site.read("hosts/10.3.0.11/node.toml").contains("10.1.0.12"));
     let with_id =
@@ -424,6 +424,7 @@ fn a_running_cluster_is_adopted() {
     assert_eq!(site.node("10.1.0.11").node_id, 21);
     assert_eq!(site.read("hosts/10.1.0.11/data.key"), "ab".repeat(32));
     assert_eq!(site.read("hosts/10.1.0.11/ca.crt"), issued.certificate);
+    assert!(site.path("hosts-0.2.0/10.1.0.11/node.toml").exists());
 }
 
 #[test]
@@ -449,7 +450,12 @@ fn settings_name_further_files() {
 #[test]
 fn the_variant_for_0_2_0_omits_newer_settings() {
     let site = Site::new();
+    site.render(SMALL);
+    site.render(SMALL);
+    assert!(!site.path("hosts-0.2.0").exists());
+    site.put("hosts-0.2.0/10.1.0.12/node.toml", "");
     site.render(&format!("{SMALL}[node_settings]\nrepair_delay_ms = 9000\npartitions = 8"));
+    assert_eq!(names(&site.path("hosts-0.2.0")), "10.1.0.11");
     let read = |tree: &str| -> toml::Table {
         toml::from_str(&site.read(&format!("{tree}/10.1.0.11/node.toml"))).unwrap()
     };

@@ -1,12 +1,16 @@
 //! `meridian deploy`: the arguments and the output.
 
-use crate::output;
+use crate::output::{self, shell_word};
 use clap::{Args, Subcommand};
-use meridian_deploy::Summary;
+use meridian_deploy::{Layout, Summary};
 use meridian_drill::GlobalOptions;
 use meridian_drill::errln;
 use meridian_stores::Stores;
-use std::path::PathBuf;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+
+/// Where the Debian package puts the playbooks.
+const INSTALLED_PLAYBOOKS: &str = "/usr/share/meridian/ansible";
 
 /// Arguments of `deploy`.
 #[derive(Debug, Args)]
@@ -17,6 +21,15 @@ pub struct DeployArgs {
 
 #[derive(Debug, Subcommand)]
 enum DeployCommand {
+    /// Write a commented topology file for one of the reference layouts.
+    Init {
+        /// The file to write. It must not exist.
+        #[arg(default_value = "topology.toml")]
+        file: PathBuf,
+        /// The arrangement of the regions.
+        #[arg(long, value_name = "NAME", default_value = "three-regions")]
+        layout: Layout,
+    },
     /// Validate a topology file, and write each host's configuration, certificates and secrets,
     /// cluster.json, an Ansible inventory and Prometheus targets.
     Render {
@@ -32,23 +45,65 @@ enum DeployCommand {
 }
 
 pub fn run(args: &DeployArgs, globals: &GlobalOptions) -> anyhow::Result<()> {
-    let DeployCommand::Render { file, out, renew_certificates } = &args.command;
-    let summary = meridian_deploy::render(file, out, *renew_certificates, &Stores)?;
-    for warning in &summary.warnings {
-        errln!("warning: {warning}");
+    match &args.command {
+        DeployCommand::Init { file, layout } => init(file, *layout, globals),
+        DeployCommand::Render { file, out, renew_certificates } => {
+            render(file, out, *renew_certificates, globals)
+        }
     }
-    output::print_result(globals.output, &serde_json::to_value(&summary)?, |_| describe(&summary));
+}
+
+fn init(file: &Path, layout: Layout, globals: &GlobalOptions) -> anyhow::Result<()> {
+    layout.write(file)?;
+    let file = file.to_string_lossy();
+    let layout = layout.name();
+    output::print_result(globals.output, &json!({ "file": file, "layout": layout }), |_| {
+        format!(
+            "Wrote the layout {layout} to {file}.\n\n\
+             Next: replace its addresses with those of your hosts, and render it:\n  \
+             meridian deploy render {} --out prod\n\
+             To try the layout on this machine instead:\n  \
+             meridian playground --layout {layout}",
+            shell_word(&file)
+        )
+    });
     Ok(())
 }
 
-fn describe(summary: &Summary) -> String {
+fn render(
+    file: &Path,
+    out: &Path,
+    renews_all: bool,
+    globals: &GlobalOptions,
+) -> anyhow::Result<()> {
+    let summary = meridian_deploy::render(file, out, renews_all, &Stores)?;
+    for warning in &summary.warnings {
+        errln!("warning: {warning}");
+    }
+    output::print_result(globals.output, &serde_json::to_value(&summary)?, |_| {
+        describe(&summary, renews_all)
+    });
+    Ok(())
+}
+
+fn describe(summary: &Summary, renews_all: bool) -> String {
     let Summary { cluster, out, .. } = summary;
     let mut lines = Vec::new();
+    let width = summary.nodes.iter().map(|node| node.region.len()).max().unwrap_or_default();
+    let id_width = summary.nodes.iter().map(|node| node.id.to_string().len()).max().unwrap_or(1);
     for node in &summary.nodes {
         let new = if summary.added_nodes.contains(&node.id) { " (new)" } else { "" };
-        lines.push(format!("node {:<3} {}  {}{new}", node.id, node.region, node.address));
+        lines.push(format!(
+            "node {:<id_width$}  {:width$}  {}{new}",
+            node.id, node.region, node.address
+        ));
     }
-    lines.extend(summary.routers.iter().map(|url| format!("router   {url}")));
+    lines.extend(
+        summary
+            .routers
+            .iter()
+            .map(|url| format!("{:1$}  {url}", "router", "node ".len() + id_width)),
+    );
     lines.push(match (summary.written.len(), summary.deleted.len()) {
         (0, 0) => format!("The files of cluster {cluster} in {out} are up to date."),
         (written, deleted) => {
@@ -61,5 +116,30 @@ fn describe(summary: &Summary) -> String {
             summary.created_secrets.join(", ")
         ));
     }
+    lines.extend(next_step(summary, renews_all));
     lines.join("\n")
+}
+
+/// The playbook that applies what a run has changed.
+fn next_step(summary: &Summary, renews_all: bool) -> Option<String> {
+    if summary.written.is_empty() && summary.deleted.is_empty() {
+        return None;
+    }
+    let inventory = shell_word(&Path::new(&summary.out).join("inventory.yaml").to_string_lossy());
+    let playbooks = if Path::new(INSTALLED_PLAYBOOKS).is_dir() {
+        INSTALLED_PLAYBOOKS
+    } else {
+        "deploy/ansible"
+    };
+    let playbook = if !summary.removed_nodes.is_empty() {
+        "remove-nodes.yaml"
+    } else if renews_all && summary.added_nodes.is_empty() {
+        "renew-certificates.yaml"
+    } else {
+        "site.yaml"
+    };
+    let package = if summary.added_nodes.is_empty() { "" } else { " -e meridian_package=FILE" };
+    Some(format!(
+        "\nNext: apply the files to the hosts:\n  ansible-playbook -i {inventory} {playbooks}/{playbook}{package}"
+    ))
 }

@@ -42,6 +42,8 @@ def test_upgrade_from_the_released_package(
     newer_settings = SETTINGS_SINCE_0_4_0 + (SETTINGS_SINCE_0_3_0 if is_0_2_0 else ())
     with operating(program, ansible_bin, folder, regions, nodes) as operator:
         # The release that creates the directory decides the routers' settings. Release 0.2.0 cannot render.
+        if is_0_2_0:
+            (operator.rendered / "hosts-0.2.0").mkdir(parents=True)
         operator.render(program=program if is_0_2_0 else released)
         operator.play("site.yaml", meridian_package=released_deb)
         old = running_versions(operator)

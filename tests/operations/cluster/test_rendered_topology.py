@@ -43,5 +43,25 @@ def test_the_documented_example(program, folder):
 @pytest.mark.soak(minutes=1)
 def test_the_released_binary_accepts_its_variants(program, released, folder):
     newer = "allow_faults = true\nrepair_delay_ms = 60000\nbackup_memory_bytes = 100_000_000"
+    (folder / "out/hosts-0.2.0").mkdir(parents=True)
     render(program, folder, newer).check_returncode()
     check_configurations(released, folder, "hosts-0.2.0")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("layout", ["three-regions", "witness", "standby"])
+def test_each_command_names_the_next(program, folder, layout):
+    def run(*words):
+        return subprocess.run([program, *words], cwd=folder, capture_output=True, text=True)
+
+    written = run("deploy", "init", "--layout", layout)
+    assert (folder / "topology.toml").read_text() == (ROOT / f"deploy/layouts/{layout}.toml").read_text()
+    again = run("deploy", "init")
+    assert again.returncode == 1 and "topology.toml already exists" in again.stderr
+
+    rendered = run(*re.search(r"meridian (deploy render .*)", written.stdout)[1].split())
+    assert rendered.returncode == 0, rendered.stderr
+    assert re.search(r"ansible-playbook -i prod/inventory.yaml \S+/site.yaml", rendered.stdout)
+    nodes = [line for line in rendered.stdout.splitlines() if line.startswith("node ")]
+    assert len({line.index(" 10.") for line in nodes}) == 1
+    assert not (folder / "prod/hosts-0.2.0").exists()
