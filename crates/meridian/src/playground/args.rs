@@ -5,6 +5,7 @@ use crate::dev::region_name;
 use clap::Args;
 use meridian_base::limits::{SPLIT_BYTES, SPLIT_BYTES_DEFAULT};
 use meridian_config::EngineChoice;
+use meridian_deploy::Layout;
 use meridian_drill::cli::durations::parse_duration;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,13 +16,16 @@ pub struct PlaygroundArgs {
     /// Create the table `orders`, and keep writing and reading a few of its items every second.
     #[arg(long, conflicts_with_all = ["credentials", "require_access_keys"])]
     pub sample: bool,
+    /// Run a reference layout, with a router in each data region and a load balancer in front of them.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["regions", "witness"])]
+    pub layout: Option<Layout>,
     /// Names of the regions, the router's preferred one first; at most 9 [default: us-east-1,eu-west-1,ap-northeast-1].
     #[arg(long, value_delimiter = ',', value_parser = region_name)]
     pub regions: Option<Vec<String>>,
     /// Add a witness: a region of this name with one node and no tables [default regions: us-east-1,eu-west-1].
     #[arg(long, value_name = "REGION", value_parser = region_name)]
     pub witness: Option<String>,
-    /// Nodes in each region, at most 10 [default: 3].
+    /// Nodes in each region but a witness or a standby, at most 10 [default: 3].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=10))]
     pub nodes_per_region: Option<u16>,
     /// Node j of region i serves clients on this + 10 i + j, admin 100 higher, peers 200 higher;

@@ -1,5 +1,7 @@
 //! What a playground prints when it is ready.
 
+use super::shape::loopback_address;
+use super::supervisor::Supervisor;
 use crate::output::shell_word;
 use crate::selection;
 use meridian_client::cluster_file::Cluster;
@@ -9,6 +11,7 @@ use std::path::Path;
 
 pub(super) struct Banner<'a> {
     pub cluster: &'a Cluster,
+    pub supervisor: &'a Supervisor,
     pub folder: &'a Path,
     pub console_url: Option<&'a str>,
     pub authority: Option<&'a Path>,
@@ -31,6 +34,24 @@ impl Banner<'_> {
         lines.extend(self.cluster.nodes().map(|(region, node)| {
             format!("{region:width$}  node {:<3} {}  admin {}", node.id, node.endpoint, node.admin)
         }));
+        let shape = self.supervisor.shape();
+        let url = |port: u16| self.supervisor.url(loopback_address(port));
+        lines.extend(shape.regional_routers().map(|router| {
+            format!(
+                "{:width$}  router   {}  admin {}",
+                router.region,
+                url(router.client),
+                url(router.admin)
+            )
+        }));
+        if let Some(layout) = shape.layout {
+            lines.push(format!(
+                "\nThis is the layout {}. A region's router stops when all of its nodes have ended.\n\
+                 {} is a load balancer, which uses the first router that is ready.",
+                layout.name(),
+                self.cluster.router
+            ));
+        }
         lines.push("\nFor the AWS CLI, SDKs and scripts:".to_owned());
         lines.extend(self.variables().iter().map(|variables| format!("  export {variables}")));
         lines.push(format!(

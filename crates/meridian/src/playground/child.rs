@@ -1,4 +1,4 @@
-//! A node as a child process.
+//! A node or a router as a child process.
 //!
 //! # Invariants
 //!
@@ -13,7 +13,7 @@
 mod tests;
 
 use anyhow::Context;
-use meridian_config::NODE_FIELDS;
+use meridian_config::{NODE_FIELDS, ROUTER_FIELDS};
 use meridian_runtime::os::PARENT_VARIABLE;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::os::unix::process::CommandExt as _;
@@ -65,7 +65,7 @@ impl ChildProcess {
 
     /// Spawns `command` from a new thread, which then waits for the child to exit.
     pub(super) async fn start(mut command: Command) -> anyhow::Result<Self> {
-        NODE_FIELDS.iter().for_each(|field| {
+        NODE_FIELDS.iter().chain(ROUTER_FIELDS).for_each(|field| {
             command.env_remove(field.variable());
         });
         command.env(PARENT_VARIABLE, std::process::id().to_string());
@@ -80,7 +80,7 @@ impl ChildProcess {
             .stack_size(THREAD_STACK_BYTES)
             .spawn(move || supervise(command, started, &thread_alive, &exit_sender))
             .context("cannot start a thread")?;
-        let failure = "cannot start a node's process";
+        let failure = "cannot start a child process";
         let pid = starting.await.context(failure)?.context(failure)?;
         Ok(ChildProcess { pid, alive, exit_status })
     }

@@ -8,12 +8,14 @@
 //! - If the data is kept, a drill that the console is running undoes its changes before the nodes stop.
 //! - A data directory holds one cluster, which resumes when a playground is started in that directory again.
 //!
-//! `shape` plans the topology, `child` manages one process, and `supervisor` manages all processes.
+//! `shape` plans the topology, `child` manages one process, `supervisor` manages the nodes, and `routers` the routers.
 
 mod args;
+mod balancer;
 mod banner;
 mod child;
 mod ready;
+mod routers;
 mod shape;
 mod supervisor;
 mod triggers;
@@ -32,22 +34,18 @@ use meridian_config::{LogFormat, TlsConfig};
 use meridian_console::{Console, Source};
 use meridian_drill::workload::sample::Sample;
 use meridian_drill::{GlobalOptions, errln};
-use meridian_router::Router;
 use meridian_server::admin::{AdminHandler, Guard};
 use meridian_server::listener::{HttpServer, ListenLimits};
 use meridian_server::metering::MetricsPage;
 use meridian_server::process;
 use meridian_transport::Switch;
+use routers::Routers;
 use shape::{Shape, loopback_address};
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 use supervisor::Supervisor;
 use tokio::sync::{mpsc, oneshot};
-
-/// How long the router waits for requests in flight at shutdown.
-const ROUTER_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The data directory. A temporary one is removed on exit.
 enum Folder {
@@ -142,12 +140,9 @@ async fn start_and_supervise(
     ready::wait(&supervisor).await?;
     ready::declare_witness(&supervisor).await?;
     triggers::apply(&supervisor).await?;
-    let mut config = shape.router_config(&folder, args.latency);
-    config.tls = tls.clone();
-    let router = Router::start(config).await?;
-    ready::wait_for_router(&router).await?;
+    let routers = Routers::start(&supervisor, args.latency, tls.clone()).await?;
     let control = start_control_listener(&shape, supervisor.clone(), &tls).await?;
-    let cluster = supervisor.publish(&router, control.local()).await?;
+    let cluster = supervisor.publish(&routers.addresses, control.local()).await?;
     let sample = if is_protected { None } else { Some(Sample::new(&cluster.router)?) };
     if args.sample
         && let Some(sample) = &sample
@@ -167,6 +162,7 @@ async fn start_and_supervise(
     let _registration = selection::register("playground", &cluster.router, &folder);
     let banner = banner::Banner {
         cluster: &cluster,
+        supervisor: &supervisor,
         folder: &folder,
         console_url: console_url.as_deref(),
         authority: tls.authority_file.as_deref(),
@@ -176,12 +172,10 @@ async fn start_and_supervise(
     crate::output::print_result(globals.output, &serde_json::to_value(&cluster)?, |_| {
         banner.text()
     });
-    let result = tokio::select! {
+    tokio::select! {
         result = log_unexpected_exits(&supervisor, exits, globals.output) => result,
         never = triggers::report(&supervisor) => match never {},
-    };
-    router.stop(ROUTER_STOP_TIMEOUT).await;
-    result
+    }
 }
 
 /// Starts the control listener, which serves requests to restart nodes.
@@ -207,7 +201,8 @@ fn preferred_or_ephemeral_address(port: u16) -> SocketAddr {
 /// Fails if any port is in use, with an error that lists those ports.
 fn check_ports_are_free(shape: &Shape) -> anyhow::Result<()> {
     let node_ports = shape.nodes().flat_map(|s| [s.ports.client, s.ports.admin, s.ports.peer]);
-    let ports = node_ports.chain([shape.router_port()]);
+    let router_ports = shape.regional_routers().flat_map(|it| [it.client, it.regional, it.admin]);
+    let ports = node_ports.chain([shape.router_port()]).chain(router_ports);
     let taken: Vec<String> = ports
         .filter(|port| TcpListener::bind(loopback_address(*port)).is_err())
         .map(|port| port.to_string())

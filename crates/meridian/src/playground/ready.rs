@@ -5,12 +5,11 @@ use anyhow::{Context, bail};
 use meridian_admin::calls;
 use meridian_admin::client::CallError;
 use meridian_admin::types::{ClusterStatus, InitRequest, RoleRequest};
-use meridian_router::Router;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Timeout for the cluster to become ready.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for one poll.
@@ -102,13 +101,6 @@ fn leaderless_group(status: &ClusterStatus) -> Option<String> {
     }
     let partition = status.partitions.iter().find(|one| one.info.leader.is_none())?;
     Some(format!("partition {} of table {:?}", partition.info.partition, partition.table_name()))
-}
-
-/// Waits until the router can forward requests.
-pub(super) async fn wait_for_router(router: &Router) -> anyhow::Result<()> {
-    tokio::time::timeout(READY_TIMEOUT, router.ready())
-        .await
-        .with_context(|| format!("the router found no node within {READY_TIMEOUT:?}"))
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use meridian_config::{
     NodeConfig, PARTITIONS_DEFAULT, RouterConfig, RouterRegion, SILENCE_MS_DEFAULT,
     STALE_WAIT_DEFAULT, StaleRegionPolicy, TlsConfig,
 };
+use meridian_deploy::{Layout, LayoutRegion};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -34,6 +35,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The regions, nodes and ports of a playground, as stored in its data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Shape {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) layout: Option<Layout>,
     /// The data regions.
     pub(super) regions: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -49,7 +52,8 @@ impl Shape {
     pub(super) fn of(args: &PlaygroundArgs, folder: &Path) -> anyhow::Result<Self> {
         let stored = Self::read_stored(folder)?;
         let data_regions = REGIONS_DEFAULT.len() - usize::from(args.witness.is_some());
-        let previous = stored.clone().unwrap_or_else(|| Shape {
+        let mut previous = stored.clone().unwrap_or_else(|| Shape {
+            layout: None,
             regions: REGIONS_DEFAULT.into_iter().take(data_regions).map(str::to_owned).collect(),
             witness: None,
             nodes_per_region: NODES_PER_REGION_DEFAULT,
@@ -57,7 +61,11 @@ impl Shape {
             engine: EngineChoice::Lsm.name().to_owned(),
             partitions: PARTITIONS_DEFAULT,
         });
+        if let Some(layout) = args.layout {
+            previous.adopt(layout);
+        }
         let shape = Shape {
+            layout: previous.layout,
             regions: args.regions.clone().unwrap_or(previous.regions),
             witness: args.witness.clone().or(previous.witness),
             nodes_per_region: args.nodes_per_region.unwrap_or(previous.nodes_per_region),
@@ -70,6 +78,21 @@ impl Shape {
             shape.ensure_compatible_with(&stored, folder)?;
         }
         Ok(shape)
+    }
+
+    fn adopt(&mut self, layout: Layout) {
+        let regions = layout.regions();
+        let names = |is_witness: bool| {
+            regions.iter().filter(move |it| it.is_witness == is_witness).map(|it| it.name.clone())
+        };
+        self.layout = Some(layout);
+        self.regions = names(false).collect();
+        self.witness = names(true).next();
+    }
+
+    /// What the playground's layout specifies for a region, if it has a layout.
+    pub(super) fn layout_region(&self, name: &str) -> Option<LayoutRegion> {
+        self.layout?.regions().into_iter().find(|region| region.name == name)
     }
 
     fn read_stored(folder: &Path) -> anyhow::Result<Option<Self>> {
@@ -113,6 +136,10 @@ impl Shape {
         let differs = |what: &str, previous: String, requested: String| {
             bail!("{} holds a playground with {what} {previous}, not {requested}", folder.display())
         };
+        if self.layout != stored.layout {
+            let name = |shape: &Shape| shape.layout.map_or("none", Layout::name).to_owned();
+            return differs("layout", name(stored), name(self));
+        }
         if self.regions != stored.regions {
             return differs("regions", stored.regions.join(","), self.regions.join(","));
         }
@@ -138,31 +165,43 @@ impl Shape {
 
     /// The nodes that the playground starts initially, ordered by region.
     pub(super) fn nodes(&self) -> impl Iterator<Item = NodeSlot> + '_ {
-        self.slots().filter(|slot| self.is_initial(slot))
+        self.slots().filter(|slot| slot.is_initial)
     }
 
     /// The nodes that `admin node start` can create in addition.
     pub(super) fn spares(&self) -> impl Iterator<Item = NodeSlot> + '_ {
-        self.slots().filter(|slot| !self.is_initial(slot))
+        self.slots().filter(|slot| !slot.is_initial)
     }
 
-    fn is_initial(&self, slot: &NodeSlot) -> bool {
-        let is_witness = self.witness.as_ref() == Some(&slot.region);
-        slot.number < if is_witness { 1 } else { self.nodes_per_region }
+    fn initial_node_count(&self, region: &str) -> u16 {
+        let is_witness = self.witness.as_deref() == Some(region);
+        let is_small = self.layout_region(region).is_some_and(|it| it.node_count == 1);
+        if is_witness || is_small { 1 } else { self.nodes_per_region }
     }
 
     fn slots(&self) -> impl Iterator<Item = NodeSlot> + '_ {
         (0u16..).zip(self.all_regions()).flat_map(move |(i, region)| {
+            let initial_count = self.initial_node_count(region);
             (0..NODES_PER_REGION_MAX).map(move |j| NodeSlot {
                 id: u64::from(10 * i + j) + 1,
                 region: region.clone(),
                 number: j,
+                is_initial: j < initial_count,
                 ports: Ports::new(self.base_port, i, j),
             })
         })
     }
 
-    /// The port on which the router accepts clients.
+    /// The routers of a layout. Without a layout, the only router belongs to no region.
+    pub(super) fn regional_routers(&self) -> impl Iterator<Item = RouterSlot> + '_ {
+        let regions = self.regions.iter().filter(|_| self.layout.is_some());
+        (1u16..).zip(regions).map(|(number, region)| {
+            let client = self.router_port() + 2 * number;
+            RouterSlot { region: region.clone(), client, regional: client + 1, admin: client + 100 }
+        })
+    }
+
+    /// The port on which the router, or the load balancer of a layout, accepts clients.
     pub(super) fn router_port(&self) -> u16 {
         self.base_port + 90
     }
@@ -282,7 +321,17 @@ pub(super) struct NodeSlot {
     pub(super) region: String,
     /// The index of the node in its region, starting at 0.
     pub(super) number: u16,
+    is_initial: bool,
     pub(super) ports: Ports,
+}
+
+/// The region and ports of one router of a layout.
+#[derive(Debug, Clone)]
+pub(super) struct RouterSlot {
+    pub(super) region: String,
+    pub(super) client: u16,
+    pub(super) regional: u16,
+    pub(super) admin: u16,
 }
 
 /// The ports of a node.
@@ -317,6 +366,7 @@ mod tests {
     fn args() -> PlaygroundArgs {
         PlaygroundArgs {
             sample: false,
+            layout: None,
             regions: None,
             witness: None,
             nodes_per_region: None,
@@ -353,6 +403,7 @@ mod tests {
     #[test]
     fn no_two_listeners_of_the_largest_playground_share_a_port() {
         let shape = Shape {
+            layout: None,
             regions: (0..9).map(|i| format!("r{i}")).collect(),
             witness: None,
             nodes_per_region: 10,
@@ -374,6 +425,26 @@ mod tests {
         let shape = Shape::of(&args, folder.path()).unwrap();
         assert_eq!(Vec::from_iter(shape.nodes().map(|slot| slot.id)), [1, 2, 3, 11, 12, 13, 21]);
         assert_eq!(shape.router_config(folder.path(), Duration::ZERO).regions.len(), 2);
+    }
+
+    #[test]
+    fn a_layout_determines_the_regions_and_stays_with_its_folder() {
+        let folder = tempfile::tempdir().unwrap();
+        let of = |layout| Shape::of(&PlaygroundArgs { layout, ..args() }, folder.path());
+        let ids = |shape: &Shape| Vec::from_iter(shape.nodes().map(|slot| slot.id));
+        let ports = |shape: &Shape| Vec::from_iter(shape.regional_routers().map(|it| it.client));
+        assert!(ports(&of(None).unwrap()).is_empty());
+        assert_eq!(ports(&of(Some(Layout::ThreeRegions)).unwrap()), [8092, 8094, 8096]);
+        let witness = of(Some(Layout::Witness)).unwrap();
+        assert_eq!(ids(&witness), [1, 2, 3, 11, 12, 13, 21]);
+        assert_eq!(ports(&witness), [8092, 8094]);
+        let standby = of(Some(Layout::Standby)).unwrap();
+        assert_eq!(ids(&standby), [1, 2, 3, 11]);
+
+        standby.store(folder.path()).unwrap();
+        assert_eq!(of(None).unwrap(), standby);
+        let error = of(Some(Layout::Witness)).unwrap_err().to_string();
+        assert!(error.contains("holds a playground with layout standby, not witness"), "{error}");
     }
 
     #[test]

@@ -22,7 +22,6 @@ use meridian_client::tls::{Part, Tls, TlsMode};
 use meridian_config::{TlsConfig, VaultConfig};
 use meridian_derive::ThreadSafe;
 use meridian_drill::cluster::playground::VAULT as PLAYGROUND_VAULT;
-use meridian_router::Router;
 use meridian_server::process::replace_file;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -86,6 +85,35 @@ struct Inner {
 fn threads_per_node(nodes: usize) -> usize {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     (cores / nodes.max(1)).max(1)
+}
+
+/// Whether any node of a region has a process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RegionProcesses {
+    Running,
+    Ended,
+}
+
+/// Where clients and operators reach the routers.
+pub(super) struct RouterAddresses {
+    pub(super) clients: SocketAddr,
+    pub(super) regional: Option<SocketAddr>,
+    pub(super) admins: Vec<SocketAddr>,
+}
+
+/// Writes a configuration file. The settings of a layout override those in `config`.
+pub(super) fn write_config(
+    file: &Path,
+    mut config: String,
+    settings: Option<toml::Table>,
+) -> anyhow::Result<()> {
+    if let Some(settings) = settings {
+        let mut table: toml::Table = toml::from_str(&config)?;
+        table.extend(settings);
+        config = toml::to_string(&table)?;
+    }
+    replace_file(file, config.as_bytes())
+        .with_context(|| format!("cannot write {}", file.display()))
 }
 
 impl Supervisor {
@@ -181,21 +209,9 @@ impl Supervisor {
         config.destinations.clone_from(&self.destinations);
         config.tls = self.tls(&format!("node-{}", slot.id), Part::Node(slot.id))?;
         let file = folder.join("node.toml");
-        replace_file(&file, config.to_toml().as_bytes())
-            .with_context(|| format!("cannot write {}", file.display()))?;
-        let log =
-            std::fs::OpenOptions::new().create(true).append(true).open(self.log_file(slot.id));
-        let mut command = Command::new(&self.program);
-        command.args(["serve", "--config"]).arg(file);
-        command.env(PLAYGROUND_VARIABLE, "1");
-        if std::env::var_os(THREADS_VARIABLE).is_none() {
-            command.env(THREADS_VARIABLE, threads_per_node(self.shape.nodes().count()).to_string());
-        }
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log.context("cannot open the log file")?);
-        let child = ChildProcess::start(command).await?;
+        let settings = self.shape.layout_region(&slot.region).map(|region| region.node_settings);
+        write_config(&file, config.to_toml(), settings)?;
+        let child = self.launch("serve", &file).await?;
         let watched = child.clone();
         let id = slot.id;
         let exits = self.exits.clone();
@@ -207,6 +223,47 @@ impl Supervisor {
         let pid = child.pid();
         inner.children.insert(slot.id, child);
         Ok(pid)
+    }
+
+    /// Runs `meridian SUBCOMMAND` with a configuration file. Its log is beside that file.
+    pub(super) async fn launch(
+        &self,
+        subcommand: &str,
+        config: &Path,
+    ) -> anyhow::Result<ChildProcess> {
+        let log = std::fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(config.with_extension("log"));
+        let mut command = Command::new(&self.program);
+        command.args([subcommand, "--config"]).arg(config);
+        command.env(PLAYGROUND_VARIABLE, "1");
+        if std::env::var_os(THREADS_VARIABLE).is_none() {
+            command.env(THREADS_VARIABLE, threads_per_node(self.shape.nodes().count()).to_string());
+        }
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(log.context("cannot open the log file")?);
+        ChildProcess::start(command).await
+    }
+
+    /// Waits until the region has a running node, or until it has none.
+    pub(super) async fn await_region(&self, region: &str, state: RegionProcesses) {
+        let slots = self.shape.nodes().chain(self.shape.spares());
+        let ids = Vec::from_iter(slots.filter(|slot| slot.region == region).map(|slot| slot.id));
+        loop {
+            let inner = self.inner.lock().await;
+            let is_running = ids
+                .iter()
+                .filter_map(|id| inner.children.get(id))
+                .any(|child| child.exit_status().is_none());
+            drop(inner);
+            if is_running == (state == RegionProcesses::Running) {
+                return;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// The TLS configuration of a node or the router. It has a certificate only if the playground uses TLS.
@@ -257,15 +314,16 @@ impl Supervisor {
     /// Describes the cluster in `cluster.json`.
     pub(super) async fn publish(
         &self,
-        router: &Router,
+        routers: &RouterAddresses,
         control: SocketAddr,
     ) -> anyhow::Result<Cluster> {
         let mut inner = self.inner.lock().await;
+        let admins = Vec::from_iter(routers.admins.iter().map(|address| self.url(*address)));
         let cluster = Cluster {
-            router: self.url(router.local()),
-            router_admins: Vec::new(),
-            router_regional: router.local_regional().map(|address| self.url(address)),
-            router_admin: Some(self.url(router.local_admin())),
+            router: self.url(routers.clients),
+            router_regional: routers.regional.map(|address| self.url(address)),
+            router_admin: admins.first().cloned(),
+            router_admins: if admins.len() > 1 { admins } else { Vec::new() },
             control: Some(self.url(control)),
             regions: self.regions(&inner.children),
             secret: None,
