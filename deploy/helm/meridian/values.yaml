@@ -1,9 +1,9 @@
-# One release is one region. See docs/operations/kubernetes.md.
+# One release is one region. See docs/operations/kubernetes.md, and the values of whole clusters in ../layouts.
 
 # The name of the region, such as us-east-1. Required, and cannot be changed.
 region: ""
 
-# The other regions of the cluster, in the order in which the routers fail over to them:
+# The other regions of the cluster, in the order in which the routers fail over to them unless router.order is set:
 #
 #   - name: eu-west-1
 #     service: meridian.eu.svc.cluster.local    # the headless Service of that release
@@ -85,6 +85,9 @@ node:
 router:
   # 0 deploys no router.
   count: 2
+  # The routers' order of failover. Regions that it omits follow: this one, and then otherRegions. Routers with the same
+  # order fail over together, so give every release the same list to send all traffic to one region.
+  order: []
   settings:
     log_format: json
   service:

@@ -34,6 +34,8 @@ REFUSED = [
     (DRILL | {"otherRegions": []}, "with one region, set drill.scenario"),
     (DRILL | {"otherRegions": [EU | {"witness": True}]}, "needs a data region in otherRegions"),
     (DRILL | {"drill.abortUnless": "curl https://shop.example"}, "abortUnless"),
+    ({"router.order": ["mars"]}, "router.order names mars"),
+    ({"router.order": ["eu"], "otherRegions": [EU | {"witness": True}]}, "router.order names eu"),
     ({"router.settings.tls.mode": "off"}, "router.settings.tls cannot be set"),
 ]
 

@@ -93,14 +93,12 @@ region, so that scaling restarts none.
   "state_file" "/var/lib/meridian/router.json"
   "tls" (dict "certificate_file" "/etc/meridian/tls/router.crt" "key_file" "/etc/meridian/tls/router.key") }}
 {{- include "meridian.settings" (list . "router" $derived (list "regions")) }}
-{{- range include "meridian.regions" . | fromJsonArray }}
-{{- if not .witness }}
+{{- range include "meridian.routedRegions" . | fromJsonArray }}
 [[regions]]
 name = {{ quote .name }}
 endpoints = [{{ range .nodes }}"{{ .host }}:8000", {{ end }}]
 admin_endpoints = [{{ range .nodes }}"{{ .host }}:8100", {{ end }}]
 {{ end }}
-{{- end }}
 {{- end }}
 
 {{/* The cluster file, for commands that run in a node's pod. */}}

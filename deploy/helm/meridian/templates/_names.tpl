@@ -37,6 +37,26 @@
 {{- toJson $regions }}
 {{- end }}
 
+{{/* The regions that routers use, in their order of failover, as a JSON array like that of meridian.regions. */}}
+{{- define "meridian.routedRegions" -}}
+{{- $regions := dict }}
+{{- $names := .Values.router.order | default list }}
+{{- range include "meridian.regions" . | fromJsonArray }}
+  {{- if not .witness }}
+    {{- $_ := set $regions .name . }}
+    {{- $names = append $names .name }}
+  {{- end }}
+{{- end }}
+{{- $ordered := list }}
+{{- range uniq $names }}
+  {{- if not (hasKey $regions .) }}
+    {{- fail (printf "router.order names %s, which is a witness or not a region; list only `region` and the data regions of otherRegions" .) }}
+  {{- end }}
+  {{- $ordered = append $ordered (get $regions .) }}
+{{- end }}
+{{- toJson $ordered }}
+{{- end }}
+
 {{/* The labels that select a component's pods. Takes (list $ COMPONENT). */}}
 {{- define "meridian.selector" -}}
 app.kubernetes.io/name: meridian

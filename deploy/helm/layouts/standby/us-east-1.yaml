@@ -1,0 +1,30 @@
+# The release of us-east-1 in the layout `standby`. Replace the names and domains with yours.
+# See docs/operations/layouts.md. deploy/layouts/standby.toml explains the settings.
+region: us-east-1
+clusterDomain: us.example
+otherRegions:
+  - {name: eu-west-1, service: meridian.db.svc.eu.example, firstId: 1001, count: 1}
+bootstrap:
+  enabled: true
+
+node:
+  firstId: 1
+  count: 3
+  settings:
+    region_failure_policy: manual
+    read_leases: true
+    # Add archive.key to the Secret meridian-secrets. For an object store, set archive_url instead of archive_dir, and
+    # delete the volume.
+    archive_dir: /mnt/archive
+    archive_key_file: /etc/meridian/secrets/archive.key
+  # An existing claim that all nodes of the region can mount (ReadWriteMany).
+  volumes:
+    - {name: archive, persistentVolumeClaim: {claimName: meridian-archive}}
+  volumeMounts:
+    - {name: archive, mountPath: /mnt/archive}
+
+router:
+  order: [us-east-1, eu-west-1]
+  settings:
+    follow_routers: true
+    leave_degraded: false
