@@ -50,7 +50,7 @@ pub const ROUTER_FIELDS: &[FieldDoc] = &[
         "leave_after_ms",
         "an integer from 100 to 600000",
         "`1000`",
-        "The router fails over when all nodes in the region have failed their probes for this long.",
+        "The router fails over when all nodes in the region have failed their probes for this long. On a path that loses packets, it waits longer, up to 10 s.",
     ),
     doc(
         "leave_refused_after_ms",

@@ -15,13 +15,14 @@
 //! `order` ranks the regions. `handover` decides when traffic returns to a preferred region. `rejoin` finds the group's
 //! region after the router has missed changes of the records. `notices` tracks the abandoned regions of a group of
 //! routers, and `targets` has the rules that use the nodes' health reports. `currency` avoids regions that lack the
-//! traffic's writes. Tested by `region_selector/tests.rs`.
+//! traffic's writes. `pauses` delays a failover on a path that loses packets. Tested by `region_selector/tests.rs`.
 
 mod currency;
 mod handover;
 mod homes;
 mod notices;
 mod order;
+mod pauses;
 mod rejoin;
 mod status;
 mod targets;
@@ -208,6 +209,7 @@ struct Region {
     has_crashed: bool,
     /// How long the region may be silent. Set only while its only node may be restarting.
     restart_grace: Option<Duration>,
+    pauses: pauses::Pauses,
     currency: currency::RegionCurrency,
     handover: handover::ReturnState,
     seen: rejoin::PreviousDecision,
@@ -276,6 +278,7 @@ impl RegionSelector {
             region.healthy_since = Some(sent);
             region.is_catching_up = region.last_response.is_some();
         }
+        region.pauses.record(pause, sent, leave_after);
         region.last_response = region.last_response.max(Some(sent));
     }
 
@@ -493,7 +496,9 @@ impl RegionSelector {
             // that handover's fence, so the traffic follows the handover instead.
             Some(_) if self.is_return_allowed(now) => return self.return_target(now),
             Some(status) => Some(Reason::Recorded(status)),
-            None if self.is_silent(from, now) && !self.is_restarting(from, now) => {
+            None if self.has_exceeded_tolerated_silence(from, now)
+                && !self.is_restarting(from, now) =>
+            {
                 Some(Reason::Silent)
             }
             None if self.has_crashed(from) => Some(Reason::Refused),

@@ -123,6 +123,8 @@ pub(crate) fn record_response(
     // The time without a response must not count from the start of a slow probe, because the next probe begins only
     // now.
     let excess = round_trip.saturating_sub(shared.config.probe_interval);
+    let usual_pause = shared.config.probe_interval.max(node.round_trip());
+    shared.selector().set_usual_pause(node.region, usual_pause);
     shared.selector().record_response(node.region, sent + excess);
     if let Some(health) = health {
         shared.selector().record_health(node.region, sent, health);

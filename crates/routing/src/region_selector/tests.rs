@@ -6,6 +6,7 @@ mod handover;
 mod last_resort;
 mod notices;
 mod order;
+mod pauses;
 
 use super::*;
 use serde_json::json;
