@@ -79,7 +79,7 @@ def deployed(
     assert namespaces.is_inside(), "a deployment would change the network of this host"
     cluster = prepare(os.path.realpath(program), folder, nodes_per_region)
     cluster.router_settings = router_extra
-    network = Network(folder, len(cluster.regions))
+    network = cluster.network = Network(folder, len(cluster.regions))
     settings = extra + ("allow_faults = true\n" if allow_faults else "")
     for number, region in enumerate(cluster.regions, 1):
         cluster.drop_packets[region] = network.drop_command(number)

@@ -12,6 +12,7 @@ import urllib.request
 from typing import Any
 
 from support.drills.client import Client
+from support.drills.network import Network
 from support.meridian import until
 
 # The application's table, which has a replica in every region.
@@ -34,6 +35,8 @@ class Cluster:
     # By region: shell commands that drop all its packets, and that let them pass again.
     drop_packets: dict[str, str] = dataclasses.field(default_factory=dict)
     restore_packets: dict[str, str] = dataclasses.field(default_factory=dict)
+    # A playground has none.
+    network: Network | None = None
     router_pid: int | None = None
     # TOML that precedes the shipped configuration of each router.
     router_settings: str = ""

@@ -7,7 +7,10 @@ clients are in that region. Packets between gateways pass through a delay line: 
 
 import collections
 import contextlib
+import ctypes
+import dataclasses
 import fcntl
+import json
 import os
 import pathlib
 import select
@@ -17,6 +20,7 @@ import struct
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 
 from support.meridian import ROOT
 from support.packets import IFF_NO_PI, IFF_TUN, TUNSETIFF
@@ -27,6 +31,17 @@ DROP_RULES = (
     "table bridge outage { chain inbound { type filter hook prerouting priority 0; ether type ip drop; };"
     " chain outbound { type filter hook output priority 0; ether type ip drop; }; }"
 )
+# Packets are dropped on arrival, so that no sender is told. The counters precede and follow the choice.
+LOSS_RULES = (
+    "table ip loss {{ chain inbound {{ type filter hook prerouting priority 0;"
+    ' iifname "wan*" counter numgen random mod 100 < {percent} counter drop; }}; }}'
+)
+
+
+@dataclasses.dataclass
+class PacketCounts:
+    sent: int = 0
+    dropped: int = 0
 
 
 def configure(enter: list[str], *commands: str) -> None:
@@ -97,6 +112,31 @@ class Network:
 
     def restore_command(self, region: int) -> str:
         return shlex.join([*self.gateways[region], "nft", "delete table bridge outage"])
+
+    @contextlib.contextmanager
+    def packet_loss(self, percent: int) -> Iterator[PacketCounts]:
+        """Drops packets between regions at random, both ways. The counts are set when the block ends."""
+        counts = PacketCounts()
+        for enter in self.gateways.values():
+            subprocess.run([*enter, "nft", LOSS_RULES.format(percent=percent)], check=True)
+        try:
+            yield counts
+        finally:
+            for enter in self.gateways.values():
+                listed = json.loads(subprocess.check_output([*enter, "nft", "--json", "list table ip loss"]))
+                subprocess.run([*enter, "nft", "delete table ip loss"], check=True)
+                rule = listed["nftables"][-1]["rule"]["expr"]
+                sent, dropped = (part["counter"]["packets"] for part in rule if "counter" in part)
+                counts.sent += sent
+                counts.dropped += dropped
+
+    def enter(self, region: int) -> None:
+        """Moves a thread of region 1 to a region's gateway. Its later sockets and children are there too."""
+        if region == 1:
+            return
+        with open(self.folder / f"region-{region}.netns") as namespace:
+            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0) != 0:
+                raise OSError(ctypes.get_errno(), f"cannot enter region {region}")
 
 
 def delay_packets(devices: list[int]) -> None:
