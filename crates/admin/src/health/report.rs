@@ -177,6 +177,8 @@ pub(super) enum Cause {
     Region(String),
     /// The node does not respond.
     Node(u64),
+    /// The router with this admin URL does not report its status.
+    Router(String),
 }
 
 /// How a finding relates to the others.
@@ -228,6 +230,14 @@ impl Finding {
     pub fn silent_node(&self) -> Option<u64> {
         match &self.role {
             Role::Cause(Cause::Node(node)) => Some(*node),
+            _ => None,
+        }
+    }
+
+    /// The router's admin URL, if the finding is that it does not report its status.
+    pub(super) fn silent_router(&self) -> Option<&str> {
+        match &self.role {
+            Role::Cause(Cause::Router(url)) => Some(url),
             _ => None,
         }
     }

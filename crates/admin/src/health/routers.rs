@@ -2,7 +2,7 @@
 //!
 //! Tested below.
 
-use super::report::{Cause, Command, Finding, NextStep, Report, Runbook};
+use super::report::{Cause, Command, Finding, NextStep, Report, Role, Runbook};
 use crate::calls;
 use crate::client::{AdminClient, CallError};
 use crate::metrics::series;
@@ -168,14 +168,17 @@ pub(super) fn find(status: &ClusterStatus, checks: &[RouterCheck], report: &mut 
         let url = &check.admin;
         match &check.status {
             Ok(router) => check_router(url, router, status, report),
-            Err(error) => report.problem(
-                Runbook::LostRegion,
-                format!("the router at {url} does not report its status: {error}"),
-                NextStep::host(
+            Err(error) => {
+                let what = format!("the router at {url} does not report its status: {error}");
+                let next = NextStep::host(
                     "correct its URL, or on its host",
                     "systemctl start meridian-router",
-                ),
-            ),
+                );
+                let role = Role::Cause(Cause::Router(url.clone()));
+                report
+                    .problems
+                    .push(Finding { role, ..Finding::new(Runbook::Routers, what, next) });
+            }
         }
         if check.is_partial {
             report.warning(

@@ -132,19 +132,37 @@ fn for_problem(inputs: &SummaryInputs<'_>, problem: &Finding, regions: &[RegionL
             return Step { runbook: step.runbook, ..start_nodes(inputs, &down, "") };
         }
     }
-    let Some(region) = region(problem.region_out_of_service()) else { return step };
-    let name = &region.name;
-    match region.condition {
-        RegionCondition::Evacuating => Step {
-            advice: format!("wait until {name} is evacuated"),
-            command: Some(Command::Evacuate { region: name.clone() }),
-            ..step
-        },
-        RegionCondition::Evacuated => {
-            Step { advice: format!("when {name} should take traffic again, fail back"), ..step }
-        }
-        _ => Step { advice: format!("return {name} to service"), ..step },
+    match region(problem.region_out_of_service()) {
+        Some(region) => for_return(inputs, region, step),
+        None => start_router(problem).unwrap_or(step),
     }
+}
+
+/// `step` is that of the finding that the region is out of service.
+fn for_return(inputs: &SummaryInputs<'_>, region: &RegionLine, step: Step) -> Step {
+    let name = &region.name;
+    if region.condition == RegionCondition::Evacuating {
+        let command = Some(Command::Evacuate { region: name.clone() });
+        return Step { advice: format!("wait until {name} is evacuated"), command, ..step };
+    }
+    // A region's router usually stops with it, and a failback is not complete until every router has confirmed it.
+    if let Some(start) = inputs.report.problems.iter().find_map(start_router) {
+        let advice =
+            format!("if the router will not return soon, return {name} to service without it");
+        return Step { otherwise: Some(NextStep { advice, command: step.command }), ..start };
+    }
+    let advice = match region.condition {
+        RegionCondition::Evacuated => format!("when {name} should take traffic again, fail back"),
+        _ => format!("return {name} to service"),
+    };
+    Step { advice, ..step }
+}
+
+/// `None` unless the problem is that a router does not report its status.
+fn start_router(problem: &Finding) -> Option<Step> {
+    let url = problem.silent_router()?;
+    let advice = format!("start the router at {url}, unless that URL is wrong. On its host");
+    Some(Step { advice, ..Step::of(problem) })
 }
 
 /// `step` is that of the region's finding, which knows what the cluster would accept.

@@ -159,6 +159,20 @@ fn an_outage_is_resolved_in_three_steps() {
 }
 
 #[test]
+fn a_router_that_stopped_with_a_region_is_started_between_its_nodes_and_its_failback() {
+    const START_ROUTER: &str = "systemctl start meridian-router";
+    let admin = "https://r:8100".to_owned();
+    let router = RouterCheck { admin, status: Err("refused".to_owned()), is_partial: false };
+    let mut case = Case { routers: vec![router], ..Case::outage(RegionState::Lost) };
+    assert_eq!(case.commands()[0], START);
+    case.dead.clear();
+    assert_eq!(case.commands(), [START_ROUTER, "meridian failback us"]);
+    case.state = RegionState::Active;
+    assert_eq!(case.commands(), [START_ROUTER]);
+    assert!(case.summary().next.unwrap().advice.contains("the router at https://r:8100"));
+}
+
+#[test]
 fn an_automatic_loss_is_confirmed() {
     let mut case = Case::outage(RegionState::Lost);
     case.currency = currency(Currency::Current, &["us"]);
