@@ -93,6 +93,9 @@ fn cause(outage: &Outage) -> String {
 }
 
 fn incomplete_reason(outage: &Outage) -> Option<String> {
+    if outage.is_empty_witness {
+        return None;
+    }
     if !outage.was_witnessed() {
         return Some(
             "no router that was running when it began has reported its traffic".to_owned(),

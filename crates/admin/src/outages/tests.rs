@@ -221,3 +221,10 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn the_outage_of_an_empty_witness_is_complete_without_a_router() {
+    let outage = Outage { lost_ms: Some(10), ..Outage::default() };
+    assert!(record(&outage).is_partial());
+    assert!(!record(&Outage { is_empty_witness: true, ..outage }).is_partial());
+}

@@ -27,6 +27,9 @@ pub struct Outage {
     /// When the region's previous failback ended; 0 if it had none.
     pub restored_ms: u64,
     pub began_ms: u64,
+    /// The region was a witness without tables. Routers do not watch it, and have nothing to report.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_empty_witness: bool,
     pub drill: Option<DrillMark>,
     pub drain_began_ms: Option<u64>,
     pub drain_undone_ms: Option<u64>,

@@ -264,8 +264,10 @@ impl GlobalState {
         if outages.iter().any(|it| it.region == region && it.restored_ms == restored_ms) {
             id = format!("{id}-{}", self.revision());
         }
+        let is_empty_witness = self.is_empty_witness(region);
         let region = region.to_owned();
-        let outage = Outage { id, region, restored_ms, began_ms, ..Outage::default() };
+        let outage =
+            Outage { id, region, restored_ms, began_ms, is_empty_witness, ..Outage::default() };
         self.outages.outages.push(Shared::new(outage));
         self.outages.outages.len() - 1
     }

@@ -268,3 +268,15 @@ proptest! {
         prop_assert_eq!(history(&order), history(&[3, 4, 5]));
     }
 }
+
+#[test]
+fn an_outage_records_that_its_region_was_an_empty_witness() {
+    for is_witness in [false, true] {
+        let mut cluster = Cluster::of(&["a", "b"], 1);
+        cluster.finalize(FeatureLevel(5));
+        cluster.done(command(OutageCommand::Begin { at_ms: 2 }));
+        cluster.done(Command::SetWitness { region: "a".to_owned(), is_witness });
+        set_status(&mut cluster, RegionStatus::Lost, 10);
+        assert_eq!(outages(&cluster)[0].is_empty_witness, is_witness);
+    }
+}

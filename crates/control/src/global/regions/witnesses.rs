@@ -14,6 +14,13 @@ impl GlobalState {
         self.regions.get(region).is_some_and(|record| record.is_witness)
     }
 
+    /// Whether the region is a witness that stores no strong table, so that no request depends on it.
+    pub(in crate::global) fn is_empty_witness(&self, region: &str) -> bool {
+        let strong = self.tables.values().filter_map(|table| table.strong.as_ref());
+        let mut witnesses = strong.filter_map(|strong| strong.witness.as_ref());
+        self.is_witness(region) && witnesses.all(|witness| witness.region != region)
+    }
+
     pub fn check_not_witness(&self, region: &str) -> Result<(), Refusal> {
         if self.is_witness(region) {
             return Err(Refusal::Witness { region: region.to_owned() });
