@@ -18,7 +18,7 @@ defaults
     timeout check 1s
 
 listen meridian
-    bind 127.0.0.1:{port}
+    bind {address}:{port}
     option httpchk GET {path}
     option redispatch
     default-server check inter 500ms fall 2 rise 2 on-marked-down shutdown-sessions{options}
@@ -51,16 +51,19 @@ class HAProxy:
 
     `path` is the health check: `/health/region` for nodes, and `/health/ready` on the admin port for routers.
     With `ca_file`, TLS passes through, and the checks use TLS. The backends' certificates must then be valid
-    for `host`, which is the name in `url`.
+    for `host`, which is the name in `url`. `address` is the loopback address on which HAProxy listens.
     """
 
-    def __init__(self, folder, backends, path="/health/region", ca_file=None, port=None, host="127.0.0.1"):
+    def __init__(
+        self, folder, backends, path="/health/region", ca_file=None, port=None, host=None, address="127.0.0.1"
+    ):
         self.port = port or free_ports(1)[0]
-        self.url = f"{'https' if ca_file else 'http'}://{host}:{self.port}"
-        self.files = pathlib.Path(folder) / f"haproxy-{self.port}"
+        self.url = f"{'https' if ca_file else 'http'}://{host or address}:{self.port}"
         self.stats_port = next(port for port in free_ports(2) if port != self.port)
+        self.files = pathlib.Path(folder) / f"haproxy-{self.stats_port}"
         self.configuration = CONFIGURATION.format(
             mode="tcp" if ca_file else "http",
+            address=address,
             port=self.port,
             path=path,
             options=f" check-ssl ca-file {ca_file}" if ca_file else "",

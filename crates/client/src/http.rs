@@ -36,8 +36,10 @@ use crate::aws_profile::Environment;
 use crate::route::Route;
 use crate::tls::{MaybeTls, Trust};
 
-/// The header in which a router names the region whose node responded.
+/// The header that names the region whose node responded. Before release 0.6.0, only routers add it.
 pub const REGION_HEADER: &str = "x-meridian-region";
+/// The header of `/health/ready` that has the id of the node. A router's response lacks it.
+pub const NODE_HEADER: &str = "x-meridian-node";
 
 /// The largest response that is read. DynamoDB's pages end at 1 MB, and its batch reads at 16 MB.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
@@ -86,7 +88,10 @@ impl Progress {
 }
 
 /// An HTTP/1.1 connection.
-pub struct Connection(SendRequest<Full<Bytes>>);
+pub struct Connection {
+    sender: SendRequest<Full<Bytes>>,
+    opened: Instant,
+}
 
 impl Connection {
     /// Starts an HTTP connection over a stream. Requires a tokio runtime.
@@ -99,7 +104,7 @@ impl Connection {
         // The task ends when the sender is dropped or the peer closes the connection. The call receives its error.
         tokio::spawn(connection);
         sender.ready().await.map_err(io::Error::other)?;
-        Ok(Connection(sender))
+        Ok(Connection { sender, opened: Instant::now() })
     }
 }
 
@@ -154,6 +159,8 @@ struct Pool {
     idle: Mutex<Vec<(Connection, Instant)>>,
     /// Notified when a connection becomes idle.
     freed: Notify,
+    /// See [`Endpoint::with_connection_age_max`].
+    age_max: Option<Duration>,
 }
 
 impl Endpoint {
@@ -182,6 +189,12 @@ impl Endpoint {
             abandoned_permits: permits(ABANDONED_REQUESTS_MAX),
             ..self
         }
+    }
+
+    /// Starts no request on a connection of this age. A new connection resolves the host name again, so even a busy
+    /// client follows a change in DNS or in a TCP load balancer.
+    pub fn with_connection_age_max(self, age_max: Duration) -> Endpoint {
+        Endpoint { pool: Arc::new(Pool { age_max: Some(age_max), ..Pool::default() }), ..self }
     }
 
     /// Uses these CAs instead of the default of the process.
@@ -320,7 +333,9 @@ impl Endpoint {
     /// Closes the idle connections that have expired, and counts those that will be usable for some more seconds.
     pub fn spare_connections(&self) -> usize {
         let mut idle = self.pool.idle();
-        idle.retain(|(connection, since)| !connection.0.is_closed() && since.elapsed() <= IDLE_MAX);
+        idle.retain(|(connection, since)| {
+            !connection.sender.is_closed() && since.elapsed() <= IDLE_MAX
+        });
         idle.iter().filter(|(_, since)| since.elapsed() <= SPARE_IDLE_MAX).count()
     }
 
@@ -344,7 +359,7 @@ async fn exchange(
     request: Request<Full<Bytes>>,
     progress: Option<Progress>,
 ) -> ExchangeResult {
-    let response = match connection.0.try_send_request(request).await {
+    let response = match connection.sender.try_send_request(request).await {
         Ok(response) => response,
         Err(mut error) => {
             return match error.take_message() {
@@ -405,6 +420,10 @@ impl Pool {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn is_too_old(&self, connection: &Connection) -> bool {
+        self.age_max.is_some_and(|age_max| connection.opened.elapsed() >= age_max)
+    }
+
     fn take(&self) -> Option<Connection> {
         let mut idle = self.idle();
         while let Some((connection, since)) = idle.pop() {
@@ -413,7 +432,7 @@ impl Pool {
                 idle.clear();
                 return None;
             }
-            if connection.0.is_ready() {
+            if connection.sender.is_ready() && !self.is_too_old(&connection) {
                 return Some(connection);
             }
         }
@@ -423,7 +442,7 @@ impl Pool {
     /// Returns a connection to the pool.
     fn put(&self, connection: Connection) {
         let mut idle = self.idle();
-        if !connection.0.is_closed() && idle.len() < IDLE_CONNECTIONS_MAX {
+        if !connection.sender.is_closed() && idle.len() < IDLE_CONNECTIONS_MAX {
             idle.push((connection, Instant::now()));
             self.freed.notify_one();
         }

@@ -2,6 +2,7 @@
 //! with planted faults, to show that the drills can fail.
 
 mod bystander;
+mod load_balancer;
 mod plant;
 mod world;
 
@@ -31,13 +32,15 @@ struct Program {
 }
 
 /// Runs a drill on a cluster with this bug planted. Returns the report, its HTML page, and whether the drill passed.
+/// `BALANCER` in the line is the URL of a load balancer in front of the nodes.
 async fn run_drill(plant: Plant, line: &str) -> (Value, String, bool) {
     let mut attempts = 0;
     loop {
         attempts += 1;
         let watch = tokio::spawn(await_machine_pause());
         let site = Site::new(plant).await;
-        let (report, page) = site.drill(line).await;
+        let line = line.replace("BALANCER", &World::serve_balancer(&site.world).await);
+        let (report, page) = site.drill(&line).await;
         assert!(site.bystander.is_unharmed());
         if !watch.is_finished() || attempts == DRILLS_MAX {
             watch.abort();
@@ -94,9 +97,10 @@ impl Site {
     /// Runs a short drill, and checks that every report carries the verdict of the exit status.
     async fn drill(&self, line: &str) -> (Value, String) {
         let quick = "--trials 1 --rate 50 --clients 4 --warmup 300ms --warmup-jitter 200ms --window 1s --cooldown 300ms";
-        let ended = self
-            .run(&format!("{line} {quick} --recovery-timeout 20s --seed 7 --yes --report @/report"))
-            .await;
+        let timeout =
+            if line.contains("--recovery-timeout") { "" } else { " --recovery-timeout 20s" };
+        let ended =
+            self.run(&format!("{line} {quick}{timeout} --seed 7 --yes --report @/report")).await;
         let read =
             |name| std::fs::read_to_string(self.folder.path().join("report").join(name)).unwrap();
         let report: Value = serde_json::from_str(&read("report.json")).unwrap();

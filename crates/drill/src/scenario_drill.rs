@@ -18,6 +18,7 @@ use meridian_client::cluster_file::Cluster;
 
 use crate::cli::args::{LoadArgs, LoadSettings, ScenarioArgs};
 use crate::cli::progress::Progress;
+use crate::cluster::ingress::{self, CONNECTION_AGE_MAX, Ingress};
 use crate::cluster::playground::PlaygroundConfig;
 use crate::cluster::{admin, process};
 use crate::driver::Driver;
@@ -56,6 +57,10 @@ pub async fn run(
         cluster_file.is_some() || !args.schedule.unattended,
         "--unattended needs --cluster FILE; drills ignore MERIDIAN_CLUSTER"
     );
+    anyhow::ensure!(
+        cluster_file.is_some() || args.via.is_none(),
+        "--via needs --cluster FILE, the cluster behind that URL; drills ignore MERIDIAN_CLUSTER"
+    );
     ensure_shell_for_commands(&args).await?;
     // An application's regional table would otherwise prevent every scheduled evacuation. `Impact::admit` checks that
     // such a table would be served.
@@ -83,7 +88,7 @@ pub async fn run(
         ..Report::default()
     };
     let is_node_preset = scenario.is_preset && scenario.workload != Workload::Writes;
-    let follows_router = home.is_none() && !is_node_preset;
+    let follows_clients = home.is_none() && !is_node_preset;
     let access = args.access.clone();
     let regions =
         driver.prepare(&access, regions(&scenario, home, &mut args, cluster_file)).await?;
@@ -105,6 +110,8 @@ pub async fn run(
         if let Some(length) = scenario.chaos {
             scenario.variants = vec![chaos::draw(seed, length, &session.survey.nodes)];
         }
+        let cluster = session.operator.access.cluster()?;
+        let ingress = Ingress::detect(&cluster, args.via.as_deref()).await;
         let mut context = TrialContext {
             clock: Clock::start(),
             scenario,
@@ -112,9 +119,10 @@ pub async fn run(
             load,
             latency_limit,
             operator: Rc::clone(&session.operator),
-            faults: admin::fault_client(&session.operator.access.cluster()?)?,
+            faults: admin::fault_client(&cluster)?,
             survey: session.survey.clone(),
-            home: session.survey.routed.clone().filter(|_| follows_router).unwrap_or(home),
+            ingress: ingress.context("the drill changed nothing")?,
+            home,
             table: session.table.clone(),
             seed,
             writers: Arc::new(Writers::new(load.clients + 1, POOL_KEYS)),
@@ -123,6 +131,13 @@ pub async fn run(
             progress: progress.clone(),
             fault_count: Cell::new(0),
         };
+        if context.follows_balancer() {
+            let region = ingress::await_serving_region(&context.cluster()?, &context.table).await;
+            context.survey.routed = Some(region.context("the drill changed nothing")?);
+        }
+        if let Some(routed) = context.survey.routed.as_ref().filter(|_| follows_clients) {
+            context.home.clone_from(routed);
+        }
         announce(&context, report).await?;
         session.confirm(&progress).await?;
         let watch =
@@ -212,8 +227,12 @@ async fn announce(context: &TrialContext, report: &mut Report) -> anyhow::Result
     // The trials of a preset with several variants take one step each.
     let order = if context.scenario.variants.len() > 1 { "each with the next of" } else { "with" };
     let trials = count_of(u64::from(context.load.trials), "trial");
+    let mut through = String::new();
+    if context.ingress.is_balanced() {
+        through = format!(" through {}", context.cluster()?.router);
+    }
     let steps = vec![
-        format!("Create the table {}, and put it under load.", context.table),
+        format!("Create the table {}, and put it under load{through}.", context.table),
         format!("Run {trials} {order} these steps:\n{}", plan.steps.join("\n")),
         "Undo each step, check the data against the clients' history, and delete the table."
             .to_owned(),
@@ -332,7 +351,7 @@ impl Trials for ScenarioTrials<'_> {
             user_workload::finish(self.context, self.command, guard, number, report).await?;
         }
         self.context.operator.release_region_claims().await?;
-        self.context.await_router().await
+        self.context.await_original_region().await
     }
 
     fn summary(result: &TrialReport, report: &Report) -> String {
@@ -356,6 +375,15 @@ fn settings(context: &TrialContext) -> Vec<(String, String)> {
     let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value));
     let updates = (context.scenario.workload == Workload::Writes)
         .then(|| ("counters".to_owned(), format!("{update_rate} requests/s, open loop")));
+    let balancer = match context.ingress {
+        Ingress::Router => None,
+        Ingress::BalancedRouters => Some("in front of routers"),
+        Ingress::Nodes => Some("in front of the nodes"),
+    };
+    let balancer = balancer.map(|position| {
+        let value = format!("{position}; clients reconnect every {CONNECTION_AGE_MAX:?}");
+        ("load balancer".to_owned(), value)
+    });
     // The command of --workload is omitted, because it can contain credentials and reports are shared.
-    settings.chain(updates).chain(context.args.consistency.setting()).collect()
+    settings.chain(balancer).chain(updates).chain(context.args.consistency.setting()).collect()
 }

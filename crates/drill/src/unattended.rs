@@ -30,6 +30,7 @@ use meridian_control::table_selector::TableSelector;
 use crate::cli::progress::Progress;
 use crate::cli::schedule::ScheduleArgs;
 use crate::cluster::admin::{self, Admin};
+use crate::cluster::ingress::Ingress;
 use crate::faults::inject::Injection;
 use crate::measure::probes::application_tables;
 use crate::report::Ending;
@@ -84,6 +85,10 @@ impl Impact {
                     impact.down.insert(region.clone());
                 } else if step.action == Action::Operate(Operation::Evacuate) {
                     impact.evacuated.insert(region.clone());
+                    // Without a router, clients lose the region's own tables, and return without a handover.
+                    if context.ingress == Ingress::Nodes {
+                        impact.down.insert(region.clone());
+                    }
                 }
                 // A cluster with one region is never ready for its loss, but its nodes can still be drilled.
                 impact.affected.extend(has_others.then_some(region));
@@ -144,7 +149,7 @@ impl Impact {
         Ok(list_unless_allowed(names.iter().map(String::as_str).collect(), allowed).map(|listed| {
             format!(
                 "the scenario could destroy acknowledged updates of tables that --allow-lost-updates does not name: \
-                 {listed}; name them there, or use a planned move such as `drill evacuate`"
+                 {listed}; name them there, or use a planned move such as `drill evacuate` through a router"
             )
         }))
     }

@@ -96,6 +96,12 @@ impl Client {
         Client { signer: key.map(|key| Signer { key, region: region.to_owned() }), ..self }
     }
 
+    /// See [`Endpoint::with_connection_age_max`].
+    pub fn with_connection_age_max(self, age_max: Duration) -> Client {
+        let endpoints = self.endpoints.into_iter().map(|it| it.with_connection_age_max(age_max));
+        Client { endpoints: endpoints.collect(), ..self }
+    }
+
     /// Performs one operation, `PutItem` for example.
     pub async fn call(&self, operation: Operation, body: &Value) -> Outcome {
         self.call_with_region(operation, body).await.0
@@ -204,10 +210,12 @@ fn outcome(status: StatusCode, body: &Bytes) -> Outcome {
             }
         };
     }
+    // A load balancer's own 503, which is not JSON, can also follow a request that it has forwarded.
+    let is_refused = status == StatusCode::SERVICE_UNAVAILABLE && parsed.is_ok();
     let body = parsed.unwrap_or(Value::Null);
     let code = error_code(&body).map_or_else(|| status.as_u16().to_string(), str::to_owned);
     // A server returns 503 only before it has begun to execute a request. After any other 5xx, the outcome is unknown.
-    if status.is_client_error() || status == StatusCode::SERVICE_UNAVAILABLE {
+    if status.is_client_error() || is_refused {
         Outcome::Failed { code, body }
     } else {
         Outcome::Unknown(code)
@@ -268,6 +276,12 @@ mod tests {
         }
         assert!(matches!(client.call(Operation::PutItem, &body).await, Outcome::Failed { .. }));
         assert_eq!(client.call(Operation::PutItem, &body).await, Outcome::Unknown("500".into()));
+    }
+
+    #[test]
+    fn the_error_page_of_a_load_balancer_is_unknown() {
+        let page = Bytes::from_static(b"upstream connect error or disconnect/reset before headers");
+        assert_eq!(outcome(StatusCode::SERVICE_UNAVAILABLE, &page), Outcome::Unknown("503".into()));
     }
 
     #[tokio::test]

@@ -51,6 +51,16 @@ async fn a_kept_connection_that_was_closed_is_replaced() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
+async fn an_old_connection_is_not_used_again() {
+    for (age_max, is_used) in [(Duration::from_secs(3600), true), (Duration::ZERO, false)] {
+        let endpoint = curt().await.with_connection_age_max(age_max);
+        let stream = TcpStream::connect(endpoint.address()).await.unwrap();
+        endpoint.pool.put(Connection::over(stream).await.unwrap());
+        assert_eq!(endpoint.pool.take().is_some(), is_used);
+    }
+}
+
+#[tokio::test]
 async fn who_does_not_take_the_connection_got_no_request() {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();

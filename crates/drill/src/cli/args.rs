@@ -29,7 +29,7 @@ pub struct RunArgs {
     /// A name that `drill list` shows, or a scenario file in TOML.
     #[arg(value_name = "SCENARIO")]
     pub file: PathBuf,
-    /// The region for steps that name none; by default the one that the router uses.
+    /// The region for steps that name none; by default the one that serves the drill's clients.
     #[arg(long)]
     pub region: Option<String>,
     #[command(flatten)]
@@ -289,6 +289,10 @@ pub struct ScenarioArgs {
     pub consistency: ConsistencyArgs,
     #[command(flatten)]
     pub mode: ModeArgs,
+    /// Send the clients' requests to this load balancer or DNS name instead of the cluster file's router. It may lead to
+    /// routers, or directly to the nodes. Requires --cluster.
+    #[arg(long, value_name = "URL", value_parser = url)]
+    pub via: Option<String>,
     /// In an evacuation, leave the tables without a replica in service in their region, instead of refusing. An
     /// unattended drill always does.
     #[arg(long)]
@@ -313,7 +317,7 @@ pub struct ScenarioArgs {
     /// The playground's data directory; by default a temporary one.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Shell command that runs your own load or test during each trial, with the router's URL in DRILL_ENDPOINT and
+    /// Shell command that runs your own load or test during each trial, with the clients' URL in DRILL_ENDPOINT and
     /// AWS_ENDPOINT_URL_DYNAMODB. The drill exits with status 3 if the command fails.
     #[arg(long, value_name = "COMMAND", value_parser = command)]
     pub workload: Option<String>,
@@ -373,6 +377,14 @@ fn command(text: &str) -> Result<String, String> {
     }
 }
 
+/// Accepts an HTTP or HTTPS URL.
+pub(crate) fn url(text: &str) -> Result<String, String> {
+    match meridian_client::http::authority(text) {
+        Ok(_) => Ok(text.to_owned()),
+        Err(_) => Err("give a URL such as https://db.example:8000".to_owned()),
+    }
+}
+
 fn update_rate(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(rate) if rate == 0.0 || (0.1..=10_000.0).contains(&rate) => Ok(rate),
@@ -421,6 +433,7 @@ mod tests {
             "drill cleanup --state-dir d",
             "drill evacuate --unattended --allow-unavailable scratch-*,logs --lease 2m",
             "drill list",
+            "drill region-loss --via https://db.example",
             "drill evacuate --keep-regional --dry-run",
             "drill vault-recovery --yes --details",
             "drill compare",
@@ -444,6 +457,7 @@ mod tests {
             "drill region-loss --latency 60",
             "drill restore --items 0",
             "drill compare a b c",
+            "drill evacuate --via db.example:8000",
             "drill cleanup --dry-run",
             "drill evacuate --workload=",
             "drill evacuate --workload-wait 1m",

@@ -6,7 +6,7 @@
 //!
 //! Tested by `rehearsal.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -265,6 +265,22 @@ pub fn region_admins(cluster: &Cluster, region: &str) -> anyhow::Result<Vec<Admi
 /// The admin endpoint of the router, if the cluster file names it.
 pub fn router_admin(cluster: &Cluster) -> anyhow::Result<Option<Admin>> {
     cluster.router_admin.as_ref().map(|url| Admin::new(url, cluster.secret.as_ref())).transpose()
+}
+
+/// The routers of the cluster file that respond, with their states. A router can fail with its region.
+pub async fn responding_routers(cluster: &Cluster) -> anyhow::Result<Vec<(Admin, RouterView)>> {
+    let mut queries = Vec::new();
+    for url in cluster.all_router_admins() {
+        let router = Admin::new(&url, cluster.secret.as_ref())?;
+        queries.push(async move { router.router_status().await.ok().map(|view| (router, view)) });
+    }
+    Ok(join_all(queries).await.into_iter().flatten().collect())
+}
+
+/// The regions that a responding router avoids until their failback.
+pub async fn abandoned_regions(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
+    let routers = responding_routers(cluster).await?;
+    Ok(routers.into_iter().flat_map(|(_, view)| view.abandoned).collect())
 }
 
 /// The fault routes of all nodes.

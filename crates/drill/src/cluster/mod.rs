@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub(crate) mod any_node;
+pub(crate) mod ingress;
 pub mod playground;
 pub mod process;
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, bail, ensure};
 
 use crate::cluster::admin;
+use crate::cluster::ingress::Ingress;
 use crate::faults::inject::Injection;
 use crate::faults::link;
 use crate::scenario::{Action, Operation, Step, Workload};
@@ -44,7 +45,10 @@ pub async fn check(context: &TrialContext) -> anyhow::Result<Plan> {
                 if *operation != Operation::Failback {
                     unavailable.insert(region.clone());
                 }
-                if *operation == Operation::Fail || !context.args.keep_regional {
+                // Only a router finds the tables that an evacuation leaves in their region.
+                let keeps_regional =
+                    context.args.keep_regional && context.ingress != Ingress::Nodes;
+                if *operation == Operation::Fail || !keeps_regional {
                     stops_regional_tables = true;
                 }
                 if *operation == Operation::Evacuate
@@ -100,6 +104,13 @@ pub async fn check(context: &TrialContext) -> anyhow::Result<Plan> {
         });
     }
     plan.warnings.extend(write_region_warnings(context, &unavailable).await?);
+    if context.ingress == Ingress::Nodes && cluster.regions.len() > 1 && !unavailable.is_empty() {
+        plan.warnings.push(
+            "the load balancer leads directly to the nodes, so no handover protects the return of its clients, \
+             which can lose updates of tables that are not strong and have no write region"
+                .to_owned(),
+        );
+    }
     let hits = |region: &String| {
         context
             .scenario
@@ -110,13 +121,14 @@ pub async fn check(context: &TrialContext) -> anyhow::Result<Plan> {
     if let Some(routed) = context.survey.routed.as_ref().filter(|routed| !hits(routed))
         && !context.scenario.routes_table()
     {
+        let sender = context.ingress.name();
         let warning =
-            format!("the router sends the drill's clients to {routed}, which no step disrupts");
+            format!("{sender} sends the drill's clients to {routed}, which no step disrupts");
         let measures_failover =
             context.scenario.is_preset && context.scenario.workload == Workload::Writes;
         ensure!(
             !measures_failover,
-            "{warning}; give --lose {routed}, or the URLs of another router in the cluster file"
+            "{warning}; give --lose {routed}, or --via with a URL that leads to the region of the steps"
         );
         plan.warnings.push(warning);
     }

@@ -4,6 +4,9 @@
 //! router, which is what clients find in their new region. While a region serves clients and cannot replicate, its
 //! writes are read continuously in another region, so that the RPO is known even if clients never leave.
 //!
+//! A load balancer or DNS can move the clients one by one. The writes are then read directly in the new region, and so
+//! are those that the old region acknowledges after the first client has left it.
+//!
 //! Tested by `rehearsal.rs`.
 
 use std::cell::Cell;
@@ -20,7 +23,7 @@ use crate::trials::context::TrialContext;
 use crate::workload::items;
 use crate::workload::load::Load;
 use crate::workload::record::{Key, Nanos, Record, Write};
-use meridian_client::dynamo::Client;
+use meridian_client::dynamo::{CALL_TIMEOUT, Client};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time between two reads while replication is cut.
@@ -42,6 +45,14 @@ pub struct FailoverObservations {
     pub failover: Option<Nanos>,
 }
 
+/// A region that may still serve some clients of a load balancer.
+#[derive(Clone, Copy)]
+struct PreviousRegion {
+    region: u8,
+    /// The index of its exposure, if a step caused the move.
+    exposure: Option<usize>,
+}
+
 pub struct Observer<'a, 'context> {
     context: &'a TrialContext,
     cluster: Cluster,
@@ -49,6 +60,8 @@ pub struct Observer<'a, 'context> {
     timeline: &'a Timeline<'context>,
     /// The index of the region that serves the clients, and the time at which it began to serve them.
     serving: (u8, Nanos),
+    /// The region that a load balancer last moved clients away from.
+    previous: Option<PreviousRegion>,
     /// The writes that were missing at the last read of a cut, by the time of their acknowledgement.
     missing: BTreeMap<Nanos, (Key, Write)>,
     /// Each failed read makes the next one use another node.
@@ -77,6 +90,7 @@ impl<'a, 'context> Observer<'a, 'context> {
             load,
             timeline,
             serving,
+            previous: None,
             missing: BTreeMap::new(),
             failed_reads: Cell::new(0),
             observed: FailoverObservations::default(),
@@ -99,12 +113,14 @@ impl<'a, 'context> Observer<'a, 'context> {
         while !is_over.get() {
             tokio::time::sleep(POLL_INTERVAL).await;
             let from = std::mem::replace(&mut polled, self.context.clock.now());
-            if let Some((to, time, until)) = self.detect_router_move(from) {
+            if let Some((to, time, until)) = self.detect_move(from) {
                 self.record_failover(to, time, until).await?;
             } else if let Some(cut) =
                 self.find_event(|event| event.cuts_replication && event.ended.is_none())
             {
                 self.read_during_cut(&cut).await?;
+            } else if let Some(exposure) = self.previous.and_then(|previous| previous.exposure) {
+                self.read_late_writes(exposure).await?;
             }
         }
         Ok(())
@@ -123,17 +139,28 @@ impl<'a, 'context> Observer<'a, 'context> {
             .cloned()
     }
 
-    /// Detects a move of the router. Returns the new region, the time of its first response, and the latest time at
+    /// Detects a move of the clients. Returns the new region, the time of its first response, and the latest time at
     /// which the old region can have acknowledged a write.
-    fn detect_router_move(&self, from: Nanos) -> Option<(u8, Nanos, Nanos)> {
+    fn detect_move(&self, mut from: Nanos) -> Option<(u8, Nanos, Nanos)> {
         let (serving, since) = self.serving;
         let served = |from| self.load.ended_since(from).into_iter().filter(Record::is_served);
+        // The clients have returned to the previous region only when all have left the present one.
+        let mut lingering = None;
+        if let Some(previous) = self.previous {
+            let recently = self.context.clock.now().saturating_sub(self.context.move_quiet_time());
+            if served(recently).any(|call| call.region == Some(serving)) {
+                lingering = Some(previous.region);
+            } else {
+                from = from.min(recently);
+            }
+        }
         // Neither a late response from the previous region nor a resent write indicates a move.
         let may_resend = self.context.args.consistency.limit().is_some();
         let elsewhere =
             served(from).filter(|call| !may_resend || call.write().is_none()).filter(|call| {
                 call.started >= since && call.region.is_some_and(|region| region != serving)
             });
+        let elsewhere = elsewhere.filter(|call| call.region != lingering);
         if let Some(first) = elsewhere.min_by_key(|call| call.ended) {
             return Some((first.region?, first.ended, self.context.clock.now()));
         }
@@ -148,13 +175,19 @@ impl<'a, 'context> Observer<'a, 'context> {
     }
 
     async fn record_failover(&mut self, to: u8, time: Nanos, until: Nanos) -> anyhow::Result<()> {
-        self.timeline.mark(time, format!("router moved to {}", self.region_name(to)));
+        let is_balanced = self.context.ingress.is_balanced();
+        let moved = if is_balanced { "clients" } else { "router" };
+        self.timeline.mark(time, format!("{moved} moved to {}", self.region_name(to)));
         let is_recent =
             |event: &Event| event.ended.is_none_or(|ended| ended + CAUSE_AGE_MAX >= time);
         let cause = self.find_event(|event| {
             is_recent(event) && (event.kind == EventKind::Fault || event.is_outage)
         });
         let (region, since) = std::mem::replace(&mut self.serving, (to, time));
+        if is_balanced {
+            let exposure = cause.as_ref().map(|_| self.observed.exposures.len());
+            self.previous = Some(PreviousRegion { region, exposure });
+        }
         let Some(Event { began, .. }) = cause else { return Ok(()) };
         self.observed.failover = self.observed.failover.max(Some(time.saturating_sub(began)));
         let acknowledged = (since, until);
@@ -166,6 +199,13 @@ impl<'a, 'context> Observer<'a, 'context> {
             ..ReplicationCheck::default()
         };
         let calls = self.load.ended_since(since);
+        // A load balancer may still send some requests to the old region, which has all of its own writes.
+        let client = Arc::new(if is_balanced {
+            let endpoints = &self.cluster.regions[usize::from(to)].endpoints;
+            Client::of_any(endpoints, Arc::default(), CALL_TIMEOUT)?
+        } else {
+            Client::new(&self.cluster.router)?
+        });
         // The newest writes are the likeliest to be missing, and survivors soon relay to each other what they have.
         for is_recent in [true, false] {
             let covered = calls.iter().filter(|call| {
@@ -175,8 +215,7 @@ impl<'a, 'context> Observer<'a, 'context> {
                 .map(|call| call.key)
                 .filter(|key| !exposure.visible.contains_key(key))
                 .collect();
-            let router = Arc::new(Client::new(&self.cluster.router)?);
-            exposure.visible.extend(items::read(&router, &self.context.table, &unread).await?);
+            exposure.visible.extend(items::read(&client, &self.context.table, &unread).await?);
         }
         let absent: BTreeSet<Key> = exposure
             .visible
@@ -190,6 +229,34 @@ impl<'a, 'context> Observer<'a, 'context> {
             self.observed
                 .elsewhere
                 .extend(visible.filter(|entry| entry.1.is_some()).map(|entry| entry.0));
+        }
+        Ok(())
+    }
+
+    /// Extends the exposure of a failover by the writes that the old region has acknowledged since the last read, for as
+    /// long as the step that caused the failover lasts.
+    async fn read_late_writes(&mut self, index: usize) -> anyhow::Result<()> {
+        let ReplicationCheck { region, began, acknowledged, .. } = self.observed.exposures[index];
+        let timeline = self.timeline;
+        let lasts =
+            || timeline.log().events.iter().any(|it| it.began == began && it.ended.is_none());
+        let now = self.context.clock.now();
+        if now < acknowledged.1 + CUT_READ_INTERVAL || !lasts() {
+            return Ok(());
+        }
+        let period = ReplicationCheck {
+            region,
+            acknowledged: (acknowledged.1, now),
+            ..ReplicationCheck::default()
+        };
+        let calls = self.load.ended_since(acknowledged.1);
+        let late = calls.iter().filter(|call| period.includes_write(call));
+        let keys = late.map(|call| call.key).collect();
+        let visible = self.read_in_region(usize::from(self.serving.0), &keys).await?;
+        if let Some(visible) = visible.filter(|_| lasts()) {
+            let exposure = &mut self.observed.exposures[index];
+            exposure.visible.extend(visible);
+            exposure.acknowledged.1 = now;
         }
         Ok(())
     }

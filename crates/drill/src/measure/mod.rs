@@ -1,5 +1,6 @@
 //! Measurements of replication lag, RPO, RTO and lost updates.
 
+pub(crate) mod client_moves;
 pub(crate) mod downtime;
 pub(crate) mod exposure;
 pub mod lag;

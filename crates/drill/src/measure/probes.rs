@@ -1,4 +1,4 @@
-//! Probes application tables through the router, in an open loop.
+//! Probes application tables through the router or load balancer, in an open loop.
 //!
 //! # Invariants
 //!
@@ -18,9 +18,7 @@ use meridian_admin::calls;
 use meridian_admin::tool_tables::is_application_table;
 use meridian_admin::types::{Objectives, Table};
 use meridian_client::cluster_file::Cluster;
-use meridian_client::dynamo::{
-    CALL_TIMEOUT, Client, Operation, Outcome, error_message, is_refusal,
-};
+use meridian_client::dynamo::{Client, Operation, Outcome, error_message, is_refusal};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -88,19 +86,6 @@ pub struct Prober {
 impl Prober {
     /// Tables with an RTO objective get half of the rate, so that a few are measured precisely among thousands.
     /// See [`ProbeHistory::new`] for `outage_began`.
-    pub fn start(
-        router: &str,
-        clock: Clock,
-        tables: impl IntoIterator<Item = String>,
-        objectives: &Objectives,
-        latency_limit: Duration,
-        outage_began: Option<Nanos>,
-    ) -> anyhow::Result<Prober> {
-        let client = Client::with_timeout(router, CALL_TIMEOUT.max(latency_limit))?;
-        Ok(Prober::start_with(client, clock, tables, objectives, outage_began))
-    }
-
-    /// Like [`Prober::start`], with the caller's client.
     pub fn start_with(
         client: Client,
         clock: Clock,
@@ -197,7 +182,8 @@ fn response_of(outcome: Outcome) -> Response {
     Response::Refused(match code.as_str() {
         "UnknownOperationException" => "the nodes are of a release before 0.5.0".to_owned(),
         "ResourceNotFoundException" => {
-            "the table is being created or deleted, or the router is of a release before 0.5.0"
+            "the table is being created or deleted, a load balancer leads to a region without it, or the router \
+             is of a release before 0.5.0"
                 .to_owned()
         }
         "ValidationException" => error_message(&body).unwrap_or(&code).to_owned(),

@@ -23,6 +23,8 @@ use crate::workload::record::{Clock, Nanos};
 /// A stall that began this long before a drill is the application's usual state.
 const CHRONIC_STALL_MS: u64 = 60_000;
 
+const NO_ROUTER: &str = "the cluster file has no `router_admin` to read the requests from";
+
 /// The counts of one router at one time.
 #[derive(Debug, Clone)]
 pub struct Reading {
@@ -103,8 +105,7 @@ impl TrialTraffic {
     pub fn between(before: &[Reading], after: &[Reading], t0: Nanos) -> TrialTraffic {
         let mut traffic = TrialTraffic::default();
         if before.is_empty() && after.is_empty() {
-            let reason = "the cluster file has no `router_admin` to read the requests from";
-            traffic.uncounted.push(reason.to_owned());
+            traffic.uncounted.push(NO_ROUTER.to_owned());
         }
         for first in before {
             if after.iter().all(|last| last.router != first.router) {
@@ -116,6 +117,19 @@ impl TrialTraffic {
             traffic.add_router(first, last, t0);
         }
         traffic
+    }
+
+    /// Lets the probes stand in for the counts that routers have lost. Behind a load balancer, a router is expected to
+    /// fail with its region, and the probes take the same path as the applications' requests.
+    pub fn accept_lost_routers(&mut self) {
+        self.uncounted.append(&mut self.gaps);
+    }
+
+    /// Records that a load balancer sends requests directly to the nodes.
+    pub fn note_bypassed_routers(&mut self) {
+        let reason = "only routers count them, and the load balancer leads directly to the nodes";
+        self.uncounted.retain(|known| known != NO_ROUTER);
+        self.uncounted.insert(0, reason.to_owned());
     }
 
     pub fn of_table(&self, table: &str) -> TableRequests {
@@ -306,6 +320,23 @@ mod tests {
         assert_eq!(orders.succeeded, 30);
         assert_eq!(orders.outages.len(), 1);
         assert!(traffic.of_table("idle").gap.unwrap().contains("restarted"));
+    }
+
+    #[test]
+    fn behind_a_load_balancer_the_counts_stay_incomplete() {
+        let mut down = reading("a", 60, 0, &[]);
+        down.counts = Err("did not respond".to_owned());
+        let mut traffic = TrialTraffic::between(&[reading("a", 5, 0, &[])], &[down], T0);
+        traffic.accept_lost_routers();
+        let orders = traffic.of_table("orders");
+        assert!(orders.gap.is_none() && orders.uncounted.is_some(), "{orders:?}");
+
+        let whole = [reading("a", 5, 0, &[])];
+        for readings in [&whole[..], &whole[..0]] {
+            let mut traffic = TrialTraffic::between(readings, readings, T0);
+            traffic.note_bypassed_routers();
+            assert_eq!(traffic.incomplete_reasons().count(), 1);
+        }
     }
 
     #[test]

@@ -32,6 +32,12 @@ pub(super) enum Plant {
     StuckTable,
     /// The table `carts` accepts probes in the second region, but denies the requests of its application there.
     DeniesApplication,
+    /// The load balancer checks no health, and always uses the first region.
+    BlindBalancer,
+    /// The load balancer sends every third request to the first region for a second after its evacuation.
+    GradualBalancer,
+    /// The load balancer alternates between the regions.
+    SpreadingBalancer,
     /// The drill's access key is denied this operation.
     Denies(&'static str),
 }

@@ -22,7 +22,7 @@ use meridian_admin::types::{
     PartitionStatus, RegionState, RegionSummary, Regions, RouterStatus, StrandedOutcome,
     StrandedWrite, Table, Tables, VersionedItem,
 };
-use meridian_client::http::REGION_HEADER;
+use meridian_client::http::{NODE_HEADER, REGION_HEADER};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
@@ -36,6 +36,8 @@ const REPLICATION: Duration = Duration::from_millis(300);
 const FAILOVER_DELAY: Duration = Duration::from_millis(300);
 /// Time from a request for a failback to the router's return.
 const FAILBACK_DELAY: Duration = Duration::from_millis(300);
+/// How long [`Plant::GradualBalancer`] uses both regions.
+const GRADUAL_MOVE_TIME: Duration = Duration::from_secs(1);
 /// The application's stranded write is this much older than the mock cluster.
 const APPLICATION_LAG_MS: u128 = 5_000;
 
@@ -77,6 +79,8 @@ pub(super) struct World {
     pub(super) transactions: u64,
     /// When the router failed over.
     moved_at: Option<Instant>,
+    evacuated_at: Option<Instant>,
+    balanced_requests: usize,
 }
 
 pub(super) type Shared = Arc<Mutex<World>>;
@@ -87,6 +91,8 @@ enum Role {
     Admin(usize),
     Router,
     RouterAdmin,
+    /// A load balancer in front of the nodes.
+    Balancer,
 }
 
 impl World {
@@ -116,6 +122,8 @@ impl World {
             claims_strong: false,
             transactions: 0,
             moved_at: None,
+            evacuated_at: None,
+            balanced_requests: 0,
         };
         let world = Arc::new(Mutex::new(world));
         let process = Bystander::start();
@@ -135,6 +143,23 @@ impl World {
             json!({ "router": router, "router_admin": router_admin, "regions": listed }),
             process,
         )
+    }
+
+    /// Serves a load balancer in front of the nodes, and returns its URL.
+    pub(super) async fn serve_balancer(world: &Shared) -> String {
+        listen(world, Role::Balancer).await
+    }
+
+    /// The region of the load balancer's next request.
+    fn balance(&mut self) -> usize {
+        self.balanced_requests += 1;
+        let is_moving = self.evacuated_at.is_some_and(|time| time.elapsed() < GRADUAL_MOVE_TIME);
+        match self.plant {
+            Plant::BlindBalancer => 0,
+            Plant::GradualBalancer if is_moving && self.balanced_requests.is_multiple_of(3) => 0,
+            Plant::SpreadingBalancer => self.balanced_requests % 2,
+            _ => self.routed,
+        }
     }
 
     /// The state of the first region, and whether a fault or the drill's table is there.
@@ -434,6 +459,7 @@ impl World {
         self.regions[at].state = "Evacuated";
         self.regions[at].epoch += 2;
         self.regions[at].evacuated = true;
+        self.evacuated_at = Some(Instant::now());
         self.routed = 1 - at;
         Evacuation {
             region: name.into(),
@@ -547,6 +573,20 @@ async fn answer(
         Role::Admin(at) => {
             let answer = lock(&world).admin(at, &path, &body);
             if answer.is_null() { (404, json!({})) } else { (200, answer) }
+        }
+        Role::Balancer if path == "/health/ready" => {
+            response = response.header(NODE_HEADER, "0");
+            (200, json!({}))
+        }
+        Role::Balancer => {
+            let at = lock(&world).balance();
+            if !is_old {
+                response = response.header(REGION_HEADER, lock(&world).regions[at].name);
+            }
+            tokio::select! {
+                answer = serve_client(&world, at, operation, &body) => answer,
+                () = moved(&world, at) => (502, Value::Null),
+            }
         }
         Role::Router if is_probe && is_old => {
             (400, json!({ "__type": "x#UnknownOperationException" }))

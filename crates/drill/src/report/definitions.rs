@@ -16,6 +16,7 @@ lost_updates: Acknowledged updates of counters whose effect is missing once the 
 lost_updates_failover: Updates that were lost while a fault or a forced failover could move the traffic. They do not fail the drill.
 lost_updates_evacuation: Updates that an evacuation or a table move lost. Must be 0.
 lost_updates_failback: Updates that a failback or the abort of an evacuation lost. Must be 0.
+lost_updates_return: Updates that were lost when a load balancer returned its clients directly to the nodes of a region. No handover protects that move, so they do not fail the drill.
 updates_acknowledged: Updates of counters that were acknowledged: increments, conditional writes and items of transactions.
 updates_not_served: Updates of counters that failed or timed out, other than by a condition or a transaction conflict. They are not part of failed and unknown.
 updates_stranded: Writes of counters that the failback listed as stranded. Successive writes of one counter can count as one. They are not part of the RPO.
@@ -29,13 +30,14 @@ regions_equal: All regions, replicas and global indexes hold the same data at th
 outage_ms: The longest time without any successful response through the router.
 lag_ms_p50: Median replication lag before the fault: from the acknowledgement of a marker write until every region returns it, including the round trip of that read. A busier workload would strand at most about this much.
 lag_ms_p99: The 99th percentile of the same lag.
-write_ms_p50: Median latency of a write through the router before the fault.
+write_ms_p50: Median latency of a write through the router or load balancer before the fault.
 read_ms_p50: The same for a strongly consistent read.
 leaders_in_region_percent: Share of the strong table's partitions that the router's region led before the warm-up.
 requests_across_regions: Served reads and writes of a few shared keys, sent to every node and the router. Their history, including requests with an unknown outcome, must be linearizable.
 acknowledged_writes: Writes of the load that were acknowledged.
 faults: Faults that were injected.
-failover_ms: From T0 until the router sent requests to another region.
+failover_ms: From T0 until the first response from another region.
+clients_left_ms: From T0 until a load balancer had moved the last client to another region, whether or not a request failed.
 failback_ms: From the start of the failback until the region was active again.
 failback_not_served: Requests that failed or timed out from the start of the region's return.
 departure_ms: From the first action of the fault or evacuation until its last had taken effect.

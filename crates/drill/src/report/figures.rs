@@ -189,6 +189,7 @@ impl Report {
             Kind::Fault | Kind::Monitor => &[
                 RTO,
                 ("outage_ms", "Longest time without a response"),
+                ("clients_left_ms", "Time until all clients had moved"),
                 RPO,
                 ("rpo_ms_user_tables", "RPO of application tables, from their versions"),
                 ("lag_ms_p50", "Replication lag before the fault, median"),
@@ -198,6 +199,7 @@ impl Report {
                 ("lost_updates_failover", "Counter updates lost in a failover"),
                 ("lost_updates_evacuation", "Counter updates lost in an evacuation"),
                 ("lost_updates_failback", "Counter updates lost in a failback"),
+                ("lost_updates_return", "Counter updates lost in the return"),
                 FAILED,
                 WORKLOAD,
             ],

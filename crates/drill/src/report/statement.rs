@@ -80,7 +80,7 @@ impl Report {
     fn updates_sentence(&self) -> Option<String> {
         self.values("lost_updates").first()?;
         let mut parts = Vec::new();
-        for name in ["failover", "evacuation", "failback"] {
+        for name in ["failover", "evacuation", "failback", "return"] {
             let lost = self.total(&format!("lost_updates_{name}"));
             let plural = if self.trials.len() > 1 { "s" } else { "" };
             parts.extend((lost > 0).then(|| format!("{lost} in the {name}{plural}")));
@@ -97,6 +97,9 @@ impl Report {
             format!("Updates of the drill's own counters were lost: {}.", parts.join(" and "));
         if self.total("lost_updates_failover") > 0 {
             text += " A failover can lose updates of any table that is not strong, so those do not fail the drill.";
+        }
+        if self.total("lost_updates_return") > 0 {
+            text += " Without a router, no handover protects the clients' return to a region.";
         }
         Some(text)
     }

@@ -181,6 +181,9 @@ impl Report {
             reservations
                 .push("the drill's clients took longer than a table's objective".to_owned());
         }
+        if self.total("lost_updates_return") > 0 {
+            reservations.push("the return without a router lost updates".to_owned());
+        }
         let regions = self.awaiting_failback.iter();
         reservations.extend(regions.map(|region| format!("{region} awaits its failback")));
         format!("No check failed, but {}.", list(&reservations))

@@ -160,6 +160,7 @@ impl Report {
             && self.unmeasured().is_empty()
             && !tables.any(|table| table.is_down())
             && self.awaiting_failback.is_empty()
+            && self.total("lost_updates_return") == 0
             && self.slow_clients_caveat().is_none()
     }
 

@@ -40,7 +40,8 @@ pub struct Survey {
     pub allow_faults: BTreeMap<u64, Option<bool>>,
     /// The nodes whose pid in the cluster file is their own process, on this host.
     pub local: BTreeSet<u64>,
-    /// The region that the router sends clients to, if it has an admin URL in the cluster file.
+    /// The region that the router sends clients to, if it has an admin URL in the cluster file. A drill through a load
+    /// balancer replaces it with the region of that.
     pub routed: Option<String>,
 }
 
@@ -133,11 +134,10 @@ async fn survey_once(cluster: &Cluster) -> anyhow::Result<Survey> {
         survey.cluster_id = status.cluster_id;
     }
     if let Some(router) = admin::router_admin(cluster)? {
-        let status = router.router_status().await.context("the router")?;
-        if let Some(region) = status.abandoned.first() {
-            bail!("the router has left {region}; `meridian failback {region}` returns it");
-        }
-        survey.routed = Some(status.region);
+        survey.routed = Some(router.router_status().await.context("the router")?.region);
+    }
+    if let Some(region) = admin::abandoned_regions(cluster).await?.first() {
+        bail!("the router has left {region}; `meridian failback {region}` returns it");
     }
     // A signal would use the permissions of this process, not those of the access key.
     if operator_key::get().is_some() {

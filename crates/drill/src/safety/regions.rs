@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use meridian_admin::drill_claims::{ChangedByOthers, RegionChange, explains, outcomes};
 use meridian_admin::types::{
     EvacuateRequest, FailRequest, Failback, FailbackRequest, RegionState, RegionSummary,
@@ -128,8 +128,11 @@ impl Operator {
                 // The claim is cleared first, so that an unreachable router never causes a second failback.
                 self.edit_claim(name, |claim| claim.had_outage = false)?;
                 self.save_failback(name, &done);
-                if let Some(router) = admin::router_admin(&cluster)? {
-                    retry(ROUTER_TIMEOUT, async || router.return_to(name).await).await?;
+                // A router that is down learns of the failback from the nodes when it restarts.
+                for (router, view) in admin::responding_routers(&cluster).await? {
+                    if view.abandoned.iter().any(|left| left == name) {
+                        retry(ROUTER_TIMEOUT, async || router.return_to(name).await).await?;
+                    }
                 }
                 return Ok(admin::stranded_writes(&done.stranded));
             }
@@ -194,20 +197,14 @@ impl Operator {
         if region.state != RegionState::Active || claim.had_outage {
             return Ok(true);
         }
-        match admin::router_admin(&cluster)? {
-            Some(router) => {
-                Ok(router.router_status().await?.abandoned.iter().any(|left| left == name))
-            }
-            None => Ok(false),
-        }
+        let routers = admin::responding_routers(&cluster).await?;
+        ensure!(!routers.is_empty() || cluster.router_admin.is_none(), "no router responds");
+        Ok(routers.iter().any(|(_, view)| view.abandoned.iter().any(|left| left == name)))
     }
 
-    /// The regions that the router has left although the drill did not disrupt them.
+    /// The regions that a router has left although the drill did not disrupt them.
     pub(super) async fn unexplained_failovers(&self) -> Vec<String> {
-        let status = async {
-            admin::router_admin(&self.access.cluster().ok()?).ok()??.router_status().await.ok()
-        };
-        let abandoned = status.await.map(|status| status.abandoned);
+        let abandoned = async { admin::abandoned_regions(&self.access.cluster()?).await }.await;
         let claims = self.journal.changes().claims.regions;
         let is_other = |name: &String| claims.get(name).is_none_or(|claim| !claim.disrupted);
         abandoned.into_iter().flatten().filter(is_other).collect()

@@ -17,9 +17,11 @@ use meridian_admin::types::{
 };
 use meridian_admin::{objectives, readiness};
 use meridian_client::cluster_file::Cluster;
+use meridian_client::dynamo::CALL_TIMEOUT;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::admin;
+use crate::cluster::ingress::Ingress;
 use crate::faults::link;
 use crate::faults::timeline::{EventKind, Timeline, TrialLog};
 use crate::measure::probes::{Prober, application_tables};
@@ -119,14 +121,8 @@ impl ApplicationTables {
         }
 
         let tables = expectations.tables.keys();
-        let prober = Prober::start(
-            &cluster.router,
-            context.clock,
-            tables.cloned(),
-            &stored,
-            context.latency_limit,
-            None,
-        )?;
+        let client = context.client(&cluster.router, CALL_TIMEOUT.max(context.latency_limit))?;
+        let prober = Prober::start_with(client, context.clock, tables.cloned(), &stored, None);
         let round = prober.tracks().map(|(_, track)| track.interval).max().unwrap_or(0);
         let deadline = Instant::now() + Duration::from_nanos(round) + FIRST_PROBE_TIMEOUT;
         await_until(deadline, || prober.tracks().all(|(_, track)| track.is_settled(0))).await;
@@ -166,7 +162,15 @@ impl ApplicationTables {
     pub async fn finish(mut self, context: &TrialContext, log: &TrialLog) -> TableResults {
         self.prober.stop();
         let last_readings = self.expectations.read_traffic(&self.cluster, context).await;
-        let traffic = TrialTraffic::between(&self.first_readings, &last_readings, log.began());
+        let mut traffic = TrialTraffic::between(&self.first_readings, &last_readings, log.began());
+        let has_lost_region =
+            log.events.iter().any(|event| event.is_outage && event.kind == EventKind::Fault);
+        if context.ingress.is_balanced() && has_lost_region {
+            traffic.accept_lost_routers();
+        }
+        if context.ingress == Ingress::Nodes {
+            traffic.note_bypassed_routers();
+        }
         if !self.expectations.tables.is_empty() {
             let gaps = traffic.incomplete_reasons();
             self.unmeasured.extend(gaps.map(|gap| format!("the applications' requests: {gap}")));

@@ -13,16 +13,18 @@ use anyhow::Context as _;
 use meridian_admin::calls;
 use meridian_admin::client::FaultClient;
 use meridian_client::cluster_file::Cluster;
+use meridian_client::dynamo::{CALL_TIMEOUT, Client};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::cli::args::{LoadSettings, ScenarioArgs};
 use crate::cli::progress::Progress;
 use crate::cluster::admin::{self, Admin};
-use crate::measure::rpo_rto::{PastTrials, RecoveryRule};
+use crate::cluster::ingress::{self, CONNECTION_AGE_MAX, Ingress};
+use crate::measure::rpo_rto::{PastTrials, RecoveryRule, SECOND};
 use crate::safety::operator::Operator;
 use crate::safety::preflight::Survey;
-use crate::scenario::{Action, OTHER_REGION, Scenario, Scope, Step};
+use crate::scenario::{Action, OTHER_REGION, Scenario, Scope, Step, Workload};
 use crate::workload::load::{Load, Mix, Profile, Writers, eventually, retry};
 use crate::workload::record::{Clock, Key, Nanos, Record, nanos};
 
@@ -48,6 +50,7 @@ pub struct TrialContext {
     /// The client keeps its connections open, so that no handshake delays a fault after its start time was read.
     pub faults: FaultClient,
     pub survey: Survey,
+    pub ingress: Ingress,
     /// The default region of steps, in which the table is also created.
     pub home: String,
     /// Name of the table.
@@ -65,9 +68,33 @@ pub struct TrialContext {
 }
 
 impl TrialContext {
-    /// The cluster as its file describes it now.
+    /// The cluster as its file describes it now. Its `router` is the URL of `--via`, if that is given.
     pub fn cluster(&self) -> anyhow::Result<Cluster> {
-        self.operator.access.cluster()
+        let mut cluster = self.operator.access.cluster()?;
+        if let Some(via) = &self.args.via {
+            cluster.router.clone_from(via);
+        }
+        Ok(cluster)
+    }
+
+    /// A client of the router or load balancer at `url`.
+    pub fn client(&self, url: &str, timeout: Duration) -> anyhow::Result<Client> {
+        let client = Client::with_timeout(url, timeout)?;
+        if self.ingress.is_balanced() {
+            return Ok(client.with_connection_age_max(CONNECTION_AGE_MAX));
+        }
+        Ok(client)
+    }
+
+    /// Whether the trials follow the clients of a load balancer from region to region.
+    pub fn follows_balancer(&self) -> bool {
+        self.ingress.is_balanced() && self.scenario.workload == Workload::Writes
+    }
+
+    /// How long a region must have served no client to count as left. Every client sends a request in that time.
+    pub fn move_quiet_time(&self) -> Nanos {
+        let round_s = f64::from(self.load.clients) / (2.0 * self.load.rate);
+        SECOND.max((round_s * SECOND as f64) as Nanos)
     }
 
     /// The region that a step concerns.
@@ -103,18 +130,17 @@ impl TrialContext {
         self.seed.wrapping_add(u64::from(trial) << 32)
     }
 
-    /// Starts the load of a trial through the router. Fails if no request is served, because no fault could then be
-    /// measured.
+    /// Starts the load of a trial. Fails if no request is served, because no fault could then be measured.
     pub async fn start_load(&self, mix: Mix, trial: u32) -> anyhow::Result<Load> {
         let cluster = self.cluster()?;
         let LoadSettings { rate, clients, item_bytes, .. } = self.load;
         let regions = cluster.regions.iter().map(|region| region.name.clone()).collect();
         let profile =
             Profile { table: self.table.clone(), rate, clients, item_bytes, mix, regions };
-        let load = Load::start(
+        let load = Load::start_with(
             self.clock,
             &profile,
-            &cluster.router,
+            || self.client(&cluster.router, CALL_TIMEOUT),
             &self.writers,
             self.trial_seed(trial),
         )?;
@@ -143,8 +169,9 @@ impl TrialContext {
         };
         anyhow::ensure!(
             eventually(timeout, is_served).await,
-            "the router at {} served no request within --p99-limit ({limit:?}), so no fault was injected. The \
+            "{} at {} served no request within --p99-limit ({limit:?}), so no fault was injected. The \
              cluster does not carry {} writes a second: lower --rate, or check `meridian admin status`",
+            self.ingress.name(),
             self.cluster()?.router,
             self.load.rate
         );
@@ -169,13 +196,20 @@ impl TrialContext {
         self.progress.step("running the scenario");
     }
 
-    /// Waits until the router sends clients where it did before the drill.
-    pub async fn await_router(&self) -> anyhow::Result<()> {
-        let Some((router, region)) =
-            admin::router_admin(&self.cluster()?)?.zip(self.survey.routed.as_ref())
-        else {
-            return Ok(());
-        };
+    /// Waits until the router or load balancer sends clients where it did before the drill.
+    pub async fn await_original_region(&self) -> anyhow::Result<()> {
+        let cluster = self.cluster()?;
+        let Some(region) = &self.survey.routed else { return Ok(()) };
+        if self.follows_balancer() {
+            let returned = async || {
+                let serving = ingress::serving_region(&cluster, &self.table).await?;
+                anyhow::ensure!(serving == *region, "it sends them to {serving}");
+                Ok(())
+            };
+            let failed = || format!("the load balancer has not returned the clients to {region}");
+            return retry(self.args.recovery_timeout, returned).await.with_context(failed);
+        }
+        let Some(router) = admin::router_admin(&cluster)? else { return Ok(()) };
         let returned = async || {
             anyhow::ensure!(
                 router.router_status().await?.region == *region,

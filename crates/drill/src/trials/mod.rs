@@ -3,6 +3,7 @@
 mod across_regions;
 mod application_tables;
 pub(crate) mod context;
+mod load_balancer;
 pub(crate) mod node_loss;
 mod pool;
 pub(crate) mod region_trial;

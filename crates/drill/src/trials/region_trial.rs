@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - The load runs through the router from before the first step until after the last failback, so that the
+//! - The load runs from before the first step until after the last failback, so that the
 //!   failback is measured too.
 //!
 //! Tested by `rehearsal.rs` on a cluster in memory; the measures by `rpo_rto/tests.rs`.
@@ -27,6 +27,7 @@ use crate::scenario::Operation;
 use crate::trials::across_regions::CrossRegionClients;
 use crate::trials::application_tables::ApplicationTables;
 use crate::trials::context::TrialContext;
+use crate::trials::load_balancer::BalancerWatch;
 use crate::trials::updates;
 use crate::verify;
 use crate::workload::counters::CounterLoad;
@@ -57,17 +58,23 @@ pub async fn run(context: &mut TrialContext, number: u32) -> anyhow::Result<Tria
     let cross_region_clients = CrossRegionClients::start(context, number).await?;
     let timeline = Timeline::new(context);
     let counters = updates::start(context, &timeline)?;
+    let mut balancer = BalancerWatch::new(context)?;
     context.warm_up(number).await;
     context.ensure_load_sustained(&load).await?;
     let steps = async {
         timeline.play(number, usize::try_from(number)?).await?;
         let rule = context.recovery_rule(1.0);
         let load_recovery = timeline.await_recovery(|| load.records(), &rule);
-        tables.await_recovery(context, &timeline, load_recovery).await;
+        let departures = balancer.as_mut().map(|it| it.await_departures(context, &load, &timeline));
+        let recovery = tables.await_recovery(context, &timeline, load_recovery);
+        tokio::join!(recovery, OptionFuture::from(departures));
         Ok(())
     };
     let observed = Observer::new(context, &load, &timeline)?.during(steps).await?;
-    let log = timeline.heal().await?;
+    let mut log = timeline.heal().await?;
+    if let Some(balancer) = &mut balancer {
+        balancer.await_return(context, &load, &mut log).await;
+    }
     tokio::time::sleep(context.args.cooldown).await;
     let tables = tables.finish(context, &log).await;
     let updates = OptionFuture::from(counters.map(CounterLoad::finish));
@@ -80,6 +87,9 @@ pub async fn run(context: &mut TrialContext, number: u32) -> anyhow::Result<Tria
     let mut report = evaluate_trial(context, &recorded).await?;
     add_user_tables(&recorded.log, &context.table, &mut report);
     tables.add_to(&mut report);
+    if let Some(balancer) = balancer {
+        balancer.add_to(&mut report);
+    }
     match (updates, finals) {
         (Some(updates), Ok(finals)) => {
             updates::judge(context, &updates, &finals, &recorded.log, &mut report)
@@ -130,7 +140,7 @@ async fn evaluate_trial(
         listed: &listed,
     });
     // The cluster lists the stranded writes of an unreachable region. It does not list writes that were only in flight
-    // when the router moved, which happens under overlapping faults or while the region still replicates.
+    // when the clients moved, which happens under overlapping faults or while the region still replicates.
     let mut faults = log.events.iter().filter(|event| event.kind == EventKind::Fault);
     let is_listed = match (faults.next(), faults.next()) {
         (None, _) => {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
 
+use crate::cluster::ingress::Ingress;
 use crate::faults::timeline::{Timeline, TrialLog};
 use crate::measure::lost_updates::{LostUpdates, lost_updates};
 use crate::report::{TrialReport, count_of};
@@ -16,20 +17,20 @@ use crate::workload::counters::{Counter, CounterLoad, KEY_PREFIX, Update, Update
 use crate::workload::load::retry;
 use crate::workload::record::CallStatus;
 use crate::workload::table::client_of;
-use meridian_client::dynamo::Client;
+use meridian_client::dynamo::CALL_TIMEOUT;
 use meridian_control::feature_level::Feature;
 
 /// Longest wait for the regions to agree on a counter.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts the load through the router, unless its rate is zero.
+/// Starts the load, unless its rate is zero.
 pub fn start(
     context: &TrialContext,
     timeline: &Timeline<'_>,
 ) -> anyhow::Result<Option<CounterLoad>> {
     let updater = Updater {
         clock: context.clock,
-        client: Client::new(&context.cluster()?.router)?,
+        client: context.client(&context.cluster()?.router, CALL_TIMEOUT)?,
         table: context.table.clone(),
         periods: timeline.periods.clone(),
         has_transactions: !context.args.consistency.is_strong()
@@ -75,11 +76,13 @@ pub fn judge(
     let count = |status| updates.iter().filter(|update| update.status == status).count() as u64;
     let is_counter = |table: &str, key: &str| table == context.table && key.starts_with(KEY_PREFIX);
     let stranded = log.stranded().filter(|write| is_counter(&write.table, &write.key));
+    // Only a router takes part in a handover.
+    let is_return_safe = context.ingress != Ingress::Nodes || context.args.consistency.is_strong();
     let measures = [
         ("lost_updates", failover + evacuation + failback),
         ("lost_updates_failover", failover),
         ("lost_updates_evacuation", evacuation),
-        ("lost_updates_failback", failback),
+        (if is_return_safe { "lost_updates_failback" } else { "lost_updates_return" }, failback),
         ("updates_acknowledged", count(CallStatus::Ok)),
         ("updates_not_served", count(CallStatus::Failed) + count(CallStatus::Unknown)),
         ("updates_stranded", stranded.count() as u64),
@@ -87,12 +90,20 @@ pub fn judge(
     report.measures.extend(measures.map(|(name, value)| (name.to_owned(), value as f64)));
     let departure =
         if context.scenario.routes_table() { "table move or evacuation" } else { "evacuation" };
-    for (lost, name) in [(evacuation, departure), (failback, "failback")] {
+    let advice = if is_return_safe {
+        "check that nodes and routers are of release 0.4.0 or later, and that `meridian admin upgrade finalize` has \
+         been run"
+    } else {
+        "check that the load balancer's first backup is the target that `meridian evacuate --dry-run` names"
+    };
+    let mut planned_moves = vec![(evacuation, departure)];
+    if is_return_safe {
+        planned_moves.push((failback, "failback"));
+    }
+    for (lost, name) in planned_moves {
         if lost > 0 {
             report.findings.push(format!(
-                "the {name} lost {}, although a planned move must lose none; \
-                 check that nodes and routers are of release 0.4.0 or later, and that \
-                 `meridian admin upgrade finalize` has been run",
+                "the {name} lost {}, although a planned move must lose none; {advice}",
                 count_of(lost, "acknowledged update")
             ));
         }

@@ -129,6 +129,17 @@ impl Load {
         writers: &Arc<Writers>,
         seed: u64,
     ) -> anyhow::Result<Load> {
+        Load::start_with(clock, profile, || Client::new(url), writers, seed)
+    }
+
+    /// Like [`Load::start`], with the caller's clients.
+    pub fn start_with(
+        clock: Clock,
+        profile: &Profile,
+        new_client: impl Fn() -> anyhow::Result<Client>,
+        writers: &Arc<Writers>,
+        seed: u64,
+    ) -> anyhow::Result<Load> {
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
         let mut records = Vec::new();
@@ -141,7 +152,7 @@ impl Load {
                 number,
                 clock,
                 profile: profile.clone(),
-                dynamo: Arc::new(Client::new(url)?),
+                dynamo: Arc::new(new_client()?),
                 writers: writers.clone(),
                 records: client_records,
                 recent: Arc::default(),

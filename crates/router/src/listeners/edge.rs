@@ -15,9 +15,8 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use meridian_api::trace::Attribute;
 use meridian_base::limits;
-use meridian_client::http::REGION_HEADER;
 use meridian_routing::forwarding::Route;
-use meridian_server::http::{JSON_1_0, LEADER, Protocol, TARGET, tls_required_response};
+use meridian_server::http::{JSON_1_0, LEADER, Protocol, REGION, TARGET, tls_required_response};
 use meridian_server::listener::{
     Caller, ConnectionAuth, HttpHandler, HttpResponse, with_connection_close,
 };
@@ -37,8 +36,6 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 const UNAVAILABLE: &str = "The service is currently unavailable or busy.";
 const DYNAMODB: Protocol = Protocol::DynamoDb(JSON_1_0);
-
-static REGION: HeaderName = HeaderName::from_static(REGION_HEADER);
 
 /// Headers that are hop-by-hop (RFC 9110, section 7.6.1) or are regenerated.
 static HOP_BY_HOP: [HeaderName; 6] = [

@@ -47,6 +47,7 @@ use meridian_api::leader_hint::LeaderHint;
 use meridian_api::timing::{self, FinishedRequest, RequestTiming};
 use meridian_api::trace::Span;
 use meridian_base::{NodeId, limits};
+use meridian_client::http::{NODE_HEADER, REGION_HEADER};
 use meridian_client::tls::Encryption;
 use meridian_config::REQUEST_MEMORY_BYTES_MIN;
 use meridian_control::health::{HEALTH_HEADER, ProbeHealth};
@@ -147,6 +148,8 @@ impl Default for EdgeLimits {
 pub struct DynamoEdge {
     handler: Arc<dyn RequestHandler>,
     healthy: Bytes,
+    /// The value of [`REGION`], unless the name is not valid in a header.
+    region: Option<HeaderValue>,
     limits: EdgeLimits,
     memory: RequestMemory,
     /// `None` if any credentials are accepted.
@@ -169,7 +172,8 @@ pub static HOLD: HeaderName = HeaderName::from_static("x-meridian-hold");
 /// In a router's request, this header asks for a [`LeaderHint`]. In the response, it contains the hint.
 pub static LEADER: HeaderName = HeaderName::from_static("x-meridian-leader");
 /// The id of the node that responds to a probe.
-pub static NODE: HeaderName = HeaderName::from_static("x-meridian-node");
+pub static NODE: HeaderName = HeaderName::from_static(NODE_HEADER);
+pub static REGION: HeaderName = HeaderName::from_static(REGION_HEADER);
 pub static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
 pub const JSON_1_0: &str = "application/x-amz-json-1.0";
 /// The error for a caller who lacks a required permission.
@@ -194,6 +198,7 @@ impl DynamoEdge {
         DynamoEdge {
             handler,
             healthy,
+            region: HeaderValue::from_str(region).ok(),
             limits,
             memory,
             signatures,
@@ -300,6 +305,12 @@ impl DynamoEdge {
             && let Ok(hint) = HeaderValue::try_from(hint.to_string())
         {
             response.headers_mut().insert(LEADER.clone(), hint);
+        }
+        // A router adds this header itself.
+        if let Some(region) = &self.region
+            && !head.headers.contains_key(&FENCING)
+        {
+            response.headers_mut().insert(REGION.clone(), region.clone());
         }
         self.meters.record(target, response.status(), took);
         if is_body_read { response } else { with_connection_close(response) }

@@ -269,6 +269,19 @@ async fn other_methods_and_paths() {
 }
 
 #[tokio::test]
+async fn a_response_names_its_region_unless_a_router_does() {
+    let server = start(EdgeLimits::default()).await;
+    for (fencing, is_named) in [("", true), ("x-meridian-fencing: \r\n", false)] {
+        let request = format!(
+            "POST / HTTP/1.1\r\nhost: t\r\nx-amz-target: D.GetItem\r\n{fencing}content-length: 2\r\n\
+             connection: close\r\n\r\n{{}}"
+        );
+        let (head, _) = raw(&server, request.as_bytes()).await;
+        assert_eq!(head.contains("x-meridian-region: us-east-1"), is_named, "{head}");
+    }
+}
+
+#[tokio::test]
 async fn what_is_no_operation_has_a_checksum_too() {
     let server = start(EdgeLimits::default()).await;
     let get = b"GET / HTTP/1.1\r\nhost: t\r\nconnection: close\r\n\r\n";

@@ -1,0 +1,112 @@
+//! How a drill's clients reach the cluster: through a router, or through a load balancer or a DNS name.
+//!
+//! # Invariants
+//!
+//! - Everything is learned from responses to the clients' URL, so a load balancer needs no admin interface.
+//!
+//! Tested by `rehearsal.rs`, and with HAProxy by `tests/operations/drills/test_load_balancer.py`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use futures_util::future::try_join_all;
+use http::{Request, header};
+use http_body_util::Full;
+use meridian_client::cluster_file::Cluster;
+use meridian_client::dynamo::{Client, Operation, Outcome};
+use meridian_client::http::{Endpoint, NODE_HEADER, authority};
+use serde_json::json;
+
+use crate::cluster::admin::QUICK_TIMEOUT;
+use crate::workload::load::retry;
+
+/// The clients of a load balancer replace each connection after this time. Otherwise they would never follow a change
+/// in DNS while the old region responds.
+pub const CONNECTION_AGE_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for a load balancer to have a healthy backend.
+const BACKEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of new connections that must lead to the same region.
+const SAMPLED_CONNECTIONS: usize = 8;
+
+/// What the clients' URL leads to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ingress {
+    /// The router of the cluster file.
+    Router,
+    /// A load balancer in front of routers, any of which may fail with its region.
+    BalancedRouters,
+    /// A load balancer in front of the nodes. No handover protects its clients.
+    Nodes,
+}
+
+impl Ingress {
+    /// `via` is the URL of `--via`. A cluster file without `router_admin` may name a load balancer as its router.
+    pub async fn detect(cluster: &Cluster, via: Option<&str>) -> anyhow::Result<Ingress> {
+        let Some(url) = via else {
+            let may_be_balancer = cluster.router_admin.is_none() && cluster.regions.len() > 1;
+            if may_be_balancer && leads_to_node(&cluster.router).await.unwrap_or(false) {
+                return Ok(Ingress::Nodes);
+            }
+            return Ok(Ingress::Router);
+        };
+        let is_node = retry(BACKEND_TIMEOUT, async || leads_to_node(url).await).await;
+        let is_node =
+            is_node.with_context(|| format!("--via {url} leads to no ready router or node"))?;
+        Ok(if is_node { Ingress::Nodes } else { Ingress::BalancedRouters })
+    }
+
+    pub fn is_balanced(self) -> bool {
+        self != Ingress::Router
+    }
+
+    /// The subject of a sentence about where requests go.
+    pub fn name(self) -> &'static str {
+        if self.is_balanced() { "the load balancer" } else { "the router" }
+    }
+}
+
+/// Whether a node responds at the URL itself, without a router in between.
+async fn leads_to_node(url: &str) -> anyhow::Result<bool> {
+    let endpoint = Endpoint::new(authority(url)?);
+    let request = Request::get("/health/ready").header(header::HOST, endpoint.host());
+    let response = endpoint.call(request.body(Full::default())?, QUICK_TIMEOUT).await?;
+    ensure!(!response.status().is_server_error(), "/health/ready returned {}", response.status());
+    Ok(response.headers().contains_key(NODE_HEADER))
+}
+
+/// The one region to which new connections to `cluster.router` lead. `table` need not exist.
+pub async fn serving_region(cluster: &Cluster, table: &str) -> anyhow::Result<String> {
+    let url = &cluster.router;
+    let regions = try_join_all((0..SAMPLED_CONNECTIONS).map(|_| responding_region(url, table)));
+    let mut regions = BTreeSet::from_iter(regions.await?);
+    ensure!(
+        regions.len() == 1,
+        "{url} spreads its connections over {}, but a drill follows the clients of one region; make one region \
+         the primary and the others backups",
+        Vec::from_iter(regions).join(" and ")
+    );
+    let region = regions.pop_first().unwrap_or_default();
+    cluster.region(&region).with_context(|| format!("{url} leads to another cluster"))?;
+    Ok(region)
+}
+
+/// Waits until [`serving_region`] has a result.
+pub async fn await_serving_region(cluster: &Cluster, table: &str) -> anyhow::Result<String> {
+    retry(BACKEND_TIMEOUT, async || serving_region(cluster, table).await).await
+}
+
+async fn responding_region(url: &str, table: &str) -> anyhow::Result<String> {
+    let client = Client::with_timeout(url, QUICK_TIMEOUT)?;
+    let request = json!({ "TableName": table });
+    match client.call_with_region(Operation::DescribeTable, &request).await {
+        (_, Some(region)) => Ok(region),
+        (Outcome::NotSent(reason) | Outcome::Unknown(reason), None) => {
+            bail!("{url} does not respond: {reason}")
+        }
+        (Outcome::Ok(_) | Outcome::Failed { .. }, None) => bail!(
+            "the responses of {url} name no region, so the drill could not see its clients move; upgrade the \
+             nodes to release 0.6.0, and let the load balancer pass the header x-meridian-region"
+        ),
+    }
+}
