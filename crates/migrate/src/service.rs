@@ -31,12 +31,6 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 const KEY_RENEWALS_MAX: u32 = 2;
-const THROTTLED: [&str; 4] = [
-    "LimitExceededException",
-    "ProvisionedThroughputExceededException",
-    "RequestLimitExceeded",
-    "ThrottlingException",
-];
 const CONFLICTS: [&str; 2] = ["ReplicatedWriteConflictException", "TransactionConflictException"];
 
 /// Why an attempt failed, if that matters even when a later one succeeds.
@@ -205,7 +199,7 @@ impl Service {
             let message = dynamo::error_message(&error);
             let message = message.unwrap_or("the response has no message").to_owned();
             let is_throttled =
-                status == http::StatusCode::TOO_MANY_REQUESTS || THROTTLED.contains(&code.as_str());
+                status == http::StatusCode::TOO_MANY_REQUESTS || dynamo::is_throttling(&code);
             if is_throttled {
                 observe(AttemptFailure::Throttled);
             }

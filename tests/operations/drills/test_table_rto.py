@@ -107,7 +107,7 @@ def test_the_monitor_measures_each_table(program, folder):
         cluster.shell(cluster.start_node, node["id"])
         cluster.wait_until_ready(node)
         until("the failback succeeds", lambda: cluster.admin("region", "failback", home), 180)
-        until("the regional table recovers", lambda: result("regional")["outcome"] == "recovered", 60)
+        until("the regional table returns", lambda: result("regional")["outcome"] == "unavailable", 60)
         until("the RPO is known", lambda: result("idle")["rpo_ms"] == 0, 60)
         loads["regional"].wait_for_writes(1)
         compare(loss_of(home, monitor), loads, began)
@@ -117,7 +117,7 @@ def test_the_monitor_measures_each_table(program, folder):
         def is_stored() -> bool:
             runs = json.loads(cluster.get(f"{node['admin']}/admin/runs"))["runs"]
             tables = [one for run in runs if run["region"] == home for one in run["tables"]]
-            return any((one["table"], one["outcome"]) == ("regional", "recovered") for one in tables)
+            return any((one["table"], one["outcome"]) == ("regional", "unavailable") for one in tables)
 
         until("the cluster has the updated outage", is_stored, 90)
 

@@ -35,7 +35,7 @@ const RENEWAL_MARGIN_MS: u64 = 5 * 60 * 1000;
 const RETRY_INTERVAL_MS: u64 = 10_000;
 /// How long the first calls wait for a role before they use the placeholder.
 const ROLE_WAIT: Duration = Duration::from_millis(250);
-const PLACEHOLDER_ID: &str = "unsigned";
+pub(crate) const PLACEHOLDER_ID: &str = "unsigned";
 /// The errors after which a key should be discarded.
 pub const REJECTED_KEY: [&str; 2] = ["ExpiredTokenException", "UnrecognizedClientException"];
 
@@ -105,6 +105,11 @@ impl Credentials {
     pub fn of_prefix(prefix: &str) -> anyhow::Result<Credentials> {
         let key = prefixed_key(&Environment::of_process(), prefix)?;
         Ok(Credentials::fixed(key.unwrap_or_else(placeholder)))
+    }
+
+    /// For endpoints that check no signatures.
+    pub fn placeholder() -> Credentials {
+        Credentials::fixed(placeholder())
     }
 
     /// Uses only this role, whatever the environment and the profiles say.

@@ -10,17 +10,20 @@
 //! Tested below against a scripted socket.
 
 mod messages;
+mod outcome;
+mod regional;
 
 pub use meridian_wire::Operation;
 pub use messages::{
     Signer, error_code, error_message, operation_headers, request, signature_headers,
 };
+pub use outcome::{INVALID_SIGNATURE, Outcome, is_refusal, is_throttling};
+pub use regional::RegionalSigner;
 
 use crate::AccessKey;
-use crate::http::{Endpoint, NoResponse, REGION_HEADER, authority};
+use crate::http::{Endpoint, authority};
 use bytes::Bytes;
-use http::StatusCode;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -28,33 +31,12 @@ use std::time::Duration;
 /// How long a client waits for a response, including the time to connect.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Errors for a request with an invalid signature or insufficient permissions. Retrying does not
-/// help.
-const REFUSALS: [&str; 6] = [
-    "AccessDeniedException",
-    "ExpiredTokenException",
-    "IncompleteSignatureException",
-    "InvalidSignatureException",
-    "MissingAuthenticationTokenException",
-    "UnrecognizedClientException",
-];
+/// Receives the name of the error of each call that was refused.
+pub type ErrorObserver = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// How a call ended.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Outcome {
-    /// Applied. Contains the response.
-    Ok(Value),
-    /// Not applied, because no byte of the request was sent. Contains the cause.
-    NotSent(String),
-    /// Not applied, because the endpoint refused the request.
-    Failed {
-        /// The error's short name, such as `ConditionalCheckFailedException`.
-        code: String,
-        /// The body, `null` if there was none.
-        body: Value,
-    },
-    /// Possibly applied. Contains the reason why the outcome is unknown.
-    Unknown(String),
+enum Signing {
+    Fixed(Option<Signer>),
+    Regional(RegionalSigner),
 }
 
 /// A client of one endpoint, or of several that can replace each other.
@@ -62,7 +44,8 @@ pub struct Client {
     endpoints: Vec<Endpoint>,
     /// The index of the endpoint that is tried first.
     preferred: Arc<AtomicUsize>,
-    signer: Option<Signer>,
+    signing: Signing,
+    observer: Option<ErrorObserver>,
     timeout: Duration,
 }
 
@@ -88,12 +71,27 @@ impl Client {
         for url in urls {
             endpoints.push(Endpoint::new(authority(url)?));
         }
-        Ok(Client { endpoints, preferred, signer: Signer::from_environment(), timeout })
+        let signing = Signing::Fixed(Signer::from_environment());
+        Ok(Client { endpoints, preferred, signing, observer: None, timeout })
     }
 
     /// Signs requests with `key` for `region`, or leaves them unsigned, regardless of the environment.
     pub fn with_access_key(self, key: Option<AccessKey>, region: &str) -> Client {
-        Client { signer: key.map(|key| Signer { key, region: region.to_owned() }), ..self }
+        let signer = key.map(|key| Signer { key, region: region.to_owned() });
+        Client { signing: Signing::Fixed(signer), ..self }
+    }
+
+    pub fn with_regional_signer(self, signer: RegionalSigner) -> Client {
+        Client { signing: Signing::Regional(signer), ..self }
+    }
+
+    pub fn with_error_observer(self, observer: ErrorObserver) -> Client {
+        Client { observer: Some(observer), ..self }
+    }
+
+    /// See [`Endpoint::external`].
+    pub fn external(self) -> Client {
+        Client { endpoints: self.endpoints.into_iter().map(Endpoint::external).collect(), ..self }
     }
 
     /// See [`Endpoint::with_connection_age_max`].
@@ -107,7 +105,7 @@ impl Client {
         self.call_with_region(operation, body).await.0
     }
 
-    /// Performs one operation, and also returns the region that responded if the response names it.
+    /// Performs one operation, and also returns the region that responded, if that is known.
     pub async fn call_with_region(
         &self,
         operation: Operation,
@@ -131,100 +129,36 @@ impl Client {
         let mut result = (Outcome::NotSent("the client has no endpoint".to_owned()), None);
         for turn in 0..self.endpoints.len() {
             let endpoint = &self.endpoints[(first + turn) % self.endpoints.len()];
-            result = self.call_endpoint(endpoint, operation, body, timeout).await;
+            let body = Bytes::from(body.to_string());
+            result = match &self.signing {
+                Signing::Fixed(signer) => {
+                    outcome::send(endpoint, operation, signer.as_ref(), body, timeout).await
+                }
+                Signing::Regional(signer) => signer.call(endpoint, operation, body, timeout).await,
+            };
             if !matches!(result.0, Outcome::NotSent(_)) {
                 break;
             }
         }
-        result
-    }
-
-    async fn call_endpoint(
-        &self,
-        endpoint: &Endpoint,
-        operation: Operation,
-        body: &Value,
-        timeout: Duration,
-    ) -> (Outcome, Option<String>) {
-        let host = endpoint.address();
-        let body = body.to_string().into();
-        let request = match request(host, operation, self.signer.as_ref(), body) {
-            Ok(request) => request,
-            Err(error) => return (failed("InvalidRequest", json!(error.to_string())), None),
-        };
-        match endpoint.call(request, timeout).await {
-            Ok(response) => {
-                let region =
-                    response.headers().get(REGION_HEADER).and_then(|name| name.to_str().ok());
-                (
-                    self.with_signing_hint(outcome(response.status(), response.body())),
-                    region.map(str::to_owned),
-                )
-            }
-            Err(NoResponse::NotSent(reason)) => (Outcome::NotSent(reason.to_string()), None),
-            Err(NoResponse::Unknown(reason)) => (Outcome::Unknown(reason.to_string()), None),
+        if let Some(observer) = &self.observer
+            && let Some(code) = result.0.error_code()
+        {
+            observer(code);
         }
+        result
     }
 
     /// Performs one operation that must succeed.
     pub async fn call_checked(&self, operation: Operation, body: &Value) -> anyhow::Result<Value> {
-        let name = operation.name();
-        match self.call(operation, body).await {
-            Outcome::Ok(response) => Ok(response),
-            Outcome::NotSent(error) => anyhow::bail!("{name}: NotSent: {error:?}"),
-            Outcome::Failed { code, body } => anyhow::bail!("{name}: {code}: {body}"),
-            Outcome::Unknown(reason) => anyhow::bail!("{name}: {reason}"),
-        }
-    }
-
-    /// Adds a hint to the refusal of an unsigned request.
-    fn with_signing_hint(&self, outcome: Outcome) -> Outcome {
-        match outcome {
-            Outcome::Failed { code, body } if self.signer.is_none() && is_refusal(&code) => {
-                let message = error_message(&body).map_or_else(|| body.to_string(), str::to_owned);
-                let hint = "where access keys are required, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; \
-                            `meridian key create NAME --tables '*' --manage-tables` creates a key";
-                failed(&code, json!(format!("{message} ({hint})")))
-            }
-            other => other,
-        }
-    }
-}
-
-fn failed(code: &str, body: Value) -> Outcome {
-    Outcome::Failed { code: code.to_owned(), body }
-}
-
-/// Whether the error concerns authentication or permissions, so that retrying does not help.
-pub fn is_refusal(code: &str) -> bool {
-    REFUSALS.contains(&code)
-}
-
-fn outcome(status: StatusCode, body: &Bytes) -> Outcome {
-    let parsed = serde_json::from_slice::<Value>(body);
-    if status.is_success() {
-        return match parsed {
-            Ok(value) => Outcome::Ok(value),
-            Err(error) => {
-                Outcome::Unknown(format!("{status} with a body that is not JSON: {error}"))
-            }
-        };
-    }
-    // A load balancer's own 503, which is not JSON, can also follow a request that it has forwarded.
-    let is_refused = status == StatusCode::SERVICE_UNAVAILABLE && parsed.is_ok();
-    let body = parsed.unwrap_or(Value::Null);
-    let code = error_code(&body).map_or_else(|| status.as_u16().to_string(), str::to_owned);
-    // A server returns 503 only before it has begun to execute a request. After any other 5xx, the outcome is unknown.
-    if status.is_client_error() || is_refused {
-        Outcome::Failed { code, body }
-    } else {
-        Outcome::Unknown(code)
+        self.call(operation, body).await.checked(operation)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::aws_credentials::Credentials;
+    use serde_json::json;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
 
@@ -278,10 +212,24 @@ mod tests {
         assert_eq!(client.call(Operation::PutItem, &body).await, Outcome::Unknown("500".into()));
     }
 
-    #[test]
-    fn the_error_page_of_a_load_balancer_is_unknown() {
-        let page = Bytes::from_static(b"upstream connect error or disconnect/reset before headers");
-        assert_eq!(outcome(StatusCode::SERVICE_UNAVAILABLE, &page), Outcome::Unknown("503".into()));
+    const MISSIGNED: &str = "HTTP/1.1 400 Bad Request\r\ncontent-length: 40\r\n\r\n{\"__type\":\"x#InvalidSignatureException\"}";
+
+    #[tokio::test]
+    async fn only_a_rejected_signature_is_repeated_for_the_next_region() {
+        let responses = vec![OK, MISSIGNED, OK, OK, BROKEN, MISSIGNED, MISSIGNED, OK];
+        let url = scripted(vec![(responses, true)]).await;
+        let regions = vec!["a".to_owned(), "b".to_owned()];
+        let mut signer = RegionalSigner::new(Credentials::placeholder(), regions);
+        signer.identify_region_by_signature();
+        let client = Client::with_timeout(&url, Duration::from_secs(30)).unwrap();
+        let client = client.with_regional_signer(signer);
+        let call = async || client.call_with_region(Operation::PutItem, &json!({})).await;
+        for region in ["a", "b", "b"] {
+            assert_eq!(call().await, (Outcome::Ok(json!({})), Some(region.to_owned())));
+        }
+        assert_eq!(call().await, (Outcome::Unknown("500".into()), None));
+        assert_eq!(call().await.0.error_code(), Some(INVALID_SIGNATURE));
+        assert_eq!(call().await.1.as_deref(), Some("b"));
     }
 
     #[tokio::test]

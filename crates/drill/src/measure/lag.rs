@@ -77,21 +77,20 @@ impl LagProbe {
         table: &str,
         first: u64,
     ) -> anyhow::Result<LagProbe> {
-        LagProbe::spawn(
-            clock,
-            cluster,
-            Client::new(&cluster.router)?,
-            table,
-            MARKER_KEY,
-            first,
-            MARKER_PERIOD,
-        )
+        let mut readers = Vec::new();
+        for region in &cluster.regions {
+            let clients = region.endpoints.iter().map(|url| Client::new(url));
+            readers.push(clients.collect::<anyhow::Result<Vec<Client>>>()?);
+        }
+        let router = Client::new(&cluster.router)?;
+        Ok(LagProbe::spawn(clock, readers, router, table, MARKER_KEY, first, MARKER_PERIOD))
     }
 
-    /// Starts a probe whose marker key includes `id`, so that several probes can share a table.
+    /// Starts a probe whose marker key includes `id`, so that several probes can share a table. `readers` has the
+    /// clients of each region.
     pub fn start_with_id(
         clock: Clock,
-        cluster: &Cluster,
+        readers: Vec<Vec<Client>>,
         router: Client,
         table: &str,
         id: u16,
@@ -99,32 +98,32 @@ impl LagProbe {
     ) -> anyhow::Result<LagProbe> {
         // The current time exceeds any marker number that an earlier probe with this id has written.
         let first = u64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_millis())?;
-        LagProbe::spawn(clock, cluster, router, table, &format!("{MARKER_KEY}{id}"), first, period)
+        let key = format!("{MARKER_KEY}{id}");
+        Ok(LagProbe::spawn(clock, readers, router, table, &key, first, period))
     }
 
     fn spawn(
         clock: Clock,
-        cluster: &Cluster,
+        readers: Vec<Vec<Client>>,
         router: Client,
         table: &str,
         key: &str,
         first: u64,
         period: Duration,
-    ) -> anyhow::Result<LagProbe> {
+    ) -> LagProbe {
         let lags = SharedLags::default();
-        lock(&lags).current = vec![None; cluster.regions.len()];
+        lock(&lags).current = vec![None; readers.len()];
         let mut tasks = JoinSet::new();
         let (markers, _) = broadcast::channel(MARKERS_MAX);
         let get = json!({ "TableName": table, "Key": { "pk": { "S": key } } });
-        for (region, urls) in cluster.regions.iter().map(|region| &region.endpoints).enumerate() {
-            let clients = urls.iter().map(|url| Client::new(url)).collect::<Result<_, _>>()?;
+        for (region, clients) in readers.into_iter().enumerate() {
             let marker_reader =
                 MarkerReader { clock, region, clients, get: get.clone(), lags: lags.clone() };
             tasks.spawn(marker_reader.run(markers.subscribe()));
         }
         let put = json!({ "TableName": table, "Item": { "pk": { "S": key } } });
         tasks.spawn(write_markers(clock, router, put, first, period, markers));
-        Ok(LagProbe { key: key.to_owned(), lags, tasks })
+        LagProbe { key: key.to_owned(), lags, tasks }
     }
 
     /// For each region, the lag of the latest marker, or the age of the oldest one that it lacks if

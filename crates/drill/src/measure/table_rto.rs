@@ -24,7 +24,8 @@ const RESOLUTION_MAX: Nanos = SECOND;
 pub struct Disturbance<'a> {
     /// The T0 of each step, in order of time.
     pub starts: &'a [Nanos],
-    /// The times at which faults ended, followed by the start of the healing. Empty for an outage that a monitor observed.
+    /// The times at which faults ended, followed by the start of the healing. A monitor knows only when
+    /// the only copy of a table returned.
     pub ends: &'a [Nanos],
     /// The reason why the table is not expected to fail over.
     pub exemption: Option<&'a str>,

@@ -1,4 +1,4 @@
-//! The monitor's tasks: open-loop requests through the router, and reads that verify the writes.
+//! The monitor's tasks: open-loop requests through the router or load balancer, and reads that verify the writes.
 //!
 //! # Invariants
 //!
@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use meridian_client::cluster_file::Cluster;
 use rand::RngExt as _;
@@ -19,18 +19,21 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use super::MonitorArgs;
+use super::clients::Clients;
 use super::detector::{Detector, Outage};
-use super::ledger::{Ledger, Reader, Resolution};
+use super::ledger::{Ledger, Query, Reader, Resolution};
 use super::lock_file::LockFile;
 use super::metrics::Metrics;
-use super::routers::Routers;
+use super::moves::Moves;
 use crate::measure::lag::LagProbe;
-use crate::measure::rpo_rto::{MS, RecoveryRule};
+use crate::measure::rpo_rto::{Contents, MS, RecoveryRule};
 use crate::report::{Environment, ms};
 use crate::workload::items::{self, Call};
 use crate::workload::pacer::Pacer;
-use crate::workload::record::{Clock, ItemRequest, Key, Nanos, PendingCall, Write};
-use meridian_client::dynamo::{CALL_TIMEOUT, Client, Operation};
+use crate::workload::record::{
+    Clock, ItemRequest, Key, Nanos, PendingCall, ReportedContent, Write,
+};
+use meridian_client::dynamo::{CALL_TIMEOUT, Client, Operation, is_throttling};
 
 /// Interval between a reader's rounds, and the timeout of a round.
 const READ_PERIOD: Duration = Duration::from_millis(500);
@@ -43,6 +46,8 @@ const SURVEY_PERIOD: Duration = Duration::from_secs(300);
 const STALL_THRESHOLD: Nanos = 400 * MS;
 /// Timeout for deleting the keys at the end.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause before the deletion of keys continues after throttling.
+const DELETE_BACKOFF: Duration = Duration::from_millis(250);
 /// Writes of one BatchWriteItem; DynamoDB's limit.
 const BATCH_WRITES_MAX: usize = 25;
 
@@ -92,16 +97,20 @@ pub(super) struct Canary {
     pub(super) clock: Clock,
     pub(super) metrics: Metrics,
     pub(super) lag: LagProbe,
+    /// How often the traffic has moved to another region. It is set when the monitor stops.
+    pub(super) moves: u64,
     shared: Arc<Shared>,
     stop: watch::Sender<Option<Nanos>>,
     sender: JoinHandle<()>,
+    move_counter: JoinHandle<u64>,
     tasks: JoinSet<()>,
 }
 
 impl Canary {
     pub(super) fn start(
         cluster: &Cluster,
-        routers: &Routers,
+        clients: &Clients,
+        ingress: Client,
         args: &MonitorArgs,
         metrics: Metrics,
     ) -> anyhow::Result<Canary> {
@@ -112,15 +121,17 @@ impl Canary {
             latency_max: u64::try_from(args.p99_limit.as_nanos())?,
             calls: (2.0 * f64::from(args.rate) * args.window.as_secs_f64()) as usize,
         };
+        let mut ledger = Ledger::new(id, cluster.regions.len());
+        ledger.is_balanced = clients.routers.is_balanced();
         let shared = Arc::new(Shared {
             clock,
             table: args.table.clone(),
             is_bounded: args.consistency.limit().is_some(),
             regions: cluster.regions.iter().map(|region| region.name.clone()).collect(),
-            router: Arc::new(routers.client(CALL_TIMEOUT)?),
+            router: Arc::new(ingress),
             metrics: metrics.clone(),
             state: Mutex::new(State {
-                ledger: Ledger::new(id, cluster.regions.len()),
+                ledger,
                 detector: Detector::new(rule),
                 environment: Environment::default(),
             }),
@@ -128,18 +139,21 @@ impl Canary {
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(shared.clone().read(Reader::Router, vec![shared.router.clone()]));
+        let mut marker_readers = Vec::new();
         for (position, region) in cluster.regions.iter().enumerate() {
-            let clients = region.endpoints.iter().map(|url| Client::new(url).map(Arc::new));
-            let clients = clients.collect::<Result<_, _>>()?;
-            tasks.spawn(shared.clone().read(Reader::Region(position), clients));
+            let readers = clients.of_region(region, CALL_TIMEOUT)?.into_iter().map(Arc::new);
+            tasks.spawn(shared.clone().read(Reader::Region(position), readers.collect()));
+            marker_readers.push(clients.of_region(region, CALL_TIMEOUT)?);
         }
         tasks.spawn(shared.clone().survey(cluster.clone()));
-        tasks.spawn(routers.clone().follow_health());
-        let writer = routers.client(CALL_TIMEOUT)?;
-        let lag = LagProbe::start_with_id(clock, cluster, writer, &args.table, id, MARKER_PERIOD)?;
+        tasks.spawn(clients.routers.clone().follow_health());
+        let writer = clients.of_ingress(CALL_TIMEOUT)?;
+        let lag =
+            LagProbe::start_with_id(clock, marker_readers, writer, &args.table, id, MARKER_PERIOD)?;
         let (stop, stopped) = watch::channel(None);
+        let move_counter = tokio::spawn(shared.clone().count_moves(stopped.clone()));
         let sender = tokio::spawn(shared.clone().send(2.0 * f64::from(args.rate), stopped));
-        Ok(Canary { id, clock, metrics, lag, shared, stop, sender, tasks })
+        Ok(Canary { id, clock, metrics, lag, moves: 0, shared, stop, sender, move_counter, tasks })
     }
 
     /// The cluster as it was last surveyed outside an outage.
@@ -181,6 +195,7 @@ impl Canary {
         // A panic of the task has been printed, and the reports are still worth writing.
         let _ = (&mut self.sender).await;
         self.shared.verify_writes(Reader::Router, &self.shared.router).await;
+        self.moves = (&mut self.move_counter).await.unwrap_or_default();
         self.tasks.abort_all();
     }
 
@@ -230,14 +245,33 @@ impl Canary {
         for batch in keys.chunks(BATCH_WRITES_MAX) {
             let batch: Vec<Value> = batch.iter().map(request).collect();
             let mut rest = json!({ &self.shared.table: batch });
-            while rest.as_object().is_some_and(|tables| !tables.is_empty()) {
+            loop {
                 let request = json!({ "RequestItems": rest });
-                rest = self.shared.router.call_checked(Operation::BatchWriteItem, &request).await?
-                    ["UnprocessedItems"]
-                    .take();
+                let outcome = self.shared.router.call(Operation::BatchWriteItem, &request).await;
+                if !outcome.error_code().is_some_and(is_throttling) {
+                    rest = outcome.checked(Operation::BatchWriteItem)?["UnprocessedItems"].clone();
+                }
+                if rest.as_object().is_none_or(|tables| tables.is_empty()) {
+                    break;
+                }
+                sleep(DELETE_BACKOFF).await;
             }
         }
         Ok(())
+    }
+}
+
+impl State {
+    /// Returns true if the read has found writes missing.
+    fn record_read(&mut self, query: &Query, found: Option<&Contents>, now: Nanos) -> bool {
+        let in_outage = self.detector.open.is_some();
+        let untracked = self.ledger.untracked;
+        let missing = self.ledger.record_read(query, found, now, in_outage);
+        if missing.writes.is_empty() {
+            return false;
+        }
+        self.detector.record_missing(missing, untracked, now);
+        true
     }
 }
 
@@ -267,20 +301,28 @@ impl Shared {
                 intended = now;
             }
             state.detector.record_sent(now);
-            let (key, request) = match is_write.then(|| state.ledger.next_write()) {
-                Some((key, write)) => (key, ItemRequest::Put(write)),
-                None => (
-                    state.ledger.key((intended / pacer.period() / 2 % 16) as u16),
-                    ItemRequest::Get,
-                ),
-            };
-            requests.spawn(self.clone().perform(key, request, intended));
+            if is_write {
+                let (key, write) = state.ledger.next_write();
+                requests.spawn(self.clone().perform(key, ItemRequest::Put(write), intended, None));
+            } else {
+                let check = state.ledger.spot_check();
+                let any_key = state.ledger.key((intended / pacer.period() / 2 % 16) as u16);
+                let key = check.as_ref().and_then(|it| it.keys.first().copied()).unwrap_or(any_key);
+                requests.spawn(self.clone().perform(key, ItemRequest::Get, intended, check));
+            }
             while requests.try_join_next().is_some() {}
         }
         requests.join_all().await;
     }
 
-    async fn perform(self: Arc<Self>, key: Key, request: ItemRequest, intended: Nanos) {
+    /// `check` is the query that a read also serves.
+    async fn perform(
+        self: Arc<Self>,
+        key: Key,
+        request: ItemRequest,
+        intended: Nanos,
+        check: Option<Query>,
+    ) {
         let pending = PendingCall { client: 0, key, request, intended, started: self.clock.now() };
         let call = Call { table: &self.table, key, item_bytes: 0 };
         let result = items::perform(&self.router, &call, request, &self.regions).await;
@@ -297,6 +339,32 @@ impl Shared {
         if state.detector.record_completion(&record) {
             state.ledger.begin_epoch();
             self.moved.notify_one();
+        }
+        if let Some(query) = check
+            && let ReportedContent::Content(content) = record.seen
+            && state.record_read(&query, Some(&Contents::from([(key, content)])), record.ended)
+        {
+            self.moved.notify_one();
+        }
+    }
+
+    /// Reports each change of the serving region until the monitor stops, and returns their number.
+    async fn count_moves(self: Arc<Self>, mut stopped: watch::Receiver<Option<Nanos>>) -> u64 {
+        let mut moves = Moves::default();
+        let mut is_named = true;
+        loop {
+            let is_last = timeout(Moves::period(is_named), stopped.changed()).await.is_ok();
+            let region = self.lock().detector.region();
+            let named = region.map(|index| self.regions[usize::from(index)].as_str());
+            is_named = named.is_some();
+            if let Some(sentence) = moves.sample(named, &self.router, &self.table).await {
+                let date = humantime::format_rfc3339_seconds(SystemTime::now());
+                meridian_client::stderr::line(format!("move {date}: {sentence}"));
+                self.metrics.add("meridian_monitor_moves_total", 1);
+            }
+            if is_last {
+                return moves.count;
+            }
         }
     }
 
@@ -337,16 +405,14 @@ impl Shared {
 
     /// Checks the writes that this reader has yet to see; true if the endpoint responded.
     async fn verify_writes(&self, reader: Reader, client: &Arc<Client>) -> bool {
+        let began = self.clock.now();
         let query = self.lock().ledger.query(reader);
         let found = timeout(READ_TIMEOUT, items::read(client, &self.table, &query.keys)).await;
         let found = found.ok().and_then(Result::ok);
         let mut state = self.lock();
-        let now = self.clock.now();
-        let in_outage = state.detector.open.is_some();
-        let untracked = state.ledger.untracked;
-        let missing = state.ledger.record_read(&query, found.as_ref(), now, in_outage);
-        if !missing.is_empty() {
-            state.detector.record_missing(missing, untracked, now);
+        state.record_read(&query, found.as_ref(), self.clock.now());
+        if reader == Reader::Router && found.is_some() {
+            state.detector.record_verification(began);
         }
         found.is_some()
     }

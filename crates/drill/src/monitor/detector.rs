@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::ledger::UntrackedWrites;
+use super::ledger::{MissingWrites, UntrackedWrites};
 use super::regions::RegionWatch;
 use crate::measure::rpo_rto::{MS, RecoveryRule, SECOND, recovery};
 use crate::workload::record::{CallStatus, Nanos, Record};
@@ -29,6 +29,13 @@ const COMPLETION_TIME_MAX: Nanos = 1100 * MS;
 const HISTORY: Nanos = 5 * SECOND;
 /// The number of requests that are kept from the start of an outage.
 const HEAD_MAX: usize = 20_000;
+/// A check of the writes that found a symptom began at most this long before it.
+const VERIFICATION_TIME_MAX: Nanos = 3 * SECOND;
+/// How long the end of an outage waits for a check of the writes.
+const VERIFICATION_TIMEOUT: Nanos = 15 * SECOND;
+/// An outage with this many missing writes ends although more go missing, as they do if a load balancer spreads the
+/// requests over regions.
+const MISSING_MAX: usize = 20_000;
 
 /// What was observed of one outage.
 #[derive(Debug, Default)]
@@ -48,6 +55,10 @@ pub(super) struct Outage {
     pub(super) omitted: Option<(Nanos, Nanos)>,
     pub(super) missing: Vec<Record>,
     pub(super) untracked: UntrackedWrites,
+    /// Whether writes that were no longer tracked may be missing too.
+    is_partial: bool,
+    /// When the latest complete check of the writes began.
+    verified: Option<Nanos>,
     /// The regions that stopped responding, by their index in the cluster file.
     pub(super) silent_regions: BTreeSet<usize>,
     /// Those of them that had not returned when the outage ended.
@@ -70,6 +81,8 @@ pub(super) struct Detector {
     previous_region_left: Nanos,
     /// Requests that were due before this belong to an outage that is over.
     last_outage_end: Nanos,
+    /// See [`Detector::record_verification`].
+    verified: Option<Nanos>,
     watches: BTreeMap<usize, RegionWatch>,
     pub(super) open: Option<Outage>,
 }
@@ -84,6 +97,7 @@ impl Detector {
             region: None,
             previous_region_left: 0,
             last_outage_end: 0,
+            verified: None,
             watches: BTreeMap::new(),
             open: None,
         }
@@ -224,15 +238,21 @@ impl Detector {
     /// Records missing writes, which are an outage even if every request was served.
     pub(super) fn record_missing(
         &mut self,
-        writes: Vec<Record>,
+        missing: MissingWrites,
         untracked: UntrackedWrites,
         now: Nanos,
     ) {
         let failover = Some(self.previous_region_left)
             .filter(|time| *time > self.last_outage_end && time + HISTORY > now);
         let outage = self.open_outage(failover.unwrap_or(now), now);
-        outage.missing.extend(writes);
+        outage.missing.extend(missing.writes);
+        outage.is_partial |= missing.is_partial;
         outage.untracked = outage.untracked.max(untracked);
+    }
+
+    /// Records that all tracked writes were read through the router, beginning at `began`.
+    pub(super) fn record_verification(&mut self, began: Nanos) {
+        self.verified = self.verified.max(Some(began));
     }
 
     /// Returns the open outage if it is over. The `last` poll returns it even if it continues.
@@ -246,7 +266,8 @@ impl Detector {
         let silent_regions = self.silent_regions();
         let outage = self.open.as_mut()?;
         let until = if last { now } else { now.saturating_sub(COMPLETION_TIME_MAX) };
-        if !last && (outage.last_symptom > until || is_in_doubt) {
+        let continues = outage.last_symptom > until || is_in_doubt;
+        if !last && continues && outage.missing.len() < MISSING_MAX {
             return None;
         }
         let records = &*self.records.make_contiguous();
@@ -265,6 +286,14 @@ impl Detector {
             outage.silence = outage.silence.max((now - self.last_response, None));
         }
         if outage.rto.is_none() && !last {
+            return None;
+        }
+        outage.verified = self.verified;
+        if let Some(needed) = outage.verification_needed_from()
+            && self.verified.is_some_and(|verified| verified < needed)
+            && now < needed + VERIFICATION_TIMEOUT
+            && !last
+        {
             return None;
         }
         outage.still_silent_regions = &outage.silent_regions & &silent_regions;
@@ -295,8 +324,32 @@ impl Outage {
     /// took over, is not among them.
     pub(super) fn lost_regions(&self) -> BTreeSet<usize> {
         let mut lost = self.still_silent_regions.clone();
-        lost.extend(self.missing.first().and_then(|write| write.region).map(usize::from));
+        lost.extend(self.stranding_region());
         lost
+    }
+
+    /// The region that acknowledged the missing writes, if that is known.
+    pub(super) fn stranding_region(&self) -> Option<usize> {
+        self.missing.iter().find_map(|write| write.region).map(usize::from)
+    }
+
+    /// The time from which a check of the writes shows all that are missing. Absent without a recovery.
+    fn verification_needed_from(&self) -> Option<Nanos> {
+        Some((self.t0 + self.rto?).max(self.last_symptom.saturating_sub(VERIFICATION_TIME_MAX)))
+    }
+
+    /// The reason why more writes may be missing than were found.
+    pub(super) fn rpo_gap(&self) -> Option<&'static str> {
+        let Some(needed) = self.verification_needed_from() else {
+            return Some("only reads after a recovery show which writes are missing");
+        };
+        if self.verified < Some(needed) {
+            return Some("the monitor could not read its writes after the recovery");
+        }
+        if self.is_partial {
+            return Some("the new region may also lack older writes, whose keys were reused");
+        }
+        None
     }
 
     fn count(&mut self, record: &Record) {

@@ -8,6 +8,9 @@
 //! - A write is missing only if a strongly consistent read through the router did not return it. A write that the
 //!   router resent is not missing while the region that accepted it returns it.
 //! - A write is lost only if every region responded without it.
+//! - A load balancer can move the clients without a handover and without any sign. Behind one, reads of the load check
+//!   the latest writes, and a write is missing however young it is.
+//! - If writes that are no longer tracked may be missing too, [`MissingWrites::is_partial`] says so.
 //!
 //! Tested by `monitor/tests.rs`.
 
@@ -23,7 +26,11 @@ pub(super) const KEYS_MAX: u16 = 4096;
 const WAITING_MAX: usize = 2048;
 /// Age from which a write no longer waits for every region.
 const REPLICATION_TIMEOUT: Nanos = 10 * SECOND;
-/// Outside an outage, a write younger than this may still be in transit during a planned move.
+/// Behind a load balancer, a write waits for a region that responds but lags until this many have followed it.
+const LAGGING_WRITES_MAX: u32 = 1024;
+/// Two writes that were acknowledged within this time may be consecutive, at the lowest rate.
+const ADJACENT_WITHIN: Nanos = 2 * SECOND;
+/// Outside an outage, a write younger than this may still be in transit during a router's planned move.
 const TRANSIT_TIME: Nanos = SECOND;
 /// A write that timed out may still be applied, so its key is not reused for this long, unless
 /// `QUARANTINED_MAX` keys are in quarantine.
@@ -32,7 +39,7 @@ const QUARANTINED_MAX: usize = 512;
 /// The maximum number of remembered sequence ranges of writes with an unknown outcome.
 const UNKNOWN_RUNS_MAX: usize = 1024;
 
-/// Where keys are read: through the router, or in the region with this index in the cluster file.
+/// Where keys are read: through the router or load balancer, or in the region with this index in the cluster file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reader {
     Router,
@@ -55,6 +62,14 @@ pub(super) struct UntrackedWrites {
     pub(super) last_acknowledged: Nanos,
 }
 
+/// The writes that one read has newly found missing.
+#[derive(Debug, Default)]
+pub(super) struct MissingWrites {
+    pub(super) writes: Vec<Record>,
+    /// Whether older writes, whose keys have been reused, may be missing too.
+    pub(super) is_partial: bool,
+}
+
 /// The writes that one round of a reader checks.
 pub(super) struct Query {
     reader: Reader,
@@ -73,6 +88,8 @@ struct Entry {
     missing: bool,
     /// The region that accepted the write, if the router was sending reads to another one.
     resent_to: Option<usize>,
+    /// Whether it may have gone through a load balancer.
+    is_balanced: bool,
 }
 
 #[derive(Default)]
@@ -85,6 +102,12 @@ pub(super) struct Ledger {
     /// Keys in quarantine, with the time at which each leaves it.
     quarantined: VecDeque<(u16, Nanos)>,
     responding: Vec<bool>,
+    /// For each region, the acknowledgement of the newest write whose key was freed before the region returned it.
+    unverified_until: Vec<Option<Nanos>>,
+    /// Whether the load may go through a load balancer.
+    pub(super) is_balanced: bool,
+    /// The latest two writes that the load's reads have yet to check.
+    unchecked: VecDeque<(u16, Write)>,
     /// Increases whenever clients may have moved to another region.
     epoch: u64,
     unknown: VecDeque<RangeInclusive<u32>>,
@@ -96,7 +119,12 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub(super) fn new(client: u16, regions: usize) -> Ledger {
-        Ledger { client, responding: vec![true; regions], ..Ledger::default() }
+        Ledger {
+            client,
+            responding: vec![true; regions],
+            unverified_until: vec![None; regions],
+            ..Ledger::default()
+        }
     }
 
     pub(super) fn key(&self, slot: u16) -> Key {
@@ -162,7 +190,12 @@ impl Ledger {
                 confirmed: None,
                 missing: false,
                 resent_to: None,
+                is_balanced: self.is_balanced || record.region.is_none(),
             };
+            if entry.is_balanced {
+                self.unchecked.push_back((slot, write));
+                self.unchecked.drain(..self.unchecked.len().saturating_sub(2));
+            }
             self.slots.insert(slot, Some(entry));
         }
     }
@@ -181,12 +214,26 @@ impl Ledger {
         self.epoch += 1;
     }
 
+    /// The query for the next read of the load, if a write awaits a check. It takes the write before the latest, because
+    /// the latest may already be one of the new region.
+    pub(super) fn spot_check(&mut self) -> Option<Query> {
+        if self.unchecked.len() < 2 {
+            return None;
+        }
+        let (slot, write) = self.unchecked.pop_front()?;
+        let keys = BTreeSet::from([self.key(slot)]);
+        Some(Query { reader: Reader::Router, epoch: self.epoch, writes: vec![(slot, write)], keys })
+    }
+
     pub(super) fn query(&self, reader: Reader) -> Query {
         let wanted = |(slot, entry): (&u16, &Option<Entry>)| {
             let entry = entry.as_ref()?;
             let open = match reader {
+                // If responses do not name their region, a move may begin no epoch.
                 Reader::Router => {
-                    entry.confirmed != Some(self.epoch) || entry.is_absent_everywhere()
+                    entry.confirmed != Some(self.epoch)
+                        || entry.record.region.is_none()
+                        || entry.is_absent_everywhere()
                 }
                 Reader::Region(region) => entry.is_visible_in(region) != Some(true),
             };
@@ -198,18 +245,18 @@ impl Ledger {
         Query { reader, epoch: self.epoch, writes, keys }
     }
 
-    /// Records the result of a query, which is `None` if the query failed. Returns the newly missing writes.
+    /// Records the result of a query, which is `None` if the query failed.
     pub(super) fn record_read(
         &mut self,
         query: &Query,
         found: Option<&Contents>,
         now: Nanos,
         in_outage: bool,
-    ) -> Vec<Record> {
+    ) -> MissingWrites {
         if let Reader::Region(region) = query.reader {
             self.responding[region] = found.is_some();
         }
-        let mut missing = Vec::new();
+        let mut missing = MissingWrites::default();
         for (slot, write) in &query.writes {
             let content = found.and_then(|found| found.get(&self.key(*slot)).copied());
             let entry = self.slots.get_mut(slot).and_then(Option::as_mut);
@@ -225,11 +272,13 @@ impl Ledger {
                     };
                     let is_found = content == Some(*write) || entry.resent_to.is_some_and(holds);
                     entry.confirmed = is_found.then_some(query.epoch);
-                    let is_due = in_outage || now > entry.record.ended + TRANSIT_TIME;
+                    let is_due =
+                        in_outage || entry.is_balanced || now > entry.record.ended + TRANSIT_TIME;
                     if entry.confirmed.is_none() && !entry.missing && is_due {
                         entry.missing = true;
+                        missing.is_partial |= entry.follows_unverified(&self.unverified_until);
+                        missing.writes.push(Record { region: entry.origin(), ..entry.record });
                         entry.contents.fill(None);
-                        missing.push(entry.record);
                     }
                 }
             }
@@ -240,7 +289,9 @@ impl Ledger {
 
     /// Frees the keys whose writes are replicated or have a known outcome.
     fn free_resolved_keys(&mut self, now: Nanos) {
-        let Ledger { slots, responding, epoch, unknown, resolved, .. } = self;
+        let Ledger {
+            slots, responding, unverified_until, sequence, epoch, unknown, resolved, ..
+        } = self;
         slots.retain(|_, entry| {
             let Some(entry) = entry else { return true };
             let shown = |region: &usize| entry.is_visible_in(*region) == Some(true);
@@ -250,8 +301,19 @@ impl Ledger {
             let confirmed = entry.confirmed == Some(*epoch);
             if !entry.missing {
                 let is_old = now > entry.record.ended + REPLICATION_TIMEOUT;
-                let suffices = is_old && confirmed && (all_responding || copies > 1);
-                return copies < responding.len() && !suffices;
+                let followers =
+                    entry.record.write().map_or(0, |it| sequence.wrapping_sub(it.sequence));
+                let may_pass_over =
+                    copies > 1 && (!entry.is_balanced || followers > LAGGING_WRITES_MAX);
+                let suffices = is_old && confirmed && (all_responding || may_pass_over);
+                if copies < responding.len() && !suffices {
+                    return true;
+                }
+                for region in (0..responding.len()).filter(|region| !shown(region)) {
+                    let until = &mut unverified_until[region];
+                    *until = (*until).max(Some(entry.record.ended));
+                }
+                return false;
             }
             let timed_out = |other: &Write| unknown.iter().any(|run| run.contains(&other.sequence));
             let resolution = if confirmed && all_responding {
@@ -272,6 +334,28 @@ impl Ledger {
 impl Entry {
     fn is_visible_in(&self, region: usize) -> Option<bool> {
         self.contents[region].map(|content| content == self.record.write())
+    }
+
+    /// The region that acknowledged the write: the one that its response named, or the only one that may have it.
+    fn origin(&self) -> Option<u8> {
+        let regions = 0..self.contents.len();
+        let holders = Vec::from_iter(regions.filter(|it| self.is_visible_in(*it) != Some(false)));
+        match holders[..] {
+            [holder] if self.record.region.is_none() => u8::try_from(holder).ok(),
+            _ => self.record.region,
+        }
+    }
+
+    /// Whether a region that lacks this write may also lack the previous one, which is no longer tracked. If no region
+    /// is known to lack it, any may.
+    fn follows_unverified(&self, unverified_until: &[Option<Nanos>]) -> bool {
+        let lacks = |region: &usize| self.is_visible_in(*region) == Some(false);
+        let mut suspects = Vec::from_iter((0..self.contents.len()).filter(lacks));
+        if suspects.is_empty() {
+            suspects.extend(0..self.contents.len());
+        }
+        let mut times = suspects.into_iter().filter_map(|region| unverified_until[region]);
+        times.any(|until| self.record.ended <= until + ADJACENT_WITHIN)
     }
 
     fn is_absent_everywhere(&self) -> bool {

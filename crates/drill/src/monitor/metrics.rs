@@ -37,6 +37,7 @@ impl Metrics {
     pub(super) fn new() -> Metrics {
         let metrics = Metrics(Arc::new(Registry::with_bounds(&LATENCY_BOUNDS_S)));
         metrics.add("meridian_monitor_outages_total", 0);
+        metrics.add("meridian_monitor_moves_total", 0);
         metrics.add("meridian_monitor_lost_writes_total", 0);
         metrics
     }

@@ -5,11 +5,14 @@
 //! `routers` chooses the router, `regions` notices a silent region, `failover` names the lost one, and `cause`
 //! recognizes drills and planned moves.
 //! `tables` probes the application tables during an outage, and `runs` stores it in the cluster.
+//! `target` reads the endpoints from the flags, `clients` signs for them, `setup` and `creation` prepare the table, and
+//! `moves` reports each change of the serving region.
 //!
 //! # Invariants
 //!
 //! - It injects nothing and writes only its own keys. Admin endpoints are optional; through them it changes only the
 //!   history of runs and, with `--consistency`, its own table.
+//! - With `--endpoint`, it uses only operations of DynamoDB, and depends on no header of Meridian.
 //! - Memory and the table are bounded however long it runs.
 //! - The exit status is that of the worst report.
 //!
@@ -17,30 +20,35 @@
 
 mod canary;
 mod cause;
+mod clients;
+mod creation;
 mod detector;
 mod failover;
 mod ledger;
 mod lock_file;
 mod metrics;
+mod moves;
 mod outage;
 mod regions;
 mod routers;
 mod runs;
 mod setup;
 mod tables;
+mod target;
 #[cfg(test)]
 mod tests;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use clap::Args;
 use meridian_admin::tool_tables::MONITOR_TABLE;
 use meridian_client::cluster_file::Cluster;
+use meridian_client::dynamo::{CALL_TIMEOUT, Client};
 use serde_json::json;
 
 use crate::cli::args::{GlobalOptions, Output};
@@ -50,10 +58,12 @@ use crate::cli::interrupts::Interrupts;
 use crate::outln;
 use crate::report::Verdict;
 use canary::{Canary, PollKind};
+use clients::Clients;
 use lock_file::LockFile;
 use metrics::Metrics;
 use outage::Reports;
 use routers::Routers;
+use target::TargetArgs;
 
 /// Interval between checks for the beginning and the end of an outage, and for updates of its report.
 const TICK: Duration = Duration::from_millis(50);
@@ -64,6 +74,8 @@ const TICK: Duration = Duration::from_millis(50);
     "The mode of the table; `bounded` gives it an RPO limit [default: the table's mode, or eventual for a new one]"
 )))]
 pub struct MonitorArgs {
+    #[command(flatten)]
+    pub target: TargetArgs,
     /// Serve Prometheus metrics at /metrics of this address, such as 127.0.0.1:9464.
     #[arg(long, value_name = "ADDRESS")]
     pub listen: Option<SocketAddr>,
@@ -111,12 +123,7 @@ fn window(text: &str) -> Result<Duration, String> {
 
 /// Monitors the cluster until `--for` has passed or a signal arrives.
 pub async fn run(mut args: MonitorArgs, globals: GlobalOptions) -> anyhow::Result<ExitCode> {
-    let file = globals.cluster.context("monitor needs --cluster FILE or MERIDIAN_CLUSTER")?;
-    let cluster = Cluster::read_validated(&file, args.cluster_secret_file.as_deref())?;
-    let mut cluster = meridian_admin::members::refresh_members(cluster).await;
-    let witnesses = crate::cluster::admin::witnesses(&cluster).await;
-    cluster.regions.retain(|region| !witnesses.contains(&region.name));
-    args.consistency.default_witness(&witnesses, cluster.regions.len());
+    let cluster = find_cluster(&mut args, globals.cluster.as_deref()).await?;
     let regions: Vec<&str> = cluster.regions.iter().map(|region| region.name.as_str()).collect();
     args.consistency.check(&regions)?;
     std::fs::create_dir_all(&args.report)
@@ -129,12 +136,11 @@ pub async fn run(mut args: MonitorArgs, globals: GlobalOptions) -> anyhow::Resul
     };
     let mut interrupts = Interrupts::install()?;
     let mut signal = std::pin::pin!(interrupts.next());
-    tokio::select! {
-        prepared = setup::prepare(&cluster, &args.table, &args.consistency) => prepared?,
+    let (clients, ingress) = tokio::select! {
+        connected = connect(&cluster, &args) => connected?,
         () = &mut signal => return Ok(Verdict::Interrupted.exit_code()),
-    }
-    let routers = Routers::discover(&cluster).await;
-    let canary = Canary::start(&cluster, &routers, &args, metrics)?;
+    };
+    let canary = Canary::start(&cluster, &clients, ingress, &args, metrics)?;
     let lock = LockFile::create(&args.report, &args.table, canary.id)
         .with_context(|| format!("cannot lock a file in {}", args.report.display()))?;
     canary.delete_abandoned(LockFile::lock_abandoned(&args.report, &args.table)).await;
@@ -142,26 +148,60 @@ pub async fn run(mut args: MonitorArgs, globals: GlobalOptions) -> anyhow::Resul
         "monitor ready: {} writes/s to table {} through {}; reports go to {}{listening}",
         args.rate,
         args.table,
-        routers.describe(),
+        clients.routers.describe(),
         args.report.display()
     ));
     let stop = async {
         // The expiry of `--for` and a signal both stop the monitor normally.
         let _ = tokio::time::timeout(args.duration.unwrap_or(Duration::MAX), signal).await;
     };
-    let reports = watch(canary, Reports::new(cluster, routers, args.clone()), stop).await;
+    let reports = watch(canary, Reports::new(cluster, clients, args.clone()), stop).await;
     lock.remove();
     let verdict = reports.verdict;
     let outages = reports.outages;
+    let moves = reports.moves;
     match globals.output {
         Output::Json => {
-            let summary =
-                json!({"verdict": verdict.name(), "outages": outages, "report": args.report});
+            let summary = json!({"verdict": verdict.name(), "outages": outages, "moves": moves, "report": args.report});
             outln!("{summary}");
         }
-        Output::Text => outln!("{}; outages: {outages}", verdict.name().replace('_', " ")),
+        Output::Text => {
+            let moves = if moves > 0 { format!("; moves: {moves}") } else { String::new() };
+            outln!("{}; outages: {outages}{moves}", verdict.name().replace('_', " "));
+        }
     }
     Ok(verdict.exit_code())
+}
+
+/// The data regions of the cluster file, or the store that `--endpoint` describes.
+async fn find_cluster(args: &mut MonitorArgs, file: Option<&Path>) -> anyhow::Result<Cluster> {
+    if args.target.has_endpoints() {
+        ensure!(file.is_none(), "--endpoint replaces the cluster file; omit --cluster");
+        return args.target.store();
+    }
+    let file = file.context("monitor needs --cluster FILE, MERIDIAN_CLUSTER or --endpoint")?;
+    let cluster = Cluster::read_validated(file, args.cluster_secret_file.as_deref())?;
+    let mut cluster = meridian_admin::members::refresh_members(cluster).await;
+    let witnesses = crate::cluster::admin::witnesses(&cluster).await;
+    cluster.regions.retain(|region| !witnesses.contains(&region.name));
+    args.consistency.default_witness(&witnesses, cluster.regions.len());
+    Ok(cluster)
+}
+
+/// Prepares the table. The client for the load is already connected, so that its first handshake is not an outage.
+async fn connect(cluster: &Cluster, args: &MonitorArgs) -> anyhow::Result<(Clients, Client)> {
+    let routers = match args.target.load_balancer()? {
+        Some(url) => Routers::behind(url),
+        None => Routers::discover(cluster).await,
+    };
+    let mut clients = Clients::new(cluster, routers, args.target.credentials().await?);
+    setup::prepare(cluster, &clients, &args.table, &args.consistency).await?;
+    clients.detect_regional_signatures(&cluster.regions, &args.table).await?;
+    let ingress = clients.of_ingress(CALL_TIMEOUT)?;
+    setup::check_ingress(&ingress, &args.table).await.with_context(|| {
+        format!("cannot use table {} through {}", args.table, clients.routers.describe())
+    })?;
+    Ok((clients, ingress))
 }
 
 /// Writes and updates reports until `stop` completes, and then reports an outage that is still open.
@@ -185,6 +225,7 @@ async fn watch(
     }
     canary.stop().await;
     reports.record(canary.poll(PollKind::Final), &canary).await;
+    reports.moves = canary.moves;
     tokio::join!(canary.delete_keys(), runs.finish());
     reports
 }

@@ -4,6 +4,7 @@
 //! # Invariants
 //!
 //! - A stranded write counts as recovered or lost only when the ledger has resolved it.
+//! - The RPO meets an objective only if all writes that may be missing were read after the recovery.
 //! - A drill or a planned move gets a report, but is neither counted, judged nor stored in the cluster.
 //! - A report that cannot be written fails the run, but does not stop the monitor.
 //!
@@ -22,10 +23,10 @@ use tokio::task::JoinHandle;
 use super::MonitorArgs;
 use super::canary::{Canary, PollResult};
 use super::cause::{Activity, Cause, Symptoms};
+use super::clients::Clients;
 use super::detector::Outage;
 use super::failover::Failover;
 use super::ledger::Resolution;
-use super::routers::Routers;
 use super::runs::RunStore;
 use super::tables::{Inventory, OutageTables};
 use crate::cluster::admin::Admin;
@@ -62,7 +63,7 @@ struct PendingReport {
 /// The reports of one run.
 pub(super) struct Reports {
     cluster: Cluster,
-    routers: Routers,
+    clients: Clients,
     args: MonitorArgs,
     unsettled: VecDeque<PendingReport>,
     /// Resolutions of the writes of the outage that is still open.
@@ -74,23 +75,30 @@ pub(super) struct Reports {
     pub(super) inventory: Rc<Inventory>,
     pub(super) runs: Rc<RunStore>,
     pub(super) outages: u64,
+    /// How often the traffic has moved to another region.
+    pub(super) moves: u64,
     /// The worst verdict so far.
     pub(super) verdict: Verdict,
 }
 
 impl Reports {
-    pub(super) fn new(cluster: Cluster, routers: Routers, args: MonitorArgs) -> Reports {
+    pub(super) fn new(cluster: Cluster, clients: Clients, args: MonitorArgs) -> Reports {
         Reports {
-            inventory: Rc::new(Inventory::new(cluster.clone(), args.table.clone())),
+            inventory: Rc::new(Inventory::new(
+                cluster.clone(),
+                clients.clone(),
+                args.table.clone(),
+            )),
             runs: Rc::new(RunStore::new(cluster.clone())),
             cluster,
-            routers,
+            clients,
             activity: None,
             args,
             unsettled: VecDeque::new(),
             open_resolutions: BTreeMap::new(),
             probed: None,
             outages: 0,
+            moves: 0,
             verdict: Verdict::Passed,
         }
     }
@@ -141,8 +149,7 @@ impl Reports {
             return;
         };
         if self.probed.as_ref().is_none_or(|probed| t0 < probed.t0) {
-            self.probed =
-                self.inventory.probe(&self.routers, canary.clock, t0, self.args.p99_limit);
+            self.probed = self.inventory.probe(canary.clock, t0, self.args.p99_limit);
         }
     }
 
@@ -168,8 +175,8 @@ impl Reports {
         }
         if is_outage {
             self.outages += 1;
-            let trial = &pending.report.trials[0].trial;
-            let rpo_ms = if is_rpo_known(trial) { trial.rpo_ms } else { f64::NAN };
+            let TrialReport { trial, rpo_gap, .. } = &pending.report.trials[0];
+            let rpo_ms = if rpo_gap.is_none() { trial.rpo_ms } else { f64::NAN };
             canary.metrics.add("meridian_monitor_outages_total", 1);
             canary.metrics.set("meridian_monitor_last_rto_ms", trial.rto_ms.unwrap_or(f64::NAN));
             canary.metrics.set("meridian_monitor_last_rpo_ms", rpo_ms);
@@ -201,7 +208,7 @@ impl Reports {
 
     fn publish(&mut self, pending: &PendingReport, heading: &str, canary: &Canary) {
         let report = &pending.report;
-        if pending.number.is_some() {
+        if pending.number.is_some() && !self.args.target.has_endpoints() {
             self.runs.add(pending.current_run());
         }
         if pending.number == Some(self.outages) {
@@ -237,8 +244,10 @@ impl Reports {
         let stamp = humantime::format_rfc3339_millis(began).to_string().replace([':', '-'], "");
         let mut trial = self.trial(outage, canary);
         trial.marks.extend(self.moves(outage, canary).await);
+        let regions = Vec::from_iter(self.cluster.regions.iter().map(|it| it.name.as_str()));
         let settings = [
-            ("router", self.routers.describe()),
+            ("router", self.clients.routers.describe()),
+            ("regions", regions.join(", ")),
             ("table", self.args.table.clone()),
             ("client", "open loop, 1 s timeout, no retries".to_owned()),
         ];
@@ -254,8 +263,8 @@ impl Reports {
                 )
             }
             Cause::Outage | Cause::FailedMove => {
-                "The monitor observed this outage through the router; it injected no fault."
-                    .to_owned()
+                let ingress = self.clients.routers.describe();
+                format!("The monitor observed this outage through {ingress}; it injected no fault.")
             }
         };
         let report = Report {
@@ -268,7 +277,7 @@ impl Reports {
             latency_limit: self.args.p99_limit,
             settings: settings.chain(consistency.setting()).collect(),
             objectives: Objectives { rto_max, rpo_max, ..Objectives::default() },
-            warnings: self.warnings(outage),
+            warnings: self.warnings(outage, canary),
             trials: vec![trial],
             ..Report::default()
         };
@@ -343,7 +352,8 @@ impl Reports {
                 .collect(),
             buckets: buckets(&outage.records, &lags, t0),
             marks: marks.into_iter().filter_map(mark).collect(),
-            region: outage.missing.first().and_then(|write| self.region(write)).map(str::to_owned),
+            region: outage.stranding_region().map(|index| self.cluster.regions[index].name.clone()),
+            rpo_gap: outage.rpo_gap().map(str::to_owned),
             ..TrialReport::default()
         }
     }
@@ -351,7 +361,8 @@ impl Reports {
     /// The router's moves during the outage; without access to its status, those that responses show.
     async fn moves(&self, outage: &Outage, canary: &Canary) -> Vec<(f64, String)> {
         let status = async {
-            let admin = Admin::new(self.routers.admin_url()?, self.cluster.secret.as_ref()).ok()?;
+            let admin =
+                Admin::new(self.clients.routers.admin_url()?, self.cluster.secret.as_ref()).ok()?;
             tokio::time::timeout(ROUTER_TIMEOUT, admin.send(&calls::router_status()))
                 .await
                 .ok()?
@@ -376,7 +387,8 @@ impl Reports {
         regions.iter().skip(1).map(mark).collect()
     }
 
-    fn warnings(&self, outage: &Outage) -> Vec<String> {
+    fn warnings(&self, outage: &Outage, canary: &Canary) -> Vec<String> {
+        let rejections = self.clients.rejections_since(canary.clock.instant(outage.t0));
         let window = Duration::from_nanos(outage.window);
         let untracked = outage.untracked.count;
         let silent = self.names(&outage.silent_regions);
@@ -395,6 +407,12 @@ impl Reports {
                      for replication. The RPO includes them; the counts of writes do not."
                 )
             }),
+            (!rejections.is_empty()).then(|| {
+                format!(
+                    "The monitor received {}, so the cause may be a limit of its own table or its access key.",
+                    rejections.join(" and ")
+                )
+            }),
             self.inventory.problem(),
         ];
         warnings.into_iter().flatten().collect()
@@ -405,17 +423,7 @@ impl PendingReport {
     /// Its record in the cluster.
     fn current_run(&self) -> Run {
         let Run { id, region, is_planned, began_ms, ended_ms, .. } = self.run.clone();
-        let mut run = Run {
-            region,
-            is_planned,
-            began_ms,
-            ended_ms,
-            ..self.report.record(&id, RunKind::Outage)
-        };
-        if !is_rpo_known(&self.report.trials[0].trial) {
-            run.rpo_ms = None;
-        }
-        run
+        Run { region, is_planned, began_ms, ended_ms, ..self.report.record(&id, RunKind::Outage) }
     }
 
     /// Removes the resolutions of this outage's writes from the map and counts them. Returns true if there were any.
@@ -432,11 +440,6 @@ impl PendingReport {
         });
         self.stranded.len() < before
     }
-}
-
-/// Only reads after the recovery show which writes are missing.
-fn is_rpo_known(trial: &Trial) -> bool {
-    trial.rto_ms.is_some() || trial.rpo_writes > 0
 }
 
 fn seconds(time: Nanos, t0: Nanos) -> f64 {

@@ -42,6 +42,16 @@ impl Routers {
         }
     }
 
+    /// A load balancer, which chooses the router or the region itself.
+    pub(super) fn behind(url: String) -> Routers {
+        Routers { urls: vec![url], admin_urls: Vec::new(), current: Arc::default() }
+    }
+
+    /// Whether the URL may be that of a load balancer, which moves clients without a handover.
+    pub(super) fn is_balanced(&self) -> bool {
+        self.admin_urls.is_empty()
+    }
+
     /// Asks the other routers of the cluster file for their ports, and warns about those that do not tell.
     pub(super) async fn discover(cluster: &Cluster) -> Routers {
         let mut routers = Routers::first_of(cluster);

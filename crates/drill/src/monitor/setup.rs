@@ -1,67 +1,98 @@
 //! Finds the monitor's table, or creates it in every region.
+//!
+//! # Invariants
+//!
+//! - A table with items of an application is refused before anything is changed.
+//! - The monitor does not start unless it can both write and verify its writes.
+//!
+//! Tested by `tests/operations/drills/test_monitor_balanced.py`.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use meridian_client::cluster_file::{Cluster, Region};
+use meridian_client::dynamo::{Client, Operation, Outcome, is_refusal, is_throttling};
 use serde_json::{Value, json};
 
+use super::clients::Clients;
+use super::creation::{GlobalTable, Replica};
 use crate::cli::consistency::ConsistencyArgs;
 use crate::measure::lag;
 use crate::workload::{items, rpo_limit, strong, table};
-use meridian_client::dynamo::{Client, Operation, Outcome, is_refusal};
 
 /// Longest wait for one response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The attempts to create the table, which another monitor may be creating concurrently, and to send the first
-/// request through the router.
+/// The attempts to send a request that is throttled, or the first requests of the load.
 const ATTEMPTS: u32 = 5;
 const BACKOFF: Duration = Duration::from_secs(1);
 
-/// Returns when the table exists in every region that responds, and the router serves it.
+/// Returns when the table exists in every region that responds.
 pub(super) async fn prepare(
     cluster: &Cluster,
+    clients: &Clients,
     name: &str,
     consistency: &ConsistencyArgs,
 ) -> anyhow::Result<()> {
-    let mut responding = Cluster { regions: Vec::new(), ..cluster.clone() };
-    let mut holders = Vec::new();
+    let has_admin = cluster.nodes().next().is_some();
+    ensure!(
+        has_admin || consistency.limit().is_none(),
+        "--consistency bounded needs Meridian's admin API; give --cluster instead of --endpoint"
+    );
+    let mut replicas = Vec::new();
+    let mut lacking = Vec::new();
     let mut silent = Vec::new();
     for region in &cluster.regions {
-        let Some((url, exists)) = inspect(region, name).await? else {
-            silent.push(region.name.as_str());
-            continue;
-        };
-        holders.extend(exists.then_some(region.name.as_str()));
-        responding.regions.push(Region { endpoints: vec![url], ..region.clone() });
+        match inspect(region, clients, name).await? {
+            Presence::Exists(replica) => replicas.push(replica),
+            Presence::Absent(replica) => lacking.push(replica),
+            Presence::Unknown(reason) => silent.push(format!("{} ({reason})", region.name)),
+        }
     }
     let silent = silent.join(", ");
-    if let Some(holder) = holders.first().filter(|_| consistency.is_given()) {
-        check_mode(&table::client_of(&responding, holder)?, name, consistency).await?;
+    if let Some(holder) = replicas.first().filter(|_| consistency.is_given()) {
+        check_mode(&holder.client, name, consistency).await?;
     }
-    if holders.len() < responding.regions.len() {
+    if !lacking.is_empty() {
         ensure!(
-            silent.is_empty() || !(holders.is_empty() || consistency.is_strong()),
-            "table {name} cannot be created while a region does not respond ({silent}); \
+            silent.is_empty() || !(replicas.is_empty() || consistency.is_strong()),
+            "table {name} cannot be created while a region does not respond: {silent}; \
              start the monitor when all regions are up"
         );
-        let home = holders.first().copied().unwrap_or(&cluster.regions[0].name);
-        let created =
-            retry(async || table::prepare(&responding, home, name, 0, consistency).await).await;
+        let regions = Vec::from_iter(lacking.iter().map(|replica| replica.region)).join(", ");
+        meridian_client::stderr::line(format!(
+            "creating table {name} in {regions}; it remains when the monitor stops"
+        ));
+        replicas.append(&mut lacking);
+        let table = GlobalTable { name, consistency, needs_stream: !has_admin };
+        let created = table.create(&replicas[0], &replicas[1..]).await;
         created.with_context(|| format!("cannot create table {name} in every region"))?;
     }
-    if consistency.is_given() && !consistency.is_strong() {
+    if has_admin && consistency.is_given() && !consistency.is_strong() {
         rpo_limit::set(cluster, name, consistency.limit()).await?;
     }
     if !silent.is_empty() {
         meridian_client::stderr::line(format!("warning: no response from {silent}"));
     }
-    let router = Client::with_timeout(&cluster.router, CALL_TIMEOUT)?;
-    // Deleting a key that nobody writes proves the permission to write, and leaves no item.
-    let probe = json!({ "TableName": name, "Key": { "pk": { "S": "probe" } } });
-    let served =
-        retry(async || router.call_checked(Operation::DeleteItem, &probe).await.map(drop)).await;
-    served.with_context(|| format!("cannot write to table {name} through {}", cluster.router))
+    Ok(())
+}
+
+/// Returns when the routers or the load balancer serve the table. The requests leave no item.
+pub(super) async fn check_ingress(client: &Client, name: &str) -> anyhow::Result<()> {
+    let key = json!({ "pk": { "S": "probe" } });
+    let delete = json!({ "TableName": name, "Key": key });
+    let read = json!({ "RequestItems": { name: { "Keys": [key] } } });
+    for (operation, body) in [(Operation::DeleteItem, delete), (Operation::BatchGetItem, read)] {
+        let has_failed = |outcome: &Outcome| !matches!(outcome, Outcome::Ok(_));
+        let outcome = call_while(client, operation, &body, has_failed).await;
+        let is_invalid = outcome.error_code() == Some("ValidationException");
+        let result = outcome.checked(operation);
+        if is_invalid {
+            result.context("its only key attribute must be the string `pk`")?;
+        } else {
+            result?;
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a global table that would have to be recreated to get the mode.
@@ -80,22 +111,44 @@ async fn check_mode(
     Ok(())
 }
 
-async fn retry(attempt: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+/// Repeats a call, at most [`ATTEMPTS`] times, while its outcome is transient.
+async fn call_while(
+    client: &Client,
+    operation: Operation,
+    body: &Value,
+    is_transient: impl Fn(&Outcome) -> bool,
+) -> Outcome {
     for _ in 1..ATTEMPTS {
-        if attempt().await.is_ok() {
-            return Ok(());
+        let outcome = client.call_within(operation, body, CALL_TIMEOUT).await.0;
+        if !is_transient(&outcome) {
+            return outcome;
         }
         tokio::time::sleep(BACKOFF).await;
     }
-    attempt().await
+    client.call_within(operation, body, CALL_TIMEOUT).await.0
 }
 
-/// An endpoint of the region that responds, and whether the table exists there. Refuses a table
-/// of an application.
-async fn inspect(region: &Region, name: &str) -> anyhow::Result<Option<(String, bool)>> {
-    for url in &region.endpoints {
-        let client = Client::with_timeout(url, CALL_TIMEOUT)?;
-        match client.call(Operation::Scan, &json!({ "TableName": name, "Limit": 25 })).await {
+/// Whether a region has the table.
+enum Presence<'a> {
+    Exists(Replica<'a>),
+    Absent(Replica<'a>),
+    /// No endpoint has responded. Contains the last error.
+    Unknown(String),
+}
+
+/// Refuses a table of an application.
+async fn inspect<'a>(
+    region: &'a Region,
+    clients: &Clients,
+    name: &str,
+) -> anyhow::Result<Presence<'a>> {
+    let scan = json!({ "TableName": name, "Limit": 25 });
+    let is_throttled = |outcome: &Outcome| outcome.error_code().is_some_and(is_throttling);
+    let mut failure = "it has no endpoint".to_owned();
+    for client in clients.of_region(region, CALL_TIMEOUT)? {
+        let outcome = call_while(&client, Operation::Scan, &scan, is_throttled).await;
+        let replica = Replica { region: &region.name, client };
+        match outcome {
             Outcome::Ok(page) => {
                 let is_ours = |item: &Value| {
                     (items::key_of(item).is_some() && items::write_of(item).is_some())
@@ -105,18 +158,20 @@ async fn inspect(region: &Region, name: &str) -> anyhow::Result<Option<(String, 
                     page["Items"].as_array().into_iter().flatten().all(is_ours),
                     "table {name} contains items that no monitor wrote; choose another --table"
                 );
-                return Ok(Some((url.clone(), true)));
+                return Ok(Presence::Exists(replica));
             }
             Outcome::Failed { code, .. } if code == "ResourceNotFoundException" => {
-                return Ok(Some((url.clone(), false)));
+                return Ok(Presence::Absent(replica));
             }
             Outcome::Failed { code, body }
                 if is_refusal(&code) || code == "ValidationException" =>
             {
                 bail!("cannot read table {name} in {}: {code}: {body}", region.name)
             }
-            Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => {}
+            Outcome::NotSent(reason)
+            | Outcome::Failed { code: reason, .. }
+            | Outcome::Unknown(reason) => failure = reason,
         }
     }
-    Ok(None)
+    Ok(Presence::Unknown(failure))
 }

@@ -6,6 +6,7 @@
 //! - The list keeps the tables of a region that does not respond.
 //! - After an outage, every table is probed while a region is silent, because an RPO limit stops writes only later.
 //!   Otherwise a table is probed only until it accepts writes.
+//! - A table that was down until its only copy returned is unavailable, not recovered.
 //! - An RPO is reported only after the failback of the lost region, which proves that its writes have arrived.
 //!
 //! Tested by `monitor/tests.rs`, and on real processes by `tests/operations/drills/test_table_rto.py`.
@@ -24,8 +25,8 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::clients::Clients;
 use super::failover::Failover;
-use super::routers::Routers;
 use crate::cluster::admin::Admin;
 use crate::measure::downtime::Availability;
 use crate::measure::probes::{Prober, application_tables};
@@ -55,17 +56,26 @@ struct TableCatalog {
 /// The application tables and their objectives, as they were last read.
 pub(super) struct Inventory {
     cluster: Cluster,
+    clients: Clients,
     own_table: String,
     catalog: RefCell<TableCatalog>,
 }
 
 impl Inventory {
-    pub(super) fn new(cluster: Cluster, own_table: String) -> Inventory {
-        Inventory { cluster, own_table, catalog: RefCell::default() }
+    pub(super) fn new(cluster: Cluster, clients: Clients, own_table: String) -> Inventory {
+        Inventory { cluster, clients, own_table, catalog: RefCell::default() }
+    }
+
+    /// A probe is an operation of Meridian, which a store that `--endpoint` describes may lack.
+    fn can_probe(&self) -> bool {
+        self.cluster.nodes().next().is_some()
     }
 
     /// Refreshes the tables and their objectives periodically. Never returns.
     pub(super) async fn keep_current(&self) {
+        if !self.can_probe() {
+            return std::future::pending().await;
+        }
         loop {
             let mut has_admin = false;
             for region in &self.cluster.regions {
@@ -75,7 +85,7 @@ impl Inventory {
                             has_admin = true;
                             Some(tables.into_iter().map(|table| table.name).collect())
                         }
-                        Err(_) => list_tables(region).await,
+                        Err(_) => list_tables(&self.clients, region).await,
                     };
                 if let Some(mut names) = names {
                     names.retain(|name| *name != self.own_table && is_application_table(name));
@@ -96,7 +106,9 @@ impl Inventory {
     pub(super) fn problem(&self) -> Option<String> {
         let catalog = self.catalog.borrow();
         let has_tables = catalog.tables.values().any(|names| !names.is_empty());
-        let problem = if catalog.tables.is_empty() {
+        let problem = if !self.can_probe() {
+            "Application tables were not measured, because that needs a Meridian cluster and --cluster."
+        } else if catalog.tables.is_empty() {
             "Application tables were not measured, because the monitor cannot list them. Allow it \
              dynamodb:ListTables, or give --cluster-secret-file."
         } else if has_tables && catalog.objectives.is_none() {
@@ -111,7 +123,6 @@ impl Inventory {
     /// Starts to probe the tables for an outage that began at `t0`. None if there are no tables.
     pub(super) fn probe(
         &self,
-        routers: &Routers,
         clock: Clock,
         t0: Nanos,
         latency_limit: Duration,
@@ -124,7 +135,7 @@ impl Inventory {
         let objectives = catalog.objectives.clone().unwrap_or_default();
 
         // Starting fails only for an invalid URL, which the monitor's own client has already rejected.
-        let client = routers.client(CALL_TIMEOUT.max(latency_limit)).ok()?;
+        let client = self.clients.of_ingress(CALL_TIMEOUT.max(latency_limit)).ok()?;
         let prober = Prober::start_with(client, clock, names, &objectives, Some(t0));
         Some(OutageTables {
             prober,
@@ -143,17 +154,16 @@ impl Inventory {
 }
 
 /// The names from the DynamoDB API of the first endpoint that returns them.
-async fn list_tables(region: &Region) -> Option<Vec<String>> {
-    for url in &region.endpoints {
-        if let Ok(names) = list_tables_at(url).await {
+async fn list_tables(clients: &Clients, region: &Region) -> Option<Vec<String>> {
+    for client in clients.of_region(region, LIST_TIMEOUT).ok()? {
+        if let Ok(names) = list_tables_at(&client).await {
             return Some(names);
         }
     }
     None
 }
 
-async fn list_tables_at(url: &str) -> anyhow::Result<Vec<String>> {
-    let client = Client::with_timeout(url, LIST_TIMEOUT)?;
+async fn list_tables_at(client: &Client) -> anyhow::Result<Vec<String>> {
     let mut names = Vec::new();
     let mut request = json!({});
     loop {
@@ -269,19 +279,22 @@ impl OutageTables {
             let has_lost_copy = lost.and_then(|it| self.tables_by_region.get(it)).map(has_copy);
             let copies = self.tables_by_region.values().filter(|names| has_copy(names)).count();
             // Clients also leave a region that continues to serve its regional tables.
-            let was_down = matches!(
-                track.availability(&starts, Nanos::MAX),
-                Availability::Down(down) if down.has_failures
-            );
+            let mut returned = None;
+            let mut exemption = None;
             if let Some(region) = lost
                 && has_lost_copy == Some(true)
                 && copies == 1
-                && was_down
+                && let Availability::Down(down) = track.availability(&starts, Nanos::MAX)
+                && down.has_failures
             {
                 exposure = Some(TableRpo::of_only_copy(region));
+                returned = down.until;
+                exemption = returned.map(|_| format!("it was down until {region} returned"));
             }
             let criteria = TableCriteria {
                 starts: &starts,
+                ends: returned.as_slice(),
+                exemption,
                 objective,
                 exposure,
                 has_lost_copy,

@@ -10,7 +10,7 @@ use tokio::sync::watch as channel;
 
 use super::detector::{Detector, Outage};
 use super::failover::Failover;
-use super::ledger::{KEYS_MAX, Ledger, Reader, Resolution};
+use super::ledger::{KEYS_MAX, Ledger, MissingWrites, Query, Reader, Resolution};
 use super::*;
 use crate::cluster::scripted::{Script, serve};
 use crate::measure::rpo_rto::{Contents, MS, RecoveryRule, SECOND};
@@ -19,7 +19,8 @@ use crate::workload::load::eventually;
 use crate::workload::record::{
     CallStatus, ItemRequest, Key, Nanos, Record, ReportedContent, Write,
 };
-use meridian_client::dynamo::{Client, Operation};
+use meridian_client::aws_credentials::Credentials;
+use meridian_client::dynamo::Operation;
 
 fn record(intended: Nanos, ended: Nanos, status: CallStatus) -> Record {
     let key = Key::Pool(0);
@@ -225,6 +226,10 @@ fn write(ledger: &mut Ledger, regions: &mut [Contents], now: Nanos) -> (Key, Wri
     (key, write)
 }
 
+fn select(all: &Contents, query: &Query) -> Contents {
+    query.keys.iter().map(|key| (*key, all.get(key).copied().flatten())).collect()
+}
+
 /// One round of each reader; returns the number of writes newly found missing.
 fn read(
     ledger: &mut Ledger,
@@ -239,10 +244,8 @@ fn read(
     ];
     let round = |(reader, stored): (Reader, Option<&Contents>)| {
         let query = ledger.query(reader);
-        let found = stored.map(|all| {
-            query.keys.iter().map(|key| (*key, all.get(key).copied().flatten())).collect()
-        });
-        ledger.record_read(&query, found.as_ref(), now, true).len()
+        let found = stored.map(|all| select(all, &query));
+        ledger.record_read(&query, found.as_ref(), now, true).writes.len()
     };
     readers.into_iter().map(round).sum()
 }
@@ -314,6 +317,105 @@ fn the_table_is_bounded_when_nothing_replicates() {
     );
 }
 
+/// Acknowledges the ledger's next write with a response that names no region, and stores it in these regions.
+fn write_unnamed(ledger: &mut Ledger, regions: &mut [Contents], now: Nanos) {
+    let (key, write) = ledger.next_write();
+    let request = ItemRequest::Put(write);
+    ledger.record_completion(&Record {
+        key,
+        request,
+        region: None,
+        ..record(now, now, CallStatus::Ok)
+    });
+    for region in regions {
+        region.insert(key, Some(write));
+    }
+}
+
+/// A read outside an outage. `stored` is absent if the endpoint does not respond.
+fn check(
+    ledger: &mut Ledger,
+    query: &Query,
+    stored: Option<&Contents>,
+    now: Nanos,
+) -> MissingWrites {
+    let found = stored.map(|all| select(all, query));
+    ledger.record_read(query, found.as_ref(), now, false)
+}
+
+fn round(
+    ledger: &mut Ledger,
+    reader: Reader,
+    stored: Option<&Contents>,
+    now: Nanos,
+) -> MissingWrites {
+    let query = ledger.query(reader);
+    check(ledger, &query, stored, now)
+}
+
+#[test]
+fn a_read_of_the_load_notices_a_silent_move_at_once() {
+    let mut ledger = Ledger::new(7, 2);
+    let mut regions = [Contents::new(), Contents::new()];
+    write_unnamed(&mut ledger, &mut regions[..1], 0);
+    assert!(ledger.spot_check().is_none());
+    write_unnamed(&mut ledger, &mut regions[1..], 50 * MS);
+    let query = ledger.spot_check().unwrap();
+    let missing = check(&mut ledger, &query, Some(&regions[1]), 75 * MS);
+    assert_eq!(Vec::from_iter(missing.writes.iter().map(|write| write.ended)), [0]);
+}
+
+/// Writes to the first two of three regions for some seconds, and then moves the clients to the third.
+fn move_to_lagging_region(seconds: u64, does_respond: bool) -> MissingWrites {
+    let mut ledger = Ledger::new(7, 3);
+    let mut regions = [Contents::new(), Contents::new(), Contents::new()];
+    for now in (0..seconds * SECOND).step_by(SECOND as usize) {
+        for _ in 0..20 {
+            write_unnamed(&mut ledger, &mut regions[..2], now);
+        }
+        assert!(round(&mut ledger, Reader::Router, Some(&regions[0]), now).writes.is_empty());
+        for (index, region) in regions.iter().enumerate() {
+            let stored = Some(region).filter(|_| index < 2 || does_respond);
+            round(&mut ledger, Reader::Region(index), stored, now);
+        }
+    }
+    round(&mut ledger, Reader::Router, Some(&regions[2]), seconds * SECOND)
+}
+
+#[test]
+fn a_silent_move_finds_every_missing_write_or_admits_that_there_may_be_more() {
+    let missing = move_to_lagging_region(30, true);
+    assert_eq!((missing.writes.len(), missing.is_partial), (600, false));
+    assert_eq!(missing.writes[0].region, None, "two regions have it");
+    assert!(move_to_lagging_region(30, false).is_partial);
+    assert!(move_to_lagging_region(70, true).is_partial);
+}
+
+#[test]
+fn a_write_is_stranded_in_the_only_region_that_has_it() {
+    let mut ledger = Ledger::new(7, 2);
+    let mut regions = [Contents::new(), Contents::new()];
+    write_unnamed(&mut ledger, &mut regions[1..], 0);
+    round(&mut ledger, Reader::Region(0), Some(&regions[0]), 0);
+    assert_eq!(round(&mut ledger, Reader::Router, Some(&regions[0]), 0).writes[0].region, Some(1));
+}
+
+#[test]
+fn the_rpo_is_known_only_from_a_read_after_the_recovery() {
+    let gap = |verified: Nanos| {
+        let mut detector =
+            Detector::new(RecoveryRule { window: SECOND, latency_max: 500 * MS, calls: 40 });
+        detector.record_missing(MissingWrites::default(), Default::default(), SECOND);
+        for now in (25..5000).step_by(25) {
+            detector.record_completion(&record((now - 5) * MS, now * MS, CallStatus::Ok));
+        }
+        detector.record_verification(verified);
+        detector.poll(20 * SECOND, false).unwrap().rpo_gap()
+    };
+    assert!(gap(SECOND).is_some());
+    assert_eq!(gap(2 * SECOND), None);
+}
+
 #[derive(clap::Parser)]
 struct Program {
     #[command(flatten)]
@@ -364,8 +466,9 @@ async fn a_failover_is_reported_and_the_report_is_updated_when_the_writes_arrive
     let metrics = Metrics::new();
     let address = metrics.serve(([127, 0, 0, 1], 0).into()).await.unwrap();
     let page = crate::cluster::admin::Admin::new(&format!("http://{address}"), None).unwrap();
-    let routers = Routers::first_of(&cluster);
-    let canary = Canary::start(&cluster, &routers, &args, metrics).unwrap();
+    let clients = Clients::new(&cluster, Routers::first_of(&cluster), Credentials::placeholder());
+    let ingress = clients.of_ingress(CALL_TIMEOUT).unwrap();
+    let canary = Canary::start(&cluster, &clients, ingress, &args, metrics).unwrap();
     let id = canary.id;
     let table = args.table.clone();
     let stranded = || {
@@ -373,7 +476,9 @@ async fn a_failover_is_reported_and_the_report_is_updated_when_the_writes_arrive
         let texts =
             folders.filter_map(|one| std::fs::read(one.unwrap().path().join("report.json")).ok());
         let mut reports = texts.map(|text| serde_json::from_slice::<Value>(&text).unwrap());
-        reports.find(|report| report["trials"][0]["rpo_writes"] != 0).unwrap_or_default()
+        reports
+            .find(|report| report["trials"][0]["rpo_writes"].as_u64() > Some(0))
+            .unwrap_or_default()
     };
     let says = async |text: &str| {
         let found = async || stranded()["statement"].as_str().is_some_and(|all| all.contains(text));
@@ -403,7 +508,7 @@ async fn a_failover_is_reported_and_the_report_is_updated_when_the_writes_arrive
         }
         says("all were recovered").await;
     };
-    let reports = watch(canary, Reports::new(cluster, routers, args), script).await;
+    let reports = watch(canary, Reports::new(cluster, clients, args), script).await;
     let report = stranded();
     assert_eq!(report["verdict"], "objective_missed");
     let orders = &report["tables"][0];
@@ -417,7 +522,18 @@ async fn a_failover_is_reported_and_the_report_is_updated_when_the_writes_arrive
 
 #[test]
 fn bad_arguments_are_refused() {
-    for line in ["--rate 0", "--rate 201", "--window 0", "--window 1h", "--for 5", "--listen 80"] {
+    for line in [
+        "--rate 0",
+        "--rate 201",
+        "--window 0",
+        "--window 1h",
+        "--for 5",
+        "--listen 80",
+        "--via db:80",
+        "--endpoint a=http://a",
+        "--via http://db --endpoint http://a",
+        "--via http://db --endpoint a=http://a --cluster-secret-file f",
+    ] {
         assert!(
             Program::try_parse_from(["monitor"].into_iter().chain(line.split(' '))).is_err(),
             "{line}"

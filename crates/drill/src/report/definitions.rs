@@ -74,7 +74,7 @@ throughput: Successful requests a second, by the time at which they completed. R
 
 /// Figures with another meaning in one kind of report.
 const MONITOR: &str = "\
-T0: The last successful response before the outage or failover, or the first bad request if that is earlier. The monitor does not know when the fault began.
+T0: The last successful response before the outage or failover, or the first bad request if that is earlier. After a move that leaves no other sign, it is the read that first missed a write. The monitor does not know when the fault began.
 overwritten: Missing writes that were replaced by a write that had timed out and was applied later.
 lost: Missing writes that no region returns although all respond. Must be 0. Missing writes that are neither stranded nor lost are not yet recovered.
 gap_ms_max: The longest time without a successful response.

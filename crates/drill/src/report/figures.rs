@@ -67,6 +67,7 @@ impl Report {
     pub(super) fn values(&self, name: &str) -> Vec<f64> {
         let field = FIELDS.iter().find(|field| field.0 == name);
         let values = self.trials.iter().filter_map(|result| match (field, name) {
+            _ if result.is_unknown(name) => None,
             (Some((.., of)), _) => Some(of(&result.trial)),
             (None, "failed_requests") => Some((result.trial.failed + result.trial.unknown) as f64),
             (None, _) => result.measures.get(name).copied(),
@@ -94,6 +95,10 @@ impl Report {
     /// The RPO of the worst trial. Below the resolution of the load, it is only bounded.
     pub(super) fn rpo_ms(&self) -> Figure {
         let resolution_ms = self.resolution_ms().unwrap_or(0.0);
+        if let Some(reason) = self.rpo_gap() {
+            let found = Figure::measured(self.worst("rpo_ms").unwrap_or(0.0) as u64);
+            return found.max(Figure::unknown(reason));
+        }
         match self.worst("rpo_ms") {
             _ if matches!(self.kind(), Kind::Growth | Kind::VaultRecovery) => {
                 Figure::unknown("the drill interrupts no writes")
@@ -109,7 +114,13 @@ impl Report {
     }
 
     pub(crate) fn show(&self, name: &str, value: Option<f64>) -> String {
-        value.map_or("not measured".to_owned(), |value| show(name, value, self.resolution_ms()))
+        match value {
+            None => "not measured".to_owned(),
+            Some(value) if ["rpo_ms", "rpo_writes"].contains(&name) && self.rpo_gap().is_some() => {
+                format!("at least {}", show(name, value, None))
+            }
+            Some(value) => show(name, value, self.resolution_ms()),
+        }
     }
 
     /// The statistics that are shown for the given number of values: their headings and percentiles.
@@ -230,9 +241,10 @@ impl Report {
         let mut rows = vec![head.map(str::to_owned).collect::<Vec<_>>()];
         for (number, result) in (1..).zip(&self.trials) {
             let mut row = vec![format!("{number}")];
-            row.extend(
-                self.fields().iter().map(|(name, _, of)| self.show(name, Some(of(&result.trial)))),
-            );
+            for (name, _, of) in self.fields() {
+                let value = if result.is_unknown(name) { None } else { Some(of(&result.trial)) };
+                row.push(self.show(name, value));
+            }
             let equal = if result.trial.regions_equal { "yes" } else { "NO" };
             row.push(if self.kind() == Kind::Monitor { "not checked" } else { equal }.to_owned());
             rows.push(row);

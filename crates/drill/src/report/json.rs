@@ -75,6 +75,11 @@ fn trial(result: &TrialReport, kind: Kind) -> Value {
     if kind == Kind::Monitor {
         trial["regions_equal"] = Value::Null;
     }
+    for name in ["rpo_ms", "rpo_writes"] {
+        if result.is_unknown(name) {
+            trial[name] = Value::Null;
+        }
+    }
     trial["region"] = json!(result.region);
     trial["measures"] = json!(result.measures);
     trial["user_tables"] = json!(result.user_tables);

@@ -105,9 +105,17 @@ pub struct TrialReport {
     pub tables: Vec<TableTrial>,
     /// What the trial could not measure, and why. It makes the report incomplete.
     pub unmeasured: Vec<String>,
+    /// The reason why more writes may be missing than the trial has found. Its RPO is then only a lower bound.
+    pub rpo_gap: Option<String>,
 }
 
 impl TrialReport {
+    /// Whether the field of [`Trial`] with this name is zero only because it was not measured.
+    fn is_unknown(&self, name: &str) -> bool {
+        let counts_writes = ["rpo_ms", "rpo_writes"].contains(&name);
+        counts_writes && self.rpo_gap.is_some() && self.trial.rpo_writes == 0
+    }
+
     /// Counts the stranded writes of the user's tables towards the trial's figures. `tables` has the stranded writes
     /// of each and the conflicts among them, and `rpo_ms` is the time that they span.
     pub(crate) fn add_user_tables(&mut self, tables: BTreeMap<String, (u64, u64)>, rpo_ms: f64) {
@@ -184,6 +192,11 @@ impl Report {
         } else {
             format!("{} ({})", self.scenario, self.fault)
         }
+    }
+
+    /// See [`TrialReport::rpo_gap`].
+    fn rpo_gap(&self) -> Option<&String> {
+        self.trials.iter().find_map(|trial| trial.rpo_gap.as_ref())
     }
 
     fn kind(&self) -> Kind {

@@ -138,6 +138,31 @@ mod tests {
     }
 
     #[test]
+    fn an_rpo_that_is_only_a_lower_bound_meets_no_objective() {
+        let report = |rpo_writes, rpo_ms| {
+            let trial = Trial {
+                rto_ms: Some(0.0),
+                rpo_writes,
+                rpo_ms,
+                regions_equal: true,
+                ..Trial::default()
+            };
+            let rpo_gap = Some("reads failed".to_owned());
+            let trials = vec![TrialReport { trial, rpo_gap, ..TrialReport::default() }];
+            let mut report = Report { rate: 20.0, trials, ..Report::default() };
+            report.objectives.rpo_max = Some(Duration::from_secs(60));
+            let run = report.record("r", RunKind::Outage);
+            assert_eq!((run.verdict, run.rpo_ms), (RunVerdict::ObjectiveMissed, None));
+            report.json()
+        };
+        let unknown = report(0, 0.0);
+        assert_eq!(unknown["figures"]["rpo_ms"]["kind"], "unknown");
+        assert!(unknown["trials"][0]["rpo_ms"].is_null());
+        assert!(unknown["statement"].as_str().unwrap().contains("missing is unknown"));
+        assert_eq!(report(3, 150.0)["figures"]["rpo_ms"]["kind"], "at_least");
+    }
+
+    #[test]
     fn a_large_run_keeps_the_tables_that_missed_their_objectives() {
         let result = |number: u64| TableResult {
             table: format!("{number:0>200}"),

@@ -229,6 +229,9 @@ impl Report {
                 if stranded > 0 { &others } else { "" }
             );
         }
+        if missing == 0 && self.rpo_gap().is_some() {
+            return "Whether acknowledged writes are missing is unknown.".to_owned();
+        }
         if missing == 0 {
             return self.nothing_missing_sentence();
         }
@@ -256,7 +259,8 @@ impl Report {
             (1, ..) => "1 is not yet recovered".to_owned(),
             _ => format!("{pending} are not yet recovered"),
         };
-        format!("{total}{} stranded{location}; {outcome}.", writes(missing))
+        let others = if self.rpo_gap().is_some() { " More may be missing." } else { "" };
+        format!("{total}{} stranded{location}; {outcome}.{others}", writes(missing))
     }
 }
 

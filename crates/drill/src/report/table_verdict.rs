@@ -53,7 +53,8 @@ impl TableRpo {
 pub(crate) struct TableCriteria<'a> {
     /// The T0 of each step, in order of time.
     pub(crate) starts: &'a [Nanos],
-    /// The times at which faults ended, followed by the start of the healing. Empty for an outage that a monitor observed.
+    /// The times at which faults ended, followed by the start of the healing. A monitor knows only when
+    /// the only copy of a table returned.
     pub(crate) ends: &'a [Nanos],
     /// The table's stored objective.
     pub(crate) objective: TableObjective,

@@ -191,6 +191,7 @@ impl Report {
                 unmeasured.push(text.clone());
             }
         }
+        unmeasured.extend(self.rpo_gap().map(|reason| format!("the RPO, because {reason}")));
         let has_no_status = |trial: &TrialReport| !trial.measures.contains_key(WORKLOAD_STATUS);
         if self.objectives.has_workload && self.trials.iter().any(has_no_status) {
             unmeasured.push("the exit status of the workload".to_owned());
@@ -262,7 +263,8 @@ impl Report {
         let check = |(name, label, limit): (&'static str, &'static str, Option<f64>)| {
             let limit = limit?;
             let values = self.values(name);
-            let is_complete = values.len() == self.trials.len();
+            let is_lower_bound = name == "rpo_ms" && self.rpo_gap().is_some();
+            let is_complete = values.len() == self.trials.len() && !is_lower_bound;
             let worst = values.into_iter().reduce(f64::max);
             // One missing write spans no time, but it is more than an RPO of zero permits.
             let violates_zero = name == "rpo_ms" && limit == 0.0 && missing;

@@ -75,7 +75,10 @@ impl<'a> Flags<'a> {
                 Flags::new(reach, &mut args.cluster_secret_file, args.access_key_file.is_some())
             }
             Command::Verify(args) => Flags::new(reach, &mut args.cluster_secret_file, false),
-            Command::Monitor(args) => Flags::new(reach, &mut args.cluster_secret_file, false),
+            Command::Monitor(args) => Flags {
+                has_endpoint: args.target.has_endpoints(),
+                ..Flags::new(reach, &mut args.cluster_secret_file, false)
+            },
             Command::Drill(args) => match args.access_mut() {
                 Some(access) => {
                     let has_key = access.access_key_file.is_some();

@@ -1,0 +1,195 @@
+"""`meridian monitor` behind HAProxy, which moves the traffic to another region without failing a request.
+
+The regions are a mock of another store, or Meridian's nodes. Everything listens on loopback, and every key is
+a dummy.
+"""
+
+import contextlib
+import json
+import os
+import subprocess
+import time
+
+import pytest
+
+from support.drills.deployment import small_playground
+from support.drills.other_store import REGIONS, OtherStore
+from support.haproxy import Backend, HAProxy
+from support.meridian import until
+
+pytestmark = pytest.mark.requires("haproxy")
+
+HOME, AWAY = REGIONS
+TOKEN = "dummy-token"
+RATE = 10
+PROFILE = f"""[watcher]
+aws_access_key_id = dummy
+aws_secret_access_key = dummy
+aws_session_token = {TOKEN}
+"""
+
+
+class Monitor:
+    """A monitor that signs with the profile `watcher`, and that `held` kills."""
+
+    def __init__(self, program, folder, held, *flags):
+        self.reports = folder / "outages"
+        self.log_file = folder / "monitor.log"
+        (folder / "credentials").write_text(PROFILE)
+        variables = {name: value for name, value in os.environ.items() if "AWS_" not in name}
+        variables["AWS_SHARED_CREDENTIALS_FILE"] = str(folder / "credentials")
+        variables["AWS_CONFIG_FILE"] = str(folder / "no-config")
+        variables["AWS_EC2_METADATA_DISABLED"] = "true"
+        command = [program, "monitor", "--profile", "watcher", "--report", self.reports, "--rate", RATE]
+        command += ["--window", "2s", *flags]
+        with open(self.log_file, "w") as log:
+            self.process = subprocess.Popen(list(map(str, command)), env=variables, stdout=log, stderr=log)
+        held.callback(self.process.wait)
+        held.callback(self.process.kill)
+
+    def log(self):
+        return self.log_file.read_text()
+
+    def wait_for(self, text):
+        def is_logged():
+            assert self.process.poll() is None, self.log()
+            return text in self.log()
+
+        until(f"the monitor prints {text!r}", is_logged, 120)
+
+    def outages(self):
+        return [json.loads(file.read_text()) for file in sorted(self.reports.glob("outage-*/report.json"))]
+
+    def stranding(self):
+        """The reports with missing writes. A busy machine causes others too."""
+        return [report for report in self.outages() if report["trials"][0]["rpo_writes"]]
+
+    def stop(self):
+        self.process.terminate()
+        status = self.process.wait(120)
+        print(self.log())
+        return status
+
+
+def balancer_of(folder, urls):
+    backends = [Backend(region, urls[region], is_backup=region != HOME) for region in REGIONS]
+    return HAProxy(folder, backends)
+
+
+def endpoint_flags(urls):
+    return [f"--endpoint={region}={url}" for region, url in urls.items()]
+
+
+def move_traffic(balancer):
+    balancer.command(f"set server meridian/{HOME} state drain")
+
+
+@contextlib.contextmanager
+def other_store(folder, checks_region):
+    with OtherStore(TOKEN, checks_region) as store, balancer_of(folder, store.urls) as balancer:
+        yield store, balancer, ["--via", balancer.url, *endpoint_flags(store.urls)]
+
+
+def wait_for_writes(store, seconds):
+    enough = store.operations["PutItem"] + seconds * RATE
+    until("the monitor writes", lambda: store.operations["PutItem"] >= enough)
+
+
+@pytest.mark.soak(minutes=1)
+@pytest.mark.parametrize("checks_region", [True, False])
+def test_a_silent_move_reports_the_missing_writes(program, folder, held, checks_region):
+    store, balancer, flags = held.enter_context(other_store(folder, checks_region))
+    store.throttled.update(Scan=1, CreateTable=2, UpdateTable=2, BatchWriteItem=2)
+    monitor = Monitor(program, folder, held, *flags, "--rpo-max", "2s")
+    monitor.wait_for("monitor ready")
+    wait_for_writes(store, 2)
+    store.is_replicating = False
+    stalled = time.monotonic()
+    wait_for_writes(store, 5)
+    move_traffic(balancer)
+    stalled_ms = 1000 * (time.monotonic() - stalled)
+    (report,) = until("the missing writes are reported", monitor.stranding)
+    (trial,) = report["trials"]
+    stranded = [item for region, item in store.backlog if region == AWAY and "v" in item]
+    assert (trial["rpo_writes"], trial["region"], trial["failed"]) == (len(stranded), HOME, 0)
+    assert abs(trial["rpo_ms"] - stalled_ms) < 1000
+    assert (report["verdict"], report["figures"]["rpo_ms"]["kind"]) == ("objective_missed", "measured")
+    monitor.wait_for(f"moved from {HOME} to {AWAY}")
+    store.resume_replication()
+    monitor.wait_for("all were recovered")
+    assert monitor.stop() == 3
+    assert store.items == {HOME: {}, AWAY: {}}
+    assert not {"ListTables", "ProbeTable"} & set(store.operations)
+    assert store.other_requests == {"/health/region"}, "only HAProxy may check health"
+
+
+@pytest.mark.soak(minutes=1)
+def test_a_move_without_missing_writes_is_noticed(program, folder, held):
+    store, balancer, flags = held.enter_context(other_store(folder, checks_region=False))
+    store.active_from = dict.fromkeys(REGIONS, 0)
+    monitor = Monitor(program, folder, held, *flags, "--rpo-max", "0")
+    until("the monitor has found its region", lambda: store.operations["DescribeTable"])
+    move_traffic(balancer)
+    monitor.wait_for(f"moved from {HOME} to {AWAY}")
+    assert monitor.stop() == 0
+    assert "moves: 1" in monitor.log()
+    assert not {"CreateTable", "UpdateTable"} & set(store.operations)
+
+
+@pytest.mark.soak(minutes=1)
+def test_an_rpo_that_cannot_be_read_is_unknown(program, folder, held):
+    store, _, flags = held.enter_context(other_store(folder, checks_region=True))
+    monitor = Monitor(program, folder, held, *flags, "--rpo-max", "1h")
+    monitor.wait_for("monitor ready")
+    wait_for_writes(store, 2)
+    store.throttled.update(BatchGetItem=10**9, PutItem=RATE)
+    monitor.wait_for("Whether acknowledged writes are missing is unknown")
+    assert monitor.stop() == 3
+    report = next(one for one in monitor.outages() if one["figures"]["rpo_ms"]["kind"] == "unknown")
+    assert report["trials"][0]["rpo_ms"] is None
+    assert any("ThrottlingException" in warning for warning in report["warnings"])
+
+
+@pytest.mark.soak(minutes=1)
+def test_a_wrong_setup_is_refused(program, folder, held):
+    store, balancer, flags = held.enter_context(other_store(folder, checks_region=True))
+
+    def error(*flags):
+        monitor = Monitor(program, folder, held, *flags)
+        assert monitor.process.wait(60) == 1, monitor.log()
+        return monitor.log()
+
+    assert "InvalidSignatureException" in error("--via", balancer.url, f"--endpoint=x={store.urls[HOME]}")
+    assert "needs Meridian's admin API" in error(*flags, "--consistency", "bounded")
+    assert "omit --cluster" in error(*flags, "--cluster", folder / "cluster.json")
+    store.active_from = {HOME: 0}
+    store.items[HOME]["order-1"] = {"pk": {"S": "order-1"}}
+    assert "contains items that no monitor wrote" in error(*flags)
+    assert set(store.operations) == {"Scan"}
+
+
+@pytest.mark.soak(minutes=1)
+@pytest.mark.parametrize("has_cluster_file", [True, False])
+def test_a_silent_move_between_nodes(program, folder, held, has_cluster_file, stalled_s=4):
+    layout = ["--regions", ",".join(REGIONS), "--witness", "witness"]
+    cluster = held.enter_context(small_playground(program, folder, 1, *layout))
+    urls = {region: cluster.nodes(region)[0]["endpoint"] for region in REGIONS}
+    balancer = held.enter_context(balancer_of(folder, urls))
+    target = cluster.options if has_cluster_file else endpoint_flags(urls)
+    monitor = Monitor(program, folder, held, "--via", balancer.url, *target, "--rpo-max", "2s")
+    monitor.wait_for("monitor ready")
+    table = cluster.client(urls[HOME]).call("DescribeTable", {"TableName": "meridian-monitor"})["Table"]
+    assert {HOME} | {replica["RegionName"] for replica in table["Replicas"]} == set(REGIONS)
+    before = time.monotonic()
+    cluster.admin("fault", "start", "pause-replication", "--region", HOME, "--for", "5m")
+    time.sleep(stalled_s)
+    move_traffic(balancer)
+    stalled_ms_max = 1000 * (time.monotonic() - before)
+    (report,) = until("the missing writes are reported", monitor.stranding)
+    (trial,) = report["trials"]
+    assert 1000 * (stalled_s - 1) < trial["rpo_ms"] < stalled_ms_max + 1000
+    assert (trial["region"], report["verdict"]) == (HOME, "objective_missed")
+    monitor.wait_for(f"moved from {HOME} to {AWAY}")
+    cluster.admin("fault", "stop")
+    monitor.wait_for("all were recovered")
+    assert monitor.stop() == 3
