@@ -1,5 +1,6 @@
 # The cluster of topology.toml on one machine: three regions of three nodes and two routers, with
 # TLS, access keys and encryption at rest. It requires Docker Engine 26 or later, for `subpath`.
+# Under Podman, use podman-compose: with Docker Compose as its provider, Podman ignores `subpath`.
 # docs/operations/install.md continues from these commands, which you run in this directory:
 #
 #   docker compose run --build --rm render
