@@ -22,11 +22,13 @@ KEPT_BYTES_MAX = 4 << 20
 # A test must never reach the cluster that the developer's shell names.
 for variable in "MERIDIAN_CLUSTER", "MERIDIAN_ADMIN_SECRET_FILE", "MERIDIAN_EXPLICIT_CLUSTER":
     os.environ.pop(variable, None)
-# Nor may it use a role of the machine.
+# Nor may it use a role of the machine, or a profile of the developer, which could call AWS for a key.
 for variable in list(os.environ):
-    if variable.startswith(("AWS_CONTAINER_", "AWS_EC2_METADATA_", "AWS_WEB_IDENTITY_")):
+    if variable.startswith(("AWS_CONTAINER_", "AWS_EC2_METADATA_", "AWS_WEB_IDENTITY_", "AWS_PROFILE")):
         del os.environ[variable]
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+os.environ["AWS_CONFIG_FILE"] = os.devnull
+os.environ["AWS_SHARED_CREDENTIALS_FILE"] = os.devnull
 
 
 @contextlib.contextmanager

@@ -7,15 +7,18 @@ a dummy.
 import contextlib
 import json
 import os
+import signal
+import socket
 import subprocess
 import time
+import urllib.request
 
 import pytest
 
 from support.drills.deployment import small_playground
 from support.drills.other_store import REGIONS, OtherStore
 from support.haproxy import Backend, HAProxy
-from support.meridian import until
+from support.meridian import free_ports, until
 
 pytestmark = pytest.mark.requires("haproxy")
 
@@ -34,6 +37,7 @@ class Monitor:
 
     def __init__(self, program, folder, held, *flags):
         self.reports = folder / "outages"
+        self.address = f"127.0.0.1:{free_ports(1)[0]}"
         self.log_file = folder / "monitor.log"
         (folder / "credentials").write_text(PROFILE)
         variables = {name: value for name, value in os.environ.items() if "AWS_" not in name}
@@ -41,7 +45,7 @@ class Monitor:
         variables["AWS_CONFIG_FILE"] = str(folder / "no-config")
         variables["AWS_EC2_METADATA_DISABLED"] = "true"
         command = [program, "monitor", "--profile", "watcher", "--report", self.reports, "--rate", RATE]
-        command += ["--window", "2s", *flags]
+        command += ["--window", "2s", "--p99-limit", "5s", "--listen", self.address, *flags]
         with open(self.log_file, "w") as log:
             self.process = subprocess.Popen(list(map(str, command)), env=variables, stdout=log, stderr=log)
         held.callback(self.process.wait)
@@ -64,16 +68,31 @@ class Monitor:
         """The reports with missing writes. A busy machine causes others too."""
         return [report for report in self.outages() if report["trials"][0]["rpo_writes"]]
 
-    def stop(self):
+    def stop(self, status):
+        """Checks the exit status. It is 1 instead if a busy machine has just begun another outage."""
+        self.wait_until_recovered()
+        earlier = len(self.outages())
         self.process.terminate()
-        status = self.process.wait(120)
+        self.process.wait(120)
         print(self.log())
-        return status
+        is_open = any(report["trials"][0]["rto_ms"] is None for report in self.outages()[earlier:])
+        assert self.process.returncode == (1 if is_open else status)
+
+    def wait_until_recovered(self):
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+        def is_recovered():
+            with opener.open(f"http://{self.address}/metrics", timeout=30) as response:
+                return "\nmeridian_monitor_outage_open 0" in response.read().decode()
+
+        until("no outage is open", is_recovered, 120)
 
 
-def balancer_of(folder, urls):
+def balancer_of(folder, urls, mode="http"):
     backends = [Backend(region, urls[region], is_backup=region != HOME) for region in REGIONS]
-    return HAProxy(folder, backends)
+    balancer = HAProxy(folder, backends)
+    balancer.configuration = balancer.configuration.replace("mode http", f"mode {mode}")
+    return balancer
 
 
 def endpoint_flags(urls):
@@ -85,8 +104,8 @@ def move_traffic(balancer):
 
 
 @contextlib.contextmanager
-def other_store(folder, checks_region):
-    with OtherStore(TOKEN, checks_region) as store, balancer_of(folder, store.urls) as balancer:
+def other_store(folder, checks_region, mode="http"):
+    with OtherStore(TOKEN, checks_region) as store, balancer_of(folder, store.urls, mode) as balancer:
         yield store, balancer, ["--via", balancer.url, *endpoint_flags(store.urls)]
 
 
@@ -117,21 +136,26 @@ def test_a_silent_move_reports_the_missing_writes(program, folder, held, checks_
     monitor.wait_for(f"moved from {HOME} to {AWAY}")
     store.resume_replication()
     monitor.wait_for("all were recovered")
-    assert monitor.stop() == 3
+    monitor.stop(status=3)
     assert store.items == {HOME: {}, AWAY: {}}
     assert not {"ListTables", "ProbeTable"} & set(store.operations)
     assert store.other_requests == {"/health/region"}, "only HAProxy may check health"
 
 
 @pytest.mark.soak(minutes=1)
-def test_a_move_without_missing_writes_is_noticed(program, folder, held):
-    store, balancer, flags = held.enter_context(other_store(folder, checks_region=False))
+@pytest.mark.parametrize("mode", ["http", "tcp"])
+@pytest.mark.parametrize("checks_region", [True, False])
+def test_a_move_without_missing_writes_is_noticed(program, folder, held, checks_region, mode):
+    """In TCP mode, as with DNS, only new connections reach the new region."""
+    store, balancer, flags = held.enter_context(other_store(folder, checks_region, mode))
     store.active_from = dict.fromkeys(REGIONS, 0)
     monitor = Monitor(program, folder, held, *flags, "--rpo-max", "0")
-    until("the monitor has found its region", lambda: store.operations["DescribeTable"])
+    monitor.wait_for("monitor ready")
+    wait_for_writes(store, 2)
     move_traffic(balancer)
     monitor.wait_for(f"moved from {HOME} to {AWAY}")
-    assert monitor.stop() == 0
+    until("the old region has no connection", lambda: balancer.servers()[HOME]["scur"] == "0")
+    monitor.stop(status=0)
     assert "moves: 1" in monitor.log()
     assert not {"CreateTable", "UpdateTable"} & set(store.operations)
 
@@ -144,10 +168,61 @@ def test_an_rpo_that_cannot_be_read_is_unknown(program, folder, held):
     wait_for_writes(store, 2)
     store.throttled.update(BatchGetItem=10**9, PutItem=RATE)
     monitor.wait_for("Whether acknowledged writes are missing is unknown")
-    assert monitor.stop() == 3
+    monitor.stop(status=3)
     report = next(one for one in monitor.outages() if one["figures"]["rpo_ms"]["kind"] == "unknown")
     assert report["trials"][0]["rpo_ms"] is None
     assert any("ThrottlingException" in warning for warning in report["warnings"])
+
+
+@pytest.mark.soak(minutes=1)
+def test_a_run_without_evidence_says_so(program, folder, held):
+    store, _, flags = held.enter_context(other_store(folder, checks_region=True))
+    store.active_from = dict.fromkeys(REGIONS, 0)
+    monitor = Monitor(program, folder, held, *flags)
+    wait_for_writes(store, 1)
+    monitor.process.send_signal(signal.SIGSTOP)
+    time.sleep(3)
+    monitor.process.send_signal(signal.SIGCONT)
+    monitor.wait_for("measured nothing in that time")
+    monitor.stop(status=0)
+
+    # The run is too short for its failures to be an outage.
+    store.throttled.update(PutItem=10**9)
+    monitor = Monitor(program, folder, held, *flags, "--for", "0")
+    assert monitor.process.wait(60) == 1, monitor.log()
+    assert "no write was acknowledged" in monitor.log()
+
+
+@pytest.mark.soak(minutes=1)
+def test_a_rejected_key_is_read_again(program, folder, held):
+    store, _, flags = held.enter_context(other_store(folder, checks_region=True))
+    store.active_from = dict.fromkeys(REGIONS, 0)
+    monitor = Monitor(program, folder, held, *flags)
+    wait_for_writes(store, 1)
+    (folder / "credentials").write_text(PROFILE.replace(TOKEN, "next-token"))
+    store.token = "next-token"
+    wait_for_writes(store, 4)
+    monitor.stop(status=0)
+    assert store.items == {HOME: {}, AWAY: {}}, "only the new key can delete the items"
+
+
+@pytest.mark.soak(minutes=1)
+def test_endpoints_that_would_hide_missing_writes_are_refused(program, folder, held):
+    store, balancer, _ = held.enter_context(other_store(folder, checks_region=False))
+    store.active_from = dict.fromkeys(REGIONS, 0)
+    # Its port refuses connections.
+    unused = held.enter_context(socket.socket())
+    unused.bind(("127.0.0.1", 0))
+
+    def error(urls):
+        monitor = Monitor(program, folder, held, "--via", balancer.url, *endpoint_flags(urls), "--for", "1s")
+        assert monitor.process.wait(60) == 1, monitor.log()
+        return monitor.log()
+
+    assert f"add --endpoint {AWAY}=URL" in error({HOME: store.urls[HOME]})
+    assert f"{AWAY} leads to region {HOME}" in error({HOME: store.urls[HOME], AWAY: balancer.url})
+    assert "no region responds" in error({HOME: f"http://127.0.0.1:{unused.getsockname()[1]}"})
+    assert not store.operations["PutItem"]
 
 
 @pytest.mark.soak(minutes=1)
@@ -192,4 +267,4 @@ def test_a_silent_move_between_nodes(program, folder, held, has_cluster_file, st
     monitor.wait_for(f"moved from {HOME} to {AWAY}")
     cluster.admin("fault", "stop")
     monitor.wait_for("all were recovered")
-    assert monitor.stop() == 3
+    monitor.stop(status=3)

@@ -5,6 +5,7 @@ region of a signature. It does not verify the signature itself.
 """
 
 import collections
+import contextlib
 import http.server
 import json
 import threading
@@ -24,6 +25,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def log_message(self, *_):
         pass
+
+    def handle(self):
+        with contextlib.suppress(ConnectionError):
+            super().handle()
 
     def do_GET(self):
         self.server.store.other_requests.add(self.path)

@@ -63,6 +63,9 @@ fn operate(store: &mut BTreeMap<String, Value>, target: &str, body: &Value) -> (
     if target.ends_with("ListTables") {
         return (200, json!({ "TableNames": ["meridian-monitor", "orders"] }));
     }
+    if target.ends_with("DescribeTable") {
+        return (200, json!({ "Table": { "TableStatus": "ACTIVE" } }));
+    }
     if target.ends_with("ProbeTable") {
         return (200, json!({ "PartitionCount": 1 }));
     }

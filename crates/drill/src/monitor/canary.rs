@@ -20,11 +20,13 @@ use tokio::time::{sleep, timeout};
 
 use super::MonitorArgs;
 use super::clients::Clients;
+use super::connections::Connections;
 use super::detector::{Detector, Outage};
 use super::ledger::{Ledger, Query, Reader, Resolution};
 use super::lock_file::LockFile;
 use super::metrics::Metrics;
-use super::moves::Moves;
+use super::moves::{Moves, SETTLING_TIME, Serving};
+use crate::cluster::ingress::CONNECTION_AGE_MAX;
 use crate::measure::lag::LagProbe;
 use crate::measure::rpo_rto::{Contents, MS, RecoveryRule};
 use crate::report::{Environment, ms};
@@ -44,6 +46,8 @@ const MARKER_PERIOD: Duration = Duration::from_millis(500);
 const SURVEY_PERIOD: Duration = Duration::from_secs(300);
 /// A request that is later than this shows that the monitor was paused; it is skipped.
 const STALL_THRESHOLD: Nanos = 400 * MS;
+/// A pause of this length causes a warning, because it can hide an outage.
+const LONG_PAUSE: Nanos = 2000 * MS;
 /// Timeout for deleting the keys at the end.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before the deletion of keys continues after throttling.
@@ -63,7 +67,7 @@ struct Shared {
     regions: Vec<String>,
     /// Whether the table has an RPO limit. The router may then resend writes, so only reads show that it has moved.
     is_bounded: bool,
-    router: Arc<Client>,
+    router: Connections,
     metrics: Metrics,
     state: Mutex<State>,
     /// Wakes the router's reader, which must see what clients find right after a failover.
@@ -128,7 +132,7 @@ impl Canary {
             table: args.table.clone(),
             is_bounded: args.consistency.limit().is_some(),
             regions: cluster.regions.iter().map(|region| region.name.clone()).collect(),
-            router: Arc::new(ingress),
+            router: Connections::new(ingress),
             metrics: metrics.clone(),
             state: Mutex::new(State {
                 ledger,
@@ -138,16 +142,20 @@ impl Canary {
             moved: Notify::new(),
         });
         let mut tasks = JoinSet::new();
-        tasks.spawn(shared.clone().read(Reader::Router, vec![shared.router.clone()]));
+        tasks.spawn(shared.clone().read_router());
         let mut marker_readers = Vec::new();
         for (position, region) in cluster.regions.iter().enumerate() {
             let readers = clients.of_region(region, CALL_TIMEOUT)?.into_iter().map(Arc::new);
-            tasks.spawn(shared.clone().read(Reader::Region(position), readers.collect()));
+            tasks.spawn(shared.clone().read_region(position, readers.collect()));
             marker_readers.push(clients.of_region(region, CALL_TIMEOUT)?);
         }
         tasks.spawn(shared.clone().survey(cluster.clone()));
         tasks.spawn(clients.routers.clone().follow_health());
-        let writer = clients.of_ingress(CALL_TIMEOUT)?;
+        let mut writer = clients.of_ingress(CALL_TIMEOUT)?;
+        if clients.routers.is_balanced() {
+            tasks.spawn(shared.router.clone().keep_renewing(clients.clone(), args.table.clone()));
+            writer = writer.with_connection_age_max(CONNECTION_AGE_MAX);
+        }
         let lag =
             LagProbe::start_with_id(clock, marker_readers, writer, &args.table, id, MARKER_PERIOD)?;
         let (stop, stopped) = watch::channel(None);
@@ -159,6 +167,11 @@ impl Canary {
     /// The cluster as it was last surveyed outside an outage.
     pub(super) fn environment(&self) -> Environment {
         self.shared.lock().environment.clone()
+    }
+
+    /// Whether any write has been acknowledged.
+    pub(super) fn has_written(&self) -> bool {
+        self.shared.lock().ledger.last_acknowledged.is_some()
     }
 
     /// Updates the gauges and returns the changes since the previous poll.
@@ -194,7 +207,7 @@ impl Canary {
         self.lag.stop();
         // A panic of the task has been printed, and the reports are still worth writing.
         let _ = (&mut self.sender).await;
-        self.shared.verify_writes(Reader::Router, &self.shared.router).await;
+        self.shared.verify_writes(Reader::Router, &self.shared.router.client()).await;
         self.moves = (&mut self.move_counter).await.unwrap_or_default();
         self.tasks.abort_all();
     }
@@ -214,7 +227,7 @@ impl Canary {
         let is_abandoned = |key: &Key| matches!(key, Key::Hot { client, .. } if files.iter().any(|file| file.id == *client));
         let marker = self.lag.key.trim_end_matches(char::is_numeric);
         let delete = async {
-            let items = items::scan(&self.shared.router, &self.shared.table).await?;
+            let items = items::scan(&self.shared.router.client(), &self.shared.table).await?;
             let keys = items.into_keys().filter(is_abandoned).map(|key| key.to_string());
             let markers = files.iter().map(|file| format!("{marker}{}", file.id));
             self.delete(keys.chain(markers).collect()).await
@@ -247,7 +260,8 @@ impl Canary {
             let mut rest = json!({ &self.shared.table: batch });
             loop {
                 let request = json!({ "RequestItems": rest });
-                let outcome = self.shared.router.call(Operation::BatchWriteItem, &request).await;
+                let client = self.shared.router.client();
+                let outcome = client.call(Operation::BatchWriteItem, &request).await;
                 if !outcome.error_code().is_some_and(is_throttling) {
                     rest = outcome.checked(Operation::BatchWriteItem)?["UnprocessedItems"].clone();
                 }
@@ -288,14 +302,23 @@ impl Shared {
     ) {
         let mut requests = JoinSet::new();
         let mut pacer = Pacer::new(self.clock, requests_per_s);
-        for is_write in [true, false].into_iter().cycle() {
+        for number in 0u64.. {
+            let is_write = number % 2 == 0;
             let mut intended = tokio::select! {
-            intended = pacer.tick() => intended,
-            _ = stopped.changed() => break,
+                intended = pacer.tick() => intended,
+                // Even the shortest run sends a write.
+                _ = stopped.changed(), if number > 0 => break,
             };
             let mut state = self.lock();
             let now = self.clock.now();
+            if now > intended + LONG_PAUSE {
+                meridian_client::stderr::line(format!(
+                    "warning: the monitor itself was paused for {:.0} ms, and measured nothing in that time",
+                    ms(now - intended)
+                ));
+            }
             if now > intended + STALL_THRESHOLD {
+                state.ledger.begin_epoch();
                 state.detector.record_pause(intended, now);
                 pacer.restart(now);
                 intended = now;
@@ -325,7 +348,7 @@ impl Shared {
     ) {
         let pending = PendingCall { client: 0, key, request, intended, started: self.clock.now() };
         let call = Call { table: &self.table, key, item_bytes: 0 };
-        let result = items::perform(&self.router, &call, request, &self.regions).await;
+        let result = items::perform(&self.router.client(), &call, request, &self.regions).await;
         let mut state = self.lock();
         let mut record = pending.complete(result, self.clock.now());
         self.metrics.request(&record);
@@ -351,13 +374,12 @@ impl Shared {
     /// Reports each change of the serving region until the monitor stops, and returns their number.
     async fn count_moves(self: Arc<Self>, mut stopped: watch::Receiver<Option<Nanos>>) -> u64 {
         let mut moves = Moves::default();
-        let mut is_named = true;
+        let mut serving = Serving::Unsettled;
         loop {
-            let is_last = timeout(Moves::period(is_named), stopped.changed()).await.is_ok();
-            let region = self.lock().detector.region();
-            let named = region.map(|index| self.regions[usize::from(index)].as_str());
-            is_named = named.is_some();
-            if let Some(sentence) = moves.sample(named, &self.router, &self.table).await {
+            let is_last = timeout(serving.period(), stopped.changed()).await.is_ok();
+            serving = self.serving(is_last);
+            let client = self.router.client();
+            if let Some(sentence) = moves.sample(&serving, &client, &self.table).await {
                 let date = humantime::format_rfc3339_seconds(SystemTime::now());
                 meridian_client::stderr::line(format!("move {date}: {sentence}"));
                 self.metrics.add("meridian_monitor_moves_total", 1);
@@ -368,35 +390,47 @@ impl Shared {
         }
     }
 
-    /// Reads through one of the clients, and changes to the next when it fails.
-    async fn read(self: Arc<Self>, reader: Reader, clients: Vec<Arc<Client>>) {
+    /// The last sample does not wait for a move to settle.
+    fn serving(&self, is_last: bool) -> Serving<'_> {
+        let mut state = self.lock();
+        let has_settled = is_last || state.detector.has_settled(self.clock.now(), SETTLING_TIME);
+        match state.detector.region() {
+            Some(index) if has_settled => Serving::Region(&self.regions[usize::from(index)]),
+            None if state.ledger.last_acknowledged.is_some() => Serving::Unnamed,
+            Some(_) | None => Serving::Unsettled,
+        }
+    }
+
+    async fn read_router(self: Arc<Self>) {
+        loop {
+            self.verify_writes(Reader::Router, &self.router.client()).await;
+            // The end of the period and a move both begin the next round.
+            let _ = timeout(READ_PERIOD, self.moved.notified()).await;
+        }
+    }
+
+    /// Reads through one of the region's clients, and changes to the next when it fails.
+    async fn read_region(self: Arc<Self>, position: usize, clients: Vec<Arc<Client>>) {
         let mut failures = 0;
         for client in clients.iter().cycle() {
             loop {
-                failures = if self.verify_writes(reader, client).await { 0 } else { failures + 1 };
-                match reader {
-                    Reader::Router => drop(timeout(READ_PERIOD, self.moved.notified()).await),
-                    Reader::Region(position) => {
-                        let now = self.clock.now();
-                        if failures == 0 {
-                            self.lock().detector.record_region_response(position, now);
-                        } else {
-                            self.lock().detector.record_region_failure(
-                                position,
-                                clients.len(),
-                                now,
-                            );
-                        }
-                        let up = f64::from(failures < clients.len());
-                        self.metrics.set_for_region(
-                            "meridian_monitor_region_up",
-                            &self.regions[position],
-                            up,
-                        );
-                        sleep(READ_PERIOD).await;
-                    }
+                let has_responded = self.verify_writes(Reader::Region(position), client).await;
+                let now = self.clock.now();
+                if has_responded {
+                    failures = 0;
+                    self.lock().detector.record_region_response(position, now);
+                } else {
+                    failures += 1;
+                    self.lock().detector.record_region_failure(position, clients.len(), now);
                 }
-                if failures > 0 {
+                let up = f64::from(failures < clients.len());
+                self.metrics.set_for_region(
+                    "meridian_monitor_region_up",
+                    &self.regions[position],
+                    up,
+                );
+                sleep(READ_PERIOD).await;
+                if !has_responded {
                     break;
                 }
             }

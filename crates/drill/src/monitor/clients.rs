@@ -12,11 +12,16 @@ use meridian_client::cluster_file::{Cluster, Region};
 use meridian_client::dynamo::{
     Client, INVALID_SIGNATURE, Operation, RegionalSigner, is_refusal, is_throttling,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::routers::Routers;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A GetItem or DeleteItem of a key that nobody writes.
+pub(super) fn probe_request(table: &str) -> Value {
+    json!({ "TableName": table, "Key": { "pk": { "S": "probe" } } })
+}
 
 #[derive(Clone)]
 pub(super) struct Clients {
@@ -92,7 +97,7 @@ impl Clients {
             let client = self.routers.client(PROBE_TIMEOUT)?;
             clients.push(self.configure(client, self.signer.for_region(&region.name)));
         }
-        let get = json!({ "TableName": table, "Key": { "pk": { "S": "probe" } } });
+        let get = probe_request(table);
         let calls = clients.iter().map(|client| client.call(Operation::GetItem, &get));
         let outcomes = join_all(calls).await;
         let rejected = outcomes.iter().filter(|it| it.error_code() == Some(INVALID_SIGNATURE));

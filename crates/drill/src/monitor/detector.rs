@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::ledger::{MissingWrites, UntrackedWrites};
 use super::regions::RegionWatch;
+use crate::measure::client_moves::settled_at;
 use crate::measure::rpo_rto::{MS, RecoveryRule, SECOND, recovery};
 use crate::workload::record::{CallStatus, Nanos, Record};
 
@@ -128,6 +129,14 @@ impl Detector {
     /// The region that serves the clients, once one has responded.
     pub(super) fn region(&self) -> Option<u8> {
         self.region
+    }
+
+    /// Whether that region has responded in the last `quiet`, and no other has.
+    pub(super) fn has_settled(&mut self, now: Nanos, quiet: Nanos) -> bool {
+        let from = now.saturating_sub(quiet);
+        let records = self.records.make_contiguous();
+        let recent = &records[records.partition_point(|record| record.ended < from)..];
+        settled_at(recent, from..=now, now - from, |region| Some(region) == self.region).is_some()
     }
 
     pub(super) fn record_region_response(&mut self, region: usize, now: Nanos) {

@@ -10,6 +10,7 @@
 //! - A write is lost only if every region responded without it.
 //! - A load balancer can move the clients without a handover and without any sign. Behind one, reads of the load check
 //!   the latest writes, and a write is missing however young it is.
+//! - A write that some region may lack is tracked until later writes have been acknowledged, however long that takes.
 //! - If writes that are no longer tracked may be missing too, [`MissingWrites::is_partial`] says so.
 //!
 //! Tested by `monitor/tests.rs`.
@@ -24,11 +25,11 @@ use crate::workload::record::{CallStatus, Key, Nanos, Record, Write};
 pub(super) const KEYS_MAX: u16 = 4096;
 /// The maximum number of keys that wait for replication. The other keys are reserved for writes after a failover.
 const WAITING_MAX: usize = 2048;
-/// Age from which a write no longer waits for every region.
+/// A write no longer waits for every region once another has been acknowledged this much later.
 const REPLICATION_TIMEOUT: Nanos = 10 * SECOND;
 /// Behind a load balancer, a write waits for a region that responds but lags until this many have followed it.
 const LAGGING_WRITES_MAX: u32 = 1024;
-/// Two writes that were acknowledged within this time may be consecutive, at the lowest rate.
+/// Writes that were acknowledged within this time may be replicated, and their keys freed, in any order.
 const ADJACENT_WITHIN: Nanos = 2 * SECOND;
 /// Outside an outage, a write younger than this may still be in transit during a router's planned move.
 const TRANSIT_TIME: Nanos = SECOND;
@@ -81,6 +82,8 @@ pub(super) struct Query {
 
 struct Entry {
     record: Record,
+    /// When the previous write was acknowledged.
+    previous_acknowledged: Option<Nanos>,
     /// What each region last returned for the key; absent if it was not read or does not respond.
     contents: Vec<Option<Option<Write>>>,
     /// The epoch in which the router returned the write.
@@ -96,6 +99,7 @@ struct Entry {
 pub(super) struct Ledger {
     client: u16,
     sequence: u32,
+    pub(super) last_acknowledged: Option<Nanos>,
     /// Keys in use; without an entry while the write is in flight or in quarantine.
     slots: BTreeMap<u16, Option<Entry>>,
     slots_used: u16,
@@ -159,6 +163,10 @@ impl Ledger {
     pub(super) fn record_completion(&mut self, record: &Record) {
         let Key::Hot { slot, .. } = record.key else { return };
         let Some(write) = record.write() else { return };
+        let previous_acknowledged = self.last_acknowledged;
+        if record.is_served() {
+            self.last_acknowledged = Some(record.ended);
+        }
         if record.status == CallStatus::Unknown {
             match self.unknown.back_mut() {
                 Some(run) if run.end().wrapping_add(1) == write.sequence => {
@@ -186,6 +194,7 @@ impl Ledger {
             let contents = vec![None; self.responding.len()];
             let entry = Entry {
                 record: *record,
+                previous_acknowledged,
                 contents,
                 confirmed: None,
                 missing: false,
@@ -215,12 +224,13 @@ impl Ledger {
     }
 
     /// The query for the next read of the load, if a write awaits a check. It takes the write before the latest, because
-    /// the latest may already be one of the new region.
+    /// the latest may already be one of the new region. While no key is free, it keeps taking the last tracked write.
     pub(super) fn spot_check(&mut self) -> Option<Query> {
-        if self.unchecked.len() < 2 {
-            return None;
-        }
-        let (slot, write) = self.unchecked.pop_front()?;
+        let (slot, write) = match self.unchecked.len() {
+            2.. => self.unchecked.pop_front()?,
+            _ if self.untracked.count > 0 => *self.unchecked.front()?,
+            _ => return None,
+        };
         let keys = BTreeSet::from([self.key(slot)]);
         Some(Query { reader: Reader::Router, epoch: self.epoch, writes: vec![(slot, write)], keys })
     }
@@ -283,12 +293,13 @@ impl Ledger {
                 }
             }
         }
-        self.free_resolved_keys(now);
+        self.free_resolved_keys();
         missing
     }
 
     /// Frees the keys whose writes are replicated or have a known outcome.
-    fn free_resolved_keys(&mut self, now: Nanos) {
+    fn free_resolved_keys(&mut self) {
+        let last_acknowledged = self.last_acknowledged;
         let Ledger {
             slots, responding, unverified_until, sequence, epoch, unknown, resolved, ..
         } = self;
@@ -300,7 +311,7 @@ impl Ledger {
                 (0..responding.len()).all(|region| !responding[region] || shown(&region));
             let confirmed = entry.confirmed == Some(*epoch);
             if !entry.missing {
-                let is_old = now > entry.record.ended + REPLICATION_TIMEOUT;
+                let is_old = last_acknowledged > Some(entry.record.ended + REPLICATION_TIMEOUT);
                 let followers =
                     entry.record.write().map_or(0, |it| sequence.wrapping_sub(it.sequence));
                 let may_pass_over =
@@ -349,13 +360,14 @@ impl Entry {
     /// Whether a region that lacks this write may also lack the previous one, which is no longer tracked. If no region
     /// is known to lack it, any may.
     fn follows_unverified(&self, unverified_until: &[Option<Nanos>]) -> bool {
+        let Some(previous) = self.previous_acknowledged else { return false };
         let lacks = |region: &usize| self.is_visible_in(*region) == Some(false);
         let mut suspects = Vec::from_iter((0..self.contents.len()).filter(lacks));
         if suspects.is_empty() {
             suspects.extend(0..self.contents.len());
         }
         let mut times = suspects.into_iter().filter_map(|region| unverified_until[region]);
-        times.any(|until| self.record.ended <= until + ADJACENT_WITHIN)
+        times.any(|until| previous <= until + ADJACENT_WITHIN)
     }
 
     fn is_absent_everywhere(&self) -> bool {

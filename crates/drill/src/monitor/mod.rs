@@ -5,8 +5,8 @@
 //! `routers` chooses the router, `regions` notices a silent region, `failover` names the lost one, and `cause`
 //! recognizes drills and planned moves.
 //! `tables` probes the application tables during an outage, and `runs` stores it in the cluster.
-//! `target` reads the endpoints from the flags, `clients` signs for them, `setup` and `creation` prepare the table, and
-//! `moves` reports each change of the serving region.
+//! `target` reads the endpoints from the flags, `clients` signs for them, `connections` follows a change in DNS, `setup` and
+//! `creation` prepare the table, and `moves` reports each change of the serving region.
 //!
 //! # Invariants
 //!
@@ -14,13 +14,14 @@
 //!   history of runs and, with `--consistency`, its own table.
 //! - With `--endpoint`, it uses only operations of DynamoDB, and depends on no header of Meridian.
 //! - Memory and the table are bounded however long it runs.
-//! - The exit status is that of the worst report.
+//! - The exit status is that of the worst report. A run without an acknowledged write does not pass.
 //!
 //! Tested by `monitor/tests.rs` against scripted endpoints, and beside each part.
 
 mod canary;
 mod cause;
 mod clients;
+mod connections;
 mod creation;
 mod detector;
 mod failover;
@@ -226,6 +227,12 @@ async fn watch(
     canary.stop().await;
     reports.record(canary.poll(PollKind::Final), &canary).await;
     reports.moves = canary.moves;
+    if !canary.has_written() {
+        meridian_client::stderr::line(
+            "error: no write was acknowledged, so the monitor measured nothing; check that its key may use PutItem",
+        );
+        reports.verdict = Verdict::Failed;
+    }
     tokio::join!(canary.delete_keys(), runs.finish());
     reports
 }

@@ -1,16 +1,40 @@
 //! Notices that another region serves the monitor's requests, even if none has failed and no write is missing.
+//! Responses that name their region are judged as in a drill, by `measure::client_moves`.
 //!
-//! Tested below.
+//! Tested below, and by `monitor/tests.rs`.
 
 use std::time::Duration;
 
 use meridian_client::dynamo::{Client, Operation, Outcome, is_refusal};
 use serde_json::{Value, json};
 
+use crate::measure::rpo_rto::SECOND;
+use crate::workload::record::Nanos;
+
 /// Interval between samples of the region that responses name.
-const SAMPLE_PERIOD: Duration = Duration::from_secs(1);
+const SAMPLE_PERIOD: Duration = Duration::from_millis(100);
 /// The interval if they name none. It is longer because each DescribeTable adds an entry to an audit log.
 const DESCRIBE_PERIOD: Duration = Duration::from_secs(5);
+/// A move is complete when only the new region has responded for this long.
+pub(super) const SETTLING_TIME: Nanos = SECOND;
+
+/// What the responses to the load say about the region that serves it.
+pub(super) enum Serving<'a> {
+    Region(&'a str),
+    /// There are no responses, or they come from several regions.
+    Unsettled,
+    Unnamed,
+}
+
+impl Serving<'_> {
+    /// The time until the next sample.
+    pub(super) fn period(&self) -> Duration {
+        match self {
+            Serving::Region(_) | Serving::Unsettled => SAMPLE_PERIOD,
+            Serving::Unnamed => DESCRIBE_PERIOD,
+        }
+    }
+}
 
 /// Samples the region that serves the load.
 #[derive(Debug, Default)]
@@ -22,20 +46,17 @@ pub(super) struct Moves {
 }
 
 impl Moves {
-    pub(super) fn period(is_named: bool) -> Duration {
-        if is_named { SAMPLE_PERIOD } else { DESCRIBE_PERIOD }
-    }
-
-    /// Takes a sample. `named` is the region that responses name. Returns a sentence if the traffic has moved.
+    /// Takes a sample. Returns a sentence if the traffic has moved.
     pub(super) async fn sample(
         &mut self,
-        named: Option<&str>,
+        serving: &Serving<'_>,
         client: &Client,
         table: &str,
     ) -> Option<String> {
-        let region = match named {
-            Some(region) => region.to_owned(),
-            None => self.described_region(client, table).await?,
+        let region = match serving {
+            Serving::Region(region) => (*region).to_owned(),
+            Serving::Unsettled => return None,
+            Serving::Unnamed => self.described_region(client, table).await?,
         };
         self.record(region)
     }
@@ -75,7 +96,7 @@ impl Moves {
 }
 
 /// Each replica of a global table has an ARN in its own region.
-fn region_of_table(response: &Value) -> Option<&str> {
+pub(super) fn region_of_table(response: &Value) -> Option<&str> {
     response["Table"]["TableArn"].as_str()?.split(':').nth(3).filter(|region| !region.is_empty())
 }
 

@@ -30,6 +30,7 @@ use super::ledger::Resolution;
 use super::runs::RunStore;
 use super::tables::{Inventory, OutageTables};
 use crate::cluster::admin::Admin;
+use crate::measure::client_moves::{Response, responses};
 use crate::measure::lag;
 use crate::measure::rpo_rto::{MS, SECOND, percentile};
 use crate::report::{Objectives, Report, Trial, TrialReport, Verdict, buckets, ms};
@@ -311,10 +312,6 @@ impl Reports {
         }
     }
 
-    fn region(&self, record: &Record) -> Option<&str> {
-        Some(&self.cluster.regions.get(usize::from(record.region?))?.name)
-    }
-
     fn trial(&self, outage: &Outage, canary: &Canary) -> TrialReport {
         let t0 = outage.t0;
         let acknowledged = || outage.missing.iter().map(|write| write.ended);
@@ -377,14 +374,13 @@ impl Reports {
             });
             return moves.filter(|mark| mark.0 > -1.0).collect();
         }
-        let served = outage.records.iter().filter(|record| record.is_served());
-        let mut regions: Vec<_> =
-            served.filter_map(|record| Some((record.ended, self.region(record)?))).collect();
-        regions.dedup_by_key(|response| response.1);
-        let mark = |(time, region): &(Nanos, &str)| {
-            (seconds(*time, outage.t0), format!("first response from {region}"))
+        let mut changes = Vec::from_iter(responses(&outage.records, 0..=Nanos::MAX));
+        changes.dedup_by_key(|response| response.region);
+        let mark = |response: &Response| {
+            let region = &self.cluster.regions[usize::from(response.region)].name;
+            (seconds(response.time, outage.t0), format!("first response from {region}"))
         };
-        regions.iter().skip(1).map(mark).collect()
+        changes.iter().skip(1).map(mark).collect()
     }
 
     fn warnings(&self, outage: &Outage, canary: &Canary) -> Vec<String> {

@@ -4,6 +4,8 @@
 //!
 //! - A table with items of an application is refused before anything is changed.
 //! - The monitor does not start unless it can both write and verify its writes.
+//! - With `--endpoint`, each endpoint belongs to its region, and no replica is omitted. Otherwise a write would count as
+//!   replicated before it has reached the region to which the traffic moves.
 //!
 //! Tested by `tests/operations/drills/test_monitor_balanced.py`.
 
@@ -12,10 +14,12 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use meridian_client::cluster_file::{Cluster, Region};
 use meridian_client::dynamo::{Client, Operation, Outcome, is_refusal, is_throttling};
+use meridian_client::json::list;
 use serde_json::{Value, json};
 
-use super::clients::Clients;
+use super::clients::{Clients, probe_request};
 use super::creation::{GlobalTable, Replica};
+use super::moves::region_of_table;
 use crate::cli::consistency::ConsistencyArgs;
 use crate::measure::lag;
 use crate::workload::{items, rpo_limit, strong, table};
@@ -49,6 +53,13 @@ pub(super) async fn prepare(
         }
     }
     let silent = silent.join(", ");
+    if !has_admin {
+        ensure!(
+            !replicas.is_empty() || !lacking.is_empty(),
+            "no region responds: {silent}; check the URLs of --endpoint"
+        );
+        check_endpoints(&cluster.regions, &replicas, name).await?;
+    }
     if let Some(holder) = replicas.first().filter(|_| consistency.is_given()) {
         check_mode(&holder.client, name, consistency).await?;
     }
@@ -66,23 +77,60 @@ pub(super) async fn prepare(
         let table = GlobalTable { name, consistency, needs_stream: !has_admin };
         let created = table.create(&replicas[0], &replicas[1..]).await;
         created.with_context(|| format!("cannot create table {name} in every region"))?;
+        if !has_admin {
+            check_endpoints(&cluster.regions, &replicas, name).await?;
+        }
     }
     if has_admin && consistency.is_given() && !consistency.is_strong() {
         rpo_limit::set(cluster, name, consistency.limit()).await?;
     }
     if !silent.is_empty() {
-        meridian_client::stderr::line(format!("warning: no response from {silent}"));
+        meridian_client::stderr::line(format!(
+            "warning: no response from {silent}; the monitor reports the loss of a region only after it has responded"
+        ));
     }
     Ok(())
 }
 
+/// Compares the regions of `--endpoint` with each replica's description of the table.
+async fn check_endpoints(
+    regions: &[Region],
+    replicas: &[Replica<'_>],
+    name: &str,
+) -> anyhow::Result<()> {
+    let request = json!({ "TableName": name });
+    for Replica { region, client } in replicas {
+        let outcome = call_while(client, Operation::DescribeTable, &request, has_failed).await;
+        let response = outcome
+            .checked(Operation::DescribeTable)
+            .with_context(|| format!("cannot list the replicas of table {name} in {region}"))?;
+        if let Some(actual) = region_of_table(&response) {
+            ensure!(
+                actual == *region,
+                "the endpoint of {region} leads to region {actual}; correct its name or its URL in --endpoint"
+            );
+        }
+        let described = list(&response["Table"], "Replicas");
+        for other in described.iter().filter_map(|replica| replica["RegionName"].as_str()) {
+            ensure!(
+                regions.iter().any(|region| region.name == other),
+                "table {name} has a replica in {other}, so the monitor must check which writes arrive there; \
+                 add --endpoint {other}=URL"
+            );
+        }
+    }
+    Ok(())
+}
+
+fn has_failed(outcome: &Outcome) -> bool {
+    !matches!(outcome, Outcome::Ok(_))
+}
+
 /// Returns when the routers or the load balancer serve the table. The requests leave no item.
 pub(super) async fn check_ingress(client: &Client, name: &str) -> anyhow::Result<()> {
-    let key = json!({ "pk": { "S": "probe" } });
-    let delete = json!({ "TableName": name, "Key": key });
-    let read = json!({ "RequestItems": { name: { "Keys": [key] } } });
+    let delete = probe_request(name);
+    let read = json!({ "RequestItems": { name: { "Keys": [delete["Key"]] } } });
     for (operation, body) in [(Operation::DeleteItem, delete), (Operation::BatchGetItem, read)] {
-        let has_failed = |outcome: &Outcome| !matches!(outcome, Outcome::Ok(_));
         let outcome = call_while(client, operation, &body, has_failed).await;
         let is_invalid = outcome.error_code() == Some("ValidationException");
         let result = outcome.checked(operation);

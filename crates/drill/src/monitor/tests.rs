@@ -391,6 +391,67 @@ fn a_silent_move_finds_every_missing_write_or_admits_that_there_may_be_more() {
     assert!(move_to_lagging_region(70, true).is_partial);
 }
 
+/// Only the first of two regions responds. It acknowledges a write in each of these seconds, and the clients find the
+/// second region empty at `moved_s`.
+fn move_to_silent_region(written_s: &[u64], moved_s: u64) -> MissingWrites {
+    let mut ledger = Ledger::new(7, 2);
+    let mut regions = [Contents::new(), Contents::new()];
+    for second in 0..moved_s {
+        let now = second * SECOND;
+        let is_up = written_s.contains(&second);
+        if is_up {
+            write_unnamed(&mut ledger, &mut regions[..1], now);
+        }
+        let stored = Some(&regions[0]).filter(|_| is_up);
+        round(&mut ledger, Reader::Router, stored, now);
+        round(&mut ledger, Reader::Region(0), stored, now);
+        round(&mut ledger, Reader::Region(1), None, now);
+    }
+    round(&mut ledger, Reader::Router, Some(&regions[1]), moved_s * SECOND)
+}
+
+#[test]
+fn a_long_outage_of_every_region_does_not_hide_missing_writes() {
+    let missing = move_to_silent_region(&[0, 1, 2], 60);
+    assert_eq!((missing.writes.len(), missing.is_partial), (3, false));
+}
+
+#[test]
+fn an_earlier_outage_does_not_hide_that_older_writes_may_be_missing() {
+    let missing = move_to_silent_region(&[0, 1, 30, 31], 32);
+    assert_eq!((missing.writes.len(), missing.is_partial), (2, true));
+}
+
+#[test]
+fn reads_of_the_load_notice_a_silent_move_while_no_key_is_free() {
+    let mut ledger = Ledger::new(7, 2);
+    let mut regions = [Contents::new(), Contents::new()];
+    for now in 0..2100 {
+        write_unnamed(&mut ledger, &mut regions[..1], now);
+        ledger.spot_check();
+    }
+    let query = ledger.spot_check().unwrap();
+    assert_eq!(check(&mut ledger, &query, Some(&regions[1]), SECOND).writes.len(), 1);
+}
+
+#[test]
+fn a_gradual_move_settles_only_when_the_old_region_is_quiet() {
+    let mut detector =
+        Detector::new(RecoveryRule { window: SECOND, latency_max: 500 * MS, calls: 40 });
+    let mut settled = Vec::new();
+    for now in (100..8000).step_by(100) {
+        let has_moved = now > 5000 || (now > 2000 && now % 500 != 0);
+        let region = Some(u8::from(has_moved));
+        detector
+            .record_completion(&Record { region, ..record(now * MS, now * MS, CallStatus::Ok) });
+        if detector.has_settled(now * MS, SECOND) {
+            settled.push((now, region));
+        }
+    }
+    settled.dedup_by_key(|sample| sample.1);
+    assert_eq!(settled, [(100, Some(0)), (6000, Some(1))]);
+}
+
 #[test]
 fn a_write_is_stranded_in_the_only_region_that_has_it() {
     let mut ledger = Ledger::new(7, 2);
