@@ -49,7 +49,6 @@ async fn a_kept_connection_that_was_closed_is_replaced() {
     assert_eq!(endpoint.call(Request::default(), TIME).await.unwrap().body(), "{}");
 }
 
-#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn an_old_connection_is_not_used_again() {
     for (age_max, is_used) in [(Duration::from_secs(3600), true), (Duration::ZERO, false)] {
@@ -60,6 +59,7 @@ async fn an_old_connection_is_not_used_again() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn who_does_not_take_the_connection_got_no_request() {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
