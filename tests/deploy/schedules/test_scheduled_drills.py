@@ -4,6 +4,7 @@ The layouts run from their rendered files, with TLS and access keys, on loopback
 addresses are replaced. `test_playbook_drill.py` runs the unit under systemd itself.
 """
 
+import datetime
 import json
 import re
 import shutil
@@ -27,6 +28,8 @@ LAYOUTS = ["three-regions", "witness", "standby"]
 SHORT = ["--trials", "1", *LIGHT, "--p99-limit", "5s"]
 # A table that exists only in the region that is evacuated.
 LEASES = "leases"
+# A request can fail this long before or after the timeout of a probe that had the same cause.
+STARVATION_MARGIN_S = 2
 ISOLATION = """
 [[step]]
 fault = "isolate"
@@ -125,6 +128,12 @@ class Deployment:
         arguments = re.search(r"args:\n((?: +- .*\n)+)", manifest)[1]
         return [word.strip('"') for word in re.findall(r"- (.*)", arguments)]
 
+    def probe_timeouts(self):
+        """The times at which a node was too slow for a router's probe, in seconds since the Unix epoch."""
+        lines = [line for log in self.folder.glob("127.*.log") for line in log.read_text().splitlines()]
+        stamps = [json.loads(line)["timestamp"] for line in lines if "probe timed out" in line]
+        return [datetime.datetime.fromisoformat(stamp.replace("Z", "+00:00")).timestamp() for stamp in stamps]
+
     def launch(self, words):
         """Starts a drill with nothing but its key in the environment, and without a shell."""
         environment = {
@@ -157,8 +166,11 @@ def expect_harmless_evacuation(deployment, words):
     (report,) = deployment.folder.glob("**/state/report/report.json")
     outcomes = {table["table"]: table["outcome"] for table in json.loads(report.read_text())["tables"]}
     assert {outcomes[TABLE], outcomes[LEASES]} <= {"unaffected", "recovered"}, outcomes
-    # On a busy machine, a router fails the requests of a node whose probe times out.
-    assert [error for error in orders.errors + leases.errors if not error.startswith("50")] == []
+    # An evacuation only delays requests. If a busy machine makes them time out, probes time out too.
+    starved = deployment.probe_timeouts()
+    for sent, failed, error in orders.timed_errors + leases.timed_errors:
+        is_explained = any(sent - STARVATION_MARGIN_S < at < failed + STARVATION_MARGIN_S for at in starved)
+        assert is_explained, f"a write failed after {failed - sent:.1f} s while every node responded: {error}"
     cluster.expect_state(before)
 
 

@@ -100,6 +100,8 @@ class Load:
         # The times of those writes that completed promptly.
         self.prompt: list[float] = []
         self.errors: list[str] = []
+        # Each error with the times at which its write was sent and failed, in seconds since the Unix epoch.
+        self.timed_errors: list[tuple[float, float, str]] = []
         self.stopped = threading.Event()
         self.thread = threading.Thread(target=self.run, daemon=True)
 
@@ -135,6 +137,8 @@ class Load:
                 self.prompt.append(ended)
         except (Failed, OSError) as error:
             self.errors.append(str(error))
+            now = time.time()
+            self.timed_errors.append((now - (time.monotonic() - sent), now, str(error)))
 
     def wait_for_writes(self, seconds: float) -> None:
         """Waits until as many more writes have succeeded as are sent in that time."""
