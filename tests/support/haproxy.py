@@ -21,7 +21,7 @@ listen meridian
     bind {address}:{port}
     option httpchk GET {path}
     option redispatch
-    default-server check inter 500ms fall 2 rise 2 on-marked-down shutdown-sessions{options}
+    default-server check inter 500ms fall 2 rise 2{options}
 """
 
 
@@ -52,11 +52,23 @@ class HAProxy:
     `path` is the health check: `/health/region` for nodes, and `/health/ready` on the admin port for routers.
     With `ca_file`, TLS passes through, and the checks use TLS. The backends' certificates must then be valid
     for `host`, which is the name in `url`. `address` is the loopback address on which HAProxy listens.
+    `aborts_requests` closes the connections of a backend that fails its check, with the requests in flight.
     """
 
     def __init__(
-        self, folder, backends, path="/health/region", ca_file=None, port=None, host=None, address="127.0.0.1"
+        self,
+        folder,
+        backends,
+        path="/health/region",
+        ca_file=None,
+        port=None,
+        host=None,
+        address="127.0.0.1",
+        aborts_requests=True,
     ):
+        options = " on-marked-down shutdown-sessions" if aborts_requests else ""
+        if ca_file:
+            options += f" check-ssl ca-file {ca_file}"
         self.port = port or free_ports(1)[0]
         self.url = f"{'https' if ca_file else 'http'}://{host or address}:{self.port}"
         self.stats_port = next(port for port in free_ports(2) if port != self.port)
@@ -66,7 +78,7 @@ class HAProxy:
             address=address,
             port=self.port,
             path=path,
-            options=f" check-ssl ca-file {ca_file}" if ca_file else "",
+            options=options,
         )
         self.configuration += "".join(backend.line(passthrough=bool(ca_file)) for backend in backends)
 

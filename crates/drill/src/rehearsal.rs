@@ -2,6 +2,7 @@
 //! with planted faults, to show that the drills can fail.
 
 mod bystander;
+mod client_region;
 mod load_balancer;
 mod plant;
 mod world;
@@ -76,6 +77,8 @@ impl Site {
         std::fs::write(folder.path().join("cluster.json"), cluster.to_string()).unwrap();
         let scenario = "[objectives]\nrto_max = '1ms'\n[[step]]\nfault = 'blackhole'\nfor = '3s'";
         std::fs::write(folder.path().join("hole.toml"), scenario).unwrap();
+        let late = "[[step]]\nat = '7s'\nfault = 'blackhole'\nfor = '3s'";
+        std::fs::write(folder.path().join("late-hole.toml"), late).unwrap();
         Site { folder, world, bystander }
     }
 

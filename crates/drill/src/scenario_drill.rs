@@ -131,10 +131,8 @@ pub async fn run(
             progress: progress.clone(),
             fault_count: Cell::new(0),
         };
-        if context.follows_balancer() {
-            let region = ingress::await_serving_region(&context.cluster()?, &context.table).await;
-            context.survey.routed = Some(region.context("the drill changed nothing")?);
-        }
+        context.survey.routed =
+            clients_region(&context).await.context("the drill changed nothing")?;
         if let Some(routed) = context.survey.routed.as_ref().filter(|_| follows_clients) {
             context.home.clone_from(routed);
         }
@@ -158,6 +156,23 @@ pub async fn run(
     driver.record_run().await;
     // A trial that was cancelled has terminated its workload, but has not waited for it.
     command.ended().await.map(drop)
+}
+
+/// The region that serves the drill's clients, unless an old router does not reveal it.
+async fn clients_region(context: &TrialContext) -> anyhow::Result<Option<String>> {
+    let cluster = context.cluster()?;
+    if cluster.regions.len() == 1 || context.asks_router(&cluster) {
+        return Ok(context.survey.routed.clone());
+    }
+    let region = ingress::await_serving_region(&cluster, &context.table).await?;
+    anyhow::ensure!(
+        region.is_some() || !context.ingress.is_balanced(),
+        "the responses of {} name no region, so the drill could not see its clients move; check that the URL is \
+         not an admin port, that the nodes are of release 0.6.0 or later, and that the load balancer passes the \
+         header x-meridian-region",
+        cluster.router
+    );
+    Ok(region)
 }
 
 async fn ensure_shell_for_commands(args: &ScenarioArgs) -> anyhow::Result<()> {
@@ -228,7 +243,8 @@ async fn announce(context: &TrialContext, report: &mut Report) -> anyhow::Result
     let order = if context.scenario.variants.len() > 1 { "each with the next of" } else { "with" };
     let trials = count_of(u64::from(context.load.trials), "trial");
     let mut through = String::new();
-    if context.ingress.is_balanced() {
+    // The transactions go directly to the nodes of their region.
+    if context.ingress.is_balanced() && context.scenario.workload != Workload::Transactions {
         through = format!(" through {}", context.cluster()?.router);
     }
     let steps = vec![

@@ -3,6 +3,7 @@
 import json
 import pathlib
 import re
+import socket
 import subprocess
 
 import pytest
@@ -15,7 +16,7 @@ from support.meridian import Failed, free_ports, get, playground, until
 
 FIRST, SECOND, _ = servers.REGIONS
 LATENCY = "latency_ms = 60"
-LOAD = ["--trials", 1, "--rate", 40, "--clients", 4, "--p99-limit", "900ms", *SHORT_TIMES]
+LOAD = ["--trials", 1, "--rate", 10, "--clients", 4, "--p99-limit", "900ms", *SHORT_TIMES]
 
 
 def start(program, folder, held):
@@ -67,7 +68,7 @@ def run(cluster, verdict, *words):
 def test_drills_without_a_router(program, folder, held):
     cluster, router = start(program, folder, held)
     router.stop()
-    balancer = held.enter_context(HAProxy(folder, node_backends(cluster)))
+    balancer = held.enter_context(HAProxy(folder, node_backends(cluster), aborts_requests=False))
     edit_cluster_file(cluster, router=balancer.url)
 
     report, page = run(cluster, "passed", "evacuate")
@@ -76,7 +77,7 @@ def test_drills_without_a_router(program, folder, held):
     assert trial["measures"]["clients_left_ms"] >= 500, "HAProxy needs two failed checks"
     assert trial["measures"]["lost_updates_evacuation"] == 0
     assert f"clients moved to {SECOND}" in page and f"clients returned to {FIRST}" in page
-    assert "only routers count them" in str(report["unmeasured"]), report
+    assert "only routers count requests" in str(report["unmeasured"]), report
 
     for words in (["region-loss"], ["region-loss", "--fault", "blackhole"]):
         report, _ = run(cluster, "passed", *words)
@@ -84,8 +85,36 @@ def test_drills_without_a_router(program, folder, held):
         assert trial["rto_ms"] >= 500 and trial["lost"] == 0, trial
         assert report["tables"][0]["outcome"] == "recovered", report["tables"]
 
-    report, _ = run(cluster, "skipped", "evacuate", "--unattended")
+
+@pytest.mark.soak(minutes=2)
+@pytest.mark.requires("haproxy")
+def test_an_unattended_evacuation_needs_permission_only_without_a_router(program, folder, held):
+    cluster, router = start(program, folder, held)
+    edit_cluster_file(cluster, router_admin=router.admin)
+    with HAProxy(folder, [Backend("router", cluster.layout["router"])], path="/health/ready") as balancer:
+        report, page = run(cluster, "passed", "evacuate", "--unattended", "--via", balancer.url)
+    assert report["effect"]["region"] == FIRST and "in front of routers" in page, report
+
+    balancer = held.enter_context(HAProxy(folder, node_backends(cluster), aborts_requests=False))
+    words = ["evacuate", "--unattended", "--via", balancer.url]
+    report, _ = run(cluster, "skipped", *words)
     assert "--allow-lost-updates" in json.dumps(report), report
+    report, _ = run(cluster, "passed", *words, "--allow-lost-updates", "*")
+    assert "cannot stop this drill" in str(report["warnings"]), report
+
+
+@pytest.mark.soak(minutes=1)
+def test_a_url_that_serves_no_clients_changes_nothing(program, folder, held):
+    cluster, router = start(program, folder, held)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        for url, reason in (
+            (f"http://127.0.0.1:{closed.getsockname()[1]}", "leads to no ready router or node"),
+            (cluster.layout["router"].replace("http:", "https:"), "leads to no ready router or node"),
+            (router.admin, "admin port"),
+        ):
+            report, _ = run(cluster, "failed", "evacuate", "--via", url)
+            assert reason in report["error"] and report["effect"]["changed_nothing"], report
 
 
 @pytest.mark.soak(minutes=2)
@@ -121,7 +150,7 @@ def test_a_router_fails_with_its_region(program, folder, held):
         Backend("first", cluster.layout["router"]),
         Backend("second", f"http://{listen}", is_backup=True),
     ]
-    balancer = held.enter_context(HAProxy(folder, backends, path="/health/ready"))
+    balancer = held.enter_context(HAProxy(folder, backends, path="/health/ready", aborts_requests=False))
 
     report, _ = run(cluster, "passed", "evacuate", "--via", balancer.url)
     measures = report["trials"][0]["measures"]
@@ -146,7 +175,7 @@ def test_tls_passes_through_to_the_nodes(program, folder, held):
     size = ["--nodes-per-region", 1, "--partitions", 2]
     held.enter_context(playground(program, folder / "data", "--tls", *size))
     file = folder / "data/cluster.json"
-    authority = file.parent / json.loads(file.read_text())["ca"]
+    authority = folder / "data/tls/ca.crt"
     cluster = handle.Cluster(program, folder, file, "", "", "", authority=authority)
     balancer = held.enter_context(HAProxy(folder, node_backends(cluster), ca_file=authority))
     report, page = run(cluster, "passed", "run", "region-crash", "--via", balancer.url, "--rto-max", "10s")
@@ -157,6 +186,7 @@ def test_tls_passes_through_to_the_nodes(program, folder, held):
 @pytest.mark.root(namespaces=True)
 @pytest.mark.requires("haproxy")
 def test_clients_follow_a_dns_name_while_the_old_region_responds(program, folder, held):
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     cluster, router = start(program, folder, held)
     router.stop()
     port = free_ports(1)[0]

@@ -377,12 +377,20 @@ fn command(text: &str) -> Result<String, String> {
     }
 }
 
-/// Accepts an HTTP or HTTPS URL.
+/// Accepts an HTTP or HTTPS URL that has only a host and a port, because a client would ignore anything else.
 pub(crate) fn url(text: &str) -> Result<String, String> {
-    match meridian_client::http::authority(text) {
-        Ok(_) => Ok(text.to_owned()),
-        Err(_) => Err("give a URL such as https://db.example:8000".to_owned()),
+    let text = text.strip_suffix('/').unwrap_or(text);
+    let is_plain = |uri: http::Uri| {
+        let scheme = uri.scheme_str().filter(|scheme| matches!(*scheme, "http" | "https"));
+        let host = uri.host().filter(|host| !host.is_empty());
+        let port = uri.port_u16().filter(|port| *port > 0);
+        let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+        scheme.zip(host).is_some_and(|(scheme, host)| text == format!("{scheme}://{host}{port}"))
+    };
+    if text.parse().is_ok_and(is_plain) {
+        return Ok(text.to_owned());
     }
+    Err("give a URL such as https://db.example:8000, without a user or a path".to_owned())
 }
 
 fn update_rate(text: &str) -> Result<f64, String> {
@@ -434,6 +442,7 @@ mod tests {
             "drill evacuate --unattended --allow-unavailable scratch-*,logs --lease 2m",
             "drill list",
             "drill region-loss --via https://db.example",
+            "drill region-loss --via http://[::1]:8000/",
             "drill evacuate --keep-regional --dry-run",
             "drill vault-recovery --yes --details",
             "drill compare",
@@ -458,6 +467,11 @@ mod tests {
             "drill restore --items 0",
             "drill compare a b c",
             "drill evacuate --via db.example:8000",
+            "drill evacuate --via http://db.example:80000",
+            "drill evacuate --via http://db.example:0",
+            "drill evacuate --via http://:8000",
+            "drill evacuate --via http://db.example/dynamodb",
+            "drill evacuate --via http://user:password@db.example",
             "drill cleanup --dry-run",
             "drill evacuate --workload=",
             "drill evacuate --workload-wait 1m",

@@ -43,17 +43,21 @@ pub enum Ingress {
 impl Ingress {
     /// `via` is the URL of `--via`. A cluster file without `router_admin` may name a load balancer as its router.
     pub async fn detect(cluster: &Cluster, via: Option<&str>) -> anyhow::Result<Ingress> {
-        let Some(url) = via else {
-            let may_be_balancer = cluster.router_admin.is_none() && cluster.regions.len() > 1;
-            if may_be_balancer && leads_to_node(&cluster.router).await.unwrap_or(false) {
-                return Ok(Ingress::Nodes);
-            }
+        let may_be_balancer = cluster.router_admin.is_none() && cluster.regions.len() > 1;
+        if via.is_none() && !may_be_balancer {
             return Ok(Ingress::Router);
-        };
+        }
+        let url = via.unwrap_or(&cluster.router);
         let is_node = retry(BACKEND_TIMEOUT, async || leads_to_node(url).await).await;
-        let is_node =
-            is_node.with_context(|| format!("--via {url} leads to no ready router or node"))?;
-        Ok(if is_node { Ingress::Nodes } else { Ingress::BalancedRouters })
+        match is_node {
+            Ok(true) => Ok(Ingress::Nodes),
+            // A proxy in front of the cluster file's router need not pass health checks through.
+            _ if via.is_none() => Ok(Ingress::Router),
+            Ok(false) => Ok(Ingress::BalancedRouters),
+            Err(error) => {
+                Err(error.context(format!("--via {url} leads to no ready router or node")))
+            }
+        }
     }
 
     pub fn is_balanced(self) -> bool {
@@ -71,15 +75,17 @@ async fn leads_to_node(url: &str) -> anyhow::Result<bool> {
     let endpoint = Endpoint::new(authority(url)?);
     let request = Request::get("/health/ready").header(header::HOST, endpoint.host());
     let response = endpoint.call(request.body(Full::default())?, QUICK_TIMEOUT).await?;
-    ensure!(!response.status().is_server_error(), "/health/ready returned {}", response.status());
+    ensure!(response.status().is_success(), "/health/ready returned {}", response.status());
     Ok(response.headers().contains_key(NODE_HEADER))
 }
 
-/// The one region to which new connections to `cluster.router` lead. `table` need not exist.
-pub async fn serving_region(cluster: &Cluster, table: &str) -> anyhow::Result<String> {
+/// The one region to which new connections to `cluster.router` lead, or `None` if a response names no region. `table`
+/// need not exist.
+pub async fn serving_region(cluster: &Cluster, table: &str) -> anyhow::Result<Option<String>> {
     let url = &cluster.router;
     let regions = try_join_all((0..SAMPLED_CONNECTIONS).map(|_| responding_region(url, table)));
-    let mut regions = BTreeSet::from_iter(regions.await?);
+    let regions: Option<BTreeSet<String>> = regions.await?.into_iter().collect();
+    let Some(mut regions) = regions else { return Ok(None) };
     ensure!(
         regions.len() == 1,
         "{url} spreads its connections over {}, but a drill follows the clients of one region; make one region \
@@ -88,25 +94,27 @@ pub async fn serving_region(cluster: &Cluster, table: &str) -> anyhow::Result<St
     );
     let region = regions.pop_first().unwrap_or_default();
     cluster.region(&region).with_context(|| format!("{url} leads to another cluster"))?;
-    Ok(region)
+    Ok(Some(region))
 }
 
 /// Waits until [`serving_region`] has a result.
-pub async fn await_serving_region(cluster: &Cluster, table: &str) -> anyhow::Result<String> {
+pub async fn await_serving_region(
+    cluster: &Cluster,
+    table: &str,
+) -> anyhow::Result<Option<String>> {
     retry(BACKEND_TIMEOUT, async || serving_region(cluster, table).await).await
 }
 
-async fn responding_region(url: &str, table: &str) -> anyhow::Result<String> {
+async fn responding_region(url: &str, table: &str) -> anyhow::Result<Option<String>> {
     let client = Client::with_timeout(url, QUICK_TIMEOUT)?;
     let request = json!({ "TableName": table });
     match client.call_with_region(Operation::DescribeTable, &request).await {
-        (_, Some(region)) => Ok(region),
         (Outcome::NotSent(reason) | Outcome::Unknown(reason), None) => {
             bail!("{url} does not respond: {reason}")
         }
-        (Outcome::Ok(_) | Outcome::Failed { .. }, None) => bail!(
-            "the responses of {url} name no region, so the drill could not see its clients move; upgrade the \
-             nodes to release 0.6.0, and let the load balancer pass the header x-meridian-region"
-        ),
+        (Outcome::Failed { code, .. }, None) if code == "ServiceUnavailableException" => {
+            bail!("{url} reaches no region")
+        }
+        (_, region) => Ok(region),
     }
 }

@@ -111,6 +111,13 @@ pub async fn check(context: &TrialContext) -> anyhow::Result<Plan> {
                 .to_owned(),
         );
     }
+    if context.ingress == Ingress::Nodes && context.args.schedule.unattended {
+        plan.warnings.push(
+            "harm to the load balancer's clients cannot stop this drill, because only routers count their \
+             requests; give a stop condition with --abort-unless"
+                .to_owned(),
+        );
+    }
     let hits = |region: &String| {
         context
             .scenario

@@ -127,7 +127,7 @@ impl TrialTraffic {
 
     /// Records that a load balancer sends requests directly to the nodes.
     pub fn note_bypassed_routers(&mut self) {
-        let reason = "only routers count them, and the load balancer leads directly to the nodes";
+        let reason = "only routers count requests, and the load balancer bypasses them";
         self.uncounted.retain(|known| known != NO_ROUTER);
         self.uncounted.insert(0, reason.to_owned());
     }

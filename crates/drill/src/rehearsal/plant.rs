@@ -32,6 +32,8 @@ pub(super) enum Plant {
     StuckTable,
     /// The table `carts` accepts probes in the second region, but denies the requests of its application there.
     DeniesApplication,
+    /// With the write of this number, the router and the load balancer leave the first region without a cause.
+    LeavesAtWrite(u64),
     /// The load balancer checks no health, and always uses the first region.
     BlindBalancer,
     /// The load balancer sends every third request to the first region for a second after its evacuation.

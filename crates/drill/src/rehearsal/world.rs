@@ -216,6 +216,9 @@ impl World {
 
     fn put(&mut self, at: usize, body: &Value) -> (u16, Value) {
         self.version += 1;
+        if self.plant == Plant::LeavesAtWrite(self.version) {
+            self.routed = 1;
+        }
         let item = body["Item"].clone();
         let key = text(&body["Item"]["pk"]["S"]);
         let region = &mut self.regions[at];
@@ -574,6 +577,7 @@ async fn answer(
             let answer = lock(&world).admin(at, &path, &body);
             if answer.is_null() { (404, json!({})) } else { (200, answer) }
         }
+        Role::Router if path == "/health/ready" => (200, json!({})),
         Role::Balancer if path == "/health/ready" => {
             response = response.header(NODE_HEADER, "0");
             (200, json!({}))

@@ -54,7 +54,7 @@ impl fmt::Display for TestedCluster {
 pub struct Effect {
     /// The drill ended before its first change, so the run is no evidence.
     pub changed_nothing: bool,
-    /// The region that was lost or evacuated, if there was exactly one.
+    /// The region that was lost or evacuated, if there was exactly one and it served the drill's clients.
     pub region: Option<String>,
     /// That region was evacuated, so the run does not measure its loss.
     pub is_planned: bool,

@@ -13,22 +13,30 @@ pub enum Departure {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Departures(BTreeMap<String, Departure>);
+pub(super) struct Departures {
+    regions: BTreeMap<String, Departure>,
+    /// Whether the steps of a trial have missed the drill's clients.
+    pub(super) has_missed_clients: bool,
+}
 
 impl Departures {
     /// Only the first departure of a region counts, because a later fault may hit a region that clients have left.
     pub(super) fn add(&mut self, region: &str, departure: Departure) {
-        self.0.entry(region.to_owned()).or_insert(departure);
+        self.regions.entry(region.to_owned()).or_insert(departure);
     }
 
-    /// The region that was lost or evacuated, if no other region has left.
+    /// The region that was lost or evacuated, if it served the clients and no other region has left.
     pub(super) fn subject(&self) -> Option<&str> {
-        let (region, departure) = self.0.first_key_value()?;
-        (self.0.len() == 1 && *departure != Departure::Failover).then_some(region.as_str())
+        if self.has_missed_clients {
+            return None;
+        }
+        let (region, departure) = self.regions.first_key_value()?;
+        (self.regions.len() == 1 && *departure != Departure::Failover).then_some(region.as_str())
     }
 
     pub(super) fn is_planned(&self) -> bool {
-        !self.0.is_empty() && self.0.values().all(|departure| *departure == Departure::Evacuation)
+        !self.regions.is_empty()
+            && self.regions.values().all(|departure| *departure == Departure::Evacuation)
     }
 }
 

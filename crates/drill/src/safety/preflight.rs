@@ -40,8 +40,8 @@ pub struct Survey {
     pub allow_faults: BTreeMap<u64, Option<bool>>,
     /// The nodes whose pid in the cluster file is their own process, on this host.
     pub local: BTreeSet<u64>,
-    /// The region that the router sends clients to, if it has an admin URL in the cluster file. A drill through a load
-    /// balancer replaces it with the region of that.
+    /// The region that the router sends clients to, if it has an admin URL in the cluster file. Without one, or through a
+    /// load balancer, a scenario takes it from the responses.
     pub routed: Option<String>,
 }
 

@@ -49,8 +49,18 @@ impl Operator {
 
     /// Journals the region that the run is about, so that the cluster also knows it if the drill is killed.
     pub fn record_departure(&self, region: &str, departure: Departure) -> anyhow::Result<()> {
-        let mut departures = self.departures.borrow_mut();
-        departures.add(region, departure);
+        self.departures.borrow_mut().add(region, departure);
+        self.record_subject()
+    }
+
+    /// Records that the run is evidence for no region.
+    pub fn record_missed_clients(&self) -> anyhow::Result<()> {
+        self.departures.borrow_mut().has_missed_clients = true;
+        self.record_subject()
+    }
+
+    fn record_subject(&self) -> anyhow::Result<()> {
+        let departures = self.departures.borrow();
         self.journal.record(|changes| {
             changes.claims.subject = departures.subject().map(str::to_owned);
             changes.claims.is_planned = departures.is_planned();

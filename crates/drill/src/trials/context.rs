@@ -24,7 +24,7 @@ use crate::cluster::ingress::{self, CONNECTION_AGE_MAX, Ingress};
 use crate::measure::rpo_rto::{PastTrials, RecoveryRule, SECOND};
 use crate::safety::operator::Operator;
 use crate::safety::preflight::Survey;
-use crate::scenario::{Action, OTHER_REGION, Scenario, Scope, Step, Workload};
+use crate::scenario::{Action, OTHER_REGION, Scenario, Scope, Step};
 use crate::workload::load::{Load, Mix, Profile, Writers, eventually, retry};
 use crate::workload::record::{Clock, Key, Nanos, Record, nanos};
 
@@ -86,9 +86,9 @@ impl TrialContext {
         Ok(client)
     }
 
-    /// Whether the trials follow the clients of a load balancer from region to region.
-    pub fn follows_balancer(&self) -> bool {
-        self.ingress.is_balanced() && self.scenario.workload == Workload::Writes
+    /// Whether the router's admin API tells where the clients go. Otherwise only their responses do.
+    pub fn asks_router(&self, cluster: &Cluster) -> bool {
+        !self.ingress.is_balanced() && cluster.router_admin.is_some()
     }
 
     /// How long a region must have served no client to count as left. Every client sends a request in that time.
@@ -200,13 +200,15 @@ impl TrialContext {
     pub async fn await_original_region(&self) -> anyhow::Result<()> {
         let cluster = self.cluster()?;
         let Some(region) = &self.survey.routed else { return Ok(()) };
-        if self.follows_balancer() {
+        if cluster.regions.len() > 1 && !self.asks_router(&cluster) {
             let returned = async || {
                 let serving = ingress::serving_region(&cluster, &self.table).await?;
+                let serving = serving.context("its responses name no region")?;
                 anyhow::ensure!(serving == *region, "it sends them to {serving}");
                 Ok(())
             };
-            let failed = || format!("the load balancer has not returned the clients to {region}");
+            let sender = self.ingress.name();
+            let failed = || format!("{sender} has not returned the clients to {region}");
             return retry(self.args.recovery_timeout, returned).await.with_context(failed);
         }
         let Some(router) = admin::router_admin(&cluster)? else { return Ok(()) };

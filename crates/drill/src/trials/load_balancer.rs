@@ -44,12 +44,15 @@ struct Outage {
 }
 
 impl BalancerWatch {
-    /// Returns `None` if the clients use a router.
+    /// Returns `None` if the clients use a router, or have no other region to move to.
     pub fn new(context: &TrialContext) -> anyhow::Result<Option<BalancerWatch>> {
         let cluster = context.cluster()?;
+        if !context.ingress.is_balanced() || cluster.regions.len() == 1 {
+            return Ok(None);
+        }
         let routed = context.survey.routed.as_ref();
         let home = cluster.regions.iter().position(|region| Some(&region.name) == routed);
-        let Some(home) = home.filter(|_| context.follows_balancer()) else { return Ok(None) };
+        let Some(home) = home else { return Ok(None) };
         Ok(Some(BalancerWatch {
             cluster,
             home: u8::try_from(home)?,
@@ -80,7 +83,6 @@ impl BalancerWatch {
             let is_pending =
                 |outage: &Outage| outage.left.is_none() && outage.event.ended.is_none();
             if !outages.iter().any(is_pending) || Instant::now() >= deadline {
-                self.check_start(&records, timeline.log().began());
                 self.judge(context, &outages, now);
                 return;
             }
@@ -101,20 +103,6 @@ impl BalancerWatch {
         };
         let events = log.events.iter().filter(|event| event.is_outage && event.done.is_some());
         events.filter_map(outage).collect()
-    }
-
-    /// The steps were planned for clients that are all in their original region.
-    fn check_start(&mut self, records: &[Record], t0: Nanos) {
-        let mut latest = responses(records, t0.saturating_sub(self.quiet)..=t0);
-        if let Some(stray) = latest.find(|response| response.region != self.home) {
-            let finding = format!(
-                "the load balancer sent requests to {} before the first step, so the trial did not measure the \
-                 clients of {}; check its health checks",
-                self.region_name(stray.region),
-                self.region_name(self.home)
-            );
-            self.findings.push(finding);
-        }
     }
 
     fn judge(&mut self, context: &TrialContext, outages: &[Outage], now: Nanos) {

@@ -2,6 +2,7 @@
 
 mod across_regions;
 mod application_tables;
+mod client_region;
 pub(crate) mod context;
 mod load_balancer;
 pub(crate) mod node_loss;

@@ -18,6 +18,7 @@ use crate::measure::user_tables::add_user_tables;
 use crate::report::{Trial, TrialReport, buckets, ms};
 use crate::trials::across_regions::CrossRegionClients;
 use crate::trials::application_tables::ApplicationTables;
+use crate::trials::client_region::{self, Presence};
 use crate::trials::context::{POOL_KEYS, TrialContext};
 use crate::trials::pool::{self, CONDITIONAL_PERCENT};
 use crate::trials::region_trial::partitions_of;
@@ -72,6 +73,7 @@ pub async fn run(context: &mut TrialContext, number: u32) -> anyhow::Result<Tria
     let cross_region_clients = CrossRegionClients::start(context, number).await?;
     context.warm_up(number).await;
     context.ensure_load_sustained(&load).await?;
+    client_region::ensure_unmoved(context, &load.records())?;
     // The leader may have changed while the load warmed up.
     let leader = leader_now(context, home, &target).await.or(target.leader);
     let mut nodes = context.survey.nodes.iter().filter(|location| location.region == *home);
@@ -90,6 +92,7 @@ pub async fn run(context: &mut TrialContext, number: u32) -> anyhow::Result<Tria
     let load_recovery = timeline
         .await_recovery(|| load.records().into_iter().filter(is_on_target).collect(), &rule);
     tables.await_recovery(context, &timeline, load_recovery).await;
+    let presence = Presence::check(context, &load.records(), &timeline.log())?;
     let log = timeline.heal().await?;
     tokio::time::sleep(context.args.cooldown).await;
     let tables = tables.finish(context, &log).await;
@@ -105,6 +108,7 @@ pub async fn run(context: &mut TrialContext, number: u32) -> anyhow::Result<Tria
     report.findings.extend(found);
     add_user_tables(&log, &context.table, &mut report);
     tables.add_to(&mut report);
+    presence.add_to(&mut report);
     Ok(report)
 }
 

@@ -26,6 +26,7 @@ use crate::report::{LagSample, Trial, TrialReport, buckets, ms};
 use crate::scenario::Operation;
 use crate::trials::across_regions::CrossRegionClients;
 use crate::trials::application_tables::ApplicationTables;
+use crate::trials::client_region::{self, Presence};
 use crate::trials::context::TrialContext;
 use crate::trials::load_balancer::BalancerWatch;
 use crate::trials::updates;
@@ -61,6 +62,7 @@ pub async fn run(context: &mut TrialContext, number: u32) -> anyhow::Result<Tria
     let mut balancer = BalancerWatch::new(context)?;
     context.warm_up(number).await;
     context.ensure_load_sustained(&load).await?;
+    client_region::ensure_unmoved(context, &load.records())?;
     let steps = async {
         timeline.play(number, usize::try_from(number)?).await?;
         let rule = context.recovery_rule(1.0);
@@ -71,6 +73,7 @@ pub async fn run(context: &mut TrialContext, number: u32) -> anyhow::Result<Tria
         Ok(())
     };
     let observed = Observer::new(context, &load, &timeline)?.during(steps).await?;
+    let presence = Presence::check(context, &load.records(), &timeline.log())?;
     let mut log = timeline.heal().await?;
     if let Some(balancer) = &mut balancer {
         balancer.await_return(context, &load, &mut log).await;
@@ -87,6 +90,7 @@ pub async fn run(context: &mut TrialContext, number: u32) -> anyhow::Result<Tria
     let mut report = evaluate_trial(context, &recorded).await?;
     add_user_tables(&recorded.log, &context.table, &mut report);
     tables.add_to(&mut report);
+    presence.add_to(&mut report);
     if let Some(balancer) = balancer {
         balancer.add_to(&mut report);
     }
