@@ -29,4 +29,4 @@ mod topology;
 mod validation;
 
 pub use layout::{Layout, LayoutRegion};
-pub use render::{Summary, render};
+pub use render::{NextStep, Summary, render};

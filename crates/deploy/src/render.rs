@@ -24,6 +24,8 @@ use std::path::Path;
 
 const CLUSTER_FILE: &str = "cluster.json";
 const INVENTORY: &str = "inventory.yaml";
+/// The playbooks write this file when they create the cluster, or first run on an adopted one.
+const CLUSTER_ID: &str = "cluster.id";
 
 /// The result of a run, as `--output json` prints it.
 #[derive(Debug, Default, Serialize)]
@@ -38,6 +40,17 @@ pub struct Summary {
     pub written: Vec<String>,
     pub deleted: Vec<String>,
     pub warnings: Vec<String>,
+    /// `None` if the hosts need no change.
+    #[serde(skip)]
+    pub next_step: Option<NextStep>,
+}
+
+/// The playbook that applies what a run has changed.
+#[derive(Debug, PartialEq, Eq)]
+pub struct NextStep {
+    pub playbook: &'static str,
+    /// Whether some host does not have Meridian yet.
+    pub needs_package: bool,
 }
 
 pub fn render(
@@ -64,10 +77,9 @@ pub fn render(
     report.check(file.display())?;
 
     let Secrets { used: secrets, created, .. } = secrets;
-    // A cluster that this release creates never runs release 0.2.0, but an adopted one may.
-    let is_adopted =
-        previous.nodes.is_empty() && !created.iter().any(|name| name == CLUSTER_SECRET);
-    let may_run_0_2_0 = is_adopted || directory.path(HOSTS_0_2_0).exists();
+    state.is_newer_than_0_2_0 |=
+        previous.nodes.is_empty() && created.iter().any(|name| name == CLUSTER_SECRET);
+    let may_run_0_2_0 = !state.is_newer_than_0_2_0 || directory.path(HOSTS_0_2_0).exists();
     let mut files = Files::new();
     for (process, needed) in processes.iter().zip(needed) {
         add_host_files(process, needed, &secrets, &mut files)?;
@@ -109,7 +121,36 @@ pub fn render(
     };
     directory.create()?;
     write(&directory, &mut state, &secrets, &files, &mut summary)?;
+    summary.next_step = if directory.path(CLUSTER_ID).exists() {
+        step_for_running_cluster(&summary, &previous, &state, renews_all)
+    } else {
+        Some(NextStep { playbook: "site.yaml", needs_package: true })
+    };
     Ok(summary)
+}
+
+fn step_for_running_cluster(
+    summary: &Summary,
+    previous: &State,
+    state: &State,
+    renews_all: bool,
+) -> Option<NextStep> {
+    let mut changed = summary.written.iter().chain(&summary.deleted);
+    if !changed.any(|name| Path::new(name).starts_with(HOSTS)) {
+        return None;
+    }
+    let adds_hosts = !summary.added_nodes.is_empty() || state.has_routers_beyond(previous);
+    let removes_hosts = !summary.removed_nodes.is_empty() || previous.has_routers_beyond(state);
+    let playbook = if removes_hosts {
+        "remove-nodes.yaml"
+    } else if adds_hosts {
+        "add-nodes.yaml"
+    } else if renews_all {
+        "renew-certificates.yaml"
+    } else {
+        "site.yaml"
+    };
+    Some(NextStep { playbook, needs_package: adds_hosts })
 }
 
 fn read_toml(file: &Path) -> anyhow::Result<toml::Table> {

@@ -40,6 +40,9 @@ pub struct State {
     /// release before 0.4.0 created, so that an upgrade changes neither when traffic moves nor what reads rely on.
     #[serde(default, rename = "routers_follow")]
     pub has_defaults_of_0_4_0: bool,
+    /// True if the first run generated the cluster secret. Such a cluster is new, and has never run release 0.2.0.
+    #[serde(default)]
+    pub is_newer_than_0_2_0: bool,
     pub seeds: Vec<String>,
     /// The files in `secrets/` that hosts may have received.
     pub secrets: BTreeSet<String>,
@@ -76,6 +79,11 @@ impl State {
 
     pub fn has_node(&self, id: u64) -> bool {
         self.nodes.iter().any(|node| node.id == id)
+    }
+
+    /// Whether `other` lacks one of these routers.
+    pub fn has_routers_beyond(&self, other: &State) -> bool {
+        self.routers.iter().any(|own| other.routers.iter().all(|it| it.address != own.address))
     }
 
     /// The state after rendering `topology`.

@@ -1,6 +1,7 @@
 //! Renders topologies into temporary directories, as an operator would.
 
-use crate::render::{Summary, render};
+use crate::layout::Layout;
+use crate::render::{NextStep, Summary, render};
 use meridian_client::cluster_file::Cluster;
 use meridian_client::tls::{Authority, Holder, Part, Tls, TlsFiles};
 use meridian_config::{NodeConfig, RouterConfig};
@@ -445,6 +446,37 @@ fn settings_name_further_files() {
     site.refuses(&rotated.replace("data-2", "ca"), &["must not be copied"]);
     fs::remove_file(site.path("secrets/data-2.key")).unwrap();
     site.refuses(&rotated, &["data-2.key: is missing"]);
+}
+
+#[test]
+fn a_directory_of_an_earlier_release_regains_its_variant_for_0_2_0() {
+    let site = Site::new();
+    site.render(SMALL);
+    site.put("state.json", &site.read("state.json").replace("is_newer_than_0_2_0", "unknown"));
+    site.render(SMALL);
+    assert_eq!(names(&site.path("hosts-0.2.0")), "10.1.0.11");
+}
+
+#[test]
+fn the_next_step_is_the_playbook_for_the_change() {
+    let site = Site::new();
+    let step = |playbook, needs_package| Some(NextStep { playbook, needs_package });
+    let after = |topology: &str| site.render(topology).next_step;
+    let three = Layout::ThreeRegions.topology();
+    assert_eq!(after(three), step("site.yaml", true));
+    // The example's addresses are replaced before any playbook has run.
+    let three = three.replace("\"10.", "\"172.");
+    assert_eq!(after(&three), step("site.yaml", true));
+    assert_eq!(after(&three), step("site.yaml", true));
+
+    site.put("cluster.id", "1\n");
+    assert_eq!(after(&three), None);
+    assert_eq!(site.run(&three, true).unwrap().next_step, step("renew-certificates.yaml", false));
+    assert_eq!(after(&three.replace("# allow_faults", "allow_faults")), step("site.yaml", false));
+    let router = r#"{ address = "172.3.0.10", preferred = "us-east-1" },"#;
+    assert_eq!(after(&three.replace(router, "")), step("remove-nodes.yaml", false));
+    assert_eq!(after(&three), step("add-nodes.yaml", true));
+    assert_eq!(after(&three.replace("172.1.0.13", "172.1.0.14")), step("remove-nodes.yaml", true));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! `meridian deploy`: the arguments and the output.
 
 use crate::output::{self, shell_word};
-use clap::{Args, Subcommand};
-use meridian_deploy::{Layout, Summary};
+use clap::{Args, Subcommand, ValueEnum as _};
+use meridian_deploy::{Layout, NextStep, Summary};
 use meridian_drill::GlobalOptions;
 use meridian_drill::errln;
 use meridian_stores::Stores;
@@ -54,17 +54,21 @@ pub fn run(args: &DeployArgs, globals: &GlobalOptions) -> anyhow::Result<()> {
 }
 
 fn init(file: &Path, layout: Layout, globals: &GlobalOptions) -> anyhow::Result<()> {
+    let name = file.to_string_lossy();
+    anyhow::ensure!(
+        Layout::from_str(&name, false).is_err(),
+        "{name} is a layout, but this argument names the file to write; use `meridian deploy init --layout {name}`"
+    );
     layout.write(file)?;
-    let file = file.to_string_lossy();
     let layout = layout.name();
-    output::print_result(globals.output, &json!({ "file": file, "layout": layout }), |_| {
+    output::print_result(globals.output, &json!({ "file": name, "layout": layout }), |_| {
         format!(
-            "Wrote the layout {layout} to {file}.\n\n\
+            "Wrote the layout {layout} to {name}.\n\n\
              Next: replace its addresses with those of your hosts, and render it:\n  \
              meridian deploy render {} --out prod\n\
              To try the layout on this machine instead:\n  \
              meridian playground --layout {layout}",
-            shell_word(&file)
+            shell_word(&name)
         )
     });
     Ok(())
@@ -80,13 +84,11 @@ fn render(
     for warning in &summary.warnings {
         errln!("warning: {warning}");
     }
-    output::print_result(globals.output, &serde_json::to_value(&summary)?, |_| {
-        describe(&summary, renews_all)
-    });
+    output::print_result(globals.output, &serde_json::to_value(&summary)?, |_| describe(&summary));
     Ok(())
 }
 
-fn describe(summary: &Summary, renews_all: bool) -> String {
+fn describe(summary: &Summary) -> String {
     let Summary { cluster, out, .. } = summary;
     let mut lines = Vec::new();
     let width = summary.nodes.iter().map(|node| node.region.len()).max().unwrap_or_default();
@@ -116,30 +118,17 @@ fn describe(summary: &Summary, renews_all: bool) -> String {
             summary.created_secrets.join(", ")
         ));
     }
-    lines.extend(next_step(summary, renews_all));
+    lines.extend(summary.next_step.as_ref().map(|step| describe_step(step, Path::new(out))));
     lines.join("\n")
 }
 
-/// The playbook that applies what a run has changed.
-fn next_step(summary: &Summary, renews_all: bool) -> Option<String> {
-    if summary.written.is_empty() && summary.deleted.is_empty() {
-        return None;
-    }
-    let inventory = shell_word(&Path::new(&summary.out).join("inventory.yaml").to_string_lossy());
-    let playbooks = if Path::new(INSTALLED_PLAYBOOKS).is_dir() {
-        INSTALLED_PLAYBOOKS
-    } else {
-        "deploy/ansible"
-    };
-    let playbook = if !summary.removed_nodes.is_empty() {
-        "remove-nodes.yaml"
-    } else if renews_all && summary.added_nodes.is_empty() {
-        "renew-certificates.yaml"
-    } else {
-        "site.yaml"
-    };
-    let package = if summary.added_nodes.is_empty() { "" } else { " -e meridian_package=FILE" };
-    Some(format!(
-        "\nNext: apply the files to the hosts:\n  ansible-playbook -i {inventory} {playbooks}/{playbook}{package}"
-    ))
+fn describe_step(step: &NextStep, out: &Path) -> String {
+    let inventory = shell_word(&out.join("inventory.yaml").to_string_lossy());
+    let is_installed = Path::new(INSTALLED_PLAYBOOKS).is_dir();
+    let playbooks = if is_installed { INSTALLED_PLAYBOOKS } else { "deploy/ansible" };
+    let package = if step.needs_package { " -e meridian_package=FILE" } else { "" };
+    format!(
+        "\nNext: apply the files to the hosts:\n  ansible-playbook -i {inventory} {playbooks}/{}{package}",
+        step.playbook
+    )
 }

@@ -54,7 +54,9 @@ def test_each_command_names_the_next(program, folder, layout):
     def run(*words):
         return subprocess.run([program, *words], cwd=folder, capture_output=True, text=True)
 
-    written = run("deploy", "init", "--layout", layout)
+    mistaken = run("deploy", "init", layout)
+    assert mistaken.returncode == 1 and not (folder / layout).exists()
+    written = run(*re.search(r"`meridian (deploy init .*)`", mistaken.stderr)[1].split())
     assert (folder / "topology.toml").read_text() == (ROOT / f"deploy/layouts/{layout}.toml").read_text()
     again = run("deploy", "init")
     assert again.returncode == 1 and "topology.toml already exists" in again.stderr
