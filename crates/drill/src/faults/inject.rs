@@ -278,7 +278,9 @@ impl<'a> Injection<'a> {
         let cluster = self.context.cluster()?;
         let locate = async |id: &u64| {
             let process = Process::find(cluster.node(*id)?).await;
-            process.with_context(|| format!("node {id} no longer runs on this host"))
+            process.with_context(|| {
+                format!("node {id} no longer runs on this host, or does not accept connections")
+            })
         };
         try_join_all(self.nodes.iter().map(locate)).await
     }

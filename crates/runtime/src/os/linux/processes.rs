@@ -1,6 +1,7 @@
 //! What `/proc` says about other processes.
 
 use crate::os::CommandLine;
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -39,10 +40,21 @@ pub fn network_namespace(pid: Option<u32>) -> io::Result<PathBuf> {
 
 /// The process among `pids` that has the TCP socket with this local and remote address.
 pub fn socket_owner(pids: &[u32], local: SocketAddr, remote: SocketAddr) -> Option<u32> {
-    pids.iter().copied().find(|pid| has_socket(*pid, local, remote))
+    find_owner(pids, |pid| socket_name(pid, local, remote))
 }
 
-fn has_socket(pid: u32, local: SocketAddr, remote: SocketAddr) -> bool {
+/// Calls `name_for` once for each network namespace, because a busy host takes tenths of a second to list its sockets.
+fn find_owner(pids: &[u32], mut name_for: impl FnMut(u32) -> Option<String>) -> Option<u32> {
+    let mut names = BTreeMap::new();
+    pids.iter().copied().find(|pid| {
+        let namespace = fs::read_link(format!("/proc/{pid}/ns/net")).ok();
+        let name = names.entry(namespace).or_insert_with(|| name_for(*pid));
+        name.as_ref().is_some_and(|name| has_open_file(*pid, name))
+    })
+}
+
+/// The name under which `/proc` lists the socket, if it exists in the network namespace of `pid`.
+fn socket_name(pid: u32, local: SocketAddr, remote: SocketAddr) -> Option<String> {
     // The kernel prints an address as native 32-bit words; an IPv4 address is also the end of its IPv6 form.
     let printed = |address: SocketAddr| {
         let bytes = match address.ip() {
@@ -57,14 +69,31 @@ fn has_socket(pid: u32, local: SocketAddr, remote: SocketAddr) -> bool {
     let remote = printed(remote);
     let tables = ["tcp", "tcp6"]
         .map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default());
-    let socket = tables.iter().flat_map(|table| table.lines()).find_map(|line| {
+    tables.iter().flat_map(|table| table.lines()).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let is_match = fields.get(1)?.ends_with(&local) && fields.get(2)?.ends_with(&remote);
         fields.get(9).filter(|_| is_match).map(|inode| format!("socket:[{inode}]"))
-    });
-    let Some(socket) = socket else { return false };
-    let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    files.any(|file| {
-        fs::read_link(file.path()).is_ok_and(|link| link.as_os_str() == socket.as_str())
     })
+}
+
+fn has_open_file(pid: u32, name: &str) -> bool {
+    let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    files.any(|file| fs::read_link(file.path()).is_ok_and(|link| link.as_os_str() == name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sockets_of_a_namespace_are_listed_once() {
+        let mut listings = 0;
+        let owner = find_owner(&[std::process::id(); 30], |_| {
+            listings += 1;
+            // The name of a connection that its server has not accepted yet.
+            Some("socket:[0]".to_owned())
+        });
+        assert_eq!(owner, None);
+        assert_eq!(listings, 1);
+    }
 }
