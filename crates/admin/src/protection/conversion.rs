@@ -34,6 +34,13 @@ impl Conversion {
         let mut strong = None;
         for (name, copies) in tables {
             let Some(first) = copies.iter().max_by_key(|it| it.table.is_complete) else { continue };
+            // This comes first, because the advice for a table with several replicas is to remove them.
+            ensure!(
+                first.table.is_strong || survey.regions.len() >= 3,
+                "an RPO of 0 needs a strong table, which spans three regions, and the cluster has {}; add a region or \
+                 a witness with `meridian admin region add`",
+                survey.regions.len()
+            );
             check_convertible(name, first.table)?;
             if first.table.is_strong {
                 strong = Some(*first);
@@ -191,11 +198,6 @@ fn choose_regions(
     let witness = match replicas.len() {
         2 => None,
         1 if !witnesses.is_empty() => witnesses.into_iter().next(),
-        0 | 1 if survey.regions.len() < 3 => bail!(
-            "an RPO of 0 needs a strong table, which spans three regions, and the cluster has {}; add a region or a \
-             witness with `meridian admin region add`",
-            survey.regions.len()
-        ),
         _ => bail!(
             "an RPO of 0 needs a strong table, which spans exactly three regions; give --regions with {home} and two \
              other data regions, or with one other if the cluster has a witness"

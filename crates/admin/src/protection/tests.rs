@@ -162,6 +162,13 @@ fn zero_rpo(regions: &str) -> Request {
 }
 
 #[test]
+fn a_cluster_of_two_regions_is_not_advised_to_remove_a_replica() {
+    let mut survey = cluster(&table("orders"), &["a", "b"]);
+    survey.regions.truncate(2);
+    assert!(refusal(&survey, &zero_rpo("all")).contains("the cluster has 2; add a region"));
+}
+
+#[test]
 fn an_rpo_of_zero_converts_the_tables_and_states_the_consequences() {
     let mut survey = cluster(&table("orders"), &["a"]);
     region(&mut survey, "a").tables.extend([table("carts"), table("logs")]);
