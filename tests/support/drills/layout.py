@@ -4,6 +4,7 @@ Only paths and addresses are replaced: each host 10.x.y.z becomes 127.x.y.z. The
 the test needs its own network namespace.
 """
 
+import contextlib
 import json
 import re
 import shutil
@@ -31,6 +32,8 @@ class Host:
         self.is_router = config.stem == "router"
         self.command = [program, "router" if self.is_router else "serve", "--config", config]
         self.process = None
+        # The second byte of the address is also the group id, by which nftables knows the server's packets.
+        self.site = int(self.address.split(".")[1])
         (self.folder / "state").mkdir()
         config.write_text(on_host(self.folder, config.read_text()))
 
@@ -39,7 +42,9 @@ class Host:
         if self.process is None or self.process.poll() is not None:
             with open(self.log, "a") as log:
                 # Linux shares the processors between sessions, so each server has its own, as under systemd.
-                self.process = subprocess.Popen(self.command, stderr=log, start_new_session=True)
+                self.process = subprocess.Popen(
+                    self.command, stderr=log, start_new_session=True, group=self.site
+                )
 
     def kill(self):
         self.process.kill()
@@ -89,6 +94,18 @@ class Layout:
         address = next(node["address"] for node in self.nodes if node["region"] == region)
         network = address.rpartition(".")[0]
         return [host for host in self.hosts if host.address.rpartition(".")[0] == network]
+
+    @contextlib.contextmanager
+    def broken_link(self, *regions):
+        """Drops the packets that the servers of two regions send to each other's addresses."""
+        sites = [self.hosts_of(region)[0].site for region in regions]
+        rules = "".join(f"meta skgid {a} ip daddr 127.{b}.0.0/16 drop; " for a, b in (sites, sites[::-1]))
+        chain = f"chain output {{ type filter hook output priority 0; {rules} }}"
+        subprocess.run(["nft", f"table ip link {{ {chain}; }}"], check=True)
+        try:
+            yield
+        finally:
+            subprocess.run(["nft", "delete table ip link"], check=True)
 
     def unit_command(self, drill=None):
         """The arguments of the drill's unit on the last router's host, set up as drill-production.md says.

@@ -3,7 +3,7 @@
 //! Tested below, and by `tests/operations/cluster/test_status_findings.py`.
 
 use super::evidence::Evidence;
-use super::report::{NextStep, Report, Runbook, format_table_names};
+use super::report::{Cause, Finding, NextStep, Report, Role, Runbook, format_table_names};
 use crate::types::{ClusterStatus, Lag, NodeStatus, RegionState};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,9 @@ pub(super) fn find(status: &ClusterStatus, lags: &[Lag], evidence: &Evidence, re
         let next = match (&lag, &cut) {
             (None, None) => continue,
             (_, Some(_)) => NextStep::admin(
-                "repair the network between their peer addresses, and check",
+                format!(
+                    "repair the network between the peer addresses of {origin} and {target}, and check"
+                ),
                 "regions",
             ),
             (_, None) => NextStep::admin(
@@ -43,12 +45,13 @@ pub(super) fn find(status: &ClusterStatus, lags: &[Lag], evidence: &Evidence, re
                 "tasks",
             ),
         };
+        let role = if cut.is_some() { Role::Cause(Cause::Link) } else { Role::Independent };
         let symptoms: Vec<String> = lag.into_iter().chain(cut).collect();
         let what = format!(
             "replication from {origin} to {target} is stalled: {}",
             symptoms.join(", and ")
         );
-        report.problem(Runbook::LostRegion, what, next);
+        report.problems.push(Finding { role, ..Finding::new(Runbook::LostRegion, what, next) });
     }
     let mut unknown: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
     for lag in lags.iter().filter(|lag| lag.lag_ms.is_none()) {

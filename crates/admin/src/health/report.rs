@@ -179,6 +179,8 @@ pub(super) enum Cause {
     Node(u64),
     /// The router with this admin URL does not report its status.
     Router(String),
+    /// Two regions are running, but one reaches no node of the other.
+    Link,
 }
 
 /// How a finding relates to the others.
@@ -240,6 +242,10 @@ impl Finding {
             Role::Cause(Cause::Router(url)) => Some(url),
             _ => None,
         }
+    }
+
+    pub(super) fn is_broken_link(&self) -> bool {
+        self.role == Role::Cause(Cause::Link)
     }
 
     /// The region, if the finding is that it is not Active, or that a router has left it.

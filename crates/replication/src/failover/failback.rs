@@ -71,8 +71,10 @@ impl Replication {
         while self.status_of_region(region).await.answered == 0 {
             if rt::now() >= deadline {
                 let limit = START_TIMEOUT.as_secs();
-                let text =
-                    format!("no node of {region} responded within {limit} s: start them first");
+                let text = format!(
+                    "no node of {region} responded within {limit} s: start them first, or repair the network \
+                     between them and the other regions"
+                );
                 return Err(AdminError::Unavailable(text));
             }
             rt::sleep(POLL_INTERVAL).await;

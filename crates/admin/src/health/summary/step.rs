@@ -99,7 +99,7 @@ fn urgency_rank(problem: &Finding, regions: &[RegionLine]) -> u8 {
         return if regions.iter().any(is_lost) { 4 } else { 1 };
     }
     let Some(name) = problem.region_out_of_service() else {
-        return if problem.silent_node().is_some() { 2 } else { 5 };
+        return if problem.silent_node().is_some() || problem.is_broken_link() { 2 } else { 5 };
     };
     let has_majority = |it: &RegionLine| it.name == name && it.nodes_up * 2 > it.nodes;
     if regions.iter().any(has_majority) { 3 } else { 6 }

@@ -206,6 +206,20 @@ fn a_region_that_a_router_has_left_awaits_its_failback() {
 }
 
 #[test]
+fn a_broken_link_is_repaired_before_a_failback() {
+    let case = Case { state: RegionState::Evacuated, ..Case::default() };
+    let mut views = Vec::from_iter((1..=9).map(|id| case.view(id)));
+    for view in views.iter_mut().filter(|view| view.region == "eu") {
+        for node in view.nodes.iter_mut().filter(|node| node.region == "us") {
+            node.alive = false;
+            node.silent_ms = Some(60_000);
+        }
+    }
+    let step = case.summary_with(|it| it.evidence = Evidence::of(&views)).next.unwrap();
+    assert!(step.advice.contains("the peer addresses of us and eu"), "{step:?}");
+}
+
+#[test]
 fn a_region_that_catches_up_only_needs_time() {
     let case = Case { currency: currency(Currency::CatchingUp, &[]), ..Case::default() };
     assert_eq!(case.summary().regions[1].condition, RegionCondition::CatchingUp);
