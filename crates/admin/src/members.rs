@@ -97,6 +97,7 @@ pub fn cluster_from_response(
     regions.sort_by_key(file_order);
     Ok(Cluster {
         router: known.map(|known| known.router.clone()).unwrap_or_default(),
+        router_is_balancer: known.is_some_and(|known| known.router_is_balancer),
         router_admins: known.map(|known| known.router_admins.clone()).unwrap_or_default(),
         router_regional: known.and_then(|known| known.router_regional.clone()),
         router_admin: known.and_then(|known| known.router_admin.clone()),

@@ -18,6 +18,9 @@ use crate::Secret;
 pub struct Cluster {
     /// URL of the router.
     pub router: String,
+    /// Whether `router` is the URL of a load balancer in front of the routers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub router_is_balancer: bool,
     /// URL of the router's listener that routes by the signed region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub router_regional: Option<String>,
@@ -60,6 +63,11 @@ pub struct Node {
 }
 
 impl Cluster {
+    /// The URL of the load balancer, if the file declares one.
+    pub fn balancer(&self) -> Option<&str> {
+        if self.router_is_balancer { Some(&self.router) } else { None }
+    }
+
     /// The admin URL of each router, once.
     pub fn all_router_admins(&self) -> Vec<String> {
         let first = self.router_admin.iter().filter(|url| !self.router_admins.contains(url));

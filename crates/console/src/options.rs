@@ -74,6 +74,7 @@ impl Source {
                 Ok(Cluster {
                     router: String::new(),
                     router_admins: Vec::new(),
+                    router_is_balancer: false,
                     router_regional: None,
                     router_admin: None,
                     control: None,

@@ -111,7 +111,7 @@ pub async fn run(
             scenario.variants = vec![chaos::draw(seed, length, &session.survey.nodes)];
         }
         let cluster = session.operator.access.cluster()?;
-        let ingress = Ingress::detect(&cluster, args.via.as_deref()).await;
+        let ingress = Ingress::detect(&cluster, args.via.as_deref().or(cluster.balancer())).await;
         let mut context = TrialContext {
             clock: Clock::start(),
             scenario,

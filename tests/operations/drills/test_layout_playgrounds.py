@@ -9,7 +9,8 @@ import urllib.parse
 
 import pytest
 
-from support.meridian import create_table, get, has, insist, playground, put, until
+from support.console import Visitor, started
+from support.meridian import create_table, free_base_port, get, has, insist, playground, put, until
 
 LAYOUTS = ["three-regions", "witness", "standby"]
 
@@ -71,9 +72,42 @@ def test_the_first_region_is_lost_with_its_router(program, folder, layout):
 
 @pytest.mark.soak(minutes=2)
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_the_drill_passes(program, folder, layout):
-    with playground(program, folder / "data", "--layout", layout, "--partitions", 1):
-        run(program, folder, "drill", "region-loss", "--trials", 1, "--yes")
+def test_the_console_kills_and_restores_the_first_region(program, folder, layout):
+    words = ["--layout", layout, "--nodes-per-region", 1, "--partitions", 1, "--sample", "--output", "json"]
+    words += ["--base-port", free_base_port(), "--data-dir", folder / "data"]
+    with started(program, folder, "playground", *words) as running:
+        admins = running.cluster["router_admins"]
+        run(program, folder, "protect", "orders", "--regions", "all", "--rto", "60s", "--yes")
+        visitor = Visitor(running.url)
+        until("the console offers the button", lambda: "Kill us-east-1" in visitor.get("/").text, 120)
+        assert visitor.post("/do/drill", scenario="region-loss", region="us-east-1").status == 303
+        until("the region's router has ended", lambda: is_closed(admins[0]), 180)
+        until("the drill has ended", lambda: "Open the report" in visitor.get("/").text, 300)
+
+        (file,) = (folder / "data/reports").glob("*/report.json")
+        report = json.loads(file.read_text())
+        assert report["verdict"] == "passed", report
+        # The probes stand in for the counts that were lost with the router.
+        (table,) = report["trials"][0]["tables"]
+        assert table["is_met"] is True, table
+        assert {routed(admin) for admin in admins} == {"us-east-1"}
+
+        run(program, folder, "evacuate", "us-east-1", "--yes")
+        until("every router has left", lambda: {routed(admin) for admin in admins} == {"eu-west-1"})
+
+
+@pytest.mark.soak(minutes=1)
+def test_the_servers_have_the_settings_of_the_layout_and_end_with_the_playground(program, folder):
+    data = folder / "data"
+    with playground(program, data, "--layout", "standby", "--nodes-per-region", 1) as running:
+        assert 'region_failure_policy = "manual"' in (data / "nodes/11/node.toml").read_text()
+        for region, leave_after_ms in ("us-east-1", 1000), ("eu-west-1", 5000):
+            lines = (data / "routers" / region / "router.toml").read_text().splitlines()
+            assert {f"leave_after_ms = {leave_after_ms}", "leave_degraded = false"} <= set(lines)
+        admins = json.loads(running.line)["router_admins"]
+        assert not any(map(is_closed, admins))
+        running.process.kill()
+        until("the routers have ended", lambda: all(map(is_closed, admins)))
 
 
 @pytest.mark.ci

@@ -117,6 +117,7 @@ impl TargetArgs {
             router_regional: None,
             router_admin: None,
             router_admins: Vec::new(),
+            router_is_balancer: false,
             control: None,
             regions: self.regions()?,
             secret: None,

@@ -321,6 +321,7 @@ impl Supervisor {
         let admins = Vec::from_iter(routers.admins.iter().map(|address| self.url(*address)));
         let cluster = Cluster {
             router: self.url(routers.clients),
+            router_is_balancer: self.shape.layout.is_some(),
             router_regional: routers.regional.map(|address| self.url(address)),
             router_admin: admins.first().cloned(),
             router_admins: if admins.len() > 1 { admins } else { Vec::new() },
