@@ -13,6 +13,7 @@
 //! Tested by `http/tests.rs` over sockets.
 
 mod cors;
+mod headers;
 mod meters;
 mod protocol;
 mod sts;
@@ -38,7 +39,7 @@ use crate::write_expiry::{EXPIRED, NodeClock};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cors::{add_cors_headers, preflight_response};
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::header::{self, HeaderMap, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
@@ -47,7 +48,6 @@ use meridian_api::leader_hint::LeaderHint;
 use meridian_api::timing::{self, FinishedRequest, RequestTiming};
 use meridian_api::trace::Span;
 use meridian_base::{NodeId, limits};
-use meridian_client::http::{NODE_HEADER, REGION_HEADER};
 use meridian_client::tls::Encryption;
 use meridian_config::REQUEST_MEMORY_BYTES_MIN;
 use meridian_control::health::{HEALTH_HEADER, ProbeHealth};
@@ -62,6 +62,8 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
+use headers::CRC32;
+pub use headers::{FENCING, HOLD, LEADER, NODE, REGION, RESEND_TO, TARGET};
 pub use protocol::Protocol;
 
 /// The result of an operation, before it is encoded as an HTTP response.
@@ -162,19 +164,6 @@ pub struct DynamoEdge {
     sampler: Option<Sampler>,
 }
 
-static CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
-/// Marks a request that had no effect, and lists the regions that have all of its tables, separated by commas.
-pub static RESEND_TO: HeaderName = HeaderName::from_static("x-meridian-resend-to");
-/// The fencing tokens of a router's request. Even an empty header tells the node that the router can hold requests.
-pub static FENCING: HeaderName = HeaderName::from_static("x-meridian-fencing");
-/// Marks a request that had no effect, and that the router must resend once the traffic has moved.
-pub static HOLD: HeaderName = HeaderName::from_static("x-meridian-hold");
-/// In a router's request, this header asks for a [`LeaderHint`]. In the response, it contains the hint.
-pub static LEADER: HeaderName = HeaderName::from_static("x-meridian-leader");
-/// The id of the node that responds to a probe.
-pub static NODE: HeaderName = HeaderName::from_static(NODE_HEADER);
-pub static REGION: HeaderName = HeaderName::from_static(REGION_HEADER);
-pub static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
 pub const JSON_1_0: &str = "application/x-amz-json-1.0";
 /// The error for a caller who lacks a required permission.
 const ACCESS_DENIED: &str = "AccessDeniedException";
