@@ -164,6 +164,10 @@ impl Report {
                 format!("A new cluster served the table in every region after {time}.")
             }
             Kind::Transactions => format!("The longest pause in transactions was {time}."),
+            // A monitor calls missing writes an outage too.
+            Kind::Monitor if rto_at(100.0) <= ordinary && failed == 0 => {
+                "No request failed or stalled.".to_owned()
+            }
             _ if rto_at(100.0) <= ordinary && failed == 0 => {
                 "Clients were served without an outage, and no request failed.".to_owned()
             }
