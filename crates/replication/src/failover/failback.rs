@@ -18,6 +18,7 @@ use crate::failover::handover::{
     Attempt, HandoverError, new_epoch, outcome_of, recorded_handover, report_unproven,
 };
 use crate::failover::stranded::unlisted_warning;
+use crate::failover::stranded_count::first_arrival_ms;
 use crate::operations::take_over;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
@@ -111,7 +112,7 @@ impl Replication {
             !force && known.status.is_active() && !self.node.notices.is_abandoned(region);
         let stranded_since_ms = match last {
             Some((_, previous)) if is_repeated => previous.stranded_since_ms,
-            _ => known.restored_ms.unwrap_or(0),
+            _ => first_arrival_ms(global.outages(), region, known.restored_ms.unwrap_or(0)),
         };
         let work = operations::Failback { force, stranded_since_ms, away_since_ms };
         if let Some(previous) = self.previous_if_unneeded(&global, region, work, &execution).await?

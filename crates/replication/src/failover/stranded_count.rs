@@ -1,6 +1,6 @@
-//! Counts the stranded writes of a recorded outage.
+//! Counts the stranded writes of a recorded outage, and tells them from late changes that arrived before it.
 //!
-//! Tested by `cluster_tests/regions/outages.rs` of `meridian-node`.
+//! Tested below, and by `cluster_tests/regions/outages.rs` of `meridian-node`.
 
 use crate::context::Replication;
 use crate::failover::drain_proof::other_active_regions;
@@ -40,6 +40,14 @@ impl Replication {
     }
 }
 
+/// The time from which the other regions received the stranded writes of a region whose previous failback ended at
+/// `restored_ms`. Changes also arrive late at a region that was absent itself, but those were never stranded.
+pub(super) fn first_arrival_ms(history: &History, region: &str, restored_ms: u64) -> u64 {
+    let outages = history.outages.iter();
+    let unlisted = outages.filter(|it| it.region == region && it.restored_ms == restored_ms);
+    unlisted.map(|outage| arrival_period(history, outage).start).min().unwrap_or(restored_ms)
+}
+
 /// The period in which the other regions received the stranded writes of this outage, and of no other.
 fn arrival_period(history: &History, outage: &Outage) -> Range<u64> {
     let others = || history.outages.iter().filter(|it| it.region == outage.region);
@@ -50,4 +58,48 @@ fn arrival_period(history: &History, outage: &Outage) -> Range<u64> {
     }
     let later = others().map(|it| it.began_ms).filter(|began_ms| *began_ms > outage.began_ms);
     start..later.min().unwrap_or(u64::MAX).max(outage.ended_ms().unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use meridian_control::collections::shared::Shared;
+    use meridian_control::outages::Observation;
+
+    const RESTORED_MS: u64 = 100_000;
+
+    fn witnessed(region: &str, restored_ms: u64, began_ms: u64) -> Outage {
+        let ended_ms = Some(began_ms + 10_000);
+        let observation = Observation { began_ms, ended_ms, ..Observation::default() };
+        Outage {
+            region: region.to_owned(),
+            restored_ms,
+            began_ms,
+            observations: [("router".to_owned(), observation)].into(),
+            ..Outage::default()
+        }
+    }
+
+    fn first_arrival(outages: &[&Outage]) -> u64 {
+        let outages = outages.iter().map(|it| Shared::new((*it).clone())).collect();
+        first_arrival_ms(&History { outages, ..History::default() }, "a", RESTORED_MS)
+    }
+
+    #[test]
+    fn a_failback_omits_the_backlog_that_another_region_received_before_the_outage() {
+        let listed = witnessed("a", 0, 50_000);
+        let other = witnessed("b", RESTORED_MS, 200_000);
+        let first = witnessed("a", RESTORED_MS, 300_000);
+        let second = witnessed("a", RESTORED_MS, 400_000);
+        let found = first_arrival(&[&listed, &other, &first, &second]);
+        assert_eq!(found, first.began_ms - DETECTION_MS_MAX);
+    }
+
+    #[test]
+    fn a_failback_omits_nothing_if_the_beginning_of_the_outage_is_unknown() {
+        let unwitnessed =
+            Outage { observations: [].into(), ..witnessed("a", RESTORED_MS, 300_000) };
+        assert_eq!(first_arrival(&[&unwitnessed]), RESTORED_MS);
+        assert_eq!(first_arrival(&[]), RESTORED_MS);
+    }
 }
