@@ -18,6 +18,8 @@ use super::evidence::Evidence;
 
 /// Before 0.6.0, a table was probed at least once a second, or else once in this time for each table of the run.
 const OLD_PROBE_INTERVAL_MS_PER_TABLE: u64 = 20;
+/// A monitor counts a table as down from the loss of a region, but may complete its first probe only this much later.
+const FIRST_PROBE_MS_MAX: u64 = 2_000;
 
 /// A figure is `None` if the event says nothing about it, as a fault of one node says nothing about the RPO. It is
 /// unknown if the event should have measured it.
@@ -149,7 +151,7 @@ fn of_result(run: &Run, result: &TableResult, is_loss: bool) -> Observation {
         _ => exposure(result.rpo_ms),
     };
     Observation {
-        rto_ms: Some(rto_of(run, result)),
+        rto_ms: Some(rto_of(run, result, is_loss)),
         rpo_ms,
         stranded: exposure(result.stranded),
         failback_ms: None,
@@ -165,7 +167,7 @@ fn of_result(run: &Run, result: &TableResult, is_loss: bool) -> Observation {
     }
 }
 
-fn rto_of(run: &Run, result: &TableResult) -> Figure {
+fn rto_of(run: &Run, result: &TableResult, is_loss: bool) -> Figure {
     if is_down(result) {
         return Figure::Unbounded { reason: "it stayed down".to_owned() };
     }
@@ -182,6 +184,11 @@ fn rto_of(run: &Run, result: &TableResult) -> Figure {
         // The run knew the resolution of its probes, which has left its limit undecided.
         (TableOutcome::Recovered, Some(value))
             if result.is_met.is_none() && limit_ms.is_some_and(|limit_ms| limit_ms < value) =>
+        {
+            Figure::AtMost { value }
+        }
+        (TableOutcome::Recovered, Some(value @ 1..=FIRST_PROBE_MS_MAX))
+            if is_loss && run.kind == RunKind::Outage && result.is_met != Some(false) =>
         {
             Figure::AtMost { value }
         }

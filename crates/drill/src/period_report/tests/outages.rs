@@ -52,8 +52,8 @@ fn an_outage_appears_once_with_the_worst_figures_of_its_observers() {
         ..row("t", 900)
     };
     let runs = vec![
-        monitored(1, Some("a"), vec![recovered("t", 1200)]),
-        monitored(1, None, vec![recovered("t", 700), recovered("idle", 400)]),
+        monitored(1, Some("a"), vec![recovered("t", 3200)]),
+        monitored(1, None, vec![recovered("t", 700), recovered("idle", 2400)]),
     ];
     let mut evidence = with_records(vec![record(1, vec![stranded])], runs);
     evidence.last_outages.push(RegionOutage {
@@ -67,10 +67,18 @@ fn an_outage_appears_once_with_the_worst_figures_of_its_observers() {
     let [worst, idle] = &summary.outages[0].tables[..] else { panic!("{:?}", summary.outages) };
     assert_eq!(
         [&worst.rto_ms, &worst.stranded, &worst.rpo_ms, &idle.rto_ms],
-        [1200, 7, 300, 400].map(Figure::measured).each_ref()
+        [3200, 7, 300, 2400].map(Figure::measured).each_ref()
     );
     assert_eq!(summary.tables[0].history.measured, 1);
     assert!(html::page(&summary).contains("the power failed"));
+}
+
+#[test]
+fn the_time_until_the_first_probe_of_a_monitor_is_only_a_bound() {
+    let run = monitored(1, Some("a"), vec![recovered("t", 1055)]);
+    let summary = summary(with_records(vec![record(1, vec![row("t", 0)])], vec![run]));
+    assert_eq!(summary.outages[0].tables[0].rto_ms, Figure::AtMost { value: 1055 });
+    assert_eq!(summary.tables[0].verdict, TableVerdict::Met);
 }
 
 /// The position of the run that the report merges with the record.
