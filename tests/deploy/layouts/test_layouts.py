@@ -30,8 +30,12 @@ LEASES = "leases"
 ROUND_TRIP_MS = 200
 # Routers recognize another router's clients by the traffic of the preceding 10 s.
 STEADY_S = 11
-# The reports bound an RTO by heartbeats and probes, and each client has its own connections to HAProxy.
-RTO_TOLERANCE_MS = 2000
+# Each client has its own connections to HAProxy, so its interruptions differ a little from those of another.
+RTO_TOLERANCE_MS = 750
+# An upper bound of an RTO also includes the interval of the routers' heartbeats, or the delay of a probe.
+BOUND_MARGIN_MS = 2000
+# The advice for a busy machine, to which the test cannot add nodes. It waits instead.
+OVERLOAD = "reduce its load"
 # The reports take an RPO from the versions of the writes, and from the routers' last probes.
 RPO_TOLERANCE_MS = 500
 # The monitor's threshold is 200 ms, but its requests do not coincide with the application's.
@@ -111,6 +115,8 @@ class Loss:
     # The writes that were missing directly after the failover, and when the region returned.
     missing: list = dataclasses.field(default_factory=list)
     stranded: list = dataclasses.field(default_factory=list)
+    # The keys of the stranded writes that the failback lists.
+    listed: set = dataclasses.field(default_factory=set)
     commands: list = dataclasses.field(default_factory=list)
 
 
@@ -134,6 +140,9 @@ class Monitor:
         sees = lambda: all(self.metric(name) == value for name, value in expected.items())
         until(f"the monitor has {expected}", sees, 120)
 
+    def wait_for_moves(self, count):
+        until(f"the monitor has seen {count} moves", lambda: self.metric("moves_total") == count)
+
     def stop(self):
         self.process.terminate()
         assert self.process.wait(120) == 0, "the monitor has found a failure"
@@ -151,6 +160,9 @@ class Production:
         self.layout = Layout(program, folder, held, name, f"latency_ms = {ROUND_TRIP_MS}")
         cluster = self.cluster = self.layout.cluster
         self.home, self.operator = cluster.regions[0], Operator(self.layout)
+        self.is_automatic = name != "standby"
+        # How often the traffic should have changed its region.
+        self.moves = 0
         routers = [host.address for host in self.layout.hosts if host.is_router]
         backends = [
             Backend(address, f"https://{address}:8000", f"https://{address}:8100", address != routers[0])
@@ -195,7 +207,7 @@ class Production:
         self.operator.follow(
             "the cluster is healthy",
             lambda status: status.passes and status.says(protect),
-            lambda step: not step.command.startswith(protect),
+            lambda step: not step.command.startswith(protect) and OVERLOAD not in step.advice,
         )
         self.wait_for_balancer()
         assert self.cluster.router()["region"] == self.home
@@ -205,13 +217,17 @@ class Production:
             "AWS_ACCESS_KEY_ID": self.drill_key["access_key_id"],
             "AWS_SECRET_ACCESS_KEY": self.drill_key["secret_access_key"],
         }
-        words = self.layout.unit_command() + ["--trials", "1", *LIGHT, "--p99-limit", "5s"]
+        health = f"{self.cluster.layout['router_admin']}/health/ready"
+        drill = f"evacuate --abort-unless {health} --trials 1 {' '.join(LIGHT)} --p99-limit 5s"
+        words = self.layout.unit_command(drill)
         began_ms = now_ms()
         pipes = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True}
         done = subprocess.run([self.cluster.program, *words], cwd="/", env=environment, **pipes)
         assert done.returncode == 0, f"exit status {done.returncode}: {done.stderr}{done.stdout}"
         assert self.orders.errors(began_ms, now_ms()) == self.leases.errors(began_ms, now_ms()) == 0
         self.restore()
+        self.moves += 2
+        self.monitor.wait_for_moves(self.moves)
 
     def lag_ms(self):
         lags = []
@@ -237,12 +253,15 @@ class Production:
         # The first acknowledgement may have been on its way.
         for _ in range(2):
             self.orders.wait_for_success()
+        loss.rto_ms = self.orders.longest_gap_ms(loss.killed_ms, now_ms())
         loss.missing = self.orders.missing()
 
         def accepts(step):
+            if self.is_automatic:
+                return False
             if "--without-majority" in step.command:
                 return loss.overrides
-            return "permanently lost" not in step.advice
+            return "permanently lost" not in step.advice and OVERLOAD not in step.advice
 
         def is_done(status):
             return status.says("is marked Lost.") or status.says("--without-majority")
@@ -252,13 +271,29 @@ class Production:
             self.monitor.wait_until_it_sees(loss.region, is_up=False)
         time.sleep(max(0, STEADY_S - (now_ms() - loss.killed_ms) / 1000))
         loss.stranded = self.orders.missing()
-        loss.rto_ms = self.orders.longest_gap_ms(loss.killed_ms, now_ms())
+
+    def expected_commands(self, loss):
+        commands = ["systemctl start meridian"]
+        if loss.overrides:
+            commands.insert(0, f"meridian admin region fail {loss.region} --without-majority")
+        elif not self.is_automatic and loss.region != self.home:
+            commands.insert(0, f"meridian admin region fail {loss.region}")
+        if loss.region in self.cluster.regions:
+            commands.append("systemctl start meridian-router")
+        return [*commands, f"meridian failback {loss.region}"]
+
+    def listed_keys(self, region):
+        """Repeats a failback, which then only lists the stranded writes again."""
+        failback = self.cluster.admin("region", "failback", region)
+        assert failback["unchanged"], failback
+        return {write["key"]["id"]["S"] for write in failback["stranded"] if write["table"] == ORDERS}
 
     def survive(self, loss):
         self.operator.history = loss.commands
         self.lose(loss)
         assert all(write.ended_ms > loss.replicated_ms for write in loss.missing), loss
         if loss.region == self.home:
+            self.moves += 2
             # The injected delay must be real: these writes cannot have left the region.
             since_ms = loss.killed_ms - ROUND_TRIP_MS / 2
             for write in self.orders.writes:
@@ -268,6 +303,11 @@ class Production:
             assert loss.missing == [] and self.orders.errors(loss.killed_ms, now_ms()) == 0, loss
         self.restore()
         self.operator.history = []
+        assert loss.commands == self.expected_commands(loss)
+        loss.listed = self.listed_keys(loss.region)
+        at_risk = self.orders.between(loss.replicated_ms, loss.killed_ms) if loss.region == self.home else []
+        assert {write.key for write in loss.stranded} <= loss.listed <= {write.key for write in at_risk}
+        self.monitor.wait_for_moves(self.moves)
         if loss.region in self.cluster.regions:
             self.monitor.wait_until_it_sees(loss.region, is_up=True)
         assert self.orders.missing() == self.leases.missing() == []
@@ -279,42 +319,49 @@ class Production:
         return done.returncode == 0 and json.loads((folder / "report.json").read_text())
 
 
-def losses_of(layout):
+def losses_of(production):
     """The serving region comes last. A router that had clients within a minute and then stops leaves the RTO
     unknown, which is what would happen to the one that took over."""
-    home, *others = layout.regions
+    home, *others = production.layout.regions
     losses = [Loss(region) for region in [*reversed(others), home]]
-    if len(others) == 1:
+    if not production.is_automatic:
         losses.append(Loss(home, overrides=True))
     return losses
+
+
+def agrees(figure, seen_ms):
+    """Whether a figure of the report describes an interruption that the application saw."""
+    margin_ms = {"measured": RTO_TOLERANCE_MS, "at_most": BOUND_MARGIN_MS}[figure["kind"]]
+    return seen_ms - RTO_TOLERANCE_MS <= figure["value"] <= seen_ms + margin_ms
 
 
 def check_outage(production, loss, outage, observed):
     """Compares the report's `outage`, and the monitor's report `observed`, with the application's view."""
     tables = {row["table"]: row for row in outage["tables"]}
-    print(f"{loss.region}: {', '.join(key for key, _ in itertools.groupby(loss.commands))}")
-    print(f"  application: RTO {loss.rto_ms:.0f} ms, {len(loss.missing)} missing, lag {loss.lag_ms} ms")
+    failback_ms = production.orders.longest_gap_ms(outage["failback_began_ms"], outage["returned_ms"] + 1000)
+    print(f"{loss.region}: {outage['cause']}")
+    print(f"  application: RTO {loss.rto_ms:.0f} ms, {len(loss.stranded)} stranded", end=", ")
+    print(f"lag {loss.lag_ms} ms, failback {failback_ms:.0f} ms")
     assert outage["incomplete_reason"] is None and outage["drill"] is None, outage
     assert outage["began_ms"] < outage["failback_began_ms"] <= outage["returned_ms"], outage
     if loss.region not in production.cluster.regions:
         assert (outage["verdict"], tables, observed) == ("no_traffic", {}, None), outage
         return
-    figures = {name: tables[ORDERS][name] for name in ("rto_ms", "stranded", "rpo_ms")}
+    names = "rto_ms", "stranded", "rpo_ms", "failback_interruption_ms"
+    rto, stranded, rpo, failback = (tables[ORDERS][name] for name in names)
     (trial,) = observed["trials"]
-    print(f"  report: {outage['verdict']}, {figures}, failback {tables[ORDERS]['failback_interruption_ms']}")
+    print(f"  report: {outage['verdict']}, RTO {rto}, stranded {stranded}, RPO {rpo}, failback {failback}")
     print(f"  monitor: RTO {trial['rto_ms']:.0f} ms, RPO {trial['rpo_ms']:.0f} ms")
-    assert all(figure["kind"] in ("measured", "at_most") for figure in figures.values()), outage
-    rto_ms, stranded, rpo_ms = (figure["value"] for figure in figures.values())
+    assert stranded == {"kind": "measured", "value": len(loss.listed)} and rpo["kind"] == "measured", outage
+    rpo_ms = rpo["value"]
     assert abs(outage["began_ms"] - loss.killed_ms) <= RTO_TOLERANCE_MS, outage
-    assert abs(rto_ms - loss.rto_ms) <= RTO_TOLERANCE_MS, outage
+    assert agrees(rto, loss.rto_ms) and agrees(failback, failback_ms), outage
     assert abs(trial["rto_ms"] - loss.rto_ms) <= RTO_TOLERANCE_MS, trial
     assert tables[ORDERS]["is_met"] and observed["verdict"] == "passed", outage
     if loss.region != production.home:
-        assert (outage["verdict"], stranded, rpo_ms, trial["rpo_writes"]) == ("passed", 0, 0, 0), outage
+        assert (outage["verdict"], rpo_ms, trial["rpo_writes"]) == ("passed", 0, 0), outage
         return
     assert outage["verdict"] == "unavailable" and tables[LEASES]["rpo_ms"]["kind"] == "unbounded", outage
-    at_risk = production.orders.between(loss.replicated_ms, loss.killed_ms)
-    assert len(loss.stranded) <= stranded <= len(at_risk), outage
     span_ms = max((loss.killed_ms - write.ended_ms for write in loss.stranded), default=0)
     rpo_ms_max = loss.killed_ms - loss.replicated_ms + RPO_TOLERANCE_MS
     assert span_ms - RPO_TOLERANCE_MS <= rpo_ms <= rpo_ms_max and trial["rpo_ms"] <= rpo_ms_max, outage
@@ -324,6 +371,7 @@ def check_outage(production, loss, outage, observed):
 def check_reports(production, losses):
     report = until("the report passes", production.report, 120)
     assert [run["verdict"] for run in report["runs"] if run["kind"] == "drill"] == ["passed"]
+    assert [move["region"] for move in report["planned_moves"] if move["drill"]] == [production.home]
     assert [outage["region"] for outage in report["outages"]] == [loss.region for loss in losses]
     observed = production.monitor.outages()
     for loss, outage in zip(losses, report["outages"], strict=True):
@@ -347,7 +395,7 @@ def check_reports(production, losses):
 def test_a_layout_survives_the_loss_of_each_region(program, folder, held, layout):
     production = Production(program, folder, held, layout)
     production.run_scheduled_drill()
-    losses = losses_of(production.layout)
+    losses = losses_of(production)
     for loss in losses:
         production.survive(loss)
     time.sleep(STEADY_S)
@@ -356,7 +404,11 @@ def test_a_layout_survives_the_loss_of_each_region(program, folder, held, layout
 
     for writer in production.orders, production.leases:
         writer.stop()
-    production.operator.follow("nothing is left to do", lambda status: status.says("Healthy."), bool)
+    production.operator.follow(
+        "nothing is left to do",
+        lambda status: status.says("Healthy."),
+        lambda step: OVERLOAD not in step.advice,
+    )
     for table in ORDERS, LEASES:
         production.cluster.run("verify", table)
     assert production.orders.missing() == production.leases.missing() == []

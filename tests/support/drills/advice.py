@@ -80,7 +80,10 @@ class Operator:
         return all(host.address not in self.unreachable for host in self.hosts(step))
 
     def take(self, step):
-        self.history.append(step.command.partition(" --cluster")[0])
+        command = step.command.partition(" --cluster")[0]
+        # The status repeats its advice while a server is starting.
+        if command not in SERVICES or command not in self.history:
+            self.history.append(command)
         if step.command in SERVICES:
             for host in self.hosts(step):
                 host.start()
