@@ -18,13 +18,13 @@ from deploy.helm.support.release import CHART
 from support.drills.client import Load
 from support.drills.deployment import add_access_key
 from support.drills.drill import LIGHT
-from support.drills.handle import TABLE, Cluster
+from support.drills.handle import TABLE
+from support.drills.layout import LAYOUTS, Layout, on_host
 from support.drills.schedule import add_drill_key
-from support.meridian import ROOT, until
+from support.meridian import until
 
 pytestmark = pytest.mark.root(namespaces=True)
 
-LAYOUTS = ["three-regions", "witness", "standby"]
 SHORT = ["--trials", "1", *LIGHT, "--p99-limit", "5s"]
 # A table that exists only in the region that is evacuated.
 LEASES = "leases"
@@ -40,61 +40,21 @@ action = "fail"
 """
 
 
-class Deployment:
+class Deployment(Layout):
     """A running layout with the tables `TABLE` and `LEASES`."""
 
-    def __init__(self, program, folder, held, layout, nodes_max=3):
-        self.program, self.folder, self.rendered = program, folder, folder / "prod"
-        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-        self.render(layout, nodes_max)
-        configs = sorted(self.rendered.glob("hosts/*/*.toml"))
-        for config in configs:
-            self.start(config, held)
-        secrets = self.rendered / "secrets"
-        files = secrets / "cluster.secret", secrets / "ca.crt"
-        cluster = Cluster(program, folder, self.rendered / "cluster.json", "false", "false", "false", *files)
-        self.cluster = cluster
-        self.nodes = json.loads((self.rendered / "state.json").read_text())["nodes"]
-        until("the cluster exists", lambda: cluster.admin("cluster", "init", "--nodes", len(self.nodes)), 120)
-        if layout == "witness":
-            until("the witness is set", lambda: cluster.admin("region", "set-role", "witness", "witness"))
-        until("the cluster is healthy", lambda: cluster.admin("status", "--check"), 120)
+    def __init__(self, program, folder, held, layout, node_settings="", nodes_max=3):
+        super().__init__(program, folder, held, layout, node_settings, nodes_max)
+        cluster = self.cluster
         self.key = add_drill_key(cluster)
         add_access_key(cluster)
         cluster.healthy_state()
         cluster.create_table()
         cluster.client().create_table(LEASES, [])
 
-    def render(self, layout, nodes_max):
-        text = (ROOT / f"deploy/layouts/{layout}.toml").read_text()
-        text = text.replace('"10.', '"127.').replace("/mnt/archive", str(self.folder / "archive"))
-        text = text.replace("# allow_faults = true", "allow_faults = true\npartitions = 2")
-        text = re.sub(rf'(?m)^  {{ address = "[\d.]+\.1[{nodes_max + 1}-9]".*\n', "", text)
-        (self.folder / "archive").mkdir()
-        (self.folder / "topology.toml").write_text(text)
-        render = [self.program, "deploy", "render", self.folder / "topology.toml", "--out", self.rendered]
-        subprocess.run(render, check=True, capture_output=True)
-
-    def start(self, config, held):
-        (config.parent / "state").mkdir()
-        config.write_text(on_host(config.parent, config.read_text()))
-        command = "router" if config.stem == "router" else "serve"
-        with open(self.folder / f"{config.parent.name}.log", "w") as log:
-            process = subprocess.Popen([self.program, command, "--config", config], stderr=log)
-        held.callback(process.kill)
-
     @property
     def health_url(self):
         return f"{self.cluster.layout['router_admin']}/health/live"
-
-    def unit_command(self, drill=None):
-        """The unit's arguments on the last router's host, which is set up as drill-production.md says."""
-        etc = max(self.rendered.glob("hosts/*/router.toml")).parent
-        shutil.copy(self.rendered / "cluster.json", etc)
-        unit = on_host(etc, (ROOT / "deploy/systemd/meridian-drill.service").read_text())
-        default = re.search(r"(?m)^Environment=DRILL=(.*)", unit)[1]
-        line = re.search(r"(?m)^ExecStart=\S+ meridian (.*)", unit)[1]
-        return line.replace("$DRILL", drill or default).split()
 
     def chart_command(self, **drill):
         """The CronJob's arguments in the release of the second region, whose routers prefer the first."""
@@ -152,10 +112,6 @@ class Deployment:
         return " ".join(output.split())
 
 
-def on_host(folder, text):
-    return re.sub(r"/var/lib/meridian[-a-z]*", f"{folder}/state", text.replace("/etc/meridian", str(folder)))
-
-
 def expect_harmless_evacuation(deployment, words):
     cluster = deployment.cluster
     before = cluster.healthy_state()
@@ -210,7 +166,7 @@ def test_a_drill_that_could_do_harm_does_not_begin(program, folder, held):
 @pytest.mark.soak(minutes=2)
 @pytest.mark.requires("helm")
 def test_the_log_of_the_cron_job_lists_stranded_writes(program, folder, held):
-    deployment = Deployment(program, folder, held, "witness", nodes_max=1)
+    deployment = Deployment(program, folder, held, "witness", "allow_faults = true", nodes_max=1)
     cluster, home = deployment.cluster, deployment.cluster.regions[0]
     cluster.healthy_state()
     options = [f"--allow-unavailable={LEASES}", f"--allow-lost-updates={TABLE}"]
