@@ -13,11 +13,10 @@
 
 use crate::context::Replication;
 use crate::executions::Execution;
-use crate::failover::drain_proof::other_active_regions;
 use crate::failover::handover::{
     Attempt, HandoverError, new_epoch, outcome_of, recorded_handover, report_unproven,
 };
-use crate::failover::stranded::unlisted_warning;
+use crate::failover::stranded::{shared_tables, unlisted_warning};
 use crate::failover::stranded_count::first_arrival_ms;
 use crate::operations::take_over;
 use crate::regions::record;
@@ -487,20 +486,6 @@ fn last_failback<'g>(
     let operation = global.operation(region, Kind::Failback)?;
     let Work::Failback(work) = operation.work else { return None };
     Some((operation, work))
-}
-
-/// The tables with which a region must catch up, each with the other Active regions that have it.
-pub(super) fn shared_tables(
-    global: &GlobalState,
-    region: &str,
-) -> BTreeMap<TableId, BTreeSet<u16>> {
-    let mut shared = other_active_regions(global, region);
-    for (_, table, own) in global.tables_of(region) {
-        if own.status == ReplicaStatus::CreationFailed {
-            shared.remove(&table.table);
-        }
-    }
-    shared
 }
 
 /// The reason why the region's catalog is too old for its return, if it is. Such a catalog may name an earlier write

@@ -4,6 +4,7 @@
 
 use crate::context::Replication;
 use crate::errors::FindingsError;
+use crate::failover::drain_proof::other_active_regions;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
 use futures_util::future::join_all;
@@ -201,6 +202,20 @@ fn survivors(global: &GlobalState, region: &str) -> BTreeSet<String> {
         }
     }
     names
+}
+
+/// The tables with which a region must catch up, each with the other Active regions that have it.
+pub(super) fn shared_tables(
+    global: &GlobalState,
+    region: &str,
+) -> BTreeMap<TableId, BTreeSet<u16>> {
+    let mut shared = other_active_regions(global, region);
+    for (_, table, own) in global.tables_of(region) {
+        if own.status == ReplicaStatus::CreationFailed {
+            shared.remove(&table.table);
+        }
+    }
+    shared
 }
 
 #[cfg(test)]

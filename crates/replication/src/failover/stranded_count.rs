@@ -4,7 +4,7 @@
 
 use crate::context::Replication;
 use crate::failover::drain_proof::other_active_regions;
-use crate::failover::failback::shared_tables;
+use crate::failover::stranded::shared_tables;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::StrandedTables;
 use meridian_base::boxed;
