@@ -50,7 +50,9 @@ fn outlook<'e>(
     for &(url, router) in routers {
         let prediction = loss.prediction(router, table);
         failing_routers.extend(url.filter(|_| !prediction.outlook.is_served()).cloned());
-        wait_ms = wait_ms.max(router.leave_after_ms.filter(|_| prediction.waits_for_router));
+        let lost = router.regions.iter().find(|region| region.name == loss.region);
+        let leave_after_ms = lost.and_then(|it| it.leave_after_ms).or(router.leave_after_ms);
+        wait_ms = wait_ms.max(leave_after_ms.filter(|_| prediction.waits_for_router));
         targets.extend(prediction.served_in);
         if prediction.served_in.is_some() {
             concerns.extend(access::concern(loss, router, table).map(|it| it.description));

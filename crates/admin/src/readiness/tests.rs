@@ -376,6 +376,18 @@ fn an_objective_is_judged_by_the_lag_the_routers_and_the_last_run() {
 }
 
 #[test]
+fn a_wait_that_packet_loss_has_extended_counts_against_the_objective() {
+    let mut case = Case::global("abc");
+    let objective = TableObjective { rto_ms_max: Some(3_000), rpo_ms_max: None };
+    case.evidence.objectives.insert("t".to_owned(), objective);
+    case.evidence.routers[0].1.regions[1].leave_after_ms = Some(7_000);
+    assert_eq!(case.row("a").objective_missed, None);
+    case.evidence.routers[0].1.regions[0].leave_after_ms = Some(7_000);
+    let missed = case.row("a").objective_missed.unwrap();
+    assert!(missed.starts_with("a router waits 7.0 s"), "{missed}");
+}
+
+#[test]
 fn work_that_stops_and_missing_protections_are_listed() {
     let mut case = Case::global("ab");
     let trigger = |name: &str, region: Option<&str>| TriggerDescription {

@@ -90,6 +90,7 @@ impl RouterAdmin {
                 state: record.map(|it| RegionState::from(it.status.name().to_owned())),
                 epoch: record.map(|it| it.epoch),
                 silent_ms: summary.last_response.map(age_ms),
+                leave_after_ms: Some(summary.tolerated_silence.as_millis() as u64),
                 ..RoutedRegion::default()
             });
             status.notices.extend(summary.notice);

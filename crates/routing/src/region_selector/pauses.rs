@@ -45,7 +45,7 @@ impl Pauses {
         self.ends.push_back(end);
     }
 
-    fn tolerated_silence(&self, leave_after: Duration, now: Duration) -> Duration {
+    pub(super) fn tolerated_silence(&self, leave_after: Duration, now: Duration) -> Duration {
         let recent = self.ends.iter().filter(|end| now < **end + PAUSE_AGE_MAX);
         let extended: Duration = recent.map(|_| leave_after).sum();
         extended.min(EXTENDED_WAIT_MAX).max(leave_after)

@@ -16,6 +16,8 @@ pub struct RegionSummary {
     pub currency: Currency,
     pub record: Option<Record>,
     pub last_response: Option<Duration>,
+    /// How long the region may be silent before its traffic leaves.
+    pub tolerated_silence: Duration,
     /// The latest notice about the region, even if this router does not publish notices.
     pub notice: Option<Notice>,
 }
@@ -31,6 +33,7 @@ impl RegionSelector {
             currency: self.currency(index),
             record: region.record.clone(),
             last_response: region.last_response,
+            tolerated_silence: region.pauses.tolerated_silence(self.policy.leave_after, now),
             notice: region.notice.clone(),
         }
     }

@@ -66,6 +66,10 @@ pub struct RoutedRegion {
     pub epoch: Option<u64>,
     /// The time since the last successful probe; null if there was none.
     pub silent_ms: Option<u64>,
+    /// How long the router would wait before it leaves the region for its silence. It exceeds the router's setting while
+    /// the path to the region loses packets. Absent before 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leave_after_ms: Option<u64>,
     #[serde(default)]
     pub slow_path: bool,
     pub round_trip_ms: Option<f64>,

@@ -33,6 +33,7 @@ fn each_further_pause_extends_the_wait_up_to_a_limit() {
     for (count, expected_ms) in [(1, 1_000), (2, 2_000), (5, 5_000), (30, 10_000)] {
         let mut s = Script::settled(true);
         pause(&mut s, "bc", count, 700);
+        assert_eq!(s.selector.summary(0, ms(s.now)).tolerated_silence, ms(expected_ms));
         assert_eq!(wait_ms(&mut s), expected_ms);
     }
 }
