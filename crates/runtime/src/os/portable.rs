@@ -9,7 +9,6 @@ use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
@@ -25,10 +24,11 @@ const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The file from which this process was started.
 static PROGRAM: OnceLock<Option<ProgramFile>> = OnceLock::new();
 
+/// The inode does not identify the file, because on macOS each `cargo run` replaces it by a copy with the same time.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ProgramFile {
     path: PathBuf,
-    inode: u64,
+    bytes: u64,
     modified: SystemTime,
 }
 
@@ -39,7 +39,7 @@ impl ProgramFile {
 
     pub(super) fn at(path: PathBuf) -> Option<ProgramFile> {
         let metadata = path.metadata().ok()?;
-        Some(ProgramFile { path, inode: metadata.ino(), modified: metadata.modified().ok()? })
+        Some(ProgramFile { path, bytes: metadata.len(), modified: metadata.modified().ok()? })
     }
 
     pub(super) fn is_unchanged(&self) -> bool {

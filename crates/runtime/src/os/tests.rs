@@ -123,9 +123,16 @@ fn a_replaced_program_is_not_executed() {
     std::fs::write(&path, "1").unwrap();
     let file = portable::ProgramFile::at(path.clone()).unwrap();
     assert!(file.is_unchanged());
-    std::fs::write(&new, "2").unwrap();
-    std::fs::rename(&new, &path).unwrap();
-    assert!(!file.is_unchanged());
+    let built = path.metadata().unwrap().modified().unwrap();
+    let rebuilt = built + std::time::Duration::from_secs(1);
+    for (content, modified, is_same) in
+        [("1", built, true), ("2", rebuilt, false), ("22", built, false)]
+    {
+        std::fs::write(&new, content).unwrap();
+        std::fs::File::open(&new).unwrap().set_modified(modified).unwrap();
+        std::fs::rename(&new, &path).unwrap();
+        assert_eq!(file.is_unchanged(), is_same, "{content}");
+    }
 }
 
 #[test]
