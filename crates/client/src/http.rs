@@ -119,8 +119,17 @@ pub async fn connect(target: &str, trust: Option<&Trust>) -> io::Result<MaybeTls
     // This option affects only latency, and a closed socket fails at the first write anyway.
     let _ = stream.set_nodelay(true);
     let Some(address) = address else { return Ok(MaybeTls::Plain(stream)) };
-    let trust = trust.cloned().map_or_else(Trust::of_process, Ok)?;
+    let trust = trust.cloned().map_or_else(|| Trust::of_address(address), Ok)?;
     trust.encrypt(stream, address).await
+}
+
+/// Accepts a certificate from an authority of the system, as well as from the cluster's, at the load balancer's URL. Call
+/// this before the first connection to it.
+pub fn trust_load_balancer(url: &str) -> anyhow::Result<()> {
+    match authority(url)?.strip_prefix(HTTPS_PREFIX) {
+        Some(address) => Trust::install_for_load_balancer(address).map_err(anyhow::Error::msg),
+        None => Ok(()),
+    }
 }
 
 /// Boxed, so that it is not compiled again in every crate that calls an endpoint.

@@ -81,7 +81,8 @@ impl Route {
         if !self.is_encrypted {
             return Ok(MaybeTls::Plain(stream));
         }
-        trust.map_or_else(Trust::of_process, Ok)?.encrypt(stream, &self.address).await
+        let trust = trust.map_or_else(|| Trust::of_address(&self.address), Ok)?;
+        trust.encrypt(stream, &self.address).await
     }
 }
 

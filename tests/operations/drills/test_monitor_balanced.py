@@ -226,6 +226,41 @@ def test_endpoints_that_would_hide_missing_writes_are_refused(program, folder, h
 
 
 @pytest.mark.soak(minutes=1)
+def test_a_load_balancer_of_another_store_is_refused(program, folder, held):
+    store = held.enter_context(OtherStore(TOKEN, False))
+    staging = held.enter_context(OtherStore(TOKEN, False))
+    store.active_from = staging.active_from = dict.fromkeys(REGIONS, 0)
+    flags = ["--via", staging.urls[HOME], *endpoint_flags(store.urls), "--for", "1s"]
+    monitor = Monitor(program, folder, held, *flags)
+    assert monitor.process.wait(60) == 1, monitor.log()
+    assert "leads to another store" in monitor.log()
+    assert staging.items == {HOME: {}, AWAY: {}}
+
+
+@pytest.mark.soak(minutes=1)
+def test_the_load_balancer_may_have_a_certificate_of_another_authority(program, folder, held, monkeypatch):
+    for name in "cluster", "company":
+        for words in ["ca", name], ["node", "1", "--host", "127.0.0.1"]:
+            subprocess.run([program, "cert", *words, "--dir", folder / name], check=True, capture_output=True)
+    bundle = folder / "balancer.pem"
+    bundle.write_text("".join((folder / f"company/node-1.{it}").read_text() for it in ("crt", "key")))
+    store = held.enter_context(OtherStore(TOKEN, False))
+    store.active_from = dict.fromkeys(REGIONS, 0)
+    balancer = balancer_of(folder, store.urls)
+    listener = f"bind 127.0.0.1:{balancer.port}"
+    balancer.configuration = balancer.configuration.replace(listener, f"{listener} ssl crt {bundle}")
+    held.enter_context(balancer)
+    flags = ["--via", balancer.url.replace("http:", "https:"), *endpoint_flags(store.urls), "--for", "1s"]
+    flags += ["--ca", folder / "cluster/ca.crt"]
+
+    monitor = Monitor(program, folder, held, *flags)
+    assert monitor.process.wait(60) == 1, monitor.log()
+    assert not store.operations["PutItem"]
+    monkeypatch.setenv("SSL_CERT_FILE", str(folder / "company/ca.crt"))
+    Monitor(program, folder, held, *flags).wait_for("monitor ready")
+
+
+@pytest.mark.soak(minutes=1)
 def test_a_wrong_setup_is_refused(program, folder, held):
     store, balancer, flags = held.enter_context(other_store(folder, checks_region=True))
 

@@ -87,8 +87,7 @@ impl Credentials {
         prefix: &str,
     ) -> anyhow::Result<Credentials> {
         if profile.is_none()
-            && let Some(key) =
-                prefixed_key(environment, prefix)?.or_else(|| chain::key_of(environment, "AWS"))
+            && let Some(key) = Credentials::key_of_variables(environment, prefix)?
         {
             return Ok(Credentials::fixed(key));
         }
@@ -99,6 +98,19 @@ impl Credentials {
             region,
             cache: Arc::default(),
         })
+    }
+
+    /// Uses the AWS variables with `prefix`, the plain ones, or else the placeholder. It reads no profile.
+    pub fn of_variables(prefix: &str) -> anyhow::Result<Credentials> {
+        let key = Credentials::key_of_variables(&Environment::of_process(), prefix)?;
+        Ok(Credentials::fixed(key.unwrap_or_else(placeholder)))
+    }
+
+    fn key_of_variables(
+        environment: &Environment,
+        prefix: &str,
+    ) -> anyhow::Result<Option<AccessKey>> {
+        Ok(prefixed_key(environment, prefix)?.or_else(|| chain::key_of(environment, "AWS")))
     }
 
     /// Uses the AWS variables with `prefix`, or else the placeholder.

@@ -4,7 +4,8 @@
 //! # Invariants
 //!
 //! - The authorities come from one file (`--ca`, or else `AWS_CA_BUNDLE` as in AWS's tools), or
-//!   from the system store if no file is given. Only [`Trust::of_system_and_process`] combines them.
+//!   from the system store if no file is given. Only [`Trust::of_system_and_process`] and
+//!   [`Trust::install_for_load_balancer`] combine them.
 //!
 //! Tested by `tests.rs`.
 
@@ -37,6 +38,8 @@ pub struct Trust {
 
 /// The default of the process, which the command line sets.
 static PROCESS_DEFAULT: OnceLock<Trust> = OnceLock::new();
+/// The `host:port` of the load balancer that the command line names, and the default for it.
+static LOAD_BALANCER: OnceLock<(String, Trust)> = OnceLock::new();
 
 impl Trust {
     /// Trusts the authorities of a file, or else those of the system. `certificate` is the pair of a client certificate
@@ -105,6 +108,18 @@ impl Trust {
         Ok(())
     }
 
+    /// Extends the default for one `host:port` by the authorities of the system. A load balancer may present its own
+    /// certificate, or pass TLS through to servers that expect the client certificate of this process.
+    pub(crate) fn install_for_load_balancer(address: &str) -> Result<(), String> {
+        let own = Trust::of_process().map_err(|error| error.to_string())?;
+        let mut trust = Trust::of_system_and_process()?;
+        Arc::make_mut(&mut trust.config).client_auth_cert_resolver =
+            Arc::clone(&own.config.client_auth_cert_resolver);
+        // A command has only one load balancer.
+        let _ = LOAD_BALANCER.set((address.to_owned(), trust));
+        Ok(())
+    }
+
     /// The environment variable that makes a child process trust the same authorities, if they come from a file.
     pub fn for_children() -> Option<(&'static str, PathBuf)> {
         let authority = PROCESS_DEFAULT.get()?.authority.as_ref()?;
@@ -121,6 +136,12 @@ impl Trust {
                 .map_err(|text| format!("{BUNDLE_VARIABLE}: {text}")),
             (authority, _) => Trust::read(authority, certificate),
         }
+    }
+
+    /// The default for connections to `host:port`.
+    pub(crate) fn of_address(address: &str) -> io::Result<Trust> {
+        let load_balancer = LOAD_BALANCER.get().filter(|(own, _)| own == address);
+        load_balancer.map_or_else(Trust::of_process, |(_, trust)| Ok(trust.clone()))
     }
 
     /// The default of the process. Its files are read when the first connection needs them.

@@ -15,7 +15,7 @@ use http::{Request, header};
 use http_body_util::Full;
 use meridian_client::cluster_file::Cluster;
 use meridian_client::dynamo::{Client, Operation, Outcome};
-use meridian_client::http::{Endpoint, NODE_HEADER, authority};
+use meridian_client::http::{Endpoint, NODE_HEADER, authority, trust_load_balancer};
 use serde_json::json;
 
 use crate::cluster::admin::QUICK_TIMEOUT;
@@ -47,6 +47,7 @@ impl Ingress {
         if via.is_none() && !may_be_balancer {
             return Ok(Ingress::Router);
         }
+        via.map(trust_load_balancer).transpose()?;
         let url = via.unwrap_or(&cluster.router);
         let is_node = retry(BACKEND_TIMEOUT, async || leads_to_node(url).await).await;
         match is_node {

@@ -56,6 +56,11 @@ fn lock(lags: &SharedLags) -> MutexGuard<'_, Lags> {
     lags.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The key of the marker of the probe with this id.
+pub fn marker_key(id: impl std::fmt::Display) -> String {
+    format!("{MARKER_KEY}{id}")
+}
+
 /// True for the key of any probe's marker.
 pub fn is_marker(key: &str) -> bool {
     key.strip_prefix(MARKER_KEY).is_some_and(|id| id.bytes().all(|byte| byte.is_ascii_digit()))
@@ -98,7 +103,7 @@ impl LagProbe {
     ) -> anyhow::Result<LagProbe> {
         // The current time exceeds any marker number that an earlier probe with this id has written.
         let first = u64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_millis())?;
-        let key = format!("{MARKER_KEY}{id}");
+        let key = marker_key(id);
         Ok(LagProbe::spawn(clock, readers, router, table, &key, first, period))
     }
 

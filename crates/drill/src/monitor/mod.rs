@@ -192,7 +192,10 @@ async fn find_cluster(args: &mut MonitorArgs, file: Option<&Path>) -> anyhow::Re
 /// Prepares the table. The client for the load is already connected, so that its first handshake is not an outage.
 async fn connect(cluster: &Cluster, args: &MonitorArgs) -> anyhow::Result<(Clients, Client)> {
     let routers = match args.target.load_balancer()? {
-        Some(url) => Routers::behind(url),
+        Some(url) => {
+            meridian_client::http::trust_load_balancer(&url)?;
+            Routers::behind(url)
+        }
         None => Routers::discover(cluster).await,
     };
     let mut clients = Clients::new(cluster, routers, args.target.credentials().await?);
@@ -202,6 +205,9 @@ async fn connect(cluster: &Cluster, args: &MonitorArgs) -> anyhow::Result<(Clien
     setup::check_ingress(&ingress, &args.table).await.with_context(|| {
         format!("cannot use table {} through {}", args.table, clients.routers.describe())
     })?;
+    if clients.routers.is_balanced() {
+        setup::check_same_store(cluster, &clients, &ingress, &args.table).await?;
+    }
     Ok((clients, ingress))
 }
 

@@ -6,6 +6,7 @@
 //! - The monitor does not start unless it can both write and verify its writes.
 //! - With `--endpoint`, each endpoint belongs to its region, and no replica is omitted. Otherwise a write would count as
 //!   replicated before it has reached the region to which the traffic moves.
+//! - A load balancer leads to the regions that the monitor reads.
 //!
 //! Tested by `tests/operations/drills/test_monitor_balanced.py`.
 
@@ -141,6 +142,45 @@ pub(super) async fn check_ingress(client: &Client, name: &str) -> anyhow::Result
         }
     }
     Ok(())
+}
+
+/// Refuses a load balancer that acknowledges a write which none of the regions has. It leads to another store, whose
+/// outages would be reported as those of this one.
+pub(super) async fn check_same_store(
+    cluster: &Cluster,
+    clients: &Clients,
+    ingress: &Client,
+    name: &str,
+) -> anyhow::Result<()> {
+    // No monitor's id is as large, so this is no marker of a running monitor.
+    let key = json!({ "pk": { "S": lag::marker_key(rand::random_range(1 << 16..u64::MAX)) } });
+    let put = json!({ "TableName": name, "Item": key });
+    let written = ingress.call_within(Operation::PutItem, &put, CALL_TIMEOUT).await.0;
+    let get = json!({ "TableName": name, "Key": key, "ConsistentRead": true });
+    let mut is_absent_everywhere = !has_failed(&written);
+    for region in &cluster.regions {
+        let readers = clients.of_region(region, CALL_TIMEOUT)?;
+        is_absent_everywhere = is_absent_everywhere && lacks_item(&readers, &get).await;
+    }
+    let delete = json!({ "TableName": name, "Key": key });
+    call_while(ingress, Operation::DeleteItem, &delete, has_failed).await;
+    let regions = Vec::from_iter(cluster.regions.iter().map(|it| it.name.as_str())).join(", ");
+    ensure!(
+        !is_absent_everywhere,
+        "{} leads to another store: it acknowledged a write that is in none of {regions}; correct --via",
+        clients.routers.describe()
+    );
+    Ok(())
+}
+
+/// Whether the first endpoint that responds to a GetItem finds no item.
+async fn lacks_item(endpoints: &[Client], get: &Value) -> bool {
+    for client in endpoints {
+        if let Outcome::Ok(response) = client.call(Operation::GetItem, get).await {
+            return response["Item"].is_null();
+        }
+    }
+    false
 }
 
 /// Refuses a global table that would have to be recreated to get the mode.

@@ -34,7 +34,8 @@ pub struct TargetArgs {
         conflicts_with = "cluster_secret_file"
     )]
     endpoints: Vec<RegionalEndpoint>,
-    /// The AWS profile that signs the requests [default: $MONITOR_AWS_ACCESS_KEY_ID, or as in AWS's tools].
+    /// The AWS profile that signs the requests [default: $MONITOR_AWS_ACCESS_KEY_ID or $AWS_ACCESS_KEY_ID; with
+    /// --endpoint, also the other sources of AWS's tools].
     #[arg(long, value_name = "NAME")]
     profile: Option<String>,
 }
@@ -47,10 +48,10 @@ struct RegionalEndpoint {
 }
 
 fn url(text: &str) -> Result<String, String> {
-    if aws_endpoint::named_region(text).is_none() && authority(text).is_err() {
-        return Err("give a URL such as https://db.example:8000".to_owned());
+    if aws_endpoint::named_region(text).is_some() {
+        return Ok(text.to_owned());
     }
-    Ok(text.to_owned())
+    crate::cli::args::url(text)
 }
 
 fn regional_endpoint(text: &str) -> Result<RegionalEndpoint, String> {
@@ -128,21 +129,13 @@ impl TargetArgs {
         aws_endpoint::resolve(url, AwsService::DynamoDb, self.profile.as_deref())
     }
 
-    /// Finds a key as `migrate` does. A cluster may need none, so an AWS profile that has no usable key is an error
-    /// only with `--profile` or `--endpoint`.
+    /// With `--profile` or `--endpoint`, finds a key as `migrate` does. Otherwise only the variables count, so that a
+    /// cluster is not sent the key of an unrelated AWS account.
     pub(super) async fn credentials(&self) -> anyhow::Result<Credentials> {
-        match self.load_credentials().await {
-            Ok(credentials) => Ok(credentials),
-            Err(error) if self.profile.is_some() || self.has_endpoints() => {
-                Err(error.context("the monitor has no credentials"))
-            }
-            Err(error) => {
-                meridian_client::stderr::line(format!(
-                    "warning: the monitor has no credentials, so it sends unsigned requests: {error:#}"
-                ));
-                Ok(Credentials::placeholder())
-            }
+        if self.profile.is_none() && !self.has_endpoints() {
+            return Credentials::of_variables(KEY_PREFIX);
         }
+        self.load_credentials().await.context("the monitor has no credentials")
     }
 
     async fn load_credentials(&self) -> anyhow::Result<Credentials> {
@@ -176,11 +169,18 @@ mod tests {
 
     #[test]
     fn only_an_endpoint_of_aws_implies_its_region() {
-        for text in ["aws:r", "https://dynamodb.r.amazonaws.com", "r=aws:r", "r=https://db/?a=b"] {
+        for text in ["aws:r", "https://dynamodb.r.amazonaws.com", "r=aws:r", "r=https://db/"] {
             assert_eq!(regional_endpoint(text).unwrap().region, "r");
         }
         for text in ["r", "https://db", "https://db/?a=http://b", "=http://db", "r=db:80", "r="] {
             assert!(regional_endpoint(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_url_that_could_put_a_secret_into_the_reports_is_refused() {
+        for text in ["https://user:password@db", "https://db/?token=secret"] {
+            assert!(url(text).is_err(), "{text}");
         }
     }
 }
