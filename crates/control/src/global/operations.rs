@@ -93,7 +93,8 @@ pub struct Evacuate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failback {
     pub force: bool,
-    /// When the previous failback ended. This failback lists the writes that were stranded after that time.
+    /// This failback lists the stranded writes that the other regions received after this time. It precedes the region's
+    /// first outage since its previous failback.
     pub stranded_since_ms: u64,
     /// When the region became Lost or Evacuated, if it did.
     pub away_since_ms: Option<u64>,
