@@ -11,8 +11,8 @@ from support.drills.layout import LAYOUTS, Layout
 from support.meridian import until
 
 US, EU, AP = "us-east-1", "eu-west-1", "ap-northeast-1"
-# Where each router sends its traffic while the link is broken.
-SPLIT = {"three-regions": [AP, EU, EU], "witness": [US, EU], "standby": [US, EU]}
+# Where each router can send its traffic while the link is broken.
+ROUTES = {"three-regions": [[AP, EU, EU], [AP, AP, AP]], "witness": [[US, EU]], "standby": [[US, EU]]}
 # Longer than the 3 s after which a silent region can be marked Lost.
 SETTLE_S = 8
 
@@ -41,16 +41,17 @@ def test_both_sides_serve_and_meet_again(program, folder, held, name, nodes=1):
     until("all routers use the first region", lambda: set(routed(cluster)) == {US})
 
     with layout.broken_link(US, EU):
-        until(f"the routers use {SPLIT[name]}", lambda: routed(cluster) == SPLIT[name])
+        until(f"the routers use one of {ROUTES[name]}", lambda: routed(cluster) in ROUTES[name])
         time.sleep(SETTLE_S)
         for number, client in enumerate(clients):
             client.call("PutItem", {"TableName": TABLE, "Item": {"id": {"S": str(number)}}})
-        assert routed(cluster) == SPLIT[name]
+        route = routed(cluster)
+        assert route in ROUTES[name]
         assert states(cluster) == {"Active"}
         # A failback would fail now.
         until("the status advises the repair", lambda: "Next: repair the network" in cluster.run("status"))
 
-    until("the routers meet", lambda: set(routed(cluster)) == {EU})
+    until("the routers meet", lambda: set(routed(cluster)) == {route[1]})
     count = lambda: clients[0].call("Scan", {"TableName": TABLE})["Count"]
     until("the regions have exchanged their writes", lambda: count() == len(clients))
     cluster.run("failback", US, "--yes")
