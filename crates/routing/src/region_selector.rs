@@ -15,7 +15,8 @@
 //! `order` ranks the regions. `handover` decides when traffic returns to a preferred region. `rejoin` finds the group's
 //! region after the router has missed changes of the records. `notices` tracks the abandoned regions of a group of
 //! routers, and `targets` has the rules that use the nodes' health reports. `currency` avoids regions that lack the
-//! traffic's writes. `pauses` delays a failover on a path that loses packets. Tested by `region_selector/tests.rs`.
+//! traffic's writes. `pauses` delays a failover on a path that loses packets. `provisional` keeps an idle router from
+//! moving its group. Tested by `region_selector/tests.rs`.
 
 mod currency;
 mod handover;
@@ -23,6 +24,7 @@ mod homes;
 mod notices;
 mod order;
 mod pauses;
+mod provisional;
 mod rejoin;
 mod status;
 mod targets;
@@ -196,6 +198,8 @@ struct Region {
     /// Since when some node has been responding without a pause as long as `leave_after`.
     healthy_since: Option<Duration>,
     abandoned: Option<Abandoned>,
+    /// The router left the region while it was idle, and abandons it with its next write.
+    is_left_provisionally: bool,
     /// The latest notice of this router's group about the region, unless that notice is void.
     notice: Option<Notice>,
     /// The send time of the latest probe that returned a health report, and that report.
@@ -314,6 +318,9 @@ impl RegionSelector {
         }
         let known = region.record.as_ref();
         region.is_rebuilt |= known.is_some_and(|known| known.incarnation < record.incarnation);
+        region.is_left_provisionally &= known.is_none_or(|known| {
+            known.incarnation == record.incarnation && known.restored_ms >= record.restored_ms
+        });
         let forgotten = known
             .filter(|it| {
                 it.incarnation == record.incarnation && it.restored_ms > record.restored_ms
@@ -469,9 +476,8 @@ impl RegionSelector {
             // The group of routers has already left this region, so no further notice is needed.
             Reason::Silent | Reason::Refused | Reason::Behind | Reason::Recorded(_)
                 if self.policy.follow_routers && self.is_under_notice(from) => {}
-            Reason::Silent | Reason::Refused | Reason::Behind | Reason::Degraded => {
-                self.abandon(from, reason);
-            }
+            Reason::Silent => self.leave_silent_region(from, now),
+            Reason::Refused | Reason::Behind | Reason::Degraded => self.abandon(from, reason),
             // The `auto` policy's decision needs a notice, because another router of the group could otherwise stay in
             // the region.
             Reason::Recorded(_) if is_automatic => self.abandon(from, reason),
@@ -483,6 +489,7 @@ impl RegionSelector {
         if step.is_last_resort {
             self.end_abandonment(to);
         }
+        self.regions[to].is_left_provisionally = false;
         self.current = to;
         self.forget_other_drains();
         self.renew_unused_tokens();

@@ -30,21 +30,48 @@ def states(cluster):
     return {region["state"] for page in pages for region in page["regions"]}
 
 
-@pytest.mark.parametrize("name", LAYOUTS)
-def test_both_sides_serve_and_meet_again(program, folder, held, name, nodes=1):
-    layout = Layout(program, folder, held, name, nodes_max=nodes)
+def protect_table(layout):
+    """Creates the table in every data region, and returns a client of each router."""
     cluster = layout.cluster
     add_access_key(cluster)
     cluster.client().create_table(TABLE, [])
     cluster.run("protect", TABLE, "--regions", "all")
-    clients = [cluster.client(f"https://{host.address}:8000") for host in layout.hosts if host.is_router]
     until("all routers use the first region", lambda: set(routed(cluster)) == {US})
+    return [cluster.client(f"https://{host.address}:8000") for host in layout.hosts if host.is_router]
+
+
+def put(client, key):
+    client.call("PutItem", {"TableName": TABLE, "Item": {"id": {"S": str(key)}}})
+
+
+@pytest.mark.parametrize("name", LAYOUTS)
+def test_a_router_without_writes_moves_no_traffic(program, folder, held, name, nodes=1):
+    layout = Layout(program, folder, held, name, nodes_max=nodes)
+    cluster, first = layout.cluster, protect_table(layout)[0]
+    put(first, "before")
 
     with layout.broken_link(US, EU):
+        until("the second router has left the first region", lambda: routed(cluster)[1] == EU)
+        time.sleep(SETTLE_S)
+        put(first, "during")
+
+    until("the second router has returned", lambda: set(routed(cluster)) == {US})
+    assert cluster.router()["moves"] == []
+    until("the cluster is healthy", lambda: cluster.admin("status", "--check"))
+
+
+@pytest.mark.parametrize("name", LAYOUTS)
+def test_both_sides_serve_and_meet_again(program, folder, held, name, nodes=1):
+    layout = Layout(program, folder, held, name, nodes_max=nodes)
+    cluster, clients = layout.cluster, protect_table(layout)
+
+    with layout.broken_link(US, EU):
+        until("the second router has left the first region", lambda: routed(cluster)[1] != US)
+        put(clients[1], 1)
         until(f"the routers use one of {ROUTES[name]}", lambda: routed(cluster) in ROUTES[name])
         time.sleep(SETTLE_S)
         for number, client in enumerate(clients):
-            client.call("PutItem", {"TableName": TABLE, "Item": {"id": {"S": str(number)}}})
+            put(client, number)
         route = routed(cluster)
         assert route in ROUTES[name]
         assert states(cluster) == {"Active"}

@@ -32,6 +32,7 @@ pub(crate) async fn decide(shared: Arc<Shared>) {
         let regions = 0..shared.config.regions.len();
         let crashed: Vec<bool> = regions.map(|region| has_crashed(&shared, region)).collect();
         let nodes = shared.nodes().clone();
+        let abandoned_regions;
         let (step, held_for_region, tokens) = {
             let mut selector = shared.selector();
             if pause > STALL_MIN {
@@ -44,12 +45,17 @@ pub(crate) async fn decide(shared: Arc<Shared>) {
             for region in 0..shared.config.regions.len() {
                 report_currency(&mut selector, region, &nodes, now);
             }
+            abandoned_regions = selector.confirm_failovers(now);
             (
                 selector.decide(now),
                 selector.hold_source_region(now),
                 handover::header(&shared.config, &selector),
             )
         };
+        for region in abandoned_regions {
+            tracing::warn!(region, "abandoning the region, because writes now go to another one");
+            shared.announce();
+        }
         shared.update_traffic();
         match step {
             Some(step) => shared.move_traffic(step, held_for_region, tokens),

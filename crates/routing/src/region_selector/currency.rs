@@ -57,6 +57,11 @@ impl RegionSelector {
         known.last_write = Some(time);
     }
 
+    /// When this router last sent a write to any region.
+    pub(super) fn last_write(&self) -> Option<Duration> {
+        self.regions.iter().filter_map(|region| region.currency.last_write).max()
+    }
+
     pub fn currency(&self, index: usize) -> Currency {
         self.regions[index].currency.currency
     }

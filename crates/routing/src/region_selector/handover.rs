@@ -85,6 +85,9 @@ pub struct PendingReturn {
     /// The epochs of the records on which the router has acted. Empty during a rejoin, which a restart must repeat.
     #[serde(default)]
     epochs: BTreeMap<String, u64>,
+    /// The regions that the router has left provisionally.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    provisional: Vec<String>,
 }
 
 impl RegionSelector {
@@ -97,7 +100,9 @@ impl RegionSelector {
         let region = self.regions.get(self.current)?.name.clone();
         let seen = self.regions.iter().filter(|_| !self.is_rejoining());
         let epochs = seen.filter_map(|it| Some((it.name.clone(), it.seen.epoch?))).collect();
-        (!tokens.is_empty()).then_some(PendingReturn { region, tokens, epochs })
+        let left = self.regions.iter().filter(|it| it.is_left_provisionally);
+        let provisional = left.map(|it| it.name.clone()).collect();
+        (!tokens.is_empty()).then_some(PendingReturn { region, tokens, epochs, provisional })
     }
 
     /// Restores the state in which an earlier process waited for a handover. Call it after [`RegionSelector::restore`].
@@ -111,6 +116,7 @@ impl RegionSelector {
         self.current = index;
         for index in self.token_regions() {
             let region = &mut self.regions[index];
+            region.is_left_provisionally = waiting.provisional.contains(&region.name);
             if let Some(token) = waiting.tokens.get(&region.name) {
                 region.handover.token = *token;
                 region.handover.is_resumed = true;
@@ -272,7 +278,7 @@ impl RegionSelector {
                 self.declined_returns += 1;
             }
             if took_part && would_return {
-                self.abandon(index, Reason::Silent);
+                self.leave_silent_region(index, now);
                 return Some(Move {
                     from: index,
                     to: self.current,

@@ -93,6 +93,7 @@ impl RegionSelector {
                 rebuilt: false,
             });
         }
+        region.is_left_provisionally = false;
         region.notice = Some(notice);
     }
 
@@ -134,6 +135,7 @@ impl RegionSelector {
     pub(super) fn abandon_as(&mut self, index: usize, reason: String) {
         let region = &mut self.regions[index];
         let record = region.record.as_ref();
+        region.is_left_provisionally = false;
         region.abandoned = Some(Abandoned {
             region: region.name.clone(),
             restored_ms: record.map(|r| r.restored_ms),
@@ -150,6 +152,7 @@ impl RegionSelector {
             self.publish(index, true);
         }
         self.regions[index].abandoned = None;
+        self.regions[index].is_left_provisionally = false;
     }
 
     /// Applies a region's new record to its abandonment and its notice.

@@ -7,6 +7,7 @@ mod last_resort;
 mod notices;
 mod order;
 mod pauses;
+mod provisional;
 
 use super::*;
 use serde_json::json;
@@ -36,7 +37,7 @@ impl Script {
         Script::with(false)
     }
 
-    /// A router with both optional settings on or off.
+    /// A router with both optional settings on or off. With them, it is not idle during its first minute.
     fn with(is_enabled: bool) -> Self {
         let policy = Policy {
             leave_after: LEAVE,
@@ -45,7 +46,10 @@ impl Script {
             catch_up_grace: ms(4_000),
             protects_serving_region: true,
         };
-        let selector = RegionSelector::new(NAMES.iter().map(|n| (*n).to_owned()), policy);
+        let mut selector = RegionSelector::new(NAMES.iter().map(|n| (*n).to_owned()), policy);
+        if is_enabled {
+            selector.record_write(0, ms(0));
+        }
         let reports = Default::default();
         Script { selector, restored_ms: 0, incarnation: 0, reports, now: 0, moves: Vec::new() }
     }
@@ -101,6 +105,7 @@ impl Script {
                     }
                 }
             }
+            self.selector.confirm_failovers(ms(self.now));
             if let Some(step) = self.selector.decide(ms(self.now)) {
                 assert_eq!(step.to, self.selector.current());
                 self.moves.push((self.now, NAMES[step.to]));

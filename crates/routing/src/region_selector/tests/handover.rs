@@ -4,7 +4,7 @@ use super::*;
 use meridian_control::global::{Completed, Handover};
 
 impl Script {
-    fn handover(&mut self, epoch: u64, completed: Option<(u64, bool)>) -> &mut Self {
+    pub(super) fn handover(&mut self, epoch: u64, completed: Option<(u64, bool)>) -> &mut Self {
         let completed = completed.map(|(epoch, is_proven)| Completed { epoch, is_proven });
         self.selector.apply_handover("a", Handover { epoch, completed, ..Handover::default() });
         self
