@@ -127,7 +127,8 @@ async fn an_initial_member_waits_for_an_interrupted_init_to_be_repeated() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_of_a_new_region_that_restarted_before_its_invitation_gets_no_replica_and_rejoins() {
-    let mut fleet = Fleet::bootstrap(&[1]).await;
+    // The global group must keep its majority while the new region's founder, which may vote, is stopped.
+    let mut fleet = Fleet::bootstrap(&[1, 2]).await;
     let late = NodeId(FAR + 1);
     fleet.start_auto(FAR, &[1]).await;
     fleet.waits_for(FAR, "region add region-9").await;
