@@ -31,6 +31,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_QUERIES_MAX: usize = 256;
 /// The clock skew that is tolerated when stranded writes are attributed to a failback.
 const CLOCK_SKEW_MS_MAX: u64 = 1_000;
+/// How much later than the routers another region may learn that a failback has ended.
+const FAILBACK_PROPAGATION_MS_MAX: u64 = 2_000;
 
 impl Replication {
     /// The stranded writes of a region that the other regions have received since `since_ms`.
@@ -41,7 +43,10 @@ impl Replication {
         since_ms: u64,
     ) -> Result<(Vec<StrandedWrite>, StrandedSummary), AdminError> {
         let global = self.node.control.global_state();
-        let origin = record(&global, region)?.id.number;
+        let known = record(&global, region)?;
+        let origin = known.id.number;
+        let is_in_service = known.status.is_active() && !self.node.notices.is_abandoned(region);
+        let returned_ms = known.restored_ms.filter(|_| is_in_service);
         let survivors = survivors(&global, region);
         let mut found: BTreeMap<(TableId, Vec<u8>, Version), StrandedRecord> = BTreeMap::new();
         for survivor in &survivors {
@@ -68,9 +73,13 @@ impl Replication {
             while let Some((table, records)) = asked.next().await {
                 for bytes in records.map_err(unavailable_error)? {
                     let record = StrandedRecord::decode(&bytes).map_err(unavailable_error)?;
+                    let written_ms = record.version.hlc.ms();
                     let is_of_this_failback = record.origin.region.number == origin
-                        && is_after_failback(record.version.hlc.ms(), record.found_ms, since_ms);
-                    if is_of_this_failback {
+                        && is_after_failback(written_ms, record.found_ms, since_ms);
+                    let is_returned_traffic = record.outcome != StrandedOutcome::Overwritten
+                        && returned_ms
+                            .is_some_and(|it| follows_return(written_ms, record.found_ms, it));
+                    if is_of_this_failback && !is_returned_traffic {
                         add_record(&mut found, table, record);
                     }
                 }
@@ -163,6 +172,12 @@ fn is_after_failback(written_ms: u64, found_ms: u64, since_ms: u64) -> bool {
     found_ms >= since_ms || written_ms.min(found_ms).saturating_add(CLOCK_SKEW_MS_MAX) >= since_ms
 }
 
+/// Whether a write is among the first of the traffic that returned at `returned_ms`. A region that receives it before
+/// it learns of that return records it as late, although it was never stranded.
+fn follows_return(written_ms: u64, found_ms: u64, returned_ms: u64) -> bool {
+    written_ms >= returned_ms && found_ms <= returned_ms.saturating_add(FAILBACK_PROPAGATION_MS_MAX)
+}
+
 /// Adds a record. If several regions report the same write, the worst outcome counts: a write was overwritten if any
 /// region already had a newer one.
 fn add_record(
@@ -227,5 +242,12 @@ mod tests {
         assert!(!is_after_failback(45_000, 59_700, 60_000));
         assert!(is_after_failback(70_000, 85_000, 60_000));
         assert!(is_after_failback(59_900, 59_950, 60_000), "found by a node whose clock is behind");
+    }
+
+    #[test]
+    fn only_the_first_writes_after_a_failback_belong_to_the_returned_traffic() {
+        assert!(follows_return(60_020, 60_055, 60_000));
+        assert!(!follows_return(45_000, 60_055, 60_000), "written before the outage");
+        assert!(!follows_return(60_020, 75_000, 60_000), "stranded by another outage");
     }
 }
