@@ -1,17 +1,24 @@
 //! Runs the restore jobs of a recovery.
 
 use crate::recovery::connection::Nodes;
+use crate::recovery::report::time;
 use crate::recovery::target::send;
 use meridian_admin::calls;
 use meridian_admin::types::{
-    Archived, RestoreJob, RestoreJobRequest, RestorePurpose, RestoredTable,
+    Archived, RestoreCompleteness, RestoreJob, RestoreJobRequest, RestorePurpose, RestoredTable,
 };
+use meridian_control::region::ArchiveOwner;
 use std::collections::BTreeMap;
+
+/// The history of a region that was lost first ends at most this long after the last write that the others received.
+const REPLICATION_LAG_MS_MAX: u64 = 5_000;
 
 /// The restore of tables from one lost region into one region.
 pub(crate) struct Job<'a> {
     pub nodes: &'a Nodes,
     pub request: RestoreJobRequest,
+    /// The entries of all lost regions. They are consulted only if the sources are histories.
+    pub entries: &'a [Archived],
 }
 
 /// The request for tables with all their settings. `sources` are by table name, and belong to one lost region.
@@ -55,8 +62,7 @@ pub(crate) async fn run_jobs(jobs: &[Job<'_>]) -> BTreeMap<String, RestoredTable
     outcomes
 }
 
-/// The tables of a job that has ended. One that may lack writes has failed if the operator has requested its time. At the
-/// latest time, the store has nothing better.
+/// The tables of a job that has ended. One that may lack writes has failed, unless the store has nothing better.
 fn checked_tables(job: &Job<'_>, ended: RestoreJob) -> Vec<RestoredTable> {
     let RestoreJob { mut tables, completeness, .. } = ended;
     for table in &mut tables {
@@ -70,16 +76,49 @@ fn checked_tables(job: &Job<'_>, ended: RestoreJob) -> Vec<RestoredTable> {
         let Some(complete_at) = &completeness.complete_at else { continue };
         let lack =
             format!("may lack the writes that other regions acknowledged after {complete_at}");
-        if job.request.at_ms.is_some() && !job.request.backup {
-            let reason = format!(
-                "it was restored, but {lack}; keep it, or delete it and choose another time"
-            );
-            table.failure.get_or_insert(reason);
+        if let Some(remedy) = remedy(&job.request, job.entries, name, completeness) {
+            table.failure.get_or_insert(format!("it was restored, but {lack}; {remedy}"));
         } else {
             job.nodes.show(&format!("warning: table {name} {lack}"));
         }
     }
     tables
+}
+
+/// How the operator can get the writes that a restored table may lack. `None` if the store does not have them.
+fn remedy(
+    request: &RestoreJobRequest,
+    entries: &[Archived],
+    name: &str,
+    completeness: &RestoreCompleteness,
+) -> Option<String> {
+    if request.backup {
+        return None;
+    }
+    if request.at_ms.is_some() {
+        return Some("keep it, or delete it and choose another time".to_owned());
+    }
+    let number: u64 = request.sources.get(name)?.parse().ok()?;
+    let source = completeness.from_region.as_ref().or(request.region.as_ref())?;
+    let replicas = entries.iter().filter(|it| {
+        it.number == number
+            && ArchiveOwner::region_name(&it.region) != ArchiveOwner::region_name(source)
+    });
+    let other = replicas.max_by_key(|it| it.latest_ms)?;
+    let other_ms = other.latest_ms?;
+    // Times in this format sort chronologically.
+    if time(other_ms.saturating_sub(REPLICATION_LAG_MS_MAX))
+        <= *completeness.complete_at.as_ref()?
+    {
+        return None;
+    }
+    Some(format!(
+        "the history of {region} continues until {}, so restore it too and compare the two: `meridian admin restore \
+         {number} NAME --all-settings --from-cluster {} --from-region {region} --in REGION`",
+        time(other_ms),
+        other.cluster,
+        region = other.region
+    ))
 }
 
 /// Records the tables of a job. A job that was already running keeps its original tables, although more may have become
@@ -123,5 +162,27 @@ mod tests {
         assert_eq!(outcomes["music"].failure, None);
         assert!(outcomes["films"].failure.as_ref().unwrap().contains("does not include it"));
         assert_eq!(outcomes["books"].failure.as_deref(), Some("refused"));
+    }
+
+    #[test]
+    fn a_table_that_may_lack_writes_fails_if_another_region_has_archived_them() {
+        let history = |region: &str, number, latest_ms| Archived {
+            region: region.to_owned(),
+            number,
+            latest_ms: Some(latest_ms),
+            ..Archived::default()
+        };
+        let own = history("r", 1, 100_000);
+        let beside = |other: Archived, vault| {
+            let request = job_request(vault, &BTreeMap::from([("t", &own)]));
+            let completeness =
+                RestoreCompleteness { from_region: None, complete_at: Some(time(20_000)) };
+            remedy(&request, &[own.clone(), other], "t", &completeness)
+        };
+        let advice = beside(history("s", 1, 99_000), None).unwrap();
+        assert!(advice.contains("--from-region s"), "{advice}");
+        assert_eq!(beside(history("s", 1, 25_000), None), None, "that region was lost first");
+        assert_eq!(beside(history("s", 2, 99_000), None), None, "it is another table");
+        assert_eq!(beside(history("s", 1, 99_000), Some("far")), None);
     }
 }

@@ -247,7 +247,8 @@ async fn restore_items(
         target.all.show(&format!("restoring {tables} in {home} from the copies of {region}"));
         let sources =
             group.iter().map(|index| (all[*index].table.name, all[*index].copy)).collect();
-        jobs.push(Job { nodes: target.region(&home), request: job_request(vault, &sources) });
+        let request = job_request(vault, &sources);
+        jobs.push(Job { nodes: target.region(&home), request, entries: &[] });
     }
     let mut outcomes = run_jobs(&jobs).await;
     // Consult the catalog instead of the job's result, because the job of a killed command may have created the table

@@ -41,7 +41,7 @@ pub(crate) async fn recover(
         return Ok(Outcome { document, error: None });
     }
     warn(nodes, level, request, &plan.tables);
-    let mut outcomes = restore(nodes, level, job_requests(request, &plan.tables)).await;
+    let mut outcomes = restore(nodes, level, source, job_requests(request, &plan.tables)).await;
     // A concurrent command for another region has passed the same check.
     if let Ok(catalog) = catalog_for(nodes, &plan.tables).await {
         for table in plan.tables.iter().filter(|it| it.is_global) {
@@ -90,10 +90,12 @@ fn job_requests(request: &Request, tables: &[Planned<'_>]) -> Vec<RestoreJobRequ
 async fn restore(
     nodes: &Nodes,
     level: FeatureLevel,
+    source: &Source,
     requests: Vec<RestoreJobRequest>,
 ) -> BTreeMap<String, RestoredTable> {
     if level.allows(Feature::Fencing) {
-        let jobs = Vec::from_iter(requests.into_iter().map(|request| Job { nodes, request }));
+        let job = |request| Job { nodes, request, entries: &source.entries };
+        let jobs = Vec::from_iter(requests.into_iter().map(job));
         return run_jobs(&jobs).await;
     }
     let mut outcomes = BTreeMap::new();
