@@ -17,6 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A history is current if it ends at most this much, and two upload intervals, before the newest one.
 const ARCHIVE_LAG_MS_MAX: u64 = 10_000;
+/// The history of the requested region is preferred if it ends at most this much, and two upload intervals, before that
+/// of another replica.
+const REPLICA_LAG_MS_MAX: u64 = 3_000;
 
 /// A table to restore.
 #[derive(Debug)]
@@ -241,19 +244,25 @@ impl<'a> Planner<'_, 'a> {
         if usable.iter().any(|it| self.has_requested_time(it)) {
             usable.retain(|it| self.has_requested_time(it));
         } else {
-            usable.retain(|it| it.latest_ms.is_some() && self.is_current_at(it, newest_ms));
+            usable.retain(|it| {
+                it.latest_ms.is_some() && self.ends_within(it, newest_ms, ARCHIVE_LAG_MS_MAX)
+            });
         }
         usable.into_iter().max_by_key(|it| {
             let is_complete = self.has_requested_time(it) || !self.lost.had_recovery_disabled(it);
-            (is_complete, self.request.includes_region(&it.region), it.latest_ms)
+            // If the regions were lost one after another, the last one has served the traffic of the others.
+            let is_recent =
+                self.has_requested_time(it) || self.ends_within(it, newest_ms, REPLICA_LAG_MS_MAX);
+            (is_complete, is_recent && self.request.includes_region(&it.region), it.latest_ms)
         })
     }
 
-    fn is_current_at(&self, history: &Archived, at_ms: u64) -> bool {
+    /// Whether a history ends at most `lag_ms_max`, and two upload intervals, before `at_ms`.
+    fn ends_within(&self, history: &Archived, at_ms: u64, lag_ms_max: u64) -> bool {
         let archiving = self.lost.region(&history.region).and_then(|it| it.archiving.as_ref());
         let interval_ms = archiving.map_or(0, |it| it.interval_ms);
         let lag_ms = at_ms.saturating_sub(history.latest_ms.unwrap_or_default());
-        lag_ms <= ARCHIVE_LAG_MS_MAX.saturating_add(interval_ms.saturating_mul(2))
+        lag_ms <= lag_ms_max.saturating_add(interval_ms.saturating_mul(2))
     }
 
     /// Whether its own region, or the requested one, has archived other tables for much longer, or its region has
@@ -265,7 +274,7 @@ impl<'a> Planner<'_, 'a> {
         let described_ms = self.lost.region(&history.region).map(|it| it.at_ms);
         let newest_ms =
             others.filter_map(|it| it.latest_ms).chain(described_ms).max().unwrap_or_default();
-        !self.is_current_at(history, newest_ms)
+        !self.ends_within(history, newest_ms, ARCHIVE_LAG_MS_MAX)
     }
 
     /// Whether the operator has requested a time, and the entry is a history that includes it.

@@ -208,9 +208,12 @@ fn a_region_name_stands_for_its_last_incarnation() {
 }
 
 #[test]
-fn a_global_table_comes_from_a_region_that_archived_it_for_much_longer() {
+fn a_global_table_comes_from_a_region_that_archived_it_for_longer() {
     let entries = |other_ms| [history(1, "t", 100_000), in_region("s", history(1, "t", other_ms))];
     assert_eq!(decide(&entries(101_000), &[], &everything()), ["t from r/1 at 100000"]);
+    assert_eq!(decide(&entries(108_000), &[], &everything()), ["t from s/1 at 108000"]);
+    let earlier = request(&[], Some(90_000), &[]);
+    assert_eq!(decide(&entries(108_000), &[], &earlier), ["t from r/1 at 90000"]);
     assert_eq!(decide(&entries(200_000), &[], &everything()), ["t from s/1 at 200000"]);
 }
 
