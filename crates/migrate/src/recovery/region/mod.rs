@@ -17,7 +17,7 @@ use crate::recovery::jobs::{Job, job_request, record, run_jobs};
 use crate::recovery::report::{Outcome, time};
 use crate::recovery::request::Request;
 use crate::recovery::selection::CLEARLY_LATER_MS;
-use crate::recovery::source::Source;
+use crate::recovery::source::{Source, includes_time};
 use crate::recovery::target::{Catalog, Target};
 use anyhow::anyhow;
 use meridian_admin::types::{RestoreJobRequest, RestoredTable};
@@ -38,7 +38,7 @@ pub(crate) async fn recover(
     replicas::plan_replicas(&mut plan, request, home, &catalog);
     if request.is_dry_run {
         let document = json!({"planned": preview(&plan), "left": skipped_rows(&plan)});
-        return Ok(Outcome { document, error: None });
+        return Ok(Outcome { document, error: preview_error(&plan) });
     }
     warn(nodes, level, request, &plan.tables);
     let mut outcomes = restore(nodes, level, source, job_requests(request, &plan.tables)).await;
@@ -140,6 +140,27 @@ fn preview(plan: &Plan<'_>) -> Vec<Value> {
     rows.collect()
 }
 
+/// Why the rebuild would fail, as far as the listing shows.
+fn preview_error(plan: &Plan<'_>) -> Option<anyhow::Error> {
+    let Some(table) = plan.tables.iter().find(|it| !includes_time(it.entry, it.at_ms)) else {
+        return missing_table_error(plan, "would be");
+    };
+    Some(anyhow!(
+        "the rebuild would be incomplete, because the history of {} does not include {}; see `admin archive list`",
+        table.name,
+        time(table.at_ms)
+    ))
+}
+
+fn missing_table_error(plan: &Plan<'_>, verb: &str) -> Option<anyhow::Error> {
+    let missing = plan.skipped.iter().find(|it| it.is_needed)?;
+    Some(anyhow!(
+        "the rebuild {verb} incomplete; see the needed entries in `left`, such as {}: {}",
+        missing.table,
+        missing.reason
+    ))
+}
+
 fn skipped_rows(plan: &Plan<'_>) -> Vec<Value> {
     let rows = plan.skipped.iter();
     rows.map(|it| json!({"table": it.table, "needed": it.is_needed, "why": it.reason})).collect()
@@ -163,13 +184,7 @@ fn outcome_of(
         }
     }
     let error = if failed.is_empty() {
-        plan.skipped.iter().find(|it| it.is_needed).map(|it| {
-            anyhow!(
-                "the rebuild is incomplete; see the needed entries in `left`, such as {}: {}",
-                it.table,
-                it.reason
-            )
-        })
+        missing_table_error(plan, "is")
     } else {
         Some(anyhow!("{} of {total} tables were not restored", failed.len()))
     };

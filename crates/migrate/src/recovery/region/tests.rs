@@ -87,6 +87,8 @@ fn decide_beside(
     replicas::plan_replicas(&mut plan, request, "r", catalog);
     let fails = outcome_of(request, &plan, BTreeMap::new()).error.is_some();
     assert_eq!(fails, plan.skipped.iter().any(|it| it.is_needed));
+    let preview_fails = preview_error(&plan).is_some();
+    assert!(preview_fails || !fails, "a dry run must fail too");
     let tables = plan.tables.iter().map(|it| {
         format!("{} from {}/{} at {}", it.name, it.entry.region, it.entry.number, it.at_ms)
     });
@@ -182,6 +184,23 @@ fn a_name_stands_for_the_table_that_had_it_at_the_requested_time() {
         assert_eq!(decide(&entries, all, &everything()), ["music from r/1 at 900", "left music"]);
         assert_eq!(decide(&entries, all, &request(&[], Some(20), &[])), ["music from r/9 at 20"]);
     }
+}
+
+#[test]
+fn a_dry_run_fails_for_a_time_that_a_history_does_not_include() {
+    let entry = &Archived { earliest: Some(time(40)), ..history(1, "t", 900) };
+    let fails = |at_ms| {
+        let table = Planned {
+            name: "t",
+            entry,
+            at_ms,
+            is_separate: false,
+            is_global: false,
+            is_strong: false,
+        };
+        preview_error(&Plan { tables: vec![table], ..Plan::default() }).is_some()
+    };
+    assert_eq!([39, 40, 900, 901].map(fails), [true, false, false, true]);
 }
 
 #[test]
