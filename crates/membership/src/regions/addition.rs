@@ -86,6 +86,10 @@ impl RegionOperations {
             && has_nodes
             && !founder_waits
             && global.regions().get(region).is_some_and(is_lost);
+        let is_resumed = unfinished.is_some_and(|it| it.founder.is_some());
+        if rebuild && has_nodes && !replaces_region && !is_resumed {
+            self.check_rebuild_can_continue(&global, region, &callers)?;
+        }
         let founder = match replaces_region || !has_nodes {
             true => Some(self.choose_founder(&global, region, &callers, replaces_region)?),
             false => None,
@@ -155,6 +159,30 @@ impl RegionOperations {
             operation: (fills && global.has_conditional_commands())
                 .then(|| operation_id(region, &Work::Add(work))),
         })
+    }
+
+    /// A rebuild of a region that is not Lost adds the callers to the existing region group. If that group has no
+    /// majority, they would use up their ids and never become ready. Below `Feature::Fencing`, an interrupted rebuild has no
+    /// record, and cannot be told from this case.
+    fn check_rebuild_can_continue(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        callers: &Callers,
+    ) -> Result<(), AdminError> {
+        let nodes = Vec::from_iter(global.nodes_of(region).map(|(id, _)| id));
+        let has_new_nodes = callers.keys().any(|id| !global.nodes().contains_key(&NodeId(*id)));
+        if !has_new_nodes
+            || !global.has_conditional_commands()
+            || self.node.is_majority_alive(&nodes)
+        {
+            return Ok(());
+        }
+        Err(AdminError::Refused(format!(
+            "{region} is {}, and only a Lost region can be rebuilt: stop its old nodes, mark it Lost with \
+             `region fail {region}`, and repeat this command. The new nodes can keep running",
+            record(global, region)?.status.name()
+        )))
     }
 
     fn choose_founder<'c>(

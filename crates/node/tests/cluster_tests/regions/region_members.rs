@@ -144,6 +144,31 @@ async fn a_region_without_disks_is_rebuilt_and_another_is_added() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rebuild_adds_no_node_to_a_dead_region_that_is_not_marked_lost() {
+    let mut cluster = Cluster::global_table(3).await;
+    let survivor = Arc::clone(cluster.node(2));
+    cluster.node(1).context.options.switch.set(true);
+    eventually("the region is silent", async || !survivor.context.is_region_alive("region-1"))
+        .await;
+    let new = empty_node(11, "region-1", &survivor).await;
+    eventually("the new node has called", async || {
+        survivor.membership.callers.lock().unwrap().contains_key(&11)
+    })
+    .await;
+    eventually("the rebuild is refused", async || {
+        let refusal = survivor.regions.region_add("region-1", true).await.unwrap_err();
+        refusal.to_string().contains("only a Lost region can be rebuilt")
+    })
+    .await;
+
+    answered(async || survivor.regions.region_fail("region-1", None, false).await).await;
+    let rebuild = AdminCall::RegionAdd { region: "region-1".to_owned(), rebuild: true };
+    assert_eq!(call_with_retries(&survivor, rebuild).await["nodes"], serde_json::json!([11]));
+    cluster.nodes.push(new);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_a_witness_either_of_two_regions_can_be_lost() {
     let mut cluster = Cluster::global_table(2).await;
     cluster.put(1, "k", "kept").await;
