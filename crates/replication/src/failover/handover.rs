@@ -139,6 +139,11 @@ impl Replication {
         self.prove(region, &dry_run, attempt.catch_up)
             .await
             .map_err(|error| HandoverError::Behind(error.to_string()))?;
+        if attempt.is_failback {
+            self.prove_other_failbacks_delivered(region, attempt.catch_up)
+                .await
+                .map_err(|error| HandoverError::Behind(error.to_string()))?;
+        }
         let epoch = record(&self.node.control.global_state(), region)?.handover.epoch;
         let began = rt::now();
         let fence = RegionsRequest::Fence { region: region.to_owned(), epoch };
@@ -200,6 +205,22 @@ impl Replication {
         try_join(proof.prove_delivered(&sources, request), fenced).await?;
         proof.prove_merged().await?;
         Ok(sources)
+    }
+
+    /// Proves that the target has the writes of the other Recovering regions. Such a region may have served
+    /// while the target was away, but it is not a source, and no survivor relays its writes any more.
+    async fn prove_other_failbacks_delivered(
+        &self,
+        target: &str,
+        timeout: Duration,
+    ) -> Result<(), ProofError> {
+        let global = self.node.control.global_state();
+        let recovering =
+            global.regions().iter().filter(|(_, it)| it.status == RegionStatus::Recovering);
+        let mut others = BTreeSet::from_iter(recovering.map(|(name, _)| name.clone()));
+        others.remove(target);
+        let proof = Proof::new(self, &global, target, timeout)?.without_relays();
+        proof.prove_delivered(&others, &RegionsRequest::ReplicationStatus).await
     }
 
     fn completion_command(

@@ -115,6 +115,36 @@ async fn a_region_is_not_removed_while_a_second_lost_region_lacks_its_writes() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failback_waits_for_the_writes_of_a_region_that_died_during_its_own_failback() {
+    let cluster = Cluster::global_table(3).await;
+    let node = cluster.node(2);
+    cluster.node(1).faults.set_network_faults(&[pause_replication(3)]);
+    cluster.put(1, "k", "only in 2").await;
+    cluster.shows(2, "k", "only in 2").await;
+    fail_reachable(&cluster, 3).await;
+    fail_reachable(&cluster, 1).await;
+    let region = || node.context.control.global_state().regions()["region-1"].clone();
+    let recover = async || {
+        node.replication
+            .set_region_status("region-1", RegionStatus::Recovering, region().epoch)
+            .await
+    };
+    change(recover, || region().status == RegionStatus::Recovering).await;
+    cluster.node(1).context.options.switch.set(true);
+    eventually("the region is silent", async || !node.context.is_region_alive("region-1")).await;
+    let fail_back = async || node.replication.fail_back("region-3", false).await;
+    eventually("the failback is refused", async || {
+        fail_back().await.unwrap_err().to_string().contains("region fail region-1")
+    })
+    .await;
+
+    fail_reachable(&cluster, 1).await;
+    answered(fail_back).await;
+    assert_eq!(cluster.get(3, "k").await.as_deref(), Some("only in 2"));
+    cluster.stop().await;
+}
+
 /// Marks a region Lost while it stays reachable.
 async fn fail_reachable(cluster: &Cluster, number: u16) {
     let region = format!("region-{number}");
