@@ -84,18 +84,30 @@ impl RegionOperations {
             epoch = self.replication.set_region_status(region, RegionStatus::Lost, epoch).await?;
         }
         if !force && !self.await_equal_survivors(global, region).await {
-            return Err(AdminError::Unavailable(format!(
-                "the other regions are still relaying the writes of {region} to each other: try \
-                 again in a few seconds, or once no replica of its tables is CREATING. If its \
-                 clock was ahead, this lasts until the time of its last write. `admin regions` \
-                 shows when they are equal, and `admin tasks` shows failing tasks; --force does \
-                 not wait"
-            )));
+            return Err(self.unequal_survivors_error(global, region));
         }
         let tables: Vec<&str> =
             global.tables_of(region).map(|(name, _, _)| name.as_str()).collect();
         tracing::info!(region, tables = tables.join(","), "a lost region is being given up");
         Ok(epoch)
+    }
+
+    fn unequal_survivors_error(&self, global: &GlobalState, region: &str) -> AdminError {
+        AdminError::Unavailable(match self.replication.silent_survivor(global, region) {
+            Some(other) => format!(
+                "no node of {other} responds, so it cannot receive the writes of {region} that it \
+                 lacks: start its nodes, and repeat the command. After a forced removal of \
+                 {region}, it would lack them permanently. If {other} will not return with its \
+                 data, mark it Lost with `region fail {other}`"
+            ),
+            None => format!(
+                "the other regions are still relaying the writes of {region} to each other: try \
+                 again in a few seconds, or once no replica of its tables is CREATING. If its \
+                 clock was ahead, this lasts until the time of its last write. `admin regions` \
+                 shows when they are equal, and `admin tasks` shows failing tasks. `region remove \
+                 --force` does not wait, but a region can then lack those writes permanently"
+            ),
+        })
     }
 
     /// Retries briefly, because the survivors cannot be compared while a partition changes its leader. It retries only

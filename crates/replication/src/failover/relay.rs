@@ -136,6 +136,13 @@ pub fn absent_from_relay<'g>(global: &'g GlobalState, lost: &str) -> Option<&'g 
 }
 
 impl Replication {
+    /// A survivor of `lost` that does not respond, and so cannot exchange that region's changes with another survivor.
+    pub fn silent_survivor<'g>(&self, global: &'g GlobalState, lost: &str) -> Option<&'g str> {
+        let of_tables = global.tables_of(lost).map(|(_, it, _)| survivors(global, it.table, lost));
+        let relaying = of_tables.filter(|regions| regions.len() > 1).flatten();
+        relaying.map(|(name, _)| name).find(|name| !self.node.is_region_alive(name))
+    }
+
     /// The relays of a partition that have nothing left to deliver. A handover does not wait for this, because a Lost
     /// region that keeps writing would prevent it.
     pub(crate) fn drained_relays(&self, hosted: &HostedPartition) -> Vec<RelayId> {

@@ -145,6 +145,34 @@ async fn a_failback_waits_for_the_writes_of_a_region_that_died_during_its_own_fa
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_names_the_stopped_region_that_it_waits_for() {
+    // With five regions, the global group keeps its majority while two are silent.
+    let cluster = Cluster::start(5).await;
+    cluster.make_table().await;
+    cluster.add_replica(2).await;
+    cluster.add_replica(3).await;
+    let node = cluster.node(2);
+    eventually("every region votes", async || {
+        let status = node.context.hosting.global().map(|group| group.status());
+        status.is_some_and(|it| {
+            it.is_membership_applied && it.configs.len() == 1 && it.voters.len() == 5
+        })
+    })
+    .await;
+    cluster.node(3).context.options.switch.set(true);
+    fail_reachable(&cluster, 1).await;
+    cluster.node(1).context.options.switch.set(true);
+    let remove = async || node.regions.region_remove("region-1", false).await;
+    eventually("the refusal names the region", async || {
+        remove().await.unwrap_err().to_string().contains("no node of region-3 responds")
+    })
+    .await;
+    cluster.node(3).context.options.switch.set(false);
+    answered(remove).await;
+    cluster.stop().await;
+}
+
 /// Marks a region Lost while it stays reachable.
 async fn fail_reachable(cluster: &Cluster, number: u16) {
     let region = format!("region-{number}");
