@@ -491,6 +491,9 @@ impl RegionSelector {
         }
         self.regions[to].is_left_provisionally = false;
         self.current = to;
+        if matches!(reason, Reason::Preference | Reason::Unproven) {
+            self.end_provisional_failovers_after_return();
+        }
         self.forget_other_drains();
         self.renew_unused_tokens();
         step

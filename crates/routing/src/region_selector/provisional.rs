@@ -7,7 +7,8 @@
 //! # Invariants
 //!
 //! - The router's first write before that return abandons the region, as any other failover does.
-//! - A failback, a rebuild, an operator's return or a notice about the region ends the provisional state.
+//! - A failback, a rebuild, an operator's return or a notice about the region ends the provisional state. So does
+//!   the router's return to a more preferred region.
 //!
 //! Tested by `region_selector/tests/provisional.rs`.
 
@@ -37,6 +38,15 @@ impl RegionSelector {
             }
         }
         names
+    }
+
+    /// Forgets the less preferred regions that the router passed through, because the handover has moved its whole
+    /// group out of them.
+    pub(super) fn end_provisional_failovers_after_return(&mut self) {
+        let current = self.current;
+        for index in self.order().skip_while(|index| *index != current) {
+            self.regions[index].is_left_provisionally = false;
+        }
     }
 
     fn is_idle(&self, now: Duration) -> bool {
