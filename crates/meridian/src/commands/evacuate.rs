@@ -148,7 +148,8 @@ fn result_page(
         page.paragraph(Tone::Warning, "Warning: ", warning);
     }
     page.text("To return the traffic later:").command(&advice.line(&Command::failback(region)));
-    let mut text = format!("{region} is evacuated.{} No write was lost.", traffic.sentences());
+    let mut text =
+        format!("{region} is evacuated.{} {}", traffic.sentences(), fate_of_writes(others));
     if !kept.is_empty() {
         text +=
             &format!(" Keep its nodes running, because they still serve {}.", table_names(kept));
@@ -156,6 +157,15 @@ fn result_page(
     let is_clean = warnings.is_empty() && traffic.unconfirmed_routers.is_empty();
     page.blank().verdict(if is_clean { Tone::Good } else { Tone::Warning }, &text);
     page
+}
+
+/// A warning means that the target was behind a third region, whose updates clients may have overwritten.
+fn fate_of_writes(warnings: usize) -> &'static str {
+    if warnings == 0 {
+        "No write was lost."
+    } else {
+        "Its own writes are safe, but updates from other regions may have been overwritten."
+    }
 }
 
 async fn abort(
@@ -196,4 +206,18 @@ async fn abort(
     page.verdict(tone, &format!("The evacuation is cancelled, and {region} is in service."));
     page.print(output, &undone.to_json());
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_evacuation_to_a_target_that_was_behind_does_not_rule_out_a_loss() {
+        let warnings = vec!["b had not caught up with the other regions".to_owned()];
+        let evacuation = Evacuation { warnings, ..Evacuation::default() };
+        let plan = EvacuationPlan::default();
+        let page = result_page(&plan, &evacuation, &Traffic::default(), &Advice::of_command_line());
+        assert!(!page.render(false).contains("No write was lost"));
+    }
 }
