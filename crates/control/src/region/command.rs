@@ -305,7 +305,8 @@ pub enum Command {
         decided: u64,
         commands: Vec<crate::global::Command>,
     },
-    /// As `Share`, for all of these tables or none, in one attempt. Requires `Feature::OrdinaryStrongTables`.
+    /// As `Share`, for all of these tables or none, in one attempt. It is refused if the commands have an outdated
+    /// definition of a table. Requires `Feature::OrdinaryStrongTables`.
     ShareTogether {
         #[serde(with = "stored::id_list")]
         tables: Vec<TableId>,

@@ -9,9 +9,9 @@
 //!
 //! Tested by `planner/fencing_tests.rs`.
 
-use super::{Command, CommandResult, Done, Refusal, RegionState, TableRecord};
-use crate::global::{self, GlobalState, ShareRequest};
-use crate::table::{GlobalSnapshot, TableStatus};
+use super::{Command, CommandResult, Done, Refusal, RegionState, TableRecord, TableSettings};
+use crate::global::{self, GlobalState, ShareRequest, StrongChange};
+use crate::table::{GlobalSnapshot, StreamView, TableDefinition, TableStatus};
 use crate::table_settings::table_route::RetainedRoute;
 use meridian_base::TableId;
 use serde::{Deserialize, Serialize};
@@ -31,6 +31,13 @@ impl TableRecord {
     /// Whether the global group owns the table, or may be about to.
     pub fn is_shared(&self) -> bool {
         self.global.is_some() || self.sharing.request.is_some()
+    }
+
+    /// The definition for the table's global record. As in DynamoDB, adding the first replica enables a stream.
+    pub fn definition_to_share(&self) -> TableDefinition {
+        let mut definition = self.definition.clone();
+        definition.stream.get_or_insert(StreamView::NewAndOldImages);
+        definition
     }
 }
 
@@ -117,6 +124,39 @@ impl RegionState {
         }
         self.declined.insert(table, generation);
         Ok(Done::Changed)
+    }
+
+    /// Refuses a request whose records would undo a change that was made to a table after the request had read it.
+    pub(super) fn check_shared_definitions(
+        &self,
+        commands: &[global::Command],
+    ) -> Result<(), Refusal> {
+        for command in commands {
+            match command {
+                global::Command::CreateGlobalTable { table, definition, .. } => {
+                    self.check_shared_definition(*table, definition)?;
+                }
+                global::Command::Strong {
+                    table,
+                    change: StrongChange::Record { definition, .. },
+                    ..
+                } => self.check_shared_definition(*table, definition)?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn check_shared_definition(
+        &self,
+        id: TableId,
+        requested: &TableDefinition,
+    ) -> Result<(), Refusal> {
+        let current = self.table_by_id(id).ok_or(Refusal::TableNotFound)?.definition_to_share();
+        if !TableSettings::between(&current, requested).is_empty() {
+            return Err(Refusal::InUse { status: TableStatus::Updating });
+        }
+        Ok(())
     }
 
     pub(super) fn share(

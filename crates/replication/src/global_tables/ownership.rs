@@ -9,6 +9,7 @@
 use crate::context::Replication;
 use crate::failover::takeover::is_takeover;
 use meridian_api::backend::{BackendError, ChangeError};
+use meridian_control::feature_level::Feature;
 use meridian_control::global::{
     self, Command as GlobalCommand, GlobalState, GlobalTable, ProgressInheritance, SettingsCommand,
 };
@@ -101,7 +102,10 @@ impl Replication {
     ) -> Result<bool, ChangeError> {
         let decided = global.last_decided_share(&self.node.options.region);
         let mut share = match tables {
-            [table] => Command::Share { table: table.id, decided, commands },
+            // Unlike `ShareTogether`, this form does not notice a concurrent change of the definition.
+            [table] if !global.feature_level().allows(Feature::OrdinaryStrongTables) => {
+                Command::Share { table: table.id, decided, commands }
+            }
             _ => {
                 let tables = tables.iter().map(|table| table.id).collect();
                 Command::ShareTogether { tables, decided, commands }

@@ -14,7 +14,7 @@ use meridian_control::planner::Proofs;
 use meridian_control::region::RegionState;
 use meridian_control::region::{self, TableRecord};
 use meridian_control::strong::{Phase, Strong, VOTERS_PER_REGION, Witness};
-use meridian_control::table::{ReplicaStatus, StreamView, TableStatus};
+use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_partition::Marks;
 use meridian_replica::health::observe::{Scope, request_report};
 use meridian_replica::messages::control::ControlResponse;
@@ -102,10 +102,8 @@ impl Replication {
             together: together(tables),
         };
         let commands_of = |table: &TableRecord| {
-            let mut definition = Box::new(table.definition.clone());
-            definition.stream.get_or_insert(StreamView::NewAndOldImages);
             let change = StrongChange::Record {
-                definition,
+                definition: Box::new(table.definition_to_share()),
                 replicas: replicas.clone(),
                 strong: Box::new(strong.clone()),
             };

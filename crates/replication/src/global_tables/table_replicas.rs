@@ -19,7 +19,7 @@ use meridian_control::global;
 use meridian_control::global::{Command as GlobalCommand, GlobalTable, SettingsCommand};
 use meridian_control::region::{Refusal, TableRecord};
 use meridian_control::regional_settings::RegionalSettings;
-use meridian_control::table::{ReplicaStatus, StreamView, TableStatus};
+use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
 use meridian_replica::messages::regions::{
     LeaderStatus, RegionsRequest, RegionsResponse, RemoteTable,
@@ -90,13 +90,10 @@ impl Replication {
         let adds = changes.iter().any(|change| matches!(change, ReplicaChange::Create(_)));
         let mut commands = Vec::new();
         if known.is_none_or(|known| adds && known != table.id) {
-            // As in DynamoDB, adding the first replica enables a stream.
-            let mut definition = table.definition.clone();
-            definition.stream.get_or_insert(StreamView::NewAndOldImages);
             commands.push(GlobalCommand::CreateGlobalTable {
                 name: name.to_owned(),
                 table: table.id,
-                definition,
+                definition: table.definition_to_share(),
                 region: self.node.options.region.clone(),
                 at_ms,
             });

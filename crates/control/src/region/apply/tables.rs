@@ -95,6 +95,7 @@ impl RegionState {
                 self.share(&[*table], *decided, commands)
             }
             Command::ShareTogether { tables, decided, commands } => {
+                self.check_shared_definitions(commands)?;
                 self.share(tables, *decided, commands)
             }
             Command::ShareDecided { table, attempt, global } => {

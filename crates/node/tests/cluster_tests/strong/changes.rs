@@ -11,13 +11,15 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::fault::FaultKind;
 use meridian_api::backend::{Backend, ChangeError};
 use meridian_control::global::{Command, StrongChange};
-use meridian_control::region::{self as catalog, Refusal, StrongCommand};
+use meridian_control::region::{self as catalog, Refusal, Setting, StrongCommand, TableSettings};
+use meridian_control::regional_settings::RegionalSettings;
 use meridian_control::strong::Phase;
 use meridian_control::table::ReplicaStatus;
 use meridian_node::Node;
 use meridian_node::admin::operations::{cancel_operation, list_operations};
 use meridian_replica::tasks::region_tasks::RegionTask;
 use meridian_replication::global_tables::round_trips::RoundTrips;
+use meridian_replication::global_tables::strong::OtherRegions;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,6 +64,34 @@ async fn a_conversion_reserves_its_name_and_continues_after_a_conflict() {
     await_joined(&cluster.nodes).await;
     put(home, "k", "v").await;
     assert_eq!(strong_get(third, "t", "k").await.as_deref(), Some("v"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_that_changed_after_it_was_read_gets_no_global_record() {
+    let cluster = start(&[1, 2, 3], |_| ()).await;
+    let home = cluster.node(1);
+    let outdated = [home.table("t").unwrap()];
+    let ttl = TableSettings { ttl: Setting::Set("expires".to_owned()), ..TableSettings::default() };
+    let has_ttl = || home.table("t").unwrap().definition.ttl.is_some();
+    change(async || home.update_table("t", ttl.clone()).await, has_ttl).await;
+    let is_refused = |result: Result<(), ChangeError>| {
+        matches!(result.unwrap_err(), ChangeError::Region(Refusal::InUse { .. }))
+    };
+    eventually("the conversion is refused", async || {
+        let others = OtherRegions { replicas: vec![region(2), region(3)], witness: None };
+        is_refused(home.replication.make_strong(&outdated, others, Default::default()).await)
+    })
+    .await;
+    let second = region(2);
+    eventually("the first replica is refused", async || {
+        let settings = RegionalSettings::default();
+        is_refused(
+            home.replication.add_replica_with_settings(&outdated[0], &second, settings).await,
+        )
+    })
+    .await;
+    assert!(has_ttl() && !home.table("t").unwrap().is_shared());
     cluster.stop().await;
 }
 
