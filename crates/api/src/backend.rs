@@ -314,7 +314,7 @@ pub trait Backend: Send + Sync {
 
     /// Whether a strong table has permanently lost its majority, so that it cannot be made regional before it is
     /// deleted.
-    fn has_lost_quorum(&self, _table: &TableRecord) -> bool {
+    async fn has_lost_quorum(&self, _table: &TableRecord) -> bool {
         false
     }
 

@@ -299,8 +299,8 @@ impl Backend for Node {
         Ok(with_status(&*self.context.record(name)?, TableStatus::Updating))
     }
 
-    fn has_lost_quorum(&self, table: &TableRecord) -> bool {
-        self.replication.has_lost_quorum(table)
+    async fn has_lost_quorum(&self, table: &TableRecord) -> bool {
+        self.replication.quorum_loss(table).await.is_some()
     }
 
     fn key_names(&self) -> Vec<String> {
@@ -487,8 +487,8 @@ impl Backend for Node {
 
     async fn delete_table(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError> {
         let table = self.context.record(name)?;
-        if self.has_lost_quorum(&table) {
-            self.replication.abandon(&table).await?;
+        if let Some(loss) = self.replication.quorum_loss(&table).await {
+            self.replication.abandon(&table, loss).await?;
             return Ok(with_status(&table, TableStatus::Deleting));
         }
         self.replication.delete_table(&table).await?;

@@ -17,7 +17,7 @@ pub async fn run(
 ) -> Result<Vec<u8>, ApiError> {
     let name = table_lookup::take_name(&mut fields);
     let existing = backend.table(&name).ok_or_else(|| table_not_found_error(&name))?;
-    if !backend.has_lost_quorum(&existing) {
+    if !backend.has_lost_quorum(&existing).await {
         in_use::check_delete(&existing)?;
         strong::check_delete(&existing)?;
     }

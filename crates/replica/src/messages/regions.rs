@@ -264,6 +264,10 @@ pub struct StrongStatus {
     /// The version of the table's global record whose time to live the replica has applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_version: Option<u64>,
+    /// Whether the replica knows no voters, or so many of them were removed that the rest are no majority. Absent before
+    /// release 0.6.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unelectable: bool,
 }
 
 /// A leader's report about its partition.

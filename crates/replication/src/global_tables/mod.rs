@@ -3,6 +3,7 @@
 pub mod conversions;
 pub(crate) mod drains;
 mod fill;
+pub mod lost_quorum;
 mod ownership;
 pub mod partition_maps;
 pub mod replicas;

@@ -4,6 +4,7 @@
 //! Tested by `cluster_tests/strong` of `meridian-node`.
 
 use super::conversions::{atomically, command};
+use super::lost_quorum::remains;
 use crate::context::Replication;
 use futures_util::future::join_all;
 use meridian_api::backend::{ChangeError, ReplicaChange};
@@ -209,37 +210,6 @@ impl Replication {
         Ok(())
     }
 
-    /// Whether so many voters of a strong table's partition were removed that it can never commit again.
-    pub fn has_lost_quorum(&self, table: &TableRecord) -> bool {
-        let global = self.node.control.global_state();
-        let Some(strong) = table.strong() else {
-            return false;
-        };
-        let remains = |voter| global.nodes().get(&voter).is_none_or(|it| !it.state.is_removed());
-        let catalog = self.node.catalog();
-        let is_home_removed = global.nodes_of(&strong.home).next().is_none();
-        catalog.partitions_of(table.id).any(|record| {
-            let hosted = self
-                .node
-                .hosting
-                .partition(record.id)
-                .filter(|_| record.replicas.voters.contains(&self.node.id()));
-            hosted.map_or(is_home_removed && record.replicas.voters.is_empty(), |it| {
-                it.group.is_quorum(|_| true) && !it.group.is_quorum(remains)
-            })
-        })
-    }
-
-    /// Deletes a strong table that has lost its quorum, in all its regions.
-    pub async fn abandon(&self, table: &TableRecord) -> Result<(), ChangeError> {
-        if table.definition.deletion_protection {
-            return Err(region::Refusal::DeletionProtected.into());
-        }
-        let strong = table.strong().ok_or(Refusal::Strong)?;
-        let change = StrongChange::Advance(Phase::Abandoned);
-        self.node.change_globally(&command(table, strong, change)).await
-    }
-
     /// Refuses a change of replicas, or a deletion, until every other region has left a strong table.
     pub fn check_not_strong(&self, name: &str, table: &TableRecord) -> Result<(), ChangeError> {
         let global = self.node.control.global_state();
@@ -324,6 +294,7 @@ impl Replication {
     }
 
     pub(crate) fn strong_status(&self, tables: &RangeInclusive<TableId>) -> Vec<StrongStatus> {
+        let global = self.node.control.global_state();
         let hosted = self.node.hosting.partitions().into_iter();
         let strong = hosted.filter(|it| it.strong.is_some() && tables.contains(&it.spec.table));
         strong
@@ -333,6 +304,7 @@ impl Replication {
                 is_leader: it.group.leader_term().is_some(),
                 applied: it.group.applied().map_or(0, |index| index.0),
                 ttl_version: effective_ttl_version(&it.replica.marks()),
+                is_unelectable: !it.group.is_quorum(|voter| remains(&global, voter)),
             })
             .collect()
     }

@@ -23,7 +23,7 @@ use meridian_replication::global_tables::strong::OtherRegions;
 use std::sync::Arc;
 use std::time::Duration;
 
-async fn begin_conversion(home: &Node) {
+pub(super) async fn begin_conversion(home: &Node) {
     let ask = async || home.make_strong("t", vec![region(2), region(3)], None).await;
     change(ask, || home.table("t").unwrap().strong().is_some()).await;
 }

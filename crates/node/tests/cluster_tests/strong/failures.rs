@@ -1,5 +1,6 @@
 //! Lost regions and nodes, and the operator's commands for them.
 
+use super::changes::begin_conversion;
 use super::conversion::undo;
 use super::{
     admin, await_joined, await_voters, convert, fail, is_led_from, isolate, leaders, region, start,
@@ -178,6 +179,39 @@ async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_ca
             let _ = node.delete_table("t").await;
         }
         survivor.table("t").is_none() && survivor.context.control.global_state().tables().is_empty()
+    })
+    .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_whose_home_is_rebuilt_during_its_conversion_can_be_deleted() {
+    let mut cluster = start(&[1, 2, 3], |_| ()).await;
+    let survivor = Arc::clone(cluster.node(2));
+    let third = Arc::clone(cluster.node(3));
+    third.context.tasks.set_suspended("global tables", true);
+    begin_conversion(cluster.node(1)).await;
+    eventually("region 2 has learners", async || survivor.context.hosting.partitions().len() == 2)
+        .await;
+    assert!(!survivor.has_lost_quorum(&survivor.table("t").unwrap()).await);
+    eventually("the global group survives a region", async || {
+        global_voters(&survivor.context) == ([1, 2, 3].map(NodeId).into(), true)
+    })
+    .await;
+
+    cluster.nodes.remove(0).stop().await;
+    third.context.tasks.set_suspended("global tables", false);
+    fail(&survivor, 1).await;
+    assert!(!survivor.has_lost_quorum(&survivor.table("t").unwrap()).await, "it may return");
+    admin(&survivor, AdminCall::RegionRemove { region: region(1), force: true }).await;
+    let new = empty_node(11, "region-1", &survivor).await;
+    admin(&survivor, AdminCall::RegionAdd { region: region(1), rebuild: true }).await;
+    cluster.nodes.push(Arc::clone(&new));
+    eventually("the rebuilt region has the table", async || new.table("t").is_some()).await;
+    eventually("the table is deleted", async || {
+        let _ = new.delete_table("t").await;
+        cluster.nodes.iter().all(|node| node.table("t").is_none())
+            && new.context.control.global_state().tables().is_empty()
     })
     .await;
     cluster.stop().await;
