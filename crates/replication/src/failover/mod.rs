@@ -12,7 +12,7 @@ pub(crate) mod handover_proof;
 mod namesakes;
 pub mod relay;
 pub mod standby;
-mod stranded;
+pub mod stranded;
 mod stranded_count;
 pub mod table_move;
 pub(crate) mod takeover;

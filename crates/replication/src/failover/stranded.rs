@@ -32,7 +32,7 @@ const CONCURRENT_QUERIES_MAX: usize = 256;
 /// The clock skew that is tolerated when stranded writes are attributed to a failback.
 const CLOCK_SKEW_MS_MAX: u64 = 1_000;
 /// How much later than the routers another region may learn that a failback has ended.
-const FAILBACK_PROPAGATION_MS_MAX: u64 = 2_000;
+pub const FAILBACK_PROPAGATION_MS_MAX: u64 = 2_000;
 
 impl Replication {
     /// The stranded writes of a region that the other regions have received since `since_ms`.

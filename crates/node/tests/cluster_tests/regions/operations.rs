@@ -15,6 +15,7 @@ use meridian_node::Node;
 use meridian_node::admin::inspect::status;
 use meridian_node::admin::operations::cancel_operation;
 use meridian_node::admin::operations::list_operations;
+use meridian_replication::failover::stranded::FAILBACK_PROPAGATION_MS_MAX;
 use std::sync::Arc;
 
 const REGION: &str = "region-1";
@@ -88,16 +89,24 @@ async fn an_interrupted_failback_completes_and_keeps_its_stranded_writes() {
         (true, 1, (RegionStatus::Active, 4))
     );
 
-    // A node that has not seen the end of the failback yet sends another write as stranded.
-    let restored_ms = node.context.control.global_state().regions()[REGION].restored_ms;
-    eventually("the clock has advanced", async || Some(node.now_ms()) > restored_ms).await;
+    // A node that has not seen the end of the failback yet records a returned write as late.
+    let restored_ms = || node.context.control.global_state().regions()[REGION].restored_ms.unwrap();
+    let has_propagated = || node.now_ms() > restored_ms() + FAILBACK_PROPAGATION_MS_MAX;
+    eventually("the clock has advanced", async || node.now_ms() > restored_ms()).await;
     deliver_deletion([cluster.node(1), node], "t", 0, true).await;
-    assert!(answered(failback).await.stranded.contains(&again.stranded[0]));
+    let was_delayed = has_propagated();
+    let repeated = answered(failback).await;
+    assert!(was_delayed || repeated.unchanged && repeated.stranded == again.stranded);
+
+    // A write that arrives late afterwards is stranded.
+    eventually("every region knows of the failback", async || has_propagated()).await;
+    deliver_deletion([cluster.node(1), node], "t", 0, true).await;
+    let next = answered(failback).await;
+    assert!(next.epoch > repeated.epoch && next.stranded.contains(&again.stranded[0]));
 
     // A router without `follow_routers` leaves the region.
-    let restored_ms = node.context.control.global_state().regions()[REGION].restored_ms.unwrap();
-    node.context.notices.add_abandoned([(REGION.into(), restored_ms)].into());
-    assert_eq!(answered(failback).await.epoch, 6);
+    node.context.notices.add_abandoned([(REGION.into(), restored_ms())].into());
+    assert_eq!(answered(failback).await.epoch, next.epoch + 1);
     assert!(answered(failback).await.unchanged);
     cluster.stop().await;
 }
