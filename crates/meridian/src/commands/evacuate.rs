@@ -141,31 +141,19 @@ fn result_page(
     let region = &plan.region;
     let kept = evacuation.kept_tables.as_deref().unwrap_or_default();
     let mut page = Page::default();
-    // The cluster adds a last warning about the kept tables, which the verdict states itself.
-    let warnings = &evacuation.warnings;
-    let others = warnings.len().saturating_sub(usize::from(!kept.is_empty()));
-    for warning in &warnings[..others] {
+    for warning in evacuation.loss_warnings() {
         page.paragraph(Tone::Warning, "Warning: ", warning);
     }
     page.text("To return the traffic later:").command(&advice.line(&Command::failback(region)));
     let mut text =
-        format!("{region} is evacuated.{} {}", traffic.sentences(), fate_of_writes(others));
+        format!("{region} is evacuated.{} {}", traffic.sentences(), evacuation.fate_of_writes());
     if !kept.is_empty() {
         text +=
             &format!(" Keep its nodes running, because they still serve {}.", table_names(kept));
     }
-    let is_clean = warnings.is_empty() && traffic.unconfirmed_routers.is_empty();
+    let is_clean = evacuation.warnings.is_empty() && traffic.unconfirmed_routers.is_empty();
     page.blank().verdict(if is_clean { Tone::Good } else { Tone::Warning }, &text);
     page
-}
-
-/// A warning means that the target was behind a third region, whose updates clients may have overwritten.
-fn fate_of_writes(warnings: usize) -> &'static str {
-    if warnings == 0 {
-        "No write was lost."
-    } else {
-        "Its own writes are safe, but updates from other regions may have been overwritten."
-    }
 }
 
 async fn abort(

@@ -78,6 +78,24 @@ pub struct Evacuation {
     pub warnings: Vec<String>,
 }
 
+impl Evacuation {
+    /// The warnings without the last one, if that only names the kept tables. Any other means that the target was
+    /// behind a third region.
+    pub fn loss_warnings(&self) -> &[String] {
+        let has_kept_tables = self.kept_tables.as_ref().is_some_and(|kept| !kept.is_empty());
+        &self.warnings[..self.warnings.len().saturating_sub(usize::from(has_kept_tables))]
+    }
+
+    /// A sentence that says whether writes can have been lost.
+    pub fn fate_of_writes(&self) -> &'static str {
+        if self.loss_warnings().is_empty() {
+            "No write was lost."
+        } else {
+            "Its own writes are safe, but updates from other regions may have been overwritten."
+        }
+    }
+}
+
 /// Shows that the other regions have all changes of a partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

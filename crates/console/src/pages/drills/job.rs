@@ -11,7 +11,7 @@ use crate::pages::widgets::{Tone, action_form, badge, command};
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
 use maud::{Markup, html};
-use meridian_admin::types::Split;
+use meridian_admin::types::{Evacuation, Split};
 use meridian_client::json::{list, text};
 use meridian_drill::cli::progress::EVENT_PREFIX;
 use meridian_drill::report::chart::TimeChart;
@@ -177,10 +177,12 @@ fn outcome(job: &Job) -> Markup {
 }
 
 fn evacuation(output: &Value) -> Markup {
+    let evacuation = serde_json::from_value::<Evacuation>(output.clone());
+    let fate = evacuation.map_or("", |evacuation| evacuation.fate_of_writes());
     html! {
         section.card {
             h2 { "Result" }
-            p { (text(output, "region")) " is evacuated to " (text(output, "target")) ". No write was lost." }
+            p { (text(output, "region")) " is evacuated to " (text(output, "target")) ". " (fate) }
             @for warning in list(output, "warnings") { p.doubtful { (warning.as_str().unwrap_or_default()) } }
             p { a href="/" { "Back to the overview" } }
         }
