@@ -4,7 +4,8 @@
 //!
 //! - A table that may have existed in the end is either planned, or skipped as needed.
 //! - The end of a history never decides that its table was deleted.
-//! - The histories of one region are restored to one time, unless the operator separates a table.
+//! - The histories of one region are restored to one time, unless the operator separates a table, or names one
+//!   whose history ends much earlier.
 //!
 //! Tested by `tests.rs`.
 
@@ -115,6 +116,7 @@ pub(crate) fn plan<'a>(
     planner.skip_uncopied();
     planner.skip_undescribed();
     planner.check()?;
+    planner.separate_early_histories();
     let mut plan = planner.plan;
     plan.tables.sort_by_key(|it| (it.is_separate, it.name));
     if request.vault.is_none() {
@@ -148,6 +150,24 @@ impl<'a> Planner<'_, 'a> {
         let at_ms = entry.latest_ms.unwrap_or_default();
         let is_separate = self.scope.separately.iter().any(|it| it == name);
         self.plan.tables.push(Planned { name, entry, at_ms, is_separate, is_global, is_strong });
+    }
+
+    /// A named table is planned however early its history ends, and must not take the other tables back to that time.
+    fn separate_early_histories(&mut self) {
+        if self.request.vault.is_some() || self.scope.at_ms.is_some() {
+            return;
+        }
+        let mut tables = std::mem::take(&mut self.plan.tables);
+        let mut newest: BTreeMap<String, u64> = BTreeMap::new();
+        for table in tables.iter().filter(|it| !it.is_separate) {
+            let at_ms = newest.entry(table.entry.region.clone()).or_default();
+            *at_ms = table.at_ms.max(*at_ms);
+        }
+        for table in tables.iter_mut().filter(|it| !it.is_separate) {
+            let newest_ms = newest[&table.entry.region];
+            table.is_separate = !self.ends_within(table.entry, newest_ms, ARCHIVE_LAG_MS_MAX);
+        }
+        self.plan.tables = tables;
     }
 
     fn skip_unreadable(&mut self) {

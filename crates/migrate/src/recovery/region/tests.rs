@@ -140,6 +140,21 @@ fn without_a_description_a_history_that_ends_early_fails_the_recovery() {
 }
 
 #[test]
+fn a_named_table_whose_history_ends_early_does_not_set_the_others_back() {
+    let entries =
+        [history(1, "music", 100_000), history(2, "films", 95_000), history(3, "ended", 20_000)];
+    let named = ["music", "films", "ended"];
+    assert_eq!(
+        decide(&entries, &[], &request(&named, None, &[])),
+        ["films from r/2 at 95000", "music from r/1 at 95000", "ended from r/3 at 20000"]
+    );
+    assert_eq!(
+        decide(&entries, &[], &request(&named, Some(10_000), &[])),
+        ["ended from r/3 at 10000", "films from r/2 at 10000", "music from r/1 at 10000"]
+    );
+}
+
+#[test]
 fn a_live_table_without_current_data_fails_the_recovery() {
     let entries = [
         history(1, "busy", 100_000),
