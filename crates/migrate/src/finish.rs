@@ -13,7 +13,6 @@
 
 use crate::activity::Activity;
 use crate::compare::{Comparer, Comparison};
-use crate::follow::Follower;
 use crate::migration::{LOCK_POLL_INTERVAL, Migration};
 use crate::pair::TablePair;
 use crate::state::{Lock, Phase};
@@ -24,7 +23,7 @@ use futures_util::future::{join_all, try_join, try_join_all};
 use meridian_client::now_ms;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -89,6 +88,9 @@ pub async fn finish(
         Takeover::take(migration, options).await.with_context(|| migration.names.source.clone())
     });
     let all = try_join_all(taken).await?;
+    let earlier =
+        Vec::from_iter(all.iter().filter(|it| it.migration.state().phase == Phase::Finished));
+    for_all(&earlier, async |table| table.migration.confirm_finished(&table.pair).await).await?;
     let unfinished =
         Vec::from_iter(all.iter().filter(|it| it.migration.state().phase == Phase::Following));
     let began_ms = now_ms();
@@ -285,9 +287,7 @@ impl<'a> Takeover<'a> {
 
     /// Reads ahead until the given time, without applying anything or moving the checkpoints.
     async fn watch(&self, until: &OnceLock<Instant>) -> anyhow::Result<()> {
-        let state = Arc::new(Mutex::new(self.migration.state().clone()));
-        let pair = Arc::clone(&self.pair);
-        let reader = Follower { pair, state, activity: Arc::default(), writer: None };
+        let reader = self.migration.read_ahead(&self.pair);
         let should_stop = |activity: &Activity| {
             let overtime =
                 until.get().and_then(|until| Instant::now().checked_duration_since(*until));

@@ -4,10 +4,12 @@
 //!
 //! - The target is written only if it was empty when the migration began, and is still the same table.
 //! - Every refusal that can be foreseen comes before the first change to either side.
+//! - A migration that an earlier command has finished counts as finished only while the target lacks no later write.
 //!
 //! Tested by `tests/operations/migration/`.
 
 use crate::activity::Activity;
+use crate::compare::Comparer;
 use crate::copy::{copy, first_checkpoints};
 use crate::follow::{FollowEnd, Follower};
 use crate::indexes::IndexPlan;
@@ -15,6 +17,7 @@ use crate::pair::{Sides, TableNames, TablePair};
 use crate::read_limit::UNIT_BYTES;
 use crate::service::{Backoff, error_code_of};
 use crate::state::{Lock, Phase, SegmentState, State, StateDir, Store};
+use crate::streams::Gap;
 use crate::tables::{self, Description, describe};
 use crate::writer::Writer;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -26,12 +29,14 @@ use serde_json::json;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// A copy that the read limit makes longer than this causes a warning.
 const LONG_COPY_HOURS: u64 = 6;
 /// Indexes are created only below this lag, because the remaining changes may be invalid for them.
 const INDEX_LAG_MS_MAX: u64 = 60_000;
+/// How long the stream of a finished migration is searched for a later write, before the tables are compared instead.
+const LATER_WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 pub const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Serialize)]
@@ -119,6 +124,12 @@ impl Migration {
         }
     }
 
+    /// A follower that applies nothing, and does not move the checkpoints.
+    pub(crate) fn read_ahead(&self, pair: &Arc<TablePair>) -> Follower {
+        let state = Arc::new(Mutex::new(self.state().clone()));
+        Follower { pair: Arc::clone(pair), state, activity: Arc::default(), writer: None }
+    }
+
     /// Makes all checks that precede the migration, and changes nothing.
     pub async fn check(&self, may_enable_stream: bool) -> anyhow::Result<()> {
         if self.store.dir.load()?.is_some_and(|state| state.phase != Phase::Preparing) {
@@ -177,15 +188,19 @@ impl Migration {
     pub async fn run(&self, may_enable_stream: bool) -> anyhow::Result<()> {
         let mut is_first = true;
         loop {
-            let _owner = self.acquire_state_dir(std::mem::take(&mut is_first)).await?;
+            let _owner = self.acquire_state_dir(is_first).await?;
             *self.state() = self.store.dir.load()?.unwrap_or_default();
             if self.state().phase == Phase::Preparing {
                 self.prepare(may_enable_stream).await?;
             }
             let writer = self.resume().await?;
             if self.state().phase == Phase::Finished {
+                if is_first {
+                    self.confirm_finished(&writer.pair).await?;
+                }
                 return Ok(());
             }
+            is_first = false;
             if writer.with_write_tracking(self.copy_and_follow(&writer)).await?
                 == FollowEnd::StreamEnded
             {
@@ -196,6 +211,51 @@ impl Migration {
                     self.store.dir.path()
                 );
             }
+        }
+    }
+
+    /// Fails if the target may lack writes that the source has received since an earlier command finished the
+    /// migration, for example in a rehearsal.
+    pub(crate) async fn confirm_finished(&self, pair: &Arc<TablePair>) -> anyhow::Result<()> {
+        let name = &self.names.source;
+        stderr::line(format_args!(
+            "{name}: an earlier command has finished the migration; checking the source for later writes"
+        ));
+        let problem = match self.has_later_write(pair).await? {
+            Some(false) => return Ok(()),
+            Some(true) => "the source has been written since, and those writes are not migrated",
+            None => {
+                let comparison = Comparer::new(pair).await?.compare(&AtomicU64::new(0)).await?;
+                if comparison.different_items == 0 {
+                    return Ok(());
+                }
+                "the tables differ now, and the source's stream cannot show which of them was written"
+            }
+        };
+        bail!(
+            "an earlier command has finished the migration, but {problem}; `migrate verify` lists the \
+             differences. If the application still uses the source, delete the target table and {}, and \
+             start the migration again",
+            self.store.dir.path()
+        )
+    }
+
+    /// Whether the stream has a client's write after the checkpoints. `None` if it is disabled or has a gap.
+    async fn has_later_write(&self, pair: &Arc<TablePair>) -> anyhow::Result<Option<bool>> {
+        let reader = self.read_ahead(pair);
+        let began = Instant::now();
+        let mut is_at_end = false;
+        let should_stop = |activity: &Activity| {
+            is_at_end = activity.is_idle() && activity.lag_ms(now_ms()) == Some(0);
+            Ok(is_at_end || activity.last_write.is_some() || began.elapsed() > LATER_WRITE_TIMEOUT)
+        };
+        let ended = reader.run(should_stop).await;
+        let has_write = reader.activity().last_write.is_some();
+        match ended {
+            _ if has_write => Ok(Some(true)),
+            Ok(_) => Ok(is_at_end.then_some(false)),
+            Err(error) if error.is::<Gap>() => Ok(None),
+            Err(error) => Err(error),
         }
     }
 

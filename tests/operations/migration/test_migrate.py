@@ -137,6 +137,21 @@ def test_differences_keep_the_migration_from_finishing(program, folder, endpoint
 
 
 @pytest.mark.ci
+@pytest.mark.parametrize("proof", [(), ("--disable-stream",)])
+def test_a_write_after_the_end_fails_a_repeated_migration(program, folder, endpoint, proof):
+    create_table(endpoint, "orders", **stream())
+    fill(endpoint, "orders", items(5))
+    migrate = Migrate(program, folder, endpoint, endpoint, "orders=copy")
+    migrate.start()
+    migrate.wait_until_following()
+    result(migrate.finish(*proof))
+    assert migrate.process.wait(60) == 0
+    fill(endpoint, "orders", [{"id": {"S": "later"}}])
+    for done in migrate.run(), migrate.finish(*proof):
+        assert ("differ now" if proof else "has been written since") in refusal(done)
+
+
+@pytest.mark.ci
 def test_a_write_during_the_proof_finishes_no_table(program, folder, endpoint, held):
     for table in "orders", "quiet":
         create_table(endpoint, table, **stream())
