@@ -12,7 +12,7 @@
 #[cfg(test)]
 pub(crate) mod tests;
 
-use crate::recovery::report::time;
+use crate::recovery::report::{restore_command, time};
 use crate::recovery::request::Request;
 use meridian_admin::types::{
     Archived, ArchivedKind, ClusterDescription, DescribedGlobalTable, DescribedTable,
@@ -133,6 +133,31 @@ impl<'a> Table<'a> {
     /// The copy with the newest data.
     pub fn newest_copy(&self) -> Option<&'a Archived> {
         newest(&self.copies)
+    }
+
+    /// Why the newest copy is not enough, if it may lack writes that another region's copy has. Regions that are cut
+    /// off from each other make such copies until one is marked Lost, and nothing shows which of them had the traffic.
+    pub fn divergence_message(&self, vault: &str) -> Option<String> {
+        let chosen = self.newest_copy()?;
+        let complete_ms = chosen.complete_ms?;
+        let is_later = |copy: &Archived| copy.latest_ms > Some(complete_ms + SAME_COMPLETENESS_MS);
+        if !is_later(chosen) {
+            return None;
+        }
+        let region = ArchiveOwner::region_name(&chosen.region);
+        let others =
+            self.copies.iter().filter(|it| ArchiveOwner::region_name(&it.region) != region);
+        let other = others.filter(|it| is_later(it)).max_by_key(|it| it.latest_ms)?;
+        Some(format!(
+            "backup {} of {} may lack the writes that other regions acknowledged after {}, and backup {} of {} may \
+             have them; restore that one too and compare the two: `{}`",
+            chosen.number,
+            chosen.region,
+            time(complete_ms),
+            other.number,
+            other.region,
+            restore_command(other, vault)
+        ))
     }
 
     /// Whether a requested region served the table, or may have got a replica since it was described.

@@ -178,6 +178,11 @@ fn report_unrestored(selection: &Selection, request: &Request, report: &mut Repo
             "restore": copy.map(|it| restore_command(it, vault)),
         }));
     }
+    for table in &selection.tables {
+        if let Some(reason) = table.divergence_message(vault) {
+            report.fail(format!("table {}", table.name), reason);
+        }
+    }
     for copy in &selection.unreadable {
         let error = copy.error.as_deref().unwrap_or_default();
         let reason = format!("it cannot be read, and may have the newest data of a table: {error}");

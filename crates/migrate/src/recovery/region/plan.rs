@@ -207,6 +207,10 @@ impl<'a> Planner<'_, 'a> {
             Ok(entry) => self.add(table.name, entry, table.global),
             Err(reason) => self.plan.skip_needed(table.name, reason),
         }
+        let vault = self.request.vault.as_deref();
+        if let Some(reason) = vault.and_then(|vault| table.divergence_message(vault)) {
+            self.plan.skip_needed(format!("another copy of {}", table.name), reason);
+        }
     }
 
     fn copy_of(&self, table: &Table<'a>) -> Result<&'a Archived, String> {

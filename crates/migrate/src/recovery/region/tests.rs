@@ -311,6 +311,22 @@ fn a_vault_gives_the_newest_data_of_a_table_whichever_region_copied_it() {
 }
 
 #[test]
+fn copies_of_regions_that_were_cut_off_from_each_other_fail_the_recovery() {
+    let partial = |region, complete_ms, at_ms| Archived {
+        complete_ms: Some(complete_ms),
+        ..copy(region, 1, 1, "t", at_ms)
+    };
+    let beside =
+        |other| decide(&[partial("r", 10_040, 60_000), other], &[], &from_vault(&[], None));
+    assert_eq!(
+        beside(partial("s", 10_000, 60_000)),
+        ["t from r/1 at 60000", "missing another copy of t"]
+    );
+    assert_eq!(beside(partial("s", 9_000, 9_000)), ["t from r/1 at 60000"], "it precedes the cut");
+    assert_eq!(beside(partial("s", 50_000, 50_000)), ["t from s/1 at 50000"], "r was marked Lost");
+}
+
+#[test]
 fn a_newer_copy_of_another_region_that_has_no_id_fails_the_recovery() {
     let entries = [
         backup(1, "music", 10),
