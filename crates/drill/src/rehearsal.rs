@@ -156,6 +156,13 @@ async fn a_sound_cluster_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_failback_still_counts_the_stranded_writes() {
+    let (report, _, passed) = run_drill(Plant::LosesFailbackResponse, BLACK_HOLE).await;
+    assert!(passed, "{report}");
+    assert_eq!(report["trials"][0]["user_tables"][0]["stranded"], 1, "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pid_that_is_not_the_nodes_is_not_signalled() {
     let (report, page, passed) = run_drill(Plant::Nothing, "region-loss --start-node true").await;
     assert!(passed, "{report}");

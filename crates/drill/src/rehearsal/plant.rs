@@ -8,6 +8,8 @@ pub(super) enum Plant {
     ForgetsStranded,
     /// Stranded writes are merged, but the failback does not list them.
     ListsNothing,
+    /// The failback completes, but only a repeated request gets its response.
+    LosesFailbackResponse,
     /// Replication occasionally corrupts an item.
     Corrupts,
     /// A read occasionally returns the content before the last write.

@@ -81,6 +81,8 @@ pub(super) struct World {
     moved_at: Option<Instant>,
     evacuated_at: Option<Instant>,
     balanced_requests: usize,
+    /// The response that [`Plant::LosesFailbackResponse`] has withheld.
+    lost_response: Option<Failback>,
 }
 
 pub(super) type Shared = Arc<Mutex<World>>;
@@ -123,6 +125,7 @@ impl World {
             transactions: 0,
             moved_at: None,
             evacuated_at: None,
+            lost_response: None,
             balanced_requests: 0,
         };
         let world = Arc::new(Mutex::new(world));
@@ -322,6 +325,13 @@ impl World {
             ["admin", "blackhole"] => {
                 self.regions[at].hole_since = body["on"].as_bool().unwrap().then(Instant::now);
                 json!({})
+            }
+            ["admin", "region", name, "restore"] if self.plant == Plant::LosesFailbackResponse => {
+                if let Some(previous) = &self.lost_response {
+                    return Failback { unchanged: true, ..previous.clone() }.to_json();
+                }
+                self.lost_response = Some(self.restore(name));
+                Value::Null
             }
             ["admin", "region", name, "restore"] => self.restore(name).to_json(),
             ["admin", "region", name, "evacuate"] => self.evacuate(name).to_json(),

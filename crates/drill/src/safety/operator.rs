@@ -9,7 +9,7 @@
 //! Tested by `rehearsal.rs`, and on real processes by `tests/operations/drills/test_killed_drill.py`.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -80,6 +80,8 @@ pub struct Operator {
     pub(super) departures: RefCell<Departures>,
     /// Warnings that the undo reports.
     pub(super) notices: RefCell<BTreeSet<String>>,
+    /// The regions whose failback was requested without a response, each with its epoch before the first request.
+    pub(super) unanswered_failbacks: RefCell<BTreeMap<String, u64>>,
     /// Held for reading by each running `--stop-node`.
     stopping: Arc<RwLock<()>>,
     lease: RefCell<Option<Rc<Lease>>>,
@@ -115,6 +117,7 @@ impl Operator {
             logs_stranded_writes: false,
             departures: RefCell::default(),
             notices: RefCell::default(),
+            unanswered_failbacks: RefCell::default(),
             stopping: Arc::default(),
             lease: RefCell::default(),
             has_unplanned_fault: Cell::new(false),

@@ -93,7 +93,7 @@ impl Operator {
         evacuation: &EvacuateRequest,
     ) -> anyhow::Result<Vec<StrandedWrite>> {
         let cluster = self.access.cluster()?;
-        let (region, _) = self.drill_caused_state(name).await?;
+        let (region, earlier_claim) = self.drill_caused_state(name).await?;
         let node = admin::ready_node(&cluster, name).await?;
         let change = match operation {
             Operation::Evacuate => RegionChange::Evacuate,
@@ -130,11 +130,21 @@ impl Operator {
                 node.send(&self.attach_lease(calls::evacuate_region(name, &request))).await?;
             }
             Operation::Failback => {
+                // The claim also covers a request that a killed drill has sent.
+                let claimed_epoch = earlier_claim.expected.first().map_or(region.epoch, |it| it.0);
+                let first_epoch = *self
+                    .unanswered_failbacks
+                    .borrow_mut()
+                    .entry(name.to_owned())
+                    .or_insert(claimed_epoch);
                 let call = calls::fail_back_region(name, &FailbackRequest::default());
                 let done = node.send(&self.attach_lease(call)).await?;
+                self.unanswered_failbacks.borrow_mut().remove(name);
                 self.narrow_claim(name, done.epoch, &done.state)?;
-                // The writes of an earlier failback do not belong to this outage.
-                let done = if done.unchanged { Failback::default() } else { done };
+                // The writes of an earlier failback do not belong to this outage. However, if the epoch has advanced,
+                // the response repeats that of the drill's own failback.
+                let is_of_earlier_outage = done.unchanged && done.epoch == first_epoch;
+                let done = if is_of_earlier_outage { Failback::default() } else { done };
                 // The claim is cleared first, so that an unreachable router never causes a second failback.
                 self.edit_claim(name, |claim| claim.had_outage = false)?;
                 self.save_failback(name, &done);
@@ -197,14 +207,15 @@ impl Operator {
         self.edit_claim(name, |claim| claim.expected = vec![(epoch, state.to_string())])
     }
 
-    /// Whether the drill has taken a region out of service.
+    /// Whether the drill has taken a region out of service, or still lacks the stranded writes of its failback.
     pub async fn needs_failback(&self, name: &str) -> anyhow::Result<bool> {
         let cluster = self.access.cluster()?;
         if cluster.regions.len() < 2 {
             return Ok(false);
         }
         let (region, claim) = self.drill_caused_state(name).await?;
-        if region.state != RegionState::Active || claim.had_outage {
+        let is_unanswered = self.unanswered_failbacks.borrow().contains_key(name);
+        if region.state != RegionState::Active || claim.had_outage || is_unanswered {
             return Ok(true);
         }
         let routers = admin::responding_routers(&cluster).await?;
