@@ -115,10 +115,15 @@ pub(super) async fn pages_of<P: Page, T>(
 /// Converts an entry of a dump. Returns `None` for a tombstone.
 fn stored_item(entry: &VersionedItem, partition: u64) -> Option<(String, StoredItem)> {
     entry.item.as_object().filter(|attributes| !attributes.is_empty())?;
+    let item =
+        StoredItem { partition, version: entry.version.clone(), content: content_hash(entry) };
+    Some((entry.key.to_string(), item))
+}
+
+pub(super) fn content_hash(entry: &VersionedItem) -> u64 {
     let mut hasher = DefaultHasher::new();
     entry.item.to_string().hash(&mut hasher);
-    let item = StoredItem { partition, version: entry.version.clone(), content: hasher.finish() };
-    Some((entry.key.to_string(), item))
+    hasher.finish()
 }
 
 /// What differs between two regions, key by key.

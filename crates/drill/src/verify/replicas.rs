@@ -1,5 +1,5 @@
-//! Compares the replicas of one partition by digest at an equal applied index, or key by key if
-//! they never reach an equal one. Each node also compares its local indexes with its items, entry
+//! Compares the replicas of one partition by digest at an equal applied index, and key by key if
+//! no such digests are equal. Each node also compares its local indexes with its items, entry
 //! by entry.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,10 +8,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use meridian_admin::calls;
-use meridian_admin::types::{self, DigestQuery, IndexDifference, PageQuery};
+use meridian_admin::types::{self, DigestQuery, IndexDifference, PageQuery, VersionedItem};
 use meridian_client::cluster_file::Cluster;
 
-use super::dump::pages_of;
+use super::dump::{content_hash, pages_of};
 use crate::cluster::admin::{Admin, PartitionView};
 
 /// Attempts to catch all replicas at the same applied index.
@@ -34,19 +34,24 @@ pub(super) async fn compare(
     cluster: &Cluster,
     partition: &PartitionView,
 ) -> anyhow::Result<Vec<String>> {
-    let mut found = Vec::new();
+    let mut difference = None;
+    let mut obstacle = None;
     for attempt in 1..=ATTEMPTS {
         let digests = digests(cluster, partition).await?;
+        obstacle = None;
         match compare_digests(&digests) {
             DigestComparison::Equal => return Ok(Vec::new()),
-            DigestComparison::Different(description) => found = vec![description],
-            DigestComparison::NotComparable(description) => found = vec![description],
-            DigestComparison::Applying => found.clear(),
+            DigestComparison::Different(description) => difference = Some(description),
+            DigestComparison::NotComparable(description) => obstacle = Some(description),
+            DigestComparison::Applying => {}
         }
         tokio::time::sleep(BACKOFF_STEP * attempt).await;
     }
-    if found.is_empty() {
-        found = compare_by_key(cluster, partition).await?;
+    let mut found = Vec::from_iter(difference);
+    match obstacle {
+        Some(description) => found.push(description),
+        // Under load, only some passes find an equal applied index, but all of them find the same keys.
+        None => found.extend(compare_by_key(cluster, partition).await?),
     }
     let name = format!("{} partition {}", partition.region, partition.partition);
     Ok(found.into_iter().map(|description| format!("{name}: {description}")).collect())
@@ -90,7 +95,7 @@ async fn compare_by_key(
         .collect())
 }
 
-/// The version of each item, or the hash of each index entry, by key.
+/// The version and the hash of each item, or the hash of each index entry, by key.
 type Content = BTreeMap<String, String>;
 
 async fn content(
@@ -108,7 +113,11 @@ async fn content(
         return Ok(entries.into_iter().collect());
     }
     let call = |query: &PageQuery| calls::dump(name, query);
-    let items = pages_of(&admin, id, call, |item| (item.key.to_string(), item.version)).await?;
+    let summarize = |item: VersionedItem| {
+        let state = format!("{} with content {:016x}", item.version, content_hash(&item));
+        (item.key.to_string(), state)
+    };
+    let items = pages_of(&admin, id, call, summarize).await?;
     Ok(items.into_iter().collect())
 }
 
@@ -157,9 +166,9 @@ fn compare_digests(digests: &Digests) -> DigestComparison {
             return DigestComparison::Applying;
         }
         if digest != reference {
+            // Every write changes the index and the hashes, and a description that changes does not count.
             return DigestComparison::Different(format!(
-                "at applied index {} node {first} has {} items with hash {}, node {node} {} with {}",
-                digest.applied, reference.items, reference.hash, digest.items, digest.hash
+                "nodes {first} and {node} have different data at the same applied index"
             ));
         }
     }
@@ -201,6 +210,18 @@ mod tests {
         let silent = Digests::from([(1, digest(5, "a")), (2, Err("refused".to_owned()))]);
         assert!(matches!(compare_digests(&silent), DigestComparison::NotComparable(_)));
         assert!(matches!(compare_digests(&Digests::new()), DigestComparison::NotComparable(_)));
+    }
+
+    #[test]
+    fn writes_do_not_change_the_description_of_different_replicas() {
+        let describe = |applied, one: &str, other: &str| {
+            let digests = Digests::from([(1, digest(applied, one)), (2, digest(applied, other))]);
+            let DigestComparison::Different(description) = compare_digests(&digests) else {
+                panic!("the replicas differ")
+            };
+            description
+        };
+        assert_eq!(describe(5, "a", "b"), describe(6, "c", "d"));
     }
 
     #[test]
