@@ -126,6 +126,11 @@ pub(super) fn content_hash(entry: &VersionedItem) -> u64 {
     hasher.finish()
 }
 
+/// The numbers of a version, which has the form `MILLISECONDS:COUNTER@REGION`.
+fn version_order(version: &str) -> Vec<u64> {
+    version.split([':', '@', '.']).map(|number| number.parse().unwrap_or(0)).collect()
+}
+
 /// What differs between two regions, key by key.
 pub(super) fn differences(first: &RegionDump, other: &RegionDump) -> Vec<String> {
     let mut found = Vec::new();
@@ -135,10 +140,15 @@ pub(super) fn differences(first: &RegionDump, other: &RegionDump) -> Vec<String>
                 "key {key}: {} has version {}, {} has nothing",
                 first.region, item.version, other.region
             )),
-            Some(theirs) if theirs.version != item.version => found.push(format!(
-                "key {key}: {} has version {}, {} has version {}",
-                first.region, item.version, other.region, theirs.version
-            )),
+            Some(theirs) if theirs.version != item.version => {
+                let mut sides = [(&first.region, &item.version), (&other.region, &theirs.version)];
+                sides.sort_by_key(|side| version_order(side.1));
+                let [(behind, version), (ahead, _)] = sides;
+                // The newer version is omitted, so that further writes do not hide a region that receives none.
+                found.push(format!(
+                    "key {key}: {behind} has version {version}, {ahead} has a newer one"
+                ));
+            }
             Some(theirs) if theirs.content != item.content => found.push(format!(
                 "key {key}: {} and {} have the same version {} with different content",
                 first.region, other.region, item.version
@@ -193,6 +203,19 @@ mod tests {
     }
 
     #[test]
+    fn a_difference_stays_the_same_until_the_older_region_changes() {
+        let compare = |one: &str, two: &str| {
+            differences(
+                &dump("one", &[entry("a", "1", one)]),
+                &dump("two", &[entry("a", "2", two)]),
+            )
+        };
+        assert_eq!(compare("7:10@1.0", "7:9@1.0"), compare("8:0@1.0", "7:9@1.0"));
+        assert_eq!(compare("7:9@1.0", "7:10@2.0"), compare("7:9@1.0", "8:0@2.0"));
+        assert_ne!(compare("8:0@1.0", "7:9@1.0"), compare("9:0@1.0", "8:0@1.0"));
+    }
+
+    #[test]
     fn each_kind_of_difference_is_named() {
         let first =
             dump("one", &[entry("a", "1", "5"), entry("b", "1", "5"), entry("c", "1", "5")]);
@@ -200,7 +223,7 @@ mod tests {
             dump("two", &[entry("a", "1", "6"), entry("b", "2", "5"), entry("d", "1", "5")]);
         let found = differences(&first, &other);
         assert_eq!(found.len(), 4);
-        assert!(found[0].contains("one has version 5, two has version 6"));
+        assert!(found[0].contains("one has version 5, two has a newer one"));
         assert!(found[1].contains("same version 5 with different content"));
         assert!(found[2].contains("\"c\"") && found[2].contains("two has nothing"));
         assert!(found[3].contains("\"d\"") && found[3].contains("one has nothing"));

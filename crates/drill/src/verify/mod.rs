@@ -193,8 +193,8 @@ async fn compare_until_stable<F: Future<Output = anyhow::Result<Comparison>>>(
     }
 }
 
-/// Returns the differences that are unchanged since the previous pass. Each description includes the differing
-/// versions or contents, so a write in between changes it.
+/// Returns the differences that are unchanged since the previous pass. A description includes the version or
+/// content of the side that is behind, so it changes when a write arrives there.
 fn persistent_differences(before: &[String], now: Vec<String>) -> Vec<String> {
     let before: BTreeSet<&String> = before.iter().collect();
     now.into_iter().filter(|difference| before.contains(difference)).collect()
