@@ -127,6 +127,23 @@ mod tests {
     }
 
     #[test]
+    fn an_interrupted_run_keeps_the_failure_or_the_miss_of_a_completed_trial() {
+        let trial = |rto_ms, lost| TrialReport {
+            trial: Trial { rto_ms: Some(rto_ms), lost, regions_equal: true, ..Trial::default() },
+            ..TrialReport::default()
+        };
+        let recorded = |trials| {
+            let mut report = Report { trials, ending: Ending::Interrupted, ..Report::default() };
+            report.objectives.rto_max = Some(Duration::from_secs(1));
+            report.record("r", RunKind::Drill).verdict
+        };
+        assert_eq!(recorded(Vec::new()), RunVerdict::Interrupted);
+        assert_eq!(recorded(vec![trial(300.0, 0)]), RunVerdict::Interrupted);
+        assert_eq!(recorded(vec![trial(2_000.0, 0)]), RunVerdict::ObjectiveMissed);
+        assert_eq!(recorded(vec![trial(300.0, 1)]), RunVerdict::Failed);
+    }
+
+    #[test]
     fn a_run_has_upper_bounds_or_no_figures() {
         let trial = Trial { rto_ms: Some(0.0), rpo_ms: 29.0, ..Trial::default() };
         let trials = vec![TrialReport { trial, ..TrialReport::default() }];

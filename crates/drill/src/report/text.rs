@@ -41,7 +41,7 @@ impl Report {
             page.blank().paragraph(Tone::Warning, "! ", &caveat);
         }
         add_list(&mut page, Tone::Warning, "Not measured:", &self.unmeasured());
-        if self.ending != Ending::Interrupted {
+        if self.ending != Ending::Interrupted || self.has_failed_trial() {
             add_list(&mut page, Tone::Bad, "Problems:", &self.problems());
         }
         for region in &self.awaiting_failback {

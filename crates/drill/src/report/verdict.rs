@@ -130,9 +130,7 @@ impl Report {
             Verdict::Interrupted
         } else if matches!(self.ending, Ending::Skipped(_)) {
             Verdict::Skipped
-        } else if self.ending_problem().is_some()
-            || self.trials.iter().any(|result| !result.failure_reasons().is_empty())
-        {
+        } else if self.ending_problem().is_some() || self.has_failed_trial() {
             Verdict::Failed
         } else if !self.unmet_objectives().is_empty() {
             Verdict::ObjectiveMissed
@@ -141,13 +139,22 @@ impl Report {
         }
     }
 
+    pub(super) fn has_failed_trial(&self) -> bool {
+        self.trials.iter().any(|result| !result.failure_reasons().is_empty())
+    }
+
     /// The verdict for the cluster's history. A table's objective that was only undecided is no miss there, because
-    /// the table's row already makes the report of the period incomplete.
+    /// the table's row already makes the report of the period incomplete. An interruption does not excuse what the
+    /// completed trials have found.
     pub(super) fn recorded_verdict(&self) -> Verdict {
         let mut tables = self.trials.iter().flat_map(|trial| &trial.tables);
-        let has_miss = tables.any(|table| table.miss.is_some())
-            || self.checks().iter().any(|check| check.miss().is_some());
+        let checks = self.checks();
+        let has_measured_miss = tables.any(|table| table.miss.is_some())
+            || checks.iter().any(|check| check.met == Some(false));
+        let has_miss = has_measured_miss || checks.iter().any(|check| check.miss().is_some());
         match self.verdict() {
+            Verdict::Interrupted if self.has_failed_trial() => Verdict::Failed,
+            Verdict::Interrupted if has_measured_miss => Verdict::ObjectiveMissed,
             Verdict::ObjectiveMissed if !has_miss => Verdict::Passed,
             verdict => verdict,
         }
