@@ -115,6 +115,15 @@ fn only_a_run_in_which_the_table_lost_a_copy_meets_an_rto_objective() {
 }
 
 #[test]
+fn a_run_before_the_table_had_a_second_replica_meets_no_rto_objective() {
+    let mut case = Case::global("ab");
+    set_objective(&mut case, Some(5_000), None);
+    case.add_run("a", 1_000);
+    case.copy("b").created_ms = Some(u64::MAX);
+    expect_concern(&case, "no run has measured the RTO");
+}
+
+#[test]
 fn a_recorded_outage_replaces_an_earlier_drill() {
     let after_outage = |kind: OutageKind, had_copy: bool, rto_ms: Figure| {
         let mut case = Case::global("ab");

@@ -4,7 +4,7 @@
 //!
 //! - The RPO is that of the regions which would take the table's writes. A more current third region does not help,
 //!   because the new writes overwrite what it has.
-//! - A run shows that an objective is met only if the table lost a copy in it. A miss counts in every case.
+//! - A run shows that an objective is met only if the table lost a copy in it, and had another. A miss counts in every case.
 //! - The time for which a table was down because it could not fail over says nothing about a failover.
 //!
 //! Tested by `readiness/evidence_tests.rs`.
@@ -12,7 +12,8 @@
 use crate::cluster_model::evidence::Table;
 use crate::cluster_model::loss::Loss;
 use crate::types::{
-    Figure, Measurement, OutageKind, OutageRecords, Outlook, TableOutcome, TableOutlook,
+    Figure, Measurement, OutageKind, OutageRecords, Outlook, ReplicaState, TableOutcome,
+    TableOutlook,
 };
 use meridian_client::readable::milliseconds;
 use meridian_control::global::failover;
@@ -90,9 +91,19 @@ pub(super) fn had_copy(table: &Table<'_>, measured: &Measurement) -> Option<bool
     Some(table.copy_in(&measured.region)?.created_ms? <= measured.at_ms)
 }
 
+/// Whether one of the table's present replicas in the other regions existed during the run. Otherwise the table recovered
+/// because its region returned, or because an unrelated table of its name took the requests.
+fn had_other_replica(table: &Table<'_>, measured: &Measurement) -> bool {
+    let mut others = table.regions_with(ReplicaState::Active);
+    others.retain(|region| *region != measured.region);
+    let mut created = others.iter().filter_map(|region| table.copy_in(region)?.created_ms);
+    created.any(|created_ms| created_ms <= measured.at_ms)
+}
+
 /// Whether a run has shown that the table fails over from the lost region within the limit.
 pub(super) fn has_met_rto(table: &Table<'_>, measured: &Measurement, limit_ms: u64) -> bool {
     had_copy(table, measured) == Some(true)
+        && had_other_replica(table, measured)
         && rto_of(measured).is_some_and(|rto| rto.meets(limit_ms) == Some(true))
 }
 
