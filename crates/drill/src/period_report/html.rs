@@ -294,7 +294,7 @@ fn run_row(number: usize, run: &Run) -> String {
         format!("<span id=\"run-{number}\">{number}</span>"),
         date_time(run.began_ms).replace(' ', "<br>"),
         escape(&run.scenario) + &small(Some(facts.as_str())),
-        verdict_badge(trend::style(&run.verdict).0, &run.verdict.as_str().replace('_', " ")),
+        verdict_badge(trend::run_style(run).0, &run.verdict.as_str().replace('_', " ")),
         time(run.rto_ms),
         run_rpo(run),
         details.concat(),

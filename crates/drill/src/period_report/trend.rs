@@ -36,7 +36,7 @@ const TRIANGLE: &str = "m0-5l5 9h-10z";
 const SQUARE: &str = "m-4-4h8v8h-8z";
 
 /// The class that gives a verdict its colour, and its shape.
-pub(super) fn style(verdict: &RunVerdict) -> (&'static str, &'static str) {
+fn style(verdict: &RunVerdict) -> (&'static str, &'static str) {
     match verdict {
         RunVerdict::Passed => ("good", CIRCLE),
         RunVerdict::Failed | RunVerdict::Undone => ("bad", CROSS),
@@ -45,6 +45,14 @@ pub(super) fn style(verdict: &RunVerdict) -> (&'static str, &'static str) {
             ("doubtful", SQUARE)
         }
     }
+}
+
+/// A pass with reservations is amber.
+pub(super) fn run_style(run: &Run) -> (&'static str, &'static str) {
+    if run.verdict == RunVerdict::Passed && !run.is_green() {
+        return ("doubtful", CIRCLE);
+    }
+    style(&run.verdict)
 }
 
 pub(super) fn outage_style(verdict: OutageVerdict) -> (&'static str, &'static str) {
@@ -76,7 +84,7 @@ impl Mark {
             began_ms: run.began_ms,
             is_outage: run.kind == RunKind::Outage,
             label: format!("Run {number}, {}, {}", run.scenario, run.verdict),
-            style: style(&run.verdict),
+            style: run_style(run),
             own_rto_ms: run.rto_ms,
             table_rto_ms: recovered.filter_map(|table| table.rto_ms).max(),
             rpo_ms: run.tables.iter().filter_map(|table| table.rpo_ms).max().max(run.rpo_ms),
@@ -132,7 +140,9 @@ pub(super) fn charts(summary: &Summary) -> String {
             "<svg viewBox=\"0 0 14 14\" aria-hidden=\"true\"><path class=\"{class}\" d=\"M7 7{shape}\"/></svg>{name} "
         );
     }
-    html.push_str("· A vertical line marks a real outage.</p>\n");
+    html.push_str(
+        "· An amber circle is a pass with reservations. A vertical line marks a real outage.</p>\n",
+    );
     let draw = |title: &str, value: fn(&Mark) -> Option<u64>| {
         for_both_widths(|width| chart(title, &marks, value, width))
     };

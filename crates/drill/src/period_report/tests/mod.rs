@@ -98,6 +98,17 @@ fn since(hour: u64, evidence: Evidence) -> Summary {
 }
 
 #[test]
+fn a_pass_with_reservations_is_not_green_in_the_trend() {
+    let green_marks = |reason: Option<&str>| {
+        let run = Run { reason: reason.map(str::to_owned), ..passed(1, Vec::new()) };
+        let charts = trend::charts(&summary(evidence(&[], vec![run])));
+        charts.matches("class=\"good\"").count()
+    };
+    assert_eq!(green_marks(Some("the RPO was not measured")), 1, "only the legend");
+    assert!(green_marks(None) > 1);
+}
+
+#[test]
 fn a_later_pass_does_not_hide_a_miss_of_the_period() {
     let series = || {
         let runs =
