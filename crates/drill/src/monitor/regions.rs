@@ -7,6 +7,8 @@
 //!
 //! Tested by `monitor/tests.rs`.
 
+use std::ops::Range;
+
 use crate::measure::rpo_rto::SECOND;
 use crate::workload::record::Nanos;
 
@@ -24,7 +26,9 @@ pub(super) struct RegionWatch {
     /// The consecutive reads that have failed, each at another endpoint.
     failures: usize,
     is_silent: bool,
-    unstable_until: Nanos,
+    /// A silence can be part of a recovery only if the last response was in this period. An earlier one may be the
+    /// reason why the clients left.
+    unstable: Range<Nanos>,
 }
 
 impl RegionWatch {
@@ -46,7 +50,7 @@ impl RegionWatch {
         let since = self.last_response?;
         self.failures += 1;
         let may_be_recovering =
-            !in_outage && since < self.unstable_until && now < since + RECOVERY_TIME;
+            !in_outage && self.unstable.contains(&since) && now < since + RECOVERY_TIME;
         if self.is_silent || self.failures < endpoints.max(FAILURES_MIN) || may_be_recovering {
             return None;
         }
@@ -55,7 +59,7 @@ impl RegionWatch {
     }
 
     pub(super) fn mark_unstable(&mut self, now: Nanos) {
-        self.unstable_until = now + RECOVERY_TIME;
+        self.unstable = now..now + RECOVERY_TIME;
     }
 
     /// The time of the last response, if the next one is overdue but the region has not been found silent yet.

@@ -151,6 +151,26 @@ fn the_loss_of_a_standby_is_one_outage_even_if_it_fails_again_while_it_recovers(
 }
 
 #[test]
+fn a_short_loss_of_the_serving_region_is_an_outage_although_no_request_fails() {
+    let mut detector =
+        Detector::new(RecoveryRule { window: SECOND, latency_max: 500 * MS, calls: 40 });
+    let mut outages = Vec::new();
+    for now in (25..30_000).step_by(25) {
+        let region = Some(u8::from(now >= 5_000));
+        let served = record((now - 5) * MS, now * MS, CallStatus::Ok);
+        detector.record_completion(&Record { region, ..served });
+        if now % 500 == 0 && (5_000..12_000).contains(&now) {
+            detector.record_region_failure(0, 1, now * MS);
+        } else if now % 500 == 0 {
+            detector.record_region_response(0, now * MS);
+        }
+        outages.extend(detector.poll(now * MS, false));
+    }
+    let [outage] = &outages[..] else { panic!("{}", outages.len()) };
+    assert_eq!(outage.silent_regions, BTreeSet::from([0]));
+}
+
+#[test]
 fn a_region_that_fails_for_good_soon_after_its_return_is_another_outage() {
     let outages = detect_standby(|at| at < 5_000 || (20_000..22_000).contains(&at));
     let [_, second] = &outages[..] else { panic!("{}", outages.len()) };
