@@ -50,6 +50,12 @@ const HANDOVER_BACKOFF: Duration = Duration::from_secs(1);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
+/// The earliest time at which clients can have left the region. One that only the routers left has kept its status, so
+/// its absence began with its first outage, or else after its previous failback.
+fn absent_since_ms(work: operations::Failback) -> u64 {
+    work.away_since_ms.unwrap_or(work.stranded_since_ms)
+}
+
 impl Replication {
     /// Returns a region to service, and waits until it is Active and has caught up.
     #[boxed]
@@ -118,7 +124,7 @@ impl Replication {
         {
             return Ok(previous);
         }
-        self.check_namesakes(region, away_since_ms.unwrap_or(0), force).await?;
+        self.check_namesakes(region, absent_since_ms(work), force).await?;
         let began = rt::now();
         let epoch = self.begin_recovery(&global, region, work, &execution).await?;
         let begun = self.operation_of(&execution);
@@ -181,8 +187,8 @@ impl Replication {
             self.await_mutual_catch_up(region, epoch, work.force, execution).await?;
             execution.report("listing the stranded writes");
             let mut listed = self.list_stranded(region, work).await?;
-            let away_since_ms = work.away_since_ms.unwrap_or(0);
-            let mut warnings = self.check_namesakes(region, away_since_ms, work.force).await?;
+            let mut warnings =
+                self.check_namesakes(region, absent_since_ms(work), work.force).await?;
             execution.report("handing the traffic over");
             let (epoch, warning) = self.return_traffic(region, epoch, work.force).await?;
             let handover = Some(outcome_of(warning.as_deref()));

@@ -32,5 +32,13 @@ async fn a_failback_hides_a_replacement_only_if_it_is_forced() {
     assert!(names_both(
         answered(async || replication.fail_back("region-2", false).await).await.warnings
     ));
+
+    // The same holds if only a router has left the region.
+    let context = &cluster.node(1).context;
+    let restored_ms = context.control.global_state().regions()["region-2"].restored_ms.unwrap();
+    context.notices.add_abandoned([("region-2".into(), restored_ms)].into());
+    assert!(names_both(
+        answered(async || replication.fail_back("region-2", false).await).await.warnings
+    ));
     cluster.stop().await;
 }
